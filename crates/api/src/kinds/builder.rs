@@ -224,7 +224,7 @@ fn served_version(group: &str, version: &str, kind: &str) -> ServedVersion {
     let api_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
     ServedVersion {
         version: version.into(),
-        schema: definition(group, version, kind),
+        schema: openapi_definition_name(group, version, kind),
         from_stored: None,
         to_stored: None,
         prefix: format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{api_version}\",").into(),
@@ -233,7 +233,7 @@ fn served_version(group: &str, version: &str, kind: &str) -> ServedVersion {
 }
 
 /// Returns the name of the kind's OpenAPI definition. All but two groups are in the package `io.k8s.api`.
-fn definition(group: &str, version: &str, kind: &str) -> SmolStr {
+fn openapi_definition_name(group: &str, version: &str, kind: &str) -> SmolStr {
     let package = match group {
         "" => "api.core".to_owned(),
         "apiextensions.k8s.io" => "apiextensions-apiserver.pkg.apis.apiextensions".to_owned(),

@@ -14,8 +14,8 @@ pub(crate) const UNSET: &str = "<unset>";
 /// Text for an unknown value.
 pub(crate) const UNKNOWN: &str = "<unknown>";
 
-/// Joins strings, or returns `none` if there are none.
-pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &str, none: &str) -> Value {
+/// Joins strings, or returns `placeholder` if there are none.
+pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &str, placeholder: &str) -> Value {
     let mut out = String::new();
     for (i, part) in parts.into_iter().enumerate() {
         if i > 0 {
@@ -23,37 +23,37 @@ pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &s
         }
         out.push_str(part);
     }
-    if out.is_empty() { none.into() } else { out.into() }
+    if out.is_empty() { placeholder.into() } else { out.into() }
 }
 
 /// Joins the first three strings, followed by the number of further ones.
-pub(crate) fn first_three(parts: &[String], none: &str) -> Value {
-    let shown = joined(parts.iter().take(3).map(String::as_str), ",", none);
-    match (parts.len(), &shown) {
+pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
+    let cell = joined(parts.iter().take(3).map(String::as_str), ",", placeholder);
+    match (parts.len(), &cell) {
         (4.., Value::String(text)) => format!("{text} + {} more...", parts.len() - 3).into(),
-        _ => shown,
+        _ => cell,
     }
 }
 
 /// Joins a field of all items of a list with commas.
-pub(crate) fn column_of(list: &[Value], key: &str, none: &str) -> Value {
-    joined(list.iter().map(|v| tree::text(v, key)), ",", none)
+pub(crate) fn column_of(list: &[Value], key: &str, placeholder: &str) -> Value {
+    joined(list.iter().map(|v| tree::text(v, key)), ",", placeholder)
 }
 
 /// Joins a list of strings with commas.
-pub(crate) fn texts(list: &[Value], none: &str) -> Value {
-    joined(list.iter().filter_map(Value::as_str), ",", none)
+pub(crate) fn texts(list: &[Value], placeholder: &str) -> Value {
+    joined(list.iter().filter_map(Value::as_str), ",", placeholder)
 }
 
 /// Formats a map of strings as `k=v,...`.
 pub(crate) fn pairs(map: Option<&Value>) -> Value {
-    let all: Vec<String> = map
+    let entries: Vec<String> = map
         .and_then(Value::as_object)
         .into_iter()
         .flatten()
         .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
         .collect();
-    joined(all.iter().map(String::as_str), ",", NONE)
+    joined(entries.iter().map(String::as_str), ",", NONE)
 }
 
 /// Formats a LabelSelector.
@@ -68,18 +68,18 @@ pub(crate) fn selector(object: Option<&Value>) -> Value {
 }
 
 /// Returns the length of a list of the object.
-pub(crate) fn length(view: &CellInput<'_>, path: &str) -> Value {
-    tree::list(view.obj, path).len().into()
+pub(crate) fn length(input: &CellInput<'_>, path: &str) -> Value {
+    tree::list(input.obj, path).len().into()
 }
 
 /// Returns the number of entries of a map of the object.
-pub(crate) fn size(view: &CellInput<'_>, path: &str) -> usize {
-    tree::entries(view.obj, path).count()
+pub(crate) fn size(input: &CellInput<'_>, path: &str) -> usize {
+    tree::entries(input.obj, path).count()
 }
 
 /// Returns the time since a timestamp of the object.
-pub(crate) fn age_at(view: &CellInput<'_>, path: &str, missing: &str) -> CellValue {
-    time::parse_value(tree::at(view.obj, path)).map_or_else(|| CellValue::Fixed(missing.into()), CellValue::age)
+pub(crate) fn age_at(input: &CellInput<'_>, path: &str, missing: &str) -> CellValue {
+    time::parse_value(tree::at(input.obj, path)).map_or_else(|| CellValue::Fixed(missing.into()), CellValue::age)
 }
 
 /// Returns the condition of this type from `status.conditions`.
@@ -94,10 +94,10 @@ pub(crate) fn condition_is_true(obj: &Value, kind: &str) -> bool {
 
 /// Joins the abbreviations of distinct access modes.
 pub(crate) fn access_modes(modes: &[Value]) -> Value {
-    const SHORT: [(&str, &str); 4] =
+    const ABBREVIATIONS: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
     let has = |mode: &str| modes.iter().any(|m| m == mode);
-    joined(SHORT.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short), ",", "")
+    joined(ABBREVIATIONS.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short), ",", "")
 }
 
 /// Returns the sorted distinct addresses or names in `status.loadBalancer.ingress`.

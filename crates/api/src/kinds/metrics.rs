@@ -24,9 +24,9 @@ const LIST_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
 /// Sorted fields with their types in the notation of the built-in schema table. The name of another shape
 /// stands for a list of it.
-type Shape = &'static [(&'static str, &'static str)];
+type FieldTypes = &'static [(&'static str, &'static str)];
 
-const SHAPES: [(&str, Shape); 5] = [
+const DEFINITIONS: [(&str, FieldTypes); 5] = [
     ("ContainerMetrics", &[("name", "s"), ("usage", "{q")]),
     (
         "NodeMetrics",
@@ -58,27 +58,27 @@ const SHAPES: [(&str, Shape); 5] = [
 /// contain them.
 pub fn definition(name: &str) -> Option<Definition> {
     let kind = name.strip_prefix(PACKAGE)?;
-    let (_, shape) = SHAPES.iter().find(|(own, _)| *own == kind)?;
-    let field = |(name, word): &(&str, &str)| Field {
+    let (_, field_types) = DEFINITIONS.iter().find(|(short_name, _)| *short_name == kind)?;
+    let field = |(name, notation): &(&str, &str)| Field {
         name: (*name).into(),
-        node: SchemaNode::from_type(type_of(word)),
+        node: SchemaNode::from_type(type_of(notation)),
         required: false,
     };
     let gvk = || GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: kind.into() };
     Some(Definition {
         name: name.into(),
-        fields: shape.iter().map(field).collect(),
+        fields: field_types.iter().map(field).collect(),
         atomic: false,
         free_form: false,
         omit_empty: true,
-        gvk: shape.iter().any(|(name, _)| *name == "kind").then(gvk),
+        gvk: field_types.iter().any(|(name, _)| *name == "kind").then(gvk),
     })
 }
 
-fn type_of(word: &str) -> Type {
-    match definition(&format!("{PACKAGE}{word}")) {
+fn type_of(notation: &str) -> Type {
+    match definition(&format!("{PACKAGE}{notation}")) {
         Some(item) => Type::List(Box::new(SchemaNode::from_type(Type::Object(DefinitionRef::Custom(Arc::new(item)))))),
-        None => schema::type_of(word),
+        None => schema::type_of(notation),
     }
 }
 

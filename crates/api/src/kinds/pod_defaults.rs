@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use std::sync::LazyLock;
 
 /// Default mode of files in projected volumes (rw-r--r--).
-const FILE_MODE: i64 = 0o644;
+const DEFAULT_FILE_MODE: i64 = 0o644;
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Sets the defaults of a pod template, an object with a pod spec in `spec`.
@@ -30,7 +30,7 @@ pub(crate) fn pod_spec(spec: &mut Value) {
         *seconds = 1.into();
     }
     set_if_absent(spec, "securityContext", Map::new());
-    service_account(spec);
+    sync_service_account_fields(spec);
     for_each(spec, "volumes", volume);
     for list in CONTAINER_LISTS {
         for_each(spec, list, container);
@@ -67,7 +67,7 @@ pub(crate) fn pod_only(spec: &mut Value) {
     for list in ["initContainers", "containers"] {
         for_each(spec, list, |c| {
             if let Some(resources) = c.get_mut("resources") {
-                requests_from_limits(resources);
+                default_requests_from_limits(resources);
             }
             if host_network {
                 for_each(c, "ports", |p| {
@@ -77,27 +77,29 @@ pub(crate) fn pod_only(spec: &mut Value) {
             }
         });
     }
-    pod_level_resources(spec);
+    default_pod_level_resources(spec);
 }
 
 /// Sets pod-level resources: the sum of the containers if each specifies the resource, otherwise the request
 /// defaults to the limit.
-fn pod_level_resources(spec: &mut Value) {
+fn default_pod_level_resources(spec: &mut Value) {
     if at(spec, "resources").is_none() {
         return;
     }
-    for part in ["limits", "requests"] {
-        let sums: Vec<(&str, Quantity)> =
-            POD_LEVEL_RESOURCES.iter().filter_map(|name| Some((*name, sum_of_containers(spec, part, name)?))).collect();
+    for list_name in ["limits", "requests"] {
+        let sums: Vec<(&str, Quantity)> = POD_LEVEL_RESOURCES
+            .iter()
+            .filter_map(|name| Some((*name, sum_of_containers(spec, list_name, name)?)))
+            .collect();
         if sums.is_empty() {
             continue;
         }
-        if let Some(list) = object_or_insert(spec, "resources").and_then(|r| object_or_insert(r, part)) {
+        if let Some(list) = object_or_insert(spec, "resources").and_then(|r| object_or_insert(r, list_name)) {
             sums.iter().for_each(|(name, sum)| set_if_absent(list, name, sum.to_string()));
         }
     }
     if let Some(resources) = spec.get_mut("resources") {
-        requests_from_limits(resources);
+        default_requests_from_limits(resources);
     }
 }
 
@@ -105,14 +107,14 @@ fn pod_level_resources(spec: &mut Value) {
 const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Returns the sum over the regular containers if each of them specifies the resource.
-fn sum_of_containers(spec: &Value, part: &str, name: &str) -> Option<Quantity> {
+fn sum_of_containers(spec: &Value, list_name: &str, name: &str) -> Option<Quantity> {
     let containers = at(spec, "containers")?.as_array()?;
-    let amount = |c: &Value| Quantity::from_value(c.get("resources")?.get(part)?.get(name)?).ok();
+    let amount = |c: &Value| Quantity::from_value(c.get("resources")?.get(list_name)?.get(name)?).ok();
     containers.iter().map(amount).sum::<Option<Quantity>>().filter(|q| !q.is_zero())
 }
 
 /// Copies `serviceAccountName` to the older field `serviceAccount`, and vice versa.
-fn service_account(spec: &mut Value) {
+fn sync_service_account_fields(spec: &mut Value) {
     for (from, to) in [("serviceAccountName", "serviceAccount"), ("serviceAccount", "serviceAccountName")] {
         if is_unset(spec.get(to)) && !is_unset(spec.get(from)) {
             let name = text(spec, from).to_owned();
@@ -124,71 +126,71 @@ fn service_account(spec: &mut Value) {
 fn container(c: &mut Value) {
     set_default(c, "terminationMessagePath", "/dev/termination-log");
     set_default(c, "terminationMessagePolicy", "File");
-    pull_policy(c, "image", "imagePullPolicy");
+    default_pull_policy(c, "image", "imagePullPolicy");
     // Clients with typed templates always send this field. A template that is sent back (rollout undo) must
     // equal the stored one.
     set_if_absent(c, "resources", Map::new());
     for_each(c, "ports", |p| set_default(p, "protocol", "TCP"));
     for_each(c, "env", |e| {
         if let Some(from) = e.get_mut("valueFrom") {
-            field_ref(from);
+            default_field_ref(from);
             if let Some(key) = from.get_mut("fileKeyRef") {
                 set_if_absent(key, "optional", false);
             }
         }
     });
-    for part in ["limits", "requests"] {
-        if let Some(list) = c.get_mut("resources").and_then(|r| r.get_mut(part)) {
+    for list_name in ["limits", "requests"] {
+        if let Some(list) = c.get_mut("resources").and_then(|r| r.get_mut(list_name)) {
             round_to_milli(list);
         }
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(p) = c.get_mut(name) {
-            probe(p);
+            default_probe(p);
         }
     }
     for hook in ["lifecycle.postStart", "lifecycle.preStop"] {
         if let Some(h) = at_mut(c, hook) {
-            http_get(h);
+            default_http_get(h);
         }
     }
 }
 
-fn probe(p: &mut Value) {
+fn default_probe(p: &mut Value) {
     set_default_if_zero(p, "timeoutSeconds", 1);
     set_default_if_zero(p, "periodSeconds", 10);
     set_default_if_zero(p, "successThreshold", 1);
     set_default_if_zero(p, "failureThreshold", 3);
-    http_get(p);
+    default_http_get(p);
     if let Some(grpc) = p.get_mut("grpc") {
         set_if_absent(grpc, "service", "");
     }
 }
 
-fn http_get(handler: &mut Value) {
+fn default_http_get(handler: &mut Value) {
     if let Some(get) = handler.get_mut("httpGet") {
         set_default(get, "path", "/");
         set_default(get, "scheme", "HTTP");
     }
 }
 
-fn field_ref(holder: &mut Value) {
-    if let Some(field) = holder.get_mut("fieldRef") {
+fn default_field_ref(parent: &mut Value) {
+    if let Some(field) = parent.get_mut("fieldRef") {
         set_default(field, "apiVersion", "v1");
     }
 }
 
 /// Sets the default pull policy: `Always` for valid image names with the tag `latest`, or with neither tag nor
 /// digest.
-fn pull_policy(holder: &mut Value, image: &str, policy: &str) {
-    if is_unset(holder.get(policy)) {
-        let name = text(holder, image);
-        let word = if uses_latest_tag(name) && IMAGE_NAME.as_ref().is_none_or(|r| r.is_match(name)) {
+fn default_pull_policy(parent: &mut Value, image_key: &str, policy_key: &str) {
+    if is_unset(parent.get(policy_key)) {
+        let name = text(parent, image_key);
+        let default_policy = if uses_latest_tag(name) && IMAGE_NAME.as_ref().is_none_or(|r| r.is_match(name)) {
             "Always"
         } else {
             "IfNotPresent"
         };
-        set_default(holder, policy, word);
+        set_default(parent, policy_key, default_policy);
     }
 }
 
@@ -202,11 +204,11 @@ static IMAGE_NAME: LazyLock<Option<Regex>> = LazyLock::new(|| {
 });
 
 fn uses_latest_tag(image: &str) -> bool {
-    let (name, digest) = image.split_once('@').map_or((image, false), |(name, _)| (name, true));
+    let (name, has_digest) = image.split_once('@').map_or((image, false), |(name, _)| (name, true));
     let last = name.rsplit('/').next().unwrap_or_default();
     match last.split_once(':') {
         Some((_, tag)) => tag == "latest",
-        None => !digest && !image.is_empty(),
+        None => !has_digest && !image.is_empty(),
     }
 }
 
@@ -223,7 +225,7 @@ pub(super) fn round_to_milli(list: &mut Value) {
     }
 }
 
-fn requests_from_limits(resources: &mut Value) {
+fn default_requests_from_limits(resources: &mut Value) {
     let requests = at(resources, "requests").and_then(Value::as_object);
     let missing: Vec<(String, Value)> = at(resources, "limits")
         .and_then(Value::as_object)
@@ -251,17 +253,17 @@ fn volume(v: &mut Value) {
     }
     for source in SOURCES_WITH_MODE {
         if let Some(s) = v.get_mut(source) {
-            set_if_absent(s, "defaultMode", FILE_MODE);
+            set_if_absent(s, "defaultMode", DEFAULT_FILE_MODE);
         }
     }
     if let Some(downward) = v.get_mut("downwardAPI") {
-        for_each(downward, "items", field_ref);
+        for_each(downward, "items", default_field_ref);
     }
     if let Some(projected) = v.get_mut("projected") {
-        for_each(projected, "sources", projection);
+        for_each(projected, "sources", default_projection);
     }
     if let Some(image) = v.get_mut("image") {
-        pull_policy(image, "reference", "pullPolicy");
+        default_pull_policy(image, "reference", "pullPolicy");
     }
     if let Some(claim) = at_mut(v, "ephemeral.volumeClaimTemplate.spec") {
         set_if_absent(claim, "volumeMode", "Filesystem");
@@ -269,17 +271,17 @@ fn volume(v: &mut Value) {
     storage_source(v);
 }
 
-fn projection(source: &mut Value) {
+fn default_projection(source: &mut Value) {
     if let Some(token) = source.get_mut("serviceAccountToken") {
         set_default_if_zero(token, "expirationSeconds", 3600);
     }
     if let Some(downward) = source.get_mut("downwardAPI") {
-        for_each(downward, "items", field_ref);
+        for_each(downward, "items", default_field_ref);
     }
 }
 
 /// Sets the defaults of volume sources that pods and persistent volumes have in common.
-pub(crate) fn storage_source(holder: &mut Value) {
+pub(crate) fn storage_source(parent: &mut Value) {
     const DEFAULTS: [(&str, &str, &str); 9] = [
         ("iscsi", "iscsiInterface", "default"),
         ("rbd", "pool", "rbd"),
@@ -292,14 +294,14 @@ pub(crate) fn storage_source(holder: &mut Value) {
         ("scaleIO", "fsType", "xfs"),
     ];
     for (source, field, value) in DEFAULTS {
-        if let Some(s) = holder.get_mut(source) {
+        if let Some(s) = parent.get_mut(source) {
             set_if_absent(s, field, value);
         }
     }
-    if let Some(disk) = holder.get_mut("azureDisk") {
+    if let Some(disk) = parent.get_mut("azureDisk") {
         set_if_absent(disk, "readOnly", false);
     }
-    if let Some(path) = holder.get_mut("hostPath") {
+    if let Some(path) = parent.get_mut("hostPath") {
         set_if_absent(path, "type", "");
     }
 }
@@ -325,18 +327,18 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn images_that_may_change_are_pulled_always() {
+    fn pull_policy_defaults_to_always_for_the_latest_tag() {
         let policy = |image: &str| {
             let mut container = json!({ "image": image });
-            pull_policy(&mut container, "image", "imagePullPolicy");
+            default_pull_policy(&mut container, "image", "imagePullPolicy");
             container["imagePullPolicy"].clone()
         };
         let digest = format!("@sha256:{}", "0".repeat(64));
         for image in ["nginx", "nginx:latest", "reg:5000/a_b/nginx", "Reg/nginx", &format!("nginx:latest{digest}")] {
             assert_eq!(policy(image), "Always", "{image}");
         }
-        let unreadable = ["", "Nginx", "a//b", "nginx:latest@sha256:0", " nginx"];
-        for image in [&["nginx:1", "reg:5000/nginx:1", &format!("nginx{digest}")], &unreadable[..]].concat() {
+        let invalid_names = ["", "Nginx", "a//b", "nginx:latest@sha256:0", " nginx"];
+        for image in [&["nginx:1", "reg:5000/nginx:1", &format!("nginx{digest}")], &invalid_names[..]].concat() {
             assert_eq!(policy(image), "IfNotPresent", "{image}");
         }
     }
@@ -371,9 +373,9 @@ mod tests {
             "initContainers": [{"name": "i", "image": "web:1"}],
         });
         pod_spec(&mut spec);
-        let once = spec.clone();
+        let first_result = spec.clone();
         pod_spec(&mut spec);
-        assert_eq!(spec, once, "defaults are idempotent");
+        assert_eq!(spec, first_result, "defaults are idempotent");
         assert_eq!(
             spec,
             json!({
@@ -401,12 +403,12 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_as_a_whole_takes_the_sum_of_its_containers() {
+    fn pod_level_resources_default_to_the_sum_of_the_containers() {
         let container = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let mut spec =
             json!({"resources": {"limits": {"memory": "1Gi"}}, "containers": [container("100m"), container("1")]});
         pod_only(&mut spec);
-        let want = json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "1100m", "memory": "1Gi"}});
-        assert_eq!(spec["resources"], want);
+        let expected = json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "1100m", "memory": "1Gi"}});
+        assert_eq!(spec["resources"], expected);
     }
 }

@@ -40,10 +40,10 @@ pub(super) fn selector_column() -> Column {
 
 /// Validates the status of a ReplicaSet or ReplicationController.
 pub(super) fn validate_replica_status(status: &Field<'_, '_>, out: &mut Causes) {
-    let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
+    let counts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
     validate::non_negative_counts(status, &["replicas"], out);
-    validate::non_negative_counts(status, &parts, out);
+    validate::non_negative_counts(status, &counts, out);
     validate::non_negative_counts(status, &["terminatingReplicas", "observedGeneration"], out);
-    validate::counts_up_to(status, &parts, "replicas", "status.replicas", out);
+    validate::counts_up_to(status, &counts, "replicas", "status.replicas", out);
     validate::counts_up_to(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
 }

@@ -45,8 +45,8 @@ pub fn validate_load_balancer_status(list: &Field<'_, '_>, out: &mut Causes) {
 /// Rejects addresses with a special meaning on every machine: a Service that sends traffic to them would reach
 /// ports that only listen for local clients.
 pub fn validate_endpoint_ip(address: &Field<'_, '_>, out: &mut Causes) {
-    if let Some(why) = address.text().parse().ok().and_then(endpoint_ip_error) {
-        address.invalid(&why, out);
+    if let Some(reason) = address.text().parse().ok().and_then(endpoint_ip_error) {
+        address.invalid(&reason, out);
     }
 }
 
@@ -78,9 +78,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_every_machine_are_special() {
-        let why = |address: &str| endpoint_ip_error(address.parse().expect("an address"));
-        for (address, word) in [
+    fn unspecified_loopback_and_link_local_endpoints_are_rejected() {
+        let error_for = |address: &str| endpoint_ip_error(address.parse().expect("an address"));
+        for (address, expected) in [
             ("0.0.0.0", "unspecified"),
             ("::", "unspecified"),
             ("127.9.9.9", "loopback"),
@@ -90,10 +90,10 @@ mod tests {
             ("224.0.0.1", "multicast"),
             ("ff02::1", "multicast"),
         ] {
-            assert!(why(address).is_some_and(|w| w.contains(word)), "{address}");
+            assert!(error_for(address).is_some_and(|error| error.contains(expected)), "{address}");
         }
         for address in ["10.0.0.1", "224.0.1.1", "2001:db8::1", "ff05::1"] {
-            assert_eq!(why(address), None, "{address}");
+            assert_eq!(error_for(address), None, "{address}");
         }
     }
 }

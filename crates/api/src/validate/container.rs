@@ -36,13 +36,13 @@ pub(super) struct PodContext<'v> {
 /// Validates a container in Kubernetes' order. `names` contains the names of those before it.
 pub(super) fn container<'v>(
     c: &Field<'_, 'v>,
-    role: ContainerType,
+    container_type: ContainerType,
     pod: &PodContext<'v>,
     names: &mut Unique<'v>,
     out: &mut Causes,
 ) {
-    common(c, pod, out);
-    match role {
+    validate_common_fields(c, pod, out);
+    match container_type {
         ContainerType::Regular => {
             names.check(&c.field("name"), out);
             probes::hooks_and_probes(c, pod.grace_period, out);
@@ -70,11 +70,11 @@ pub(super) fn container<'v>(
 }
 
 /// Validates the fields that all containers have.
-fn common(c: &Field<'_, '_>, pod: &PodContext<'_>, out: &mut Causes) {
+fn validate_common_fields(c: &Field<'_, '_>, pod: &PodContext<'_>, out: &mut Causes) {
     c.field("name").require_valid(names::label, out);
     c.field("image").require(out);
     c.field("terminationMessagePolicy").one_of(&["File", "FallbackToLogsOnError"], out);
-    ports(&c.field("ports"), out);
+    validate_ports(&c.field("ports"), out);
     env::env(&c.field("env"), out);
     env::env_from(&c.field("envFrom"), out);
     mounts::mounts(c, &pod.volumes, out);
@@ -82,7 +82,7 @@ fn common(c: &Field<'_, '_>, pod: &PodContext<'_>, out: &mut Causes) {
     let resources = c.field("resources");
     quantities::container_resources(&resources, out);
     resource_claims::container_claims(&resources.field("claims"), &pod.claims, out);
-    resize_policies(&c.field("resizePolicy"), pod.never_restarts, out);
+    validate_resize_policies(&c.field("resizePolicy"), pod.never_restarts, out);
     let context = c.field("securityContext");
     if context.is_present() {
         security::container(&context, pod.host_users, out);
@@ -98,7 +98,7 @@ pub(super) fn image_without_blanks(c: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// The fields that ephemeral containers do not have.
-const NOT_EPHEMERAL: [&str; 9] = [
+const FORBIDDEN_EPHEMERAL_FIELDS: [&str; 9] = [
     "ports",
     "resources",
     "resizePolicy",
@@ -117,7 +117,7 @@ pub(super) fn ephemeral_rules(c: &Field<'_, '_>, targets: &HashSet<&str>, out: &
     if target.is_set() && !targets.contains(target.text()) {
         target.not_found(out);
     }
-    for field in NOT_EPHEMERAL.iter().map(|key| c.field(key)).filter(Field::is_set) {
+    for field in FORBIDDEN_EPHEMERAL_FIELDS.iter().map(|key| c.field(key)).filter(Field::is_set) {
         let is_empty = matches!(field.value, Value::Array(_) | Value::Object(_)) && field.is_empty();
         if !is_empty {
             field.forbidden(MESSAGE, out);
@@ -130,7 +130,7 @@ pub(super) fn ephemeral_rules(c: &Field<'_, '_>, targets: &HashSet<&str>, out: &
     }
 }
 
-fn ports(ports: &Field<'_, '_>, out: &mut Causes) {
+fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
     let mut names_seen = Unique::default();
     for port in ports.items() {
         let (name, number, host) = (port.field("name"), port.field("containerPort"), port.field("hostPort"));
@@ -155,17 +155,17 @@ pub(super) fn host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mu
     for port in c.field("ports").items() {
         let host = port.field("hostPort");
         let Some(number) = host.int().filter(|number| *number != 0) else { continue };
-        let taken = format!("{}/{}/{number}", port.field("protocol").text(), port.field("hostIP").text());
-        if seen.contains(&taken) {
-            host.with_value(&taken.into()).duplicate(out);
+        let key = format!("{}/{}/{number}", port.field("protocol").text(), port.field("hostIP").text());
+        if seen.contains(&key) {
+            host.with_value(&key.into()).duplicate(out);
         } else {
-            seen.insert(taken);
+            seen.insert(key);
         }
     }
 }
 
 /// Validates `resizePolicy`. Kubernetes reports most errors with the path of the list.
-fn resize_policies(policies: &Field<'_, '_>, never_restarts: bool, out: &mut Causes) {
+fn validate_resize_policies(policies: &Field<'_, '_>, never_restarts: bool, out: &mut Causes) {
     let mut seen = HashSet::new();
     for policy in policies.items() {
         let (resource, restart) = (policy.field("resourceName"), policy.field("restartPolicy"));
@@ -173,10 +173,10 @@ fn resize_policies(policies: &Field<'_, '_>, never_restarts: bool, out: &mut Cau
             policy.with_value(resource.value).duplicate(out);
         }
         policies.with_value(resource.value).one_of(&["cpu", "memory"], out);
-        let place = policies.with_value(restart.value);
-        place.one_of(&["NotRequired", "RestartContainer"], out);
+        let reported_field = policies.with_value(restart.value);
+        reported_field.one_of(&["NotRequired", "RestartContainer"], out);
         if never_restarts && restart.text() != "NotRequired" {
-            place.or_empty().invalid("must be 'NotRequired' when `restartPolicy` is 'Never'", out);
+            reported_field.or_empty().invalid("must be 'NotRequired' when `restartPolicy` is 'Never'", out);
         }
     }
 }

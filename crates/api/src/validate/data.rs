@@ -28,15 +28,15 @@ impl Encoding {
 /// Validates the keys and the total size of these maps.
 pub fn data_keys(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Causes) {
     let mut size = 0;
-    for (i, (name, written)) in maps.iter().enumerate() {
+    for (i, (name, encoding)) in maps.iter().enumerate() {
         for (key, value) in root.field(name).entries() {
-            let shown = key.into();
-            names::config_key(key).iter().for_each(|p| value.invalid_value(&shown, p, out));
+            let reported_key = key.into();
+            names::config_key(key).iter().for_each(|p| value.invalid_value(&reported_key, p, out));
             if let Some((other, _)) = maps[i + 1..].iter().find(|(other, _)| root.field(other).entry(key).is_present())
             {
-                value.invalid_value(&shown, &format!("duplicate of key present in {other}"), out);
+                value.invalid_value(&reported_key, &format!("duplicate of key present in {other}"), out);
             }
-            size += written.decoded_len(value.text());
+            size += encoding.decoded_len(value.text());
         }
     }
     if size > DATA_MAX {
@@ -46,18 +46,18 @@ pub fn data_keys(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Caus
 
 /// Rejects changes to data that is marked as immutable, and to the mark itself.
 pub fn immutable_data(new: &Field<'_, '_>, old: &Field<'_, '_>, maps: &[&str], out: &mut Causes) {
-    const TEXT: &str = "field is immutable when `immutable` is set";
+    const MESSAGE: &str = "field is immutable when `immutable` is set";
     if !old.field("immutable").flag() {
         return;
     }
     if !new.field("immutable").flag() {
-        new.field("immutable").forbidden(TEXT, out);
+        new.field("immutable").forbidden(MESSAGE, out);
     }
     for name in maps {
         let (new, old) = (new.field(name), old.field(name));
         let same = new.value == old.value || (new.is_empty() && old.is_empty());
         if !same {
-            new.forbidden(TEXT, out);
+            new.forbidden(MESSAGE, out);
         }
     }
 }
@@ -68,14 +68,18 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_count_as_the_bytes_they_stand_for() {
-        let causes = |written: Encoding, length: usize| {
+    fn size_limit_applies_to_decoded_values() {
+        let error_count = |encoding: Encoding, length: usize| {
             let (obj, mut out) = (json!({"data": {"k": "A".repeat(length)}}), Causes::new());
-            data_keys(&Field::root(&obj), &[("data", written)], &mut out);
+            data_keys(&Field::root(&obj), &[("data", encoding)], &mut out);
             out.len()
         };
-        for (written, most) in [(Encoding::Plain, DATA_MAX), (Encoding::Base64, DATA_MAX / 3 * 4)] {
-            assert_eq!((causes(written, most), causes(written, most + 4)), (0, 1), "{written:?}");
+        for (encoding, max_length) in [(Encoding::Plain, DATA_MAX), (Encoding::Base64, DATA_MAX / 3 * 4)] {
+            assert_eq!(
+                (error_count(encoding, max_length), error_count(encoding, max_length + 4)),
+                (0, 1),
+                "{encoding:?}"
+            );
         }
         assert_eq!(
             (

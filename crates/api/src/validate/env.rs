@@ -12,15 +12,16 @@ use std::cell::LazyCell;
 pub(super) fn env(env: &Field<'_, '_>, out: &mut Causes) {
     for variable in env.items() {
         variable.field("name").require_valid(names::env_name, out);
-        let from = variable.field("valueFrom");
-        if from.is_present() {
-            value_from(&from, variable.field("value").is_set(), out);
+        let source = variable.field("valueFrom");
+        if source.is_present() {
+            validate_value_from(&source, variable.field("value").is_set(), out);
         }
     }
 }
 
-fn value_from(from: &Field<'_, '_>, has_value: bool, out: &mut Causes) {
-    let (field, resource, file) = (from.field("fieldRef"), from.field("resourceFieldRef"), from.field("fileKeyRef"));
+fn validate_value_from(source: &Field<'_, '_>, has_value: bool, out: &mut Causes) {
+    let (field, resource, file) =
+        (source.field("fieldRef"), source.field("resourceFieldRef"), source.field("fileKeyRef"));
     if field.is_present() {
         field_reference(&field, &ENV_FIELDS, out);
     }
@@ -28,7 +29,7 @@ fn value_from(from: &Field<'_, '_>, has_value: bool, out: &mut Causes) {
         resource_reference(&resource, false, out);
     }
     for key in ["configMapKeyRef", "secretKeyRef"] {
-        let reference = from.field(key);
+        let reference = source.field(key);
         if reference.is_present() {
             let name = reference.field("name");
             name.invalid_each(names::subdomain(name.text()), out);
@@ -41,14 +42,14 @@ fn value_from(from: &Field<'_, '_>, has_value: bool, out: &mut Causes) {
         file.field("path").require(out);
         validate_no_backsteps(&file.field("path"), out);
     }
-    let mut refuse = |text: &str| from.invalid_value(&"".into(), text, out);
-    match from.len() {
-        0 => refuse(
+    let mut reject = |text: &str| source.invalid_value(&"".into(), text, out);
+    match source.len() {
+        0 => reject(
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
         ),
-        _ if has_value => refuse("may not be specified when `value` is not empty"),
+        _ if has_value => reject("may not be specified when `value` is not empty"),
         1 => {}
-        _ => refuse("may not have more than one field specified at a time"),
+        _ => reject("may not have more than one field specified at a time"),
     }
 }
 
@@ -81,8 +82,8 @@ pub(super) fn env_file_volumes(spec: &Field<'_, '_>, out: &mut Causes) {
         for container in list.items() {
             let env = container.field("env");
             for variable in env.items() {
-                let from = variable.field("valueFrom");
-                let file = from.field("fileKeyRef");
+                let source = variable.field("valueFrom");
+                let file = source.field("fileKeyRef");
                 if !file.is_present() {
                     continue;
                 }

@@ -38,7 +38,7 @@ pub const POSITIVE: &str = "must be greater than zero";
 const CAUSES_MAX: usize = 1000;
 /// Total length of the causes in bytes after which no further cause is added. A cause may quote a whole list
 /// for each of its items.
-const TEXT_MAX: usize = 1 << 20;
+const CAUSES_BYTES_MAX: usize = 1 << 20;
 
 /// The values that Kubernetes prints for missing strings and numbers that are not pointers in its Go types.
 static EMPTY: Value = Value::String(String::new());
@@ -186,8 +186,8 @@ impl<'p, 'v> Field<'p, 'v> {
     }
     /// Adds a cause unless the limits are reached.
     pub(super) fn report(&self, reason: &str, message: fmt::Arguments<'_>, out: &mut Causes) {
-        let text = || out.iter().map(|cause| cause.message.len() + cause.field.len()).sum::<usize>();
-        if out.len() < CAUSES_MAX && text() < TEXT_MAX {
+        let total_bytes = || out.iter().map(|cause| cause.message.len() + cause.field.len()).sum::<usize>();
+        if out.len() < CAUSES_MAX && total_bytes() < CAUSES_BYTES_MAX {
             out.push(Cause { reason: reason.to_owned(), message: message.to_string(), field: self.to_string() });
         }
     }
@@ -292,7 +292,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_and_texts_are_those_of_kubernetes() {
+    fn paths_and_messages_match_kubernetes() {
         let obj = json!({"spec": {"containers": [{"name": "A", "limits": {"a.b/c": -1}}]}});
         let root = Field::root(&obj);
         let mut out = Causes::new();
@@ -307,9 +307,9 @@ mod tests {
             }
         }
         containers.too_many(0, &mut out);
-        let texts: Vec<String> = out.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
+        let messages: Vec<String> = out.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
         assert_eq!(
-            texts,
+            messages,
             [
                 r#"spec.containers[0].name: Invalid value: "A": bad"#,
                 "spec.containers[0].image: Required value",
@@ -321,8 +321,8 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_stays_small_whatever_its_causes_quote() {
-        let (long, mut out) = (json!(["x".repeat(TEXT_MAX / 3)]), Causes::new());
+    fn causes_are_limited_in_number_and_total_length() {
+        let (long, mut out) = (json!(["x".repeat(CAUSES_BYTES_MAX / 3)]), Causes::new());
         let root = Field::root(&long);
         (0..50).for_each(|_| root.invalid("bad", &mut out));
         assert_eq!(out.len(), 3);

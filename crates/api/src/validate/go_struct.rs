@@ -30,40 +30,48 @@ pub enum GoType {
 
 impl Field<'_, '_> {
     /// Adds `Invalid value: STRUCT: text`.
-    pub fn invalid_struct(&self, form: &'static GoStruct, text: &str, out: &mut Causes) {
-        self.report("FieldValueInvalid", format_args!("Invalid value: {}: {text}", Quoted(self.value, form)), out);
+    pub fn invalid_struct(&self, layout: &'static GoStruct, text: &str, out: &mut Causes) {
+        self.report(
+            "FieldValueInvalid",
+            format_args!("Invalid value: {}: {text}", StructDisplay(self.value, layout)),
+            out,
+        );
     }
     /// Adds `Invalid value: [STRUCT, ...]: text` for a list of structs.
-    pub fn invalid_structs(&self, form: &'static GoStruct, text: &str, out: &mut Causes) {
-        self.report("FieldValueInvalid", format_args!("Invalid value: {}: {text}", QuotedList(self.value, form)), out);
+    pub fn invalid_structs(&self, layout: &'static GoStruct, text: &str, out: &mut Causes) {
+        self.report(
+            "FieldValueInvalid",
+            format_args!("Invalid value: {}: {text}", StructListDisplay(self.value, layout)),
+            out,
+        );
     }
     /// Adds `Duplicate value: STRUCT`.
-    pub fn duplicate_struct(&self, form: &'static GoStruct, out: &mut Causes) {
-        self.report("FieldValueDuplicate", format_args!("Duplicate value: {}", Quoted(self.value, form)), out);
+    pub fn duplicate_struct(&self, layout: &'static GoStruct, out: &mut Causes) {
+        self.report("FieldValueDuplicate", format_args!("Duplicate value: {}", StructDisplay(self.value, layout)), out);
     }
     /// Adds `Unsupported value: STRUCT: supported values: "a", "b"`.
-    pub fn unsupported_struct(&self, form: &'static GoStruct, supported: [&str; 2], out: &mut Causes) {
+    pub fn unsupported_struct(&self, layout: &'static GoStruct, supported: [&str; 2], out: &mut Causes) {
         let [a, b] = supported;
-        let shown = Quoted(self.value, form);
-        let message = format_args!("Unsupported value: {shown}: supported values: {a:?}, {b:?}");
+        let value = StructDisplay(self.value, layout);
+        let message = format_args!("Unsupported value: {value}: supported values: {a:?}, {b:?}");
         self.report("FieldValueNotSupported", message, out);
     }
 }
 
 /// Prints a value as a struct.
-struct Quoted<'v>(&'v Value, &'static GoStruct);
+struct StructDisplay<'v>(&'v Value, &'static GoStruct);
 
-impl Display for Quoted<'_> {
+impl Display for StructDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (json, go, ty)) in self.1.0.iter().enumerate() {
             write!(f, "{}\"{go}\":", if index == 0 { '{' } else { ',' })?;
             let value = self.0.get(json).unwrap_or(&NULL);
             match ty {
-                GoType::Struct(form) => Quoted(value, form).fmt(f)?,
+                GoType::Struct(layout) => StructDisplay(value, layout).fmt(f)?,
                 GoType::Text if value.is_null() => f.write_str("\"\"")?,
                 GoType::Number if value.is_null() => f.write_char('0')?,
-                GoType::Pointer(form) if !value.is_null() => Quoted(value, form).fmt(f)?,
-                GoType::List(form) => QuotedList(value, form).fmt(f)?,
+                GoType::Pointer(layout) if !value.is_null() => StructDisplay(value, layout).fmt(f)?,
+                GoType::List(layout) => StructListDisplay(value, layout).fmt(f)?,
                 _ => write!(f, "{value}")?,
             }
         }
@@ -72,12 +80,12 @@ impl Display for Quoted<'_> {
 }
 
 /// Prints a value as a list of structs.
-struct QuotedList<'v>(&'v Value, &'static GoStruct);
+struct StructListDisplay<'v>(&'v Value, &'static GoStruct);
 
-impl Display for QuotedList<'_> {
+impl Display for StructListDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(items) = self.0.as_array() else { return f.write_str("null") };
-        let items: Vec<String> = items.iter().map(|item| Quoted(item, self.1).to_string()).collect();
+        let items: Vec<String> = items.iter().map(|item| StructDisplay(item, self.1).to_string()).collect();
         write!(f, "[{}]", items.join(","))
     }
 }
@@ -88,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn structs_are_quoted_with_all_fields() {
+    fn structs_are_printed_with_all_fields() {
         const INNER: GoStruct = GoStruct(&[("count", "Count", GoType::Number)]);
         const OUTER: GoStruct = GoStruct(&[
             ("name", "Name", GoType::Text),
@@ -98,10 +106,10 @@ mod tests {
             ("keys", "Keys", GoType::Nullable),
         ]);
         let empty = r#"{"Name":"","One":{"Count":0},"Other":null,"Rules":null,"Keys":null}"#;
-        assert_eq!(Quoted(&json!({}), &OUTER).to_string(), empty);
+        assert_eq!(StructDisplay(&json!({}), &OUTER).to_string(), empty);
         let full = json!({"name": "a", "one": {"count": 1}, "other": {}, "rules": [{"count": 2}, {}], "keys": ["k"]});
         let expected =
             r#"{"Name":"a","One":{"Count":1},"Other":{"Count":0},"Rules":[{"Count":2},{"Count":0}],"Keys":["k"]}"#;
-        assert_eq!(Quoted(&full, &OUTER).to_string(), expected);
+        assert_eq!(StructDisplay(&full, &OUTER).to_string(), expected);
     }
 }

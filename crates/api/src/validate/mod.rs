@@ -57,13 +57,13 @@ pub fn metadata(ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut C
 /// Returns the warnings for an accepted object: those of its kind, and those for its pod template.
 pub fn warnings(ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
     let strategy = &ctx.def.strategy;
-    let mut all = strategy.warnings(ctx, obj, old);
+    let mut messages = strategy.warnings(ctx, obj, old);
     let template = ctx.def.pod_template.and_then(|pointer| Some((pointer, obj.pointer(pointer)?)));
     if let Some((pointer, template)) = template
         && old.is_none_or(|old| strategy.spec_changed(obj, old))
     {
         let path = pointer.trim_start_matches('/').replace('/', ".");
-        all.extend(pod_warnings(template).iter().map(|text| format!("{path}.{text}")));
+        messages.extend(pod_warnings(template).iter().map(|text| format!("{path}.{text}")));
     }
-    all
+    messages
 }

@@ -10,7 +10,7 @@ pub(super) fn mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut
     let (mounts, devices) = (container.field("volumeMounts"), container.field("volumeDevices"));
     let context = container.field("securityContext");
     let privileged = context.field("privileged").flag();
-    let (device_names, device_paths) = (texts(&devices, "name"), texts(&devices, "devicePath"));
+    let (device_names, device_paths) = (field_values(&devices, "name"), field_values(&devices, "devicePath"));
     let mut paths = HashSet::new();
     for mount in mounts.items() {
         let (name, path) = (mount.field("name").or_empty(), mount.field("mountPath").or_empty());
@@ -28,46 +28,46 @@ pub(super) fn mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut
         if device_paths.contains(path.text()) {
             path.invalid("must not already exist as a path in volumeDevices", out);
         }
-        mount_options(&mounts, &mount, privileged, out);
+        validate_mount_options(&mounts, &mount, privileged, out);
     }
     if !devices.is_empty() {
-        block_devices(&devices, &mounts, volumes, out);
+        validate_block_devices(&devices, &mounts, volumes, out);
     }
 }
 
 /// Returns the texts that a field has in the items of a list.
-fn texts<'v>(list: &Field<'_, 'v>, key: &str) -> HashSet<&'v str> {
+fn field_values<'v>(list: &Field<'_, 'v>, key: &str) -> HashSet<&'v str> {
     list.items().map(|item| item.field(key).text()).collect()
 }
 
 /// Validates the optional fields of a mount. Kubernetes reports most of them with the path of the list.
-fn mount_options(mounts: &Field<'_, '_>, mount: &Field<'_, '_>, privileged: bool, out: &mut Causes) {
+fn validate_mount_options(mounts: &Field<'_, '_>, mount: &Field<'_, '_>, privileged: bool, out: &mut Causes) {
     let option = |key| (mount.field(key), mounts.field(key));
-    let ((path, path_place), (expression, expression_place)) = (option("subPath"), option("subPathExpr"));
-    validate_descending_path(&path_place.with_value(path.value), out);
+    let ((path, reported_path), (expression, reported_expression)) = (option("subPath"), option("subPathExpr"));
+    validate_descending_path(&reported_path.with_value(path.value), out);
     if path.is_set() && expression.is_set() {
         expression.invalid("subPathExpr and subPath are mutually exclusive", out);
     }
-    validate_descending_path(&expression_place.with_value(expression.value), out);
-    let (propagation, place) = option("mountPropagation");
-    place.with_value(propagation.value).optional_one_of(&["Bidirectional", "HostToContainer", "None"], out);
+    validate_descending_path(&reported_expression.with_value(expression.value), out);
+    let (propagation, reported_field) = option("mountPropagation");
+    reported_field.with_value(propagation.value).optional_one_of(&["Bidirectional", "HostToContainer", "None"], out);
     if propagation.text() == "Bidirectional" && !privileged {
-        place.forbidden("Bidirectional mount propagation is available only to privileged containers", out);
+        reported_field.forbidden("Bidirectional mount propagation is available only to privileged containers", out);
     }
-    let (recursive, place) = option("recursiveReadOnly");
-    place.with_value(recursive.value).optional_one_of(&["Disabled", "Enabled", "IfPossible"], out);
+    let (recursive, reported_field) = option("recursiveReadOnly");
+    reported_field.with_value(recursive.value).optional_one_of(&["Disabled", "Enabled", "IfPossible"], out);
     if matches!(recursive.text(), "Enabled" | "IfPossible") {
         if !mount.field("readOnly").flag() {
-            place.forbidden("may only be specified when readOnly is true", out);
+            reported_field.forbidden("may only be specified when readOnly is true", out);
         }
         if propagation.is_set() && propagation.text() != "None" {
-            place.forbidden("may only be specified when mountPropagation is None or not specified", out);
+            reported_field.forbidden("may only be specified when mountPropagation is None or not specified", out);
         }
     }
 }
 
-fn block_devices(devices: &Field<'_, '_>, mounts: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut Causes) {
-    let (mount_names, mount_paths) = (texts(mounts, "name"), texts(mounts, "mountPath"));
+fn validate_block_devices(devices: &Field<'_, '_>, mounts: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut Causes) {
+    let (mount_names, mount_paths) = (field_values(mounts, "name"), field_values(mounts, "mountPath"));
     let (mut names, mut paths) = (HashSet::new(), HashSet::new());
     for device in devices.items() {
         let (name, path) = (device.field("name").or_empty(), device.field("devicePath").or_empty());
@@ -86,9 +86,9 @@ fn block_devices(devices: &Field<'_, '_>, mounts: &Field<'_, '_>, volumes: &Volu
         if paths.contains(path.text()) {
             path.invalid("must be unique", out);
         }
-        let mut steps_back = Causes::new();
-        validate_no_backsteps(&path, &mut steps_back);
-        if steps_back.is_empty() {
+        let mut backstep_errors = Causes::new();
+        validate_no_backsteps(&path, &mut backstep_errors);
+        if backstep_errors.is_empty() {
             paths.insert(path.text());
         } else {
             path.invalid("can not contain backsteps ('..')", out);

@@ -20,18 +20,18 @@ pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     if !claims.is_empty() {
         claims.forbidden("claims may not be set for Resources at pod-level", out);
     }
-    resource_requirements(&resources, resource_entry, out);
+    resource_requirements(&resources, validate_resource_entry, out);
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
-    at_least_aggregate(&requests, &containers_resources(spec.value, "requests"), "requests", out);
+    validate_covers_containers(&requests, &containers_resources(spec.value, "requests"), "requests", out);
     // The sum of other limits may exceed the pod's limit, because the containers may not need them at the same
     // time.
-    let mut fixed = containers_resources(spec.value, "limits");
-    fixed.retain(|name, _| is_hugepages(name));
-    at_least_aggregate(&limits, &fixed, "limits", out);
-    container_limits(&resources, &spec.field("containers"), out);
+    let mut hugepage_limits = containers_resources(spec.value, "limits");
+    hugepage_limits.retain(|name, _| is_hugepages(name));
+    validate_covers_containers(&limits, &hugepage_limits, "limits", out);
+    validate_container_limits(&resources, &spec.field("containers"), out);
 }
 
-fn resource_entry(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
+fn validate_resource_entry(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     if !matches!(name, "cpu" | "memory") && !is_hugepages(name) {
         entry.with_value(&Value::from(name)).unsupported(&["cpu", "hugepages-", "memory"], out);
     }
@@ -39,25 +39,27 @@ fn resource_entry(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
 }
 
 /// Checks that the sum of the containers' resources does not exceed those of the pod.
-fn at_least_aggregate(list: &Field<'_, '_>, needed: &ResourceList, what: &str, out: &mut Causes) {
-    for (name, sum) in needed {
+fn validate_covers_containers(list: &Field<'_, '_>, container_sums: &ResourceList, list_name: &str, out: &mut Causes) {
+    for (name, sum) in container_sums {
         let entry = list.entry(name);
-        if quantity(&entry).is_some_and(|has| has < *sum) {
-            entry.invalid(&format!("must be greater than or equal to aggregate container {what} of {sum}"), out);
+        if quantity(&entry).is_some_and(|amount| amount < *sum) {
+            entry.invalid(&format!("must be greater than or equal to aggregate container {list_name} of {sum}"), out);
         }
     }
 }
 
 /// Checks that no container's limit exceeds that of the pod.
-fn container_limits(resources: &Field<'_, '_>, containers: &Field<'_, '_>, out: &mut Causes) {
+fn validate_container_limits(resources: &Field<'_, '_>, containers: &Field<'_, '_>, out: &mut Causes) {
     let limits = resources.field("limits");
     // Kubernetes reports the path `spec.resources.containers[0][cpu].limits`, which does not exist.
-    let told = resources.field("containers");
-    for container in told.with_value(containers.value).items() {
+    let reported_path = resources.field("containers");
+    for container in reported_path.with_value(containers.value).items() {
         for (name, limit) in container.field("resources").field("limits").entries() {
-            let most = quantity(&limits.entry(name));
-            if let Some(most) = most.filter(|most| quantity(&limit).is_some_and(|own| own > *most)) {
-                let text = format!("must be less than or equal to pod limits of {most}");
+            let pod_limit = quantity(&limits.entry(name));
+            if let Some(pod_limit) =
+                pod_limit.filter(|pod_limit| quantity(&limit).is_some_and(|amount| amount > *pod_limit))
+            {
+                let text = format!("must be less than or equal to pod limits of {pod_limit}");
                 container.entry(name).field("limits").invalid_value(limit.value, &text, out);
             }
         }

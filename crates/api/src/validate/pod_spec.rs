@@ -37,23 +37,23 @@ pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates the spec of a pod or template in Kubernetes' order.
 pub(super) fn pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
-    containers(spec, is_pod, out);
+    validate_containers(spec, is_pod, out);
     pod_resources(spec, out);
-    host_network_ports(spec, is_pod, out);
+    validate_host_network_ports(spec, is_pod, out);
     spec.field("restartPolicy").one_of(&["Always", "OnFailure", "Never"], out);
     spec.field("dnsPolicy").one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], out);
     meta::labels(&spec.field("nodeSelector"), out);
     security::pod(spec, out);
     scheduling::affinity(&spec.field("affinity"), out);
-    dns(spec, out);
+    validate_dns(spec, out);
     for gate in spec.field("readinessGates").items() {
         let condition = gate.field("conditionType");
         condition.invalid_each(names::qualified_name(condition.text()), out);
     }
-    scheduling_gates(&spec.field("schedulingGates"), out);
+    validate_scheduling_gates(&spec.field("schedulingGates"), out);
     scheduling::topology_spread_constraints(&spec.field("topologySpreadConstraints"), out);
     security::user_namespace(spec, out);
-    hostname_override(spec, out);
+    validate_hostname_override(spec, out);
     spec.field("serviceAccountName").valid_if_present(names::subdomain, out);
     spec.field("nodeName").valid_if_present(names::subdomain, out);
     spec.field("activeDeadlineSeconds").in_range(1..=DEADLINE_MAX, out);
@@ -61,7 +61,7 @@ pub(super) fn pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
         spec.field(key).valid_if_present(names::label, out);
     }
     scheduling::tolerations(&spec.field("tolerations"), out);
-    aliases(&spec.field("hostAliases"), out);
+    validate_host_aliases(&spec.field("hostAliases"), out);
     // schedulerName may have any value.
     for key in ["priorityClassName", "runtimeClassName"] {
         spec.field(key).valid_if_present(names::subdomain, out);
@@ -72,7 +72,7 @@ pub(super) fn pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     env::env_file_volumes(spec, out);
 }
 
-fn containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
+fn validate_containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     let (volume_list, claim_list) = (spec.field("volumes"), spec.field("resourceClaims"));
     let context = PodContext {
         volumes: volumes::volumes(&volume_list, is_pod, out),
@@ -97,7 +97,7 @@ fn containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
 }
 
 /// On the host's network a container's port is the host's. Templates may leave the latter out.
-fn host_network_ports(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
+fn validate_host_network_ports(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     if !spec.field("hostNetwork").flag() {
         return;
     }
@@ -112,7 +112,7 @@ fn host_network_ports(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     }
 }
 
-fn dns(spec: &Field<'_, '_>, out: &mut Causes) {
+fn validate_dns(spec: &Field<'_, '_>, out: &mut Causes) {
     let config = spec.field("dnsConfig");
     let (servers, searches) = (config.field("nameservers"), config.field("searches"));
     if spec.field("dnsPolicy").text() == "None" {
@@ -145,7 +145,7 @@ fn dns(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn aliases(aliases: &Field<'_, '_>, out: &mut Causes) {
+fn validate_host_aliases(aliases: &Field<'_, '_>, out: &mut Causes) {
     for alias in aliases.items() {
         validate_ip(&alias.field("ip"), out);
         for hostname in alias.field("hostnames").items() {
@@ -154,7 +154,7 @@ fn aliases(aliases: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn hostname_override(spec: &Field<'_, '_>, out: &mut Causes) {
+fn validate_hostname_override(spec: &Field<'_, '_>, out: &mut Causes) {
     let hostname = spec.field("hostnameOverride");
     if hostname.is_present() {
         for key in ["setHostnameAsFQDN", "hostNetwork"].iter().filter(|key| spec.field(key).flag()) {
@@ -167,13 +167,13 @@ fn hostname_override(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn scheduling_gates(gates: &Field<'_, '_>, out: &mut Causes) {
+fn validate_scheduling_gates(gates: &Field<'_, '_>, out: &mut Causes) {
     let mut seen = Unique::default();
     for gate in gates.items() {
         let name = gate.field("name");
         // Kubernetes reports the path of the gate, not that of its name.
-        let place = gate.with_value(name.value);
-        place.invalid_each(names::qualified_name(name.text()), out);
-        seen.check(&place, out);
+        let reported_field = gate.with_value(name.value);
+        reported_field.invalid_each(names::qualified_name(name.text()), out);
+        seen.check(&reported_field, out);
     }
 }

@@ -26,39 +26,39 @@ pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
             image_without_blanks(&c, out);
         }
     }
-    let before = out.len();
-    deadline(&new.field("activeDeadlineSeconds"), &old.field("activeDeadlineSeconds"), out);
-    if out.len() > before && new.field("activeDeadlineSeconds").is_present() {
+    let errors_before = out.len();
+    validate_deadline_update(&new.field("activeDeadlineSeconds"), &old.field("activeDeadlineSeconds"), out);
+    if out.len() > errors_before && new.field("activeDeadlineSeconds").is_present() {
         return;
     }
     tolerations(&new.field("tolerations"), &old.field("tolerations"), out);
-    scheduling_gates(&new.field("schedulingGates"), &old.field("schedulingGates"), out);
+    validate_scheduling_gates_update(&new.field("schedulingGates"), &old.field("schedulingGates"), out);
     // Restores the fields that may change. The rest must be equal.
-    let mut rest = new.value.clone();
+    let mut restored_spec = new.value.clone();
     for key in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
-        tree::copy(&mut rest, old.value, key);
+        tree::copy(&mut restored_spec, old.value, key);
     }
     if old.field("terminationGracePeriodSeconds").int().is_some_and(|s| s < 0)
         && new.field("terminationGracePeriodSeconds").int() == Some(1)
     {
-        tree::copy(&mut rest, old.value, "terminationGracePeriodSeconds");
+        tree::copy(&mut restored_spec, old.value, "terminationGracePeriodSeconds");
     }
     for list in ["containers", "initContainers"] {
-        restore_each(&mut rest, old.value, list, "image");
+        restore_each(&mut restored_spec, old.value, list, "image");
     }
     if !old.field("schedulingGates").is_empty() {
-        node_selector(&new.field("nodeSelector"), &old.field("nodeSelector"), out);
-        tree::copy(&mut rest, old.value, "nodeSelector");
-        node_affinity(new, old, out);
-        restore_node_affinity(&mut rest, old.value);
+        validate_node_selector_update(&new.field("nodeSelector"), &old.field("nodeSelector"), out);
+        tree::copy(&mut restored_spec, old.value, "nodeSelector");
+        validate_node_affinity_update(new, old, out);
+        restore_node_affinity(&mut restored_spec, old.value);
     }
-    if rest != *old.value {
-        new.forbidden(&format!("{IMMUTABLE_MESSAGE}\n{}", difference(&rest, old.value)), out);
+    if restored_spec != *old.value {
+        new.forbidden(&format!("{IMMUTABLE_MESSAGE}\n{}", difference(&restored_spec, old.value)), out);
     }
 }
 
 /// The node selector of a gated pod may only get more labels.
-fn node_selector(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+fn validate_node_selector_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if old.entries().any(|(label, value)| new.entry(label).value != value.value) {
         new.invalid("only additions to spec.nodeSelector are allowed (no mutations or deletions)", out);
     }
@@ -75,7 +75,7 @@ const REQUIREMENT: GoStruct = GoStruct(&[
 ]);
 
 /// The terms of a gated pod's required node affinity may only get more requirements.
-fn node_affinity(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let old =
         tree::list(old.value, "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
     if old.is_empty() {
@@ -105,24 +105,26 @@ fn node_affinity(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Restores the old node affinity. That of pods must stay, because it depends on the labels of the new pod.
-fn restore_node_affinity(rest: &mut Value, old: &Value) {
-    let before = tree::at(old, "affinity.nodeAffinity");
-    match (rest.get_mut("affinity"), before) {
+fn restore_node_affinity(spec: &mut Value, old: &Value) {
+    let old_node_affinity = tree::at(old, "affinity.nodeAffinity");
+    match (spec.get_mut("affinity"), old_node_affinity) {
         (Some(affinity), _) => {
             tree::copy(affinity, old.get("affinity").unwrap_or(&tree::NULL), "nodeAffinity");
             if old.get("affinity").is_none() && affinity.as_object().is_some_and(serde_json::Map::is_empty) {
-                tree::remove(rest, "affinity");
+                tree::remove(spec, "affinity");
             }
         }
-        (None, Some(before)) => tree::set_if_absent(rest, "affinity", json!({ "nodeAffinity": before })),
+        (None, Some(old_node_affinity)) => {
+            tree::set_if_absent(spec, "affinity", json!({ "nodeAffinity": old_node_affinity }))
+        }
         (None, None) => {}
     }
 }
 
 /// Restores the old value of a key in each item of a list, if both lists have the same length.
-fn restore_each(rest: &mut Value, old: &Value, list: &str, key: &str) {
+fn restore_each(spec: &mut Value, old: &Value, list: &str, key: &str) {
     let old = tree::list(old, list);
-    if let Some(Value::Array(items)) = rest.get_mut(list)
+    if let Some(Value::Array(items)) = spec.get_mut(list)
         && items.len() == old.len()
     {
         items.iter_mut().zip(old).for_each(|(item, old)| tree::copy(item, old, key));
@@ -147,7 +149,7 @@ fn difference(new: &Value, old: &Value) -> String {
     text
 }
 
-fn deadline(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+fn validate_deadline_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     match (new.int(), old.int()) {
         (Some(n), Some(o)) if n > o => new.invalid("must be less than or equal to previous value", out),
         (None, Some(_)) => new.invalid("must not update from a positive integer to nil value", out),
@@ -165,18 +167,18 @@ fn tolerations(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
         tree::remove(&mut t, "tolerationSeconds");
         t
     };
-    let kept: HashSet<Value> = new.items().map(identity).collect();
-    if !old.items().map(identity).all(|t| kept.contains(&t)) {
+    let new_tolerations: HashSet<Value> = new.items().map(identity).collect();
+    if !old.items().map(identity).all(|t| new_tolerations.contains(&t)) {
         return new.forbidden("existing toleration can not be modified except its tolerationSeconds", out);
     }
     scheduling::tolerations(new, out);
 }
 
 /// Gates may be removed, but not added.
-fn scheduling_gates(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+fn validate_scheduling_gates_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let name = |g: &Field<'_, '_>| g.field("name").text().to_owned();
-    let before: HashSet<String> = old.items().map(|g| name(&g)).collect();
-    for gate in new.items().filter(|g| !before.contains(&name(g))) {
+    let old_names: HashSet<String> = old.items().map(|g| name(&g)).collect();
+    for gate in new.items().filter(|g| !old_names.contains(&name(g))) {
         let text = format!("only deletion is allowed, but found new scheduling gate '{}'", name(&gate));
         gate.field("name").forbidden(&text, out);
     }
@@ -184,15 +186,15 @@ fn scheduling_gates(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) 
 
 /// Validates an update of `ephemeralcontainers`. Containers may be added, but not changed or removed.
 pub fn pod_ephemeral_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
-    let (list, before) = (new.field("ephemeralContainers"), old.field("ephemeralContainers"));
-    let now: HashMap<&str, Field<'_, '_>> = list.items().map(|c| (tree::text(c.value, "name"), c)).collect();
-    for o in before.items() {
-        let name = tree::text(o.value, "name");
-        match now.get(name) {
+    let (list, old_list) = (new.field("ephemeralContainers"), old.field("ephemeralContainers"));
+    let new_by_name: HashMap<&str, Field<'_, '_>> = list.items().map(|c| (tree::text(c.value, "name"), c)).collect();
+    for old_container in old_list.items() {
+        let name = tree::text(old_container.value, "name");
+        match new_by_name.get(name) {
             None => list.forbidden(&format!("existing ephemeral containers \"{name}\" may not be removed\n"), out),
-            Some(c) if c.value != o.value => {
+            Some(c) if c.value != old_container.value => {
                 let text = format!("existing ephemeral containers \"{name}\" may not be changed\n");
-                list.forbidden(&format!("{text}{}", difference(c.value, o.value)), out);
+                list.forbidden(&format!("{text}{}", difference(c.value, old_container.value)), out);
             }
             Some(_) => {}
         }
@@ -205,72 +207,72 @@ const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 /// Validates an update of `resize`. It may only change CPU and memory of the pod and its containers. Existing
 /// values may be changed, but not removed.
 pub fn pod_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
-    pod_level_resize(new, old, out);
-    let known = out.len();
+    validate_pod_level_resize(new, old, out);
+    let errors_before = out.len();
     for list in ["containers", "initContainers"] {
-        same_containers(&new.field(list), &old.field(list), list, out);
+        require_same_containers(&new.field(list), &old.field(list), list, out);
     }
-    if out.len() > known {
+    if out.len() > errors_before {
         return;
     }
     for list in ["initContainers", "containers"] {
-        let (containers, before) = (new.field(list), old.field(list));
-        for (c, was) in containers.items().zip(before.items()) {
-            resources_not_removed(&c.field("resources"), &was.field("resources"), "resource", out);
+        let (containers, old_containers) = (new.field(list), old.field(list));
+        for (c, old_container) in containers.items().zip(old_containers.items()) {
+            validate_resources_not_removed(&c.field("resources"), &old_container.field("resources"), "resource", out);
         }
     }
     for list in ["containers", "initContainers"] {
-        let (containers, before) = (new.field(list), old.field(list));
-        for (c, was) in containers.items().zip(before.items()) {
-            if c.value == was.value || without_resizable(c.value) == without_resizable(was.value) {
+        let (containers, old_containers) = (new.field(list), old.field(list));
+        for (c, old_container) in containers.items().zip(old_containers.items()) {
+            if c.value == old_container.value || without_resizable(c.value) == without_resizable(old_container.value) {
                 continue;
             }
             let is_sidecar = list == "initContainers" && c.field("restartPolicy").text() == "Always";
-            let of = if is_sidecar { " for sidecar containers" } else { "" };
-            new.forbidden(&format!("only cpu and memory resources{of} are mutable"), out);
+            let qualifier = if is_sidecar { " for sidecar containers" } else { "" };
+            new.forbidden(&format!("only cpu and memory resources{qualifier} are mutable"), out);
         }
     }
-    let rest = |spec: &Value| {
+    let other_fields = |spec: &Value| {
         let mut spec = spec.clone();
         ["containers", "initContainers", "resources"].iter().for_each(|key| drop(tree::remove(&mut spec, key)));
         spec
     };
-    if out.is_empty() && rest(new.value) != rest(old.value) {
+    if out.is_empty() && other_fields(new.value) != other_fields(old.value) {
         new.forbidden("only cpu and memory resources are mutable", out);
     }
 }
 
 /// Validates a change of the pod-level resources. They may also be added to a pod without them.
-fn pod_level_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
-    let (resources, before) = (new.field("resources"), old.field("resources"));
-    if before.is_present() && !resources.is_present() {
+fn validate_pod_level_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+    let (resources, old_resources) = (new.field("resources"), old.field("resources"));
+    if old_resources.is_present() && !resources.is_present() {
         return resources.forbidden("pod-level resources cannot be removed", out);
     }
-    resources_not_removed(&resources, &before, "pod-level resource", out);
-    let immutable = |resources: &Field<'_, '_>| without_resizable(&json!({ "resources": resources.value }));
-    if immutable(&resources) != immutable(&before) {
+    validate_resources_not_removed(&resources, &old_resources, "pod-level resource", out);
+    let immutable_part = |resources: &Field<'_, '_>| without_resizable(&json!({ "resources": resources.value }));
+    if immutable_part(&resources) != immutable_part(&old_resources) {
         new.forbidden("only cpu and memory resources are mutable at pod-level", out);
     }
 }
 
 /// Requires the same containers in the same order.
-fn same_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, what: &str, out: &mut Causes) {
+fn require_same_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, list_name: &str, out: &mut Causes) {
     if new.len() != old.len() {
-        return new.forbidden(&format!("{what} may not be added or removed on resize"), out);
+        return new.forbidden(&format!("{list_name} may not be added or removed on resize"), out);
     }
-    for (c, was) in new.items().zip(old.items()) {
-        if c.field("name").value != was.field("name").value {
-            c.field("name").forbidden(&format!("{what} may not be renamed or reordered on resize"), out);
+    for (c, old_container) in new.items().zip(old.items()) {
+        if c.field("name").value != old_container.field("name").value {
+            c.field("name").forbidden(&format!("{list_name} may not be renamed or reordered on resize"), out);
         }
     }
 }
 
-/// Limits and requests may be changed and added, but not removed. `what` begins the message.
-fn resources_not_removed(new: &Field<'_, '_>, old: &Field<'_, '_>, what: &str, out: &mut Causes) {
+/// Limits and requests may be changed and added, but not removed. `subject` begins the message.
+fn validate_resources_not_removed(new: &Field<'_, '_>, old: &Field<'_, '_>, subject: &str, out: &mut Causes) {
     for list in ["requests", "limits"] {
-        let (now, before) = (new.field(list), old.field(list));
-        if before.entries().any(|(name, _)| !now.entry(name).is_present()) {
-            now.forbidden(&format!("{what} {list} cannot be removed"), out);
+        let (new_list, old_list) = (new.field(list), old.field(list));
+        if old_list.entries().any(|(name, _)| !new_list.entry(name).is_present()) {
+            new_list.forbidden(&format!("{subject} {list} cannot be removed"), out);
         }
     }
 }

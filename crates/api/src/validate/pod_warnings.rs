@@ -8,7 +8,7 @@ use std::collections::HashSet;
 /// Deprecated keys and their warnings.
 type DeprecatedKeys = [(&'static str, &'static str)];
 
-const NODE_LABELS: &DeprecatedKeys = &[
+const DEPRECATED_NODE_LABELS: &DeprecatedKeys = &[
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     ("beta.kubernetes.io/os", "deprecated since v1.14; use \"kubernetes.io/os\" instead"),
     (
@@ -21,7 +21,7 @@ const NODE_LABELS: &DeprecatedKeys = &[
     ("scheduler.alpha.kubernetes.io/preferAvoidPods", "deprecated since v1.22; use Taints and Tolerations instead"),
     ("node-role.kubernetes.io/master", "use \"node-role.kubernetes.io/control-plane\" instead"),
 ];
-const ANNOTATIONS: &DeprecatedKeys = &[
+const DEPRECATED_ANNOTATIONS: &DeprecatedKeys = &[
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "non-functional in v1.16+; use the \"priorityClassName\" field instead",
@@ -30,7 +30,7 @@ const ANNOTATIONS: &DeprecatedKeys = &[
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
 /// Kubernetes' warnings, and the CSI drivers that replace the removed types.
-const VOLUMES: &DeprecatedKeys = &[
+const DEPRECATED_VOLUME_TYPES: &DeprecatedKeys = &[
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
     ("scaleIO", "deprecated in v1.16, non-functional in v1.22+; use the CSI driver csi-vxflexos.dellemc.com instead"),
@@ -60,15 +60,15 @@ pub fn pod_warnings(pod: &Value) -> Vec<String> {
     let (metadata, spec) = (root.field("metadata"), root.field("spec"));
     let annotations = metadata.field("annotations");
     let mut out = Vec::new();
-    warn_deprecated_keys(&spec.field("nodeSelector"), NODE_LABELS, &mut out);
-    node_affinity(&spec, &mut out);
+    warn_deprecated_keys(&spec.field("nodeSelector"), DEPRECATED_NODE_LABELS, &mut out);
+    check_node_affinity(&spec, &mut out);
     for constraint in spec.field("topologySpreadConstraints").items() {
-        node_label(&constraint.field("topologyKey"), &mut out);
-        selector(&constraint.field("labelSelector"), &mut out);
+        warn_deprecated_node_label(&constraint.field("topologyKey"), &mut out);
+        warn_null_selector(&constraint.field("labelSelector"), &mut out);
     }
-    warn_deprecated_keys(&annotations, ANNOTATIONS, &mut out);
+    warn_deprecated_keys(&annotations, DEPRECATED_ANNOTATIONS, &mut out);
     for volume in spec.field("volumes").items() {
-        for (key, text) in VOLUMES.iter().filter(|(key, _)| volume.field(key).is_present()) {
+        for (key, text) in DEPRECATED_VOLUME_TYPES.iter().filter(|(key, _)| volume.field(key).is_present()) {
             warn(&volume.field(key), text, &mut out);
         }
     }
@@ -78,56 +78,59 @@ pub fn pod_warnings(pod: &Value) -> Vec<String> {
         warn(&secret.field("name"), "invalid empty name \"\"", &mut out);
     }
     warn_fractional_bytes(&spec.field("overhead"), &mut out);
-    seccomp(&spec, &annotations.entry(POD_SECCOMP), &mut out);
+    warn_seccomp_annotation(&spec, &annotations.entry(POD_SECCOMP), &mut out);
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for c in spec.field(list).items() {
-            container(&c, &annotations, &mut out);
+            check_container(&c, &annotations, &mut out);
         }
     }
-    pod_affinity(&spec, &mut out);
+    check_pod_affinity(&spec, &mut out);
     out
 }
 
-fn warn(place: &Field<'_, '_>, text: &str, out: &mut Vec<String>) {
-    out.push(format!("{place}: {text}"));
+fn warn(field: &Field<'_, '_>, text: &str, out: &mut Vec<String>) {
+    out.push(format!("{field}: {text}"));
 }
 
 /// Warns of deprecated keys in a map.
 fn warn_deprecated_keys(map: &Field<'_, '_>, list: &DeprecatedKeys, out: &mut Vec<String>) {
     for (key, entry) in map.entries() {
-        if let Some((_, text)) = list.iter().find(|(outdated, _)| *outdated == key) {
+        if let Some((_, text)) = list.iter().find(|(deprecated_key, _)| *deprecated_key == key) {
             warn(&entry, text, out);
         }
     }
 }
 
 /// Warns if a field refers to a deprecated node label.
-fn node_label(field: &Field<'_, '_>, out: &mut Vec<String>) {
-    if let Some((label, text)) = NODE_LABELS.iter().find(|(label, _)| *label == field.text()) {
+fn warn_deprecated_node_label(field: &Field<'_, '_>, out: &mut Vec<String>) {
+    if let Some((label, text)) = DEPRECATED_NODE_LABELS.iter().find(|(label, _)| *label == field.text()) {
         warn(field, &format!("{label} is {text}"), out);
     }
 }
 
-fn node_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
+fn check_node_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
     let affinity = spec.field("affinity");
     let affinity = affinity.field("nodeAffinity");
     let mut term = |term: &Field<'_, '_>| {
-        term.field("matchExpressions").items().for_each(|e| node_label(&e.field("key"), out));
+        term.field("matchExpressions").items().for_each(|e| warn_deprecated_node_label(&e.field("key"), out));
     };
     affinity.field(REQUIRED).field("nodeSelectorTerms").items().for_each(|t| term(&t));
     affinity.field(PREFERRED).items().for_each(|p| term(&p.field("preference")));
 }
 
-fn pod_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
+fn check_pod_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
     let affinity = spec.field("affinity");
     for kind in ["podAffinity", "podAntiAffinity"] {
         let terms = affinity.field(kind);
-        terms.field(REQUIRED).items().for_each(|t| selector(&t.field("labelSelector"), out));
-        terms.field(PREFERRED).items().for_each(|p| selector(&p.field("podAffinityTerm").field("labelSelector"), out));
+        terms.field(REQUIRED).items().for_each(|t| warn_null_selector(&t.field("labelSelector"), out));
+        terms
+            .field(PREFERRED)
+            .items()
+            .for_each(|p| warn_null_selector(&p.field("podAffinityTerm").field("labelSelector"), out));
     }
 }
 
-fn selector(selector: &Field<'_, '_>, out: &mut Vec<String>) {
+fn warn_null_selector(selector: &Field<'_, '_>, out: &mut Vec<String>) {
     if !selector.is_present() {
         warn(selector, "a null labelSelector results in matching no pod", out);
     }
@@ -155,15 +158,15 @@ fn warn_fractional_bytes(resources: &Field<'_, '_>, out: &mut Vec<String>) {
 }
 
 /// Warns of an annotation without effect, unless the field that replaced it is set too.
-fn seccomp(holder: &Field<'_, '_>, annotation: &Field<'_, '_>, out: &mut Vec<String>) {
-    if annotation.is_present() && !holder.field("securityContext").field("seccompProfile").is_present() {
+fn warn_seccomp_annotation(pod_or_container: &Field<'_, '_>, annotation: &Field<'_, '_>, out: &mut Vec<String>) {
+    if annotation.is_present() && !pod_or_container.field("securityContext").field("seccompProfile").is_present() {
         warn(annotation, "non-functional in v1.27+; use the \"seccompProfile\" field instead", out);
     }
 }
 
-fn container(c: &Field<'_, '_>, annotations: &Field<'_, '_>, out: &mut Vec<String>) {
+fn check_container(c: &Field<'_, '_>, annotations: &Field<'_, '_>, out: &mut Vec<String>) {
     let annotation = format!("{CONTAINER_SECCOMP}{}", c.field("name").text());
-    seccomp(c, &annotations.entry(&annotation), out);
+    warn_seccomp_annotation(c, &annotations.entry(&annotation), out);
     for list in ["limits", "requests"] {
         warn_fractional_bytes(&c.field("resources").field(list), out);
     }
@@ -182,8 +185,8 @@ fn container(c: &Field<'_, '_>, annotations: &Field<'_, '_>, out: &mut Vec<Strin
 
 /// Returns true if a variable extends its previous value, as in `PATH=$(PATH):/more`.
 fn extends_previous(variable: &Field<'_, '_>, name: &str) -> bool {
-    let (value, before) = (variable.field("value").text(), format!("$({name})"));
-    !variable.field("valueFrom").is_present() && value != before && value.contains(&before)
+    let (value, self_reference) = (variable.field("value").text(), format!("$({name})"));
+    !variable.field("valueFrom").is_present() && value != self_reference && value.contains(&self_reference)
 }
 
 #[cfg(test)]
@@ -214,7 +217,7 @@ mod tests {
                 }],
             },
         });
-        let wanted = [
+        let expected = [
             r#"spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use "kubernetes.io/os" instead"#,
             r#"spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].preference.matchExpressions[0].key: beta.kubernetes.io/arch is deprecated since v1.14; use "kubernetes.io/arch" instead"#,
             r#"metadata.annotations[scheduler.alpha.kubernetes.io/critical-pod]: non-functional in v1.16+; use the "priorityClassName" field instead"#,
@@ -226,17 +229,17 @@ mod tests {
             r#"spec.containers[0].env[1]: hides previous definition of "A", which may be dropped when using apply"#,
             "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].labelSelector: a null labelSelector results in matching no pod",
         ];
-        assert_eq!(pod_warnings(&pod), wanted);
+        assert_eq!(pod_warnings(&pod), expected);
     }
 
     #[test]
-    fn a_workload_is_warned_of_its_template_when_it_changes() {
+    fn template_warnings_are_returned_only_when_the_spec_changes() {
         let def = crate::kinds::find("apps", "deployments").expect("a kind");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let deployment = json!({"spec": {"template": {"spec": {"hostAliases": [{"ip": "a"}, {"ip": "a"}]}}}});
-        let told = super::super::warnings(&ctx, &deployment, None);
-        assert_eq!(told.len(), 1);
-        assert!(told[0].starts_with("spec.template.spec.hostAliases[1].ip: duplicate"), "{told:?}");
+        let warnings = super::super::warnings(&ctx, &deployment, None);
+        assert_eq!(warnings.len(), 1);
+        assert!(warnings[0].starts_with("spec.template.spec.hostAliases[1].ip: duplicate"), "{warnings:?}");
         assert!(super::super::warnings(&ctx, &deployment, Some(&deployment)).is_empty());
     }
 }

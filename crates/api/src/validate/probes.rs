@@ -10,7 +10,7 @@ pub(super) fn hooks_and_probes(c: &Field<'_, '_>, grace_period: Option<i64>, out
     for hook in ["postStart", "preStop"] {
         let hook = lifecycle.field(hook);
         if hook.is_present() {
-            handler(&hook, &["exec", "httpGet", "tcpSocket", "sleep"], grace_period, out);
+            validate_handler(&hook, &["exec", "httpGet", "tcpSocket", "sleep"], grace_period, out);
         }
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
@@ -22,8 +22,8 @@ pub(super) fn hooks_and_probes(c: &Field<'_, '_>, grace_period: Option<i64>, out
 }
 
 /// Validates a probe. A readiness probe must not have a `terminationGracePeriodSeconds`.
-fn check_probe(probe: &Field<'_, '_>, readiness: bool, grace_period: Option<i64>, out: &mut Causes) {
-    handler(probe, &["exec", "httpGet", "tcpSocket", "grpc"], grace_period, out);
+fn check_probe(probe: &Field<'_, '_>, is_readiness: bool, grace_period: Option<i64>, out: &mut Causes) {
+    validate_handler(probe, &["exec", "httpGet", "tcpSocket", "grpc"], grace_period, out);
     for key in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
         probe.field(key).not_negative(out);
     }
@@ -31,54 +31,56 @@ fn check_probe(probe: &Field<'_, '_>, readiness: bool, grace_period: Option<i64>
     if grace.int().is_some_and(|n| n <= 0) {
         grace.invalid("must be greater than 0", out);
     }
-    if readiness && grace.is_present() {
+    if is_readiness && grace.is_present() {
         grace.invalid("must not be set for readinessProbes", out);
     }
-    if !readiness && success.int().is_some_and(|n| n != 1) {
+    if !is_readiness && success.int().is_some_and(|n| n != 1) {
         success.invalid("must be 1", out);
     }
 }
 
 /// Validates the first handler; further ones are refused and not looked at.
-fn handler(holder: &Field<'_, '_>, kinds: &[&str], grace_period: Option<i64>, out: &mut Causes) {
-    let mut given = kinds.iter().map(|kind| (*kind, holder.field(kind))).filter(|(_, field)| field.is_present());
-    let Some((kind, action)) = given.next() else {
-        return holder.required("must specify a handler type", out);
+fn validate_handler(parent: &Field<'_, '_>, kinds: &[&str], grace_period: Option<i64>, out: &mut Causes) {
+    let mut handlers = kinds.iter().map(|kind| (*kind, parent.field(kind))).filter(|(_, field)| field.is_present());
+    let Some((kind, action)) = handlers.next() else {
+        return parent.required("must specify a handler type", out);
     };
     match kind {
         "exec" if action.field("command").is_empty() => action.field("command").required("", out),
-        "httpGet" => http_get(&action, out),
+        "httpGet" => validate_http_get(&action, out),
         "tcpSocket" | "grpc" => port(&action.field("port"), out),
         "sleep" => {
             let seconds = action.field("seconds").or_zero();
-            if let Some(most) = grace_period.filter(|most| !(0..=*most).contains(&seconds.int().unwrap_or_default())) {
-                let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({most})");
+            if let Some(max_seconds) =
+                grace_period.filter(|max_seconds| !(0..=*max_seconds).contains(&seconds.int().unwrap_or_default()))
+            {
+                let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({max_seconds})");
                 // Kubernetes reports the path of the action.
                 action.with_value(seconds.value).invalid(&text, out);
             }
         }
         _ => {}
     }
-    for (_, extra) in given {
+    for (_, extra) in handlers {
         extra.forbidden("may not specify more than 1 handler type", out);
     }
 }
 
-fn http_get(get: &Field<'_, '_>, out: &mut Causes) {
-    get.field("path").require(out);
-    port(&get.field("port"), out);
-    get.field("scheme").one_of(&["HTTP", "HTTPS"], out);
-    let headers = get.field("httpHeaders");
+fn validate_http_get(action: &Field<'_, '_>, out: &mut Causes) {
+    action.field("path").require(out);
+    port(&action.field("port"), out);
+    action.field("scheme").one_of(&["HTTP", "HTTPS"], out);
+    let headers = action.field("httpHeaders");
     for header in headers.items() {
         let name = header.field("name").or_empty();
         // Kubernetes reports the path of the list.
-        headers.with_value(name.value).invalid_each(header_name(name.text()), out);
+        headers.with_value(name.value).invalid_each(header_name_errors(name.text()), out);
     }
 }
 
-fn header_name(name: &str) -> Vec<String> {
-    let legal = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
-    if !name.is_empty() && name.bytes().all(legal) {
+fn header_name_errors(name: &str) -> Vec<String> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
+    if !name.is_empty() && name.bytes().all(is_allowed) {
         return Vec::new();
     }
     vec![

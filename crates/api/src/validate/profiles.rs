@@ -14,7 +14,7 @@ const SYSCTL_FORMAT: &str = r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_
 /// Validates the seccomp profile of a pod or container.
 pub(super) fn seccomp(context: &Field<'_, '_>, out: &mut Causes) {
     let seccomp = context.field("seccompProfile");
-    if localhost_profile(&seccomp, "seccompProfile", "seccomp", out).is_some() {
+    if validate_profile(&seccomp, "seccompProfile", "seccomp", out).is_some() {
         validate_descending_path(&seccomp.field("localhostProfile"), out);
     }
 }
@@ -22,7 +22,7 @@ pub(super) fn seccomp(context: &Field<'_, '_>, out: &mut Causes) {
 /// Validates the AppArmor profile of a pod or container.
 pub(super) fn app_armor(context: &Field<'_, '_>, out: &mut Causes) {
     let app_armor = context.field("appArmorProfile");
-    if let Some(name) = localhost_profile(&app_armor, "appArmorProfile", "AppArmor", out) {
+    if let Some(name) = validate_profile(&app_armor, "appArmorProfile", "AppArmor", out) {
         let profile = app_armor.field("localhostProfile");
         if name.trim() != name {
             profile.invalid("must not be padded with whitespace", out);
@@ -36,7 +36,7 @@ pub(super) fn app_armor(context: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Returns the name of a localhost profile, if the type is Localhost and the name is set.
-fn localhost_profile<'v>(profile: &Field<'_, 'v>, field: &str, system: &str, out: &mut Causes) -> Option<&'v str> {
+fn validate_profile<'v>(profile: &Field<'_, 'v>, field: &str, system: &str, out: &mut Causes) -> Option<&'v str> {
     if !profile.is_present() {
         return None;
     }
@@ -69,11 +69,12 @@ pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
             );
         }
         seen.check(&name, out);
-        let dotted = name.text().replace('/', ".");
-        let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| dotted.starts_with(prefix));
-        if spec.field("hostNetwork").flag() && starts(&["net."]) {
+        let dotted_name = name.text().replace('/', ".");
+        let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| dotted_name.starts_with(prefix));
+        if spec.field("hostNetwork").flag() && has_prefix(&["net."]) {
             name.invalid("may not be specified when 'hostNetwork' is true", out);
-        } else if spec.field("hostIPC").flag() && starts(&["kernel.sem", "kernel.shm", "kernel.msg", "fs.mqueue."]) {
+        } else if spec.field("hostIPC").flag() && has_prefix(&["kernel.sem", "kernel.shm", "kernel.msg", "fs.mqueue."])
+        {
             name.invalid("may not be specified when 'hostIPC' is true", out);
         }
     }
@@ -82,9 +83,10 @@ pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
 /// Returns true for a valid sysctl name: segments of lower-case letters, digits, `-` and `_` that start and end
 /// with a letter or digit, separated by dots or slashes.
 fn is_sysctl(name: &str) -> bool {
-    let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-    let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
-    name.split(['.', '/']).all(|s| edge(s.chars().next()) && edge(s.chars().last()) && s.chars().all(inner))
+    let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+    let is_valid_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
+    name.split(['.', '/'])
+        .all(|s| is_valid_edge(s.chars().next()) && is_valid_edge(s.chars().last()) && s.chars().all(is_valid_char))
 }
 
 #[cfg(test)]
@@ -92,7 +94,7 @@ mod tests {
     use super::is_sysctl;
 
     #[test]
-    fn names_of_sysctls() {
+    fn sysctl_names_are_validated() {
         for good in ["kernel.shm_rmid_forced", "net/ipv4/ip_local_port_range", "a", "net.ipv4.conf.eth0-1.x"] {
             assert!(is_sysctl(good), "{good}");
         }

@@ -72,28 +72,28 @@ pub fn is_overcommit_allowed(name: &str) -> bool {
 
 /// Validates the name of any resource, which is the key of this entry.
 pub fn resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
-    let shown = name.into();
+    let reported_name = name.into();
     let problems = names::qualified_name(name);
-    let huge = is_hugepages(name.strip_prefix("requests.").unwrap_or(name));
-    let known = name.contains('/') || STANDARD_RESOURCES.contains(&name) || huge;
-    if problems.is_empty() && !known {
-        entry.invalid_value(&shown, "must be a standard resource type or fully qualified", out);
+    let is_hugepages_name = is_hugepages(name.strip_prefix("requests.").unwrap_or(name));
+    let is_valid_name = name.contains('/') || STANDARD_RESOURCES.contains(&name) || is_hugepages_name;
+    if problems.is_empty() && !is_valid_name {
+        entry.invalid_value(&reported_name, "must be a standard resource type or fully qualified", out);
     }
-    problems.iter().for_each(|problem| entry.invalid_value(&shown, problem, out));
+    problems.iter().for_each(|problem| entry.invalid_value(&reported_name, problem, out));
 }
 
 /// Validates the name of a container's resource, which is the key of this entry.
 pub fn container_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
-    let shown = name.into();
+    let reported_name = name.into();
     for problem in names::qualified_name(name) {
-        entry.invalid_value(&shown, &problem, out);
+        entry.invalid_value(&reported_name, &problem, out);
     }
     if !name.contains('/') && !CONTAINER_RESOURCES.contains(&name) && !is_hugepages(name) {
-        entry.invalid_value(&shown, "must be a standard resource for containers", out);
+        entry.invalid_value(&reported_name, "must be a standard resource for containers", out);
     }
 }
 
-fn container_resource(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
+fn validate_container_resource(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     container_resource_name(entry, name, out);
     if is_extended(name) && quantity(entry).is_some_and(|q| !q.is_integer()) {
         entry.invalid("must be an integer", out);
@@ -103,49 +103,54 @@ fn container_resource(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
 
 /// Validates a container's `resources`.
 pub fn container_resources(resources: &Field<'_, '_>, out: &mut Causes) {
-    resource_requirements(resources, container_resource, out);
+    resource_requirements(resources, validate_container_resource, out);
 }
 
 /// Validates the overhead of a pod's runtime.
 pub(super) fn pod_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
     let limits = overhead.field("limits");
     for (name, entry) in limits.with_value(overhead.value).entries() {
-        container_resource(&entry, name, out);
+        validate_container_resource(&entry, name, out);
     }
 }
 
-/// Validates limits and requests against each other. `amount` validates a single entry with its key.
+/// Validates limits and requests against each other. `validate_entry` validates a single entry with its key.
 pub(super) fn resource_requirements(
     resources: &Field<'_, '_>,
-    amount: fn(&Field<'_, '_>, &str, &mut Causes),
+    validate_entry: fn(&Field<'_, '_>, &str, &mut Causes),
     out: &mut Causes,
 ) {
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
     for (name, limit) in limits.entries() {
-        amount(&limit, name, out);
-        whole_pages(&limit, name, out);
+        validate_entry(&limit, name, out);
+        validate_hugepages_multiple(&limit, name, out);
     }
     for (name, request) in requests.entries() {
-        amount(&request, name, out);
-        let fixed = is_extended(name) || is_hugepages(name);
+        validate_entry(&request, name, out);
+        let must_equal_limit = is_extended(name) || is_hugepages(name);
         // Kubernetes reports the path of the list.
-        let refuse = |text: &str, out: &mut Causes| requests.with_value(request.value).invalid(text, out);
+        let reject = |text: &str, out: &mut Causes| requests.with_value(request.value).invalid(text, out);
         match (quantity(&request), quantity(&limits.entry(name))) {
-            (Some(r), Some(l)) if fixed && r != l => refuse(&format!("must be equal to {name} limit of {l}"), out),
-            (Some(r), Some(l)) if r > l => refuse(&format!("must be less than or equal to {name} limit of {l}"), out),
-            (Some(_), None) if fixed => limits.required("Limit must be set for non overcommitable resources", out),
+            (Some(r), Some(l)) if must_equal_limit && r != l => {
+                reject(&format!("must be equal to {name} limit of {l}"), out)
+            }
+            (Some(r), Some(l)) if r > l => reject(&format!("must be less than or equal to {name} limit of {l}"), out),
+            (Some(_), None) if must_equal_limit => {
+                limits.required("Limit must be set for non overcommitable resources", out)
+            }
             _ => {}
         }
-        whole_pages(&request, name, out);
+        validate_hugepages_multiple(&request, name, out);
     }
-    let has = |wanted: fn(&str) -> bool| limits.entries().chain(requests.entries()).any(|(name, _)| wanted(name));
-    if has(is_hugepages) && !has(|name| matches!(name, "cpu" | "memory")) {
+    let has_resource =
+        |predicate: fn(&str) -> bool| limits.entries().chain(requests.entries()).any(|(name, _)| predicate(name));
+    if has_resource(is_hugepages) && !has_resource(|name| matches!(name, "cpu" | "memory")) {
         resources.forbidden("HugePages require cpu or memory", out);
     }
 }
 
 /// Requires a multiple of the page size for huge pages.
-fn whole_pages(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
+fn validate_hugepages_multiple(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let Some(size) = name.strip_prefix("hugepages-") else { return };
     let size = size.parse::<Quantity>().ok().filter(|size| size.is_integer()).map_or(0, Quantity::value);
     if let Some(amount) = quantity(entry).filter(|amount| size <= 0 || amount.value() % size != 0) {

@@ -21,7 +21,7 @@ pub(super) const ENV_FIELDS: [&str; 9] = [
 pub(super) const FILE_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 /// Fields that can be selected, but not shown. Others have another message.
-const SELECTED_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
+const SELECTOR_ONLY_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
 /// Validates a `fieldRef`.
 pub(super) fn field_reference(reference: &Field<'_, '_>, allowed: &[&str], out: &mut Causes) {
@@ -30,28 +30,28 @@ pub(super) fn field_reference(reference: &Field<'_, '_>, allowed: &[&str], out: 
         return;
     }
     let name = path.text();
-    let mut refuse = |why: &str| path.invalid(&format!("error converting fieldPath: {why}"), out);
+    let mut reject = |reason: &str| path.invalid(&format!("error converting fieldPath: {reason}"), out);
     if !matches!(version, "" | "v1") {
-        return refuse(&format!("unsupported pod version: {version}"));
+        return reject(&format!("unsupported pod version: {version}"));
     }
-    match subscript(name) {
-        Some(("metadata.labels", key)) => label_key(reference, key, out),
-        Some(("metadata.annotations", key)) => label_key(reference, &key.to_lowercase(), out),
-        Some(_) => refuse(&format!("field label does not support subscript: {name}")),
+    match split_subscript(name) {
+        Some(("metadata.labels", key)) => validate_label_key(reference, key, out),
+        Some(("metadata.annotations", key)) => validate_label_key(reference, &key.to_lowercase(), out),
+        Some(_) => reject(&format!("field label does not support subscript: {name}")),
         None if allowed.contains(&name) => {}
-        None if [&ENV_FIELDS[..], &FILE_FIELDS, &SELECTED_FIELDS].concat().contains(&name) => {
+        None if [&ENV_FIELDS[..], &FILE_FIELDS, &SELECTOR_ONLY_FIELDS].concat().contains(&name) => {
             path.unsupported(allowed, out);
         }
-        None => refuse(&format!("field label not supported: {name}")),
+        None => reject(&format!("field label not supported: {name}")),
     }
 }
 
-fn label_key(reference: &Field<'_, '_>, key: &str, out: &mut Causes) {
+fn validate_label_key(reference: &Field<'_, '_>, key: &str, out: &mut Causes) {
     reference.with_value(&key.into()).invalid_each(names::qualified_name(key), out);
 }
 
 /// Splits `FIELD['KEY']`.
-fn subscript(path: &str) -> Option<(&str, &str)> {
+fn split_subscript(path: &str) -> Option<(&str, &str)> {
     path.strip_suffix("']")?.split_once("['").filter(|(field, _)| !field.is_empty())
 }
 
@@ -65,33 +65,36 @@ const RESOURCES: [&str; 6] = [
 ];
 
 /// Validates a `resourceFieldRef`. A file has to name the container.
-pub(super) fn resource_reference(reference: &Field<'_, '_>, in_file: bool, out: &mut Causes) {
+pub(super) fn resource_reference(reference: &Field<'_, '_>, in_volume: bool, out: &mut Causes) {
     let (container, resource) = (reference.field("containerName"), reference.field("resource"));
     let name = resource.text();
-    let is_huge = ["limits.hugepages-", "requests.hugepages-"].iter().any(|prefix| name.starts_with(prefix));
-    if in_file && !container.is_set() {
+    let is_hugepages = ["limits.hugepages-", "requests.hugepages-"].iter().any(|prefix| name.starts_with(prefix));
+    if in_volume && !container.is_set() {
         container.required("", out);
-    } else if resource.require(out) && !is_huge && !RESOURCES.contains(&name) {
+    } else if resource.require(out) && !is_hugepages && !RESOURCES.contains(&name) {
         resource.unsupported(&RESOURCES, out);
     }
-    divisor(&reference.field("divisor"), name, out);
+    validate_divisor(&reference.field("divisor"), name, out);
 }
 
-const BYTES: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
+const BYTE_DIVISORS: [&str; 13] = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
-fn divisor(divisor: &Field<'_, '_>, resource: &str, out: &mut Causes) {
+fn validate_divisor(divisor: &Field<'_, '_>, resource: &str, out: &mut Causes) {
     let Some(amount) = quantity(divisor).filter(|amount| !amount.is_zero()).map(|amount| amount.to_string()) else {
         return;
     };
-    let (allowed, shown, what) = match resource.split_once('.').map(|(_, what)| what) {
+    let (allowed, allowed_text, resource_type) = match resource.split_once('.').map(|(_, resource_type)| resource_type)
+    {
         Some("cpu") => (&["1m", "1"][..], "1m and 1".to_owned(), "cpu"),
-        Some("memory") => (&BYTES[..], BYTES.join(", "), "memory"),
-        Some("ephemeral-storage") => (&BYTES[..], BYTES.join(", "), "local ephemeral storage"),
-        Some(what) if what.starts_with("hugepages-") => (&BYTES[..], BYTES.join(", "), "hugepages"),
+        Some("memory") => (&BYTE_DIVISORS[..], BYTE_DIVISORS.join(", "), "memory"),
+        Some("ephemeral-storage") => (&BYTE_DIVISORS[..], BYTE_DIVISORS.join(", "), "local ephemeral storage"),
+        Some(resource_type) if resource_type.starts_with("hugepages-") => {
+            (&BYTE_DIVISORS[..], BYTE_DIVISORS.join(", "), "hugepages")
+        }
         _ => return,
     };
     if !allowed.contains(&amount.as_str()) {
-        let text = format!("only divisor's values {shown} are supported with the {what} resource");
+        let text = format!("only divisor's values {allowed_text} are supported with the {resource_type} resource");
         // Kubernetes reports the resource.
         divisor.invalid_value(&resource.into(), &text, out);
     }

@@ -38,7 +38,7 @@ pub(super) fn pod_resource_claims<'v>(claims: &Field<'_, 'v>, out: &mut Causes) 
 
 /// Validates `resources.claims` of a container: each item must refer to a different claim of the pod, or to a
 /// different request of one.
-pub(super) fn container_claims(claims: &Field<'_, '_>, known: &BTreeSet<&str>, out: &mut Causes) {
+pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&str>, out: &mut Causes) {
     let mut seen: HashMap<&str, HashSet<&str>> = HashMap::new();
     for claim in claims.items() {
         let (name, request) = (claim.field("name").text(), claim.field("request"));
@@ -55,16 +55,16 @@ pub(super) fn container_claims(claims: &Field<'_, '_>, known: &BTreeSet<&str>, o
             claim.with_value(&key.into()).duplicate(out);
         }
         requests.insert(request);
-        if !known.contains(name) {
-            claim.not_found_among(name, Known(known), out);
+        if !pod_claims.contains(name) {
+            claim.not_found_among(name, ClaimNamesMessage(pod_claims), out);
         }
     }
 }
 
 /// The names of a pod's claims for an error message. They are only formatted if the error is kept.
-struct Known<'a>(&'a BTreeSet<&'a str>);
+struct ClaimNamesMessage<'a>(&'a BTreeSet<&'a str>);
 
-impl fmt::Display for Known<'_> {
+impl fmt::Display for ClaimNamesMessage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("must be one of the names in pod.spec.resourceClaims")?;
         if self.0.is_empty() {
@@ -80,10 +80,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_container_uses_each_claim_of_its_pod_once() {
-        let refused = |claims: serde_json::Value| {
-            let (known, mut out) = (BTreeSet::from(["a", "b"]), Causes::new());
-            container_claims(&Field::root(&claims), &known, &mut out);
+    fn container_claims_must_exist_and_not_overlap() {
+        let errors = |claims: serde_json::Value| {
+            let (pod_claims, mut out) = (BTreeSet::from(["a", "b"]), Causes::new());
+            container_claims(&Field::root(&claims), &pod_claims, &mut out);
             out.into_iter().map(|cause| cause.message).collect::<Vec<_>>()
         };
         let claim = |name: &str, request: &str| json!({"name": name, "request": request});
@@ -97,18 +97,18 @@ mod tests {
                 vec![r#"Not found: "c": must be one of the names in pod.spec.resourceClaims: a, b"#],
             ),
         ];
-        for (claims, want) in cases {
-            assert_eq!(refused(claims.clone()), want, "{claims}");
+        for (claims, expected) in cases {
+            assert_eq!(errors(claims.clone()), expected, "{claims}");
         }
     }
 
     #[test]
-    fn many_unknown_claims_make_a_short_refusal() {
+    fn errors_for_many_unknown_claims_are_limited() {
         let names: Vec<String> = (0..20_000).map(|i| format!("claim-{i}")).collect();
-        let known: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let pod_claims: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let claims = (0..20_000).map(|i| json!({"name": format!("other-{i}")})).collect();
         let mut out = Causes::new();
-        container_claims(&Field::root(&claims), &known, &mut out);
+        container_claims(&Field::root(&claims), &pod_claims, &mut out);
         assert!((1..20).contains(&out.len()), "{}", out.len());
     }
 }

@@ -9,9 +9,9 @@ use std::collections::{HashMap, HashSet};
 
 /// Validates node affinity, pod affinity and pod anti-affinity.
 pub(super) fn affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
-    node_affinity(&affinity.field("nodeAffinity"), out);
+    validate_node_affinity(&affinity.field("nodeAffinity"), out);
     for kind in ["podAffinity", "podAntiAffinity"] {
-        pod_affinity(&affinity.field(kind), out);
+        validate_pod_affinity(&affinity.field(kind), out);
     }
 }
 
@@ -20,14 +20,14 @@ pub fn tolerations(list: &Field<'_, '_>, out: &mut Causes) {
     list.items().for_each(|toleration| check_toleration(&toleration, out));
 }
 
-fn node_affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
+fn validate_node_affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
     let required = affinity.field("requiredDuringSchedulingIgnoredDuringExecution");
     if required.is_present() {
         node_selector(&required, out);
     }
     for preferred in affinity.field("preferredDuringSchedulingIgnoredDuringExecution").items() {
-        weight(&preferred.field("weight"), out);
-        node_selector_term(&preferred.field("preference"), out);
+        validate_weight(&preferred.field("weight"), out);
+        validate_node_selector_term(&preferred.field("preference"), out);
     }
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
         terms.required("must have at least one node selector term", out);
     }
     for term in terms.items() {
-        node_selector_term(&term, out);
+        validate_node_selector_term(&term, out);
         // Preferred terms may contain invalid label values, because they have no effect.
         for expression in term.field("matchExpressions").items() {
             for value in expression.field("values").items() {
@@ -48,9 +48,9 @@ pub(crate) fn node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn node_selector_term(term: &Field<'_, '_>, out: &mut Causes) {
+fn validate_node_selector_term(term: &Field<'_, '_>, out: &mut Causes) {
     for e in term.field("matchExpressions").items() {
-        node_selector_requirement(&e, out);
+        validate_node_selector_requirement(&e, out);
         e.field("key").invalid_each(names::qualified_name(e.field("key").text()), out);
     }
     for e in term.field("matchFields").items() {
@@ -68,7 +68,7 @@ fn node_selector_term(term: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn node_selector_requirement(e: &Field<'_, '_>, out: &mut Causes) {
+fn validate_node_selector_requirement(e: &Field<'_, '_>, out: &mut Causes) {
     let (operator, values) = (e.field("operator"), e.field("values"));
     match (operator.text(), values.len()) {
         ("In" | "NotIn", 0) => values.required("must be specified when `operator` is 'In' or 'NotIn'", out),
@@ -83,23 +83,23 @@ fn node_selector_requirement(e: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn weight(weight: &Field<'_, '_>, out: &mut Causes) {
+fn validate_weight(weight: &Field<'_, '_>, out: &mut Causes) {
     if !(1..=100).contains(&weight.int().unwrap_or_default()) {
         weight.or_zero().invalid("must be in the range 1-100", out);
     }
 }
 
-fn pod_affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
+fn validate_pod_affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
     for term in affinity.field("requiredDuringSchedulingIgnoredDuringExecution").items() {
-        pod_affinity_term(&term, out);
+        validate_pod_affinity_term(&term, out);
     }
     for preferred in affinity.field("preferredDuringSchedulingIgnoredDuringExecution").items() {
-        weight(&preferred.field("weight"), out);
-        pod_affinity_term(&preferred.field("podAffinityTerm"), out);
+        validate_weight(&preferred.field("weight"), out);
+        validate_pod_affinity_term(&preferred.field("podAffinityTerm"), out);
     }
 }
 
-fn pod_affinity_term(term: &Field<'_, '_>, out: &mut Causes) {
+fn validate_pod_affinity_term(term: &Field<'_, '_>, out: &mut Causes) {
     for key in ["labelSelector", "namespaceSelector"] {
         selectors::validate_label_selector(&term.field(key), out);
     }
@@ -107,7 +107,7 @@ fn pod_affinity_term(term: &Field<'_, '_>, out: &mut Causes) {
         // Kubernetes reports this path.
         term.field("namespace").with_value(namespace.value).invalid_each(names::label(namespace.text()), out);
     }
-    label_keys(term, out);
+    validate_label_keys(term, out);
     let key = term.field("topologyKey");
     if !key.is_set() {
         key.required("can not be empty", out);
@@ -130,15 +130,15 @@ fn check_toleration(t: &Field<'_, '_>, out: &mut Causes) {
     }
     let value = t.field("value");
     // Kubernetes reports the value with the path of the operator.
-    let refuse = |why: &str, out: &mut Causes| operator.invalid_value(value.value, why, out);
+    let reject = |reason: &str, out: &mut Causes| operator.invalid_value(value.value, reason, out);
     match operator.text() {
         "" | "Equal" => {
             let problems = names::label_value(value.text());
             if !problems.is_empty() {
-                refuse(&problems.join(";"), out);
+                reject(&problems.join(";"), out);
             }
         }
-        "Exists" if value.is_set() => refuse("value must be empty when `operator` is 'Exists'", out),
+        "Exists" if value.is_set() => reject("value must be empty when `operator` is 'Exists'", out),
         "Exists" => {}
         // Kubernetes knows these, but has disabled them by default.
         "Lt" | "Gt" => operator.unsupported(&["Equal", "Exists", "Lt", "Gt"], out),
@@ -172,10 +172,10 @@ pub fn taints(taints: &Field<'_, '_>, out: &mut Causes) {
 pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut Causes) {
     let kind =
         |c: &Field<'_, '_>| (c.field("topologyKey").text().to_owned(), c.field("whenUnsatisfiable").text().to_owned());
-    let kinds: Vec<(String, String)> = constraints.items().map(|constraint| kind(&constraint)).collect();
-    let last_places: HashMap<_, usize> = kinds.iter().enumerate().map(|(index, kind)| (kind, index)).collect();
+    let identities: Vec<(String, String)> = constraints.items().map(|constraint| kind(&constraint)).collect();
+    let last_indexes: HashMap<_, usize> = identities.iter().enumerate().map(|(index, kind)| (kind, index)).collect();
     for (index, constraint) in constraints.items().enumerate() {
-        let (key, action) = &kinds[index];
+        let (key, action) = &identities[index];
         let skew = constraint.field("maxSkew");
         if skew.int().unwrap_or_default() <= 0 {
             skew.or_zero().invalid(POSITIVE, out);
@@ -186,9 +186,9 @@ pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut
         if !["DoNotSchedule", "ScheduleAnyway"].contains(&action.as_str()) {
             constraint.field("whenUnsatisfiable").unsupported(&["DoNotSchedule", "ScheduleAnyway"], out);
         }
-        if last_places.get(&kinds[index]).is_some_and(|last| *last > index) {
-            let shown = format!("{{{key}, {action}}}").into();
-            constraint.field("{topologyKey, whenUnsatisfiable}").with_value(&shown).duplicate(out);
+        if last_indexes.get(&identities[index]).is_some_and(|last| *last > index) {
+            let reported_value = format!("{{{key}, {action}}}").into();
+            constraint.field("{topologyKey, whenUnsatisfiable}").with_value(&reported_value).duplicate(out);
         }
         let domains = constraint.field("minDomains");
         if domains.int().is_some_and(|n| n <= 0) {
@@ -201,40 +201,44 @@ pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut
         for policy in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
             constraint.field(policy).optional_one_of(&["Honor", "Ignore"], out);
         }
-        label_keys(&constraint, out);
+        validate_label_keys(&constraint, out);
         selectors::validate_label_selector(&constraint.field("labelSelector"), out);
     }
 }
 
 /// Validates `matchLabelKeys` and `mismatchLabelKeys`, which add the pod's own labels to a selector.
-fn label_keys(holder: &Field<'_, '_>, out: &mut Causes) {
-    let [matched, mismatched, selector] =
-        ["matchLabelKeys", "mismatchLabelKeys", "labelSelector"].map(|key| holder.field(key));
-    for keys in [&matched, &mismatched].into_iter().filter(|keys| !keys.is_empty()) {
+fn validate_label_keys(parent: &Field<'_, '_>, out: &mut Causes) {
+    let [match_keys, mismatch_keys, selector] =
+        ["matchLabelKeys", "mismatchLabelKeys", "labelSelector"].map(|key| parent.field(key));
+    for keys in [&match_keys, &mismatch_keys].into_iter().filter(|keys| !keys.is_empty()) {
         if selector.is_present() {
             keys.items().for_each(|key| key.invalid_each(names::qualified_name(key.text()), out));
         } else {
             keys.forbidden("must not be specified when labelSelector is not set", out);
         }
     }
-    let mut places = HashMap::new();
-    for (index, key) in matched.items().enumerate() {
-        places.entry(key.text()).or_insert(index);
+    let mut key_indexes = HashMap::new();
+    for (index, key) in match_keys.items().enumerate() {
+        key_indexes.entry(key.text()).or_insert(index);
     }
     let labels = selector.field("matchLabels");
-    let mut selected: HashSet<&str> = labels.entries().map(|(key, _)| key).collect();
+    let mut selector_keys: HashSet<&str> = labels.entries().map(|(key, _)| key).collect();
     for expression in selector.field("matchExpressions").items() {
         let key = expression.field("key");
         // The selector of a new pod already contains the keys once.
-        let repeated = !selected.insert(key.text());
-        if let Some(index) = places.get(key.text()).filter(|_| repeated) {
+        let repeated = !selector_keys.insert(key.text());
+        if let Some(index) = key_indexes.get(key.text()).filter(|_| repeated) {
             // Kubernetes reports this path.
-            let place = index.to_string();
-            holder.entry(&place).invalid_value(key.value, "exists in both matchLabelKeys and labelSelector", out);
+            let reported_index = index.to_string();
+            parent.entry(&reported_index).invalid_value(
+                key.value,
+                "exists in both matchLabelKeys and labelSelector",
+                out,
+            );
         }
     }
-    let mismatched: HashSet<&str> = mismatched.items().map(|key| key.text()).collect();
-    for key in matched.items().filter(|key| mismatched.contains(key.text())) {
+    let mismatch_keys: HashSet<&str> = mismatch_keys.items().map(|key| key.text()).collect();
+    for key in match_keys.items().filter(|key| mismatch_keys.contains(key.text())) {
         key.invalid("exists in both matchLabelKeys and mismatchLabelKeys", out);
     }
 }

@@ -9,11 +9,11 @@ use serde_json::Value;
 pub fn validate_label_selector(selector: &Field<'_, '_>, out: &mut Causes) {
     meta::labels(&selector.field("matchLabels"), out);
     for e in selector.field("matchExpressions").items() {
-        expression(&e, out);
+        validate_expression(&e, out);
     }
 }
 
-fn expression(e: &Field<'_, '_>, out: &mut Causes) {
+fn validate_expression(e: &Field<'_, '_>, out: &mut Causes) {
     let (key, operator, values) = (e.field("key"), e.field("operator"), e.field("values"));
     match operator.text() {
         "In" | "NotIn" if values.is_empty() => {
@@ -59,7 +59,7 @@ pub fn validate_template_labels(spec: &Field<'_, '_>, selector: &Selector, out: 
     let metadata = template.field("metadata");
     let labels = metadata.field("labels");
     if !selector.matches(labels.value) {
-        let shown = if labels.is_present() { labels.value } else { &empty };
-        labels.invalid_value(shown, "`selector` does not match template `labels`", out);
+        let reported_labels = if labels.is_present() { labels.value } else { &empty };
+        labels.invalid_value(reported_labels, "`selector` does not match template `labels`", out);
     }
 }

@@ -18,7 +18,7 @@ pub enum TemplateOwner {
 }
 
 /// Validates a pod template.
-pub fn template(template: &Field<'_, '_>, holder: TemplateOwner, out: &mut Causes) {
+pub fn template(template: &Field<'_, '_>, owner: TemplateOwner, out: &mut Causes) {
     let metadata = template.field("metadata");
     meta::labels(&metadata.field("labels"), out);
     meta::annotations(&metadata.field("annotations"), out);
@@ -29,7 +29,7 @@ pub fn template(template: &Field<'_, '_>, holder: TemplateOwner, out: &mut Cause
         ephemeral.forbidden("ephemeral containers not allowed in pod template", out);
     }
     let policy = spec.field("restartPolicy");
-    match holder {
+    match owner {
         TemplateOwner::LongRunning(kind) => {
             if policy.is_set() && policy.text() != "Always" {
                 policy.unsupported(&["Always"], out);

@@ -58,23 +58,23 @@ const SOURCES: [(&str, &[&str]); 30] = [
 pub(super) fn volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Causes) -> Volumes<'v> {
     let mut valid = HashMap::new();
     for volume in volumes.items() {
-        let before = out.len();
-        volume_source(&volume, is_pod, out);
+        let errors_before = out.len();
+        validate_volume_source(&volume, is_pod, out);
         let name = volume.field("name");
         name.require_valid(names::label, out);
         if valid.contains_key(name.text()) {
             name.duplicate(out);
         }
-        if out.len() == before {
+        if out.len() == errors_before {
             valid.insert(name.text(), volume.value);
         }
     }
     Volumes(valid)
 }
 
-fn volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
-    let mut given = SOURCES.iter().filter(|(kind, _)| volume.field(kind).is_present());
-    let Some((kind, required)) = given.next() else {
+fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
+    let mut sources = SOURCES.iter().filter(|(kind, _)| volume.field(kind).is_present());
+    let Some((kind, required)) = sources.next() else {
         return volume.required("must specify a volume type", out);
     };
     let source = volume.field(kind);
@@ -88,19 +88,19 @@ fn volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
             source.field("sizeLimit").forbidden("SizeLimit field must be a valid resource quantity", out);
         }
         "hostPath" => validate_host_path(&source, out),
-        "secret" | "configMap" => keyed_files(&source, out),
+        "secret" | "configMap" => validate_key_projection(&source, out),
         "nfs" if !source.field("path").text().starts_with('/') => {
             source.field("path").or_empty().invalid("must be an absolute path", out);
         }
         "iscsi" | "azureDisk" => validate_source_options(volume, out),
         "downwardAPI" => {
-            mode(&source.field("defaultMode"), out);
+            validate_file_mode(&source.field("defaultMode"), out);
             let items = source.field("items");
-            items.items().for_each(|file| shown_file(&source.with_value(file.value), out));
+            items.items().for_each(|file| validate_downward_api_file(&source.with_value(file.value), out));
         }
-        "projected" => projected(&source, out),
+        "projected" => validate_projected_volume(&source, out),
         "csi" => inline_csi_source(&source, out),
-        "ephemeral" => ephemeral(&source, out),
+        "ephemeral" => validate_ephemeral_volume(&source, out),
         "image" => {
             if is_pod {
                 source.field("reference").require(out);
@@ -109,13 +109,13 @@ fn volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
         }
         _ => {}
     }
-    for (extra, _) in given {
+    for (extra, _) in sources {
         volume.field(extra).forbidden("may not specify more than 1 volume type", out);
     }
 }
 
 /// Validates an ephemeral volume's claim template: a claim's spec, with labels and annotations only.
-fn ephemeral(source: &Field<'_, '_>, out: &mut Causes) {
+fn validate_ephemeral_volume(source: &Field<'_, '_>, out: &mut Causes) {
     let template = source.field("volumeClaimTemplate");
     if !template.is_present() {
         return template.required("", out);
@@ -128,19 +128,20 @@ fn ephemeral(source: &Field<'_, '_>, out: &mut Causes) {
 pub(crate) fn claim_template_metadata(metadata: &Field<'_, '_>, out: &mut Causes) {
     meta::labels(&metadata.field("labels"), out);
     meta::annotations(&metadata.field("annotations"), out);
-    let given = metadata.value.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-    for (name, _) in given.filter(|(name, _)| !matches!(name.as_str(), "labels" | "annotations" | "creationTimestamp"))
+    let set_fields = metadata.value.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    for (name, _) in
+        set_fields.filter(|(name, _)| !matches!(name.as_str(), "labels" | "annotations" | "creationTimestamp"))
     {
         metadata.field(name).forbidden("may not be set", out);
     }
 }
 
 /// Validates options that volume sources of pods and persistent volumes have in common.
-pub(crate) fn validate_source_options(holder: &Field<'_, '_>, out: &mut Causes) {
-    let (disk, target) = (holder.field("azureDisk"), holder.field("iscsi"));
+pub(crate) fn validate_source_options(parent: &Field<'_, '_>, out: &mut Causes) {
+    let (disk, iscsi) = (parent.field("azureDisk"), parent.field("iscsi"));
     disk.field("cachingMode").optional_one_of(&["None", "ReadOnly", "ReadWrite"], out);
     disk.field("kind").optional_one_of(&["Dedicated", "Managed", "Shared"], out);
-    let initiator = target.field("initiatorName");
+    let initiator = iscsi.field("initiatorName");
     if initiator.is_present() && !["iqn", "eui", "naa"].iter().any(|prefix| initiator.text().starts_with(prefix)) {
         initiator.invalid("must be valid format starting with iqn, eui, or naa", out);
     }
@@ -157,26 +158,26 @@ pub(crate) fn validate_host_path(source: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates a source that projects keys to files: `items` and `defaultMode`.
-fn keyed_files(source: &Field<'_, '_>, out: &mut Causes) {
-    mode(&source.field("defaultMode"), out);
-    source.field("items").items().for_each(|item| keyed_file(&item, out));
+fn validate_key_projection(source: &Field<'_, '_>, out: &mut Causes) {
+    validate_file_mode(&source.field("defaultMode"), out);
+    source.field("items").items().for_each(|item| validate_key_to_path(&item, out));
 }
 
-fn keyed_file(item: &Field<'_, '_>, out: &mut Causes) {
+fn validate_key_to_path(item: &Field<'_, '_>, out: &mut Causes) {
     item.field("key").require(out);
     item.field("path").require(out);
     validate_local_path(&item.field("path"), out);
-    mode(&item.field("mode"), out);
+    validate_file_mode(&item.field("mode"), out);
 }
 
-fn mode(mode: &Field<'_, '_>, out: &mut Causes) {
+fn validate_file_mode(mode: &Field<'_, '_>, out: &mut Causes) {
     if mode.int().is_some_and(|m| !(0..=0o777).contains(&m)) {
         mode.invalid("must be a number between 0 and 0777 (octal), both inclusive", out);
     }
 }
 
 /// Validates a file that shows a field or resource of the pod. Kubernetes reports the path of the volume source.
-fn shown_file(file: &Field<'_, '_>, out: &mut Causes) {
+fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
     file.field("path").require(out);
     validate_local_path(&file.field("path"), out);
     let (field, resource) = (file.field("fieldRef"), file.field("resourceFieldRef"));
@@ -191,37 +192,37 @@ fn shown_file(file: &Field<'_, '_>, out: &mut Causes) {
     } else {
         file.required("one of fieldRef and resourceFieldRef is required", out);
     }
-    mode(&file.field("mode"), out);
+    validate_file_mode(&file.field("mode"), out);
 }
 
 /// Validates a volume that combines several sources. Their files must have different paths.
-fn projected(source: &Field<'_, '_>, out: &mut Causes) {
-    mode(&source.field("defaultMode"), out);
-    let (parts, mut paths) = (source.field("sources"), HashSet::new());
-    let mut add_path = |path: &str, shown: &str, out: &mut Causes| {
+fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
+    validate_file_mode(&source.field("defaultMode"), out);
+    let (projections, mut paths) = (source.field("sources"), HashSet::new());
+    let mut add_path = |path: &str, downward_api: &str, out: &mut Causes| {
         if !path.is_empty() && !paths.insert(path.to_owned()) {
-            source.invalid_value(&shown.into(), "conflicting duplicate paths", out);
+            source.invalid_value(&downward_api.into(), "conflicting duplicate paths", out);
         }
     };
-    for part in parts.items() {
+    for projection in projections.items() {
         let mut count = 0;
         for kind in ["secret", "configMap"] {
-            let keyed = part.field(kind);
-            if !keyed.is_present() {
+            let object = projection.field(kind);
+            if !object.is_present() {
                 continue;
             }
             count += 1;
-            keyed.field("name").require(out);
-            for item in keyed.field("items").items() {
-                keyed_file(&item, out);
-                add_path(item.field("path").text(), keyed.field("name").text(), out);
+            object.field("name").require(out);
+            for item in object.field("items").items() {
+                validate_key_to_path(&item, out);
+                add_path(item.field("path").text(), object.field("name").text(), out);
             }
         }
-        let (shown, token) = (part.field("downwardAPI"), part.field("serviceAccountToken"));
-        if shown.is_present() {
+        let (downward_api, token) = (projection.field("downwardAPI"), projection.field("serviceAccountToken"));
+        if downward_api.is_present() {
             count += 1;
-            for file in shown.field("items").items() {
-                shown_file(&shown.with_value(file.value), out);
+            for file in downward_api.field("items").items() {
+                validate_downward_api_file(&downward_api.with_value(file.value), out);
                 let path = file.field("path").text();
                 add_path(path, path, out);
             }
@@ -229,16 +230,16 @@ fn projected(source: &Field<'_, '_>, out: &mut Causes) {
         if token.is_present() {
             count += 1;
             // Kubernetes reports this path.
-            let place = source.field("path");
-            service_account_token(&token, &place.with_value(token.field("path").value), out);
+            let reported_path = source.field("path");
+            validate_token_projection(&token, &reported_path.with_value(token.field("path").value), out);
         }
         if count > 1 {
-            part.forbidden("may not specify more than 1 volume type per source", out);
+            projection.forbidden("may not specify more than 1 volume type per source", out);
         }
     }
 }
 
-fn service_account_token(token: &Field<'_, '_>, path: &Field<'_, '_>, out: &mut Causes) {
+fn validate_token_projection(token: &Field<'_, '_>, path: &Field<'_, '_>, out: &mut Causes) {
     let expiration = token.field("expirationSeconds");
     match expiration.int() {
         Some(s) if s < 10 * 60 => expiration.invalid("may not specify a duration less than 10 minutes", out),

@@ -5,7 +5,7 @@ use crate::kind::Causes;
 use crate::meta::names;
 
 /// Maximum size of a group managed service account's credential spec, in bytes.
-const SPEC_MAX: usize = 64 * 1024;
+const CREDENTIAL_SPEC_MAX: usize = 64 * 1024;
 /// Limit for the length of a user's domain, which must be shorter.
 const DOMAIN_LIMIT: usize = 256;
 /// Maximum length of a username.
@@ -52,33 +52,33 @@ pub(super) fn operating_system(spec: &Field<'_, '_>, out: &mut Causes) {
         "" => name.required("cannot be empty", out),
         "linux" => {
             let text = "windows options cannot be set for a linux pod";
-            refuse(&spec.field("securityContext"), &["windowsOptions"], text, out);
-            refuse_in_containers(spec, &["windowsOptions"], text, out);
+            forbid_fields(&spec.field("securityContext"), &["windowsOptions"], text, out);
+            forbid_in_containers(spec, &["windowsOptions"], text, out);
         }
         "windows" => {
             let text = "cannot be set for a windows pod";
             for path in NOT_IN_WINDOWS_PODS {
                 match path.split_once('.') {
-                    Some((holder, key)) => refuse(&spec.field(holder), &[key], text, out),
-                    None => refuse(spec, &[path], text, out),
+                    Some((parent, key)) => forbid_fields(&spec.field(parent), &[key], text, out),
+                    None => forbid_fields(spec, &[path], text, out),
                 }
             }
-            refuse_in_containers(spec, &NOT_IN_WINDOWS_CONTAINERS, text, out);
+            forbid_in_containers(spec, &NOT_IN_WINDOWS_CONTAINERS, text, out);
         }
         _ => os.with_value(name.value).unsupported(&["linux", "windows"], out),
     }
 }
 
-fn refuse_in_containers(spec: &Field<'_, '_>, fields: &[&str], text: &str, out: &mut Causes) {
+fn forbid_in_containers(spec: &Field<'_, '_>, fields: &[&str], text: &str, out: &mut Causes) {
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for container in spec.field(list).items() {
-            refuse(&container.field("securityContext"), fields, text, out);
+            forbid_fields(&container.field("securityContext"), fields, text, out);
         }
     }
 }
 
-fn refuse(holder: &Field<'_, '_>, fields: &[&str], text: &str, out: &mut Causes) {
-    for field in fields.iter().map(|key| holder.field(key)).filter(Field::is_present) {
+fn forbid_fields(parent: &Field<'_, '_>, fields: &[&str], text: &str, out: &mut Causes) {
+    for field in fields.iter().map(|key| parent.field(key)).filter(Field::is_present) {
         field.forbidden(text, out);
     }
 }
@@ -89,19 +89,19 @@ pub(super) fn options(options: &Field<'_, '_>, out: &mut Causes) {
     let spec = options.field("gmsaCredentialSpec");
     if spec.is_present() && spec.text().is_empty() {
         spec.invalid("gmsaCredentialSpec cannot be an empty string", out);
-    } else if spec.text().len() > SPEC_MAX {
+    } else if spec.text().len() > CREDENTIAL_SPEC_MAX {
         spec.invalid("gmsaCredentialSpec size must be under 64 KiB", out);
     }
     let user = options.field("runAsUserName");
     if user.is_present()
-        && let Err(why) = user_name(user.text())
+        && let Err(reason) = validate_user_name(user.text())
     {
-        user.invalid(why, out);
+        user.invalid(reason, out);
     }
 }
 
 /// Validates `[DOMAIN\]USER`.
-fn user_name(text: &str) -> Result<(), &'static str> {
+fn validate_user_name(text: &str) -> Result<(), &'static str> {
     if text.is_empty() {
         return Err("runAsUserName cannot be an empty string");
     }
@@ -119,7 +119,7 @@ fn user_name(text: &str) -> Result<(), &'static str> {
         if domain.len() >= DOMAIN_LIMIT {
             return Err("runAsUserName's Domain length must be under 256 characters");
         }
-        if !is_net_bios(domain) && !is_dns(domain) {
+        if !is_net_bios(domain) && !is_dns_name(domain) {
             return Err("runAsUserName's Domain doesn't match the NetBios nor the DNS format");
         }
     }
@@ -141,25 +141,27 @@ fn is_net_bios(domain: &str) -> bool {
     !domain.starts_with('.') && (1..=15).contains(&domain.len()) && !domain.contains(|c| r#"\/:*?"<>|"#.contains(c))
 }
 
-fn is_dns(domain: &str) -> bool {
-    let label = |l: &str| {
-        let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-        edge(l.chars().next()) && edge(l.chars().last()) && l.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+fn is_dns_name(domain: &str) -> bool {
+    let is_valid_label = |l: &str| {
+        let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
+        is_valid_edge(l.chars().next())
+            && is_valid_edge(l.chars().last())
+            && l.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     };
-    domain.split('.').all(label)
+    domain.split('.').all(is_valid_label)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::user_name;
+    use super::validate_user_name;
 
     #[test]
-    fn names_of_users() {
+    fn user_names_are_validated() {
         for good in ["ContainerUser", r"NT AUTHORITY\SYSTEM", r"example.com\bob", "a b"] {
-            assert_eq!(user_name(good), Ok(()), "{good}");
+            assert_eq!(validate_user_name(good), Ok(()), "{good}");
         }
         for bad in ["", r"a\b\c", r"a\", r"\a", "..", "a@b", "a\tb", r"a?b\c"] {
-            assert!(user_name(bad).is_err(), "{bad}");
+            assert!(validate_user_name(bad).is_err(), "{bad}");
         }
     }
 }

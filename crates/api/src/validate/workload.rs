@@ -20,13 +20,13 @@ pub fn non_negative_counts(status: &Field<'_, '_>, names: &[&str], out: &mut Cau
     }
 }
 
-/// Rejects counts in a status that exceed another one, which messages call `whole`.
-pub fn counts_up_to(status: &Field<'_, '_>, names: &[&str], of: &str, whole: &str, out: &mut Causes) {
-    let limit = status.field(of).int().unwrap_or_default();
+/// Rejects counts in a status that exceed another one, which messages call `limit_name`.
+pub fn counts_up_to(status: &Field<'_, '_>, names: &[&str], limit_field: &str, limit_name: &str, out: &mut Causes) {
+    let limit = status.field(limit_field).int().unwrap_or_default();
     for name in names {
-        let part = status.field(name);
-        if part.int().is_some_and(|n| n > limit) {
-            part.invalid(&format!("cannot be greater than {whole}"), out);
+        let count = status.field(name);
+        if count.int().is_some_and(|n| n > limit) {
+            count.invalid(&format!("cannot be greater than {limit_name}"), out);
         }
     }
 }
@@ -35,36 +35,36 @@ pub fn counts_up_to(status: &Field<'_, '_>, names: &[&str], of: &str, whole: &st
 pub fn collision_count(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     let count = status.field("collisionCount");
     count.not_negative(out);
-    let before = old.and_then(|o| tree::int(o, "status.collisionCount"));
-    if before.is_some_and(|before| count.int().unwrap_or_default() < before) {
+    let old_count = old.and_then(|o| tree::int(o, "status.collisionCount"));
+    if old_count.is_some_and(|old_count| count.int().unwrap_or_default() < old_count) {
         count.invalid_value(&count.int().unwrap_or_default().into(), "cannot be decremented", out);
     }
 }
 
 /// Rejects more than 100 %.
-pub fn percent_up_to_100(share: &Field<'_, '_>, out: &mut Causes) {
-    if percent(share).is_some_and(|n| n > 100) {
-        share.invalid("must not be greater than 100%", out);
+pub fn percent_up_to_100(field: &Field<'_, '_>, out: &mut Causes) {
+    if percent(field).is_some_and(|n| n > 100) {
+        field.invalid("must not be greater than 100%", out);
     }
 }
 
 /// Validates a number or percentage of pods.
-pub fn int_or_percent(share: &Field<'_, '_>, out: &mut Causes) {
-    match share.int() {
-        Some(n) if n < 0 => share.invalid(NOT_NEGATIVE, out),
+pub fn int_or_percent(field: &Field<'_, '_>, out: &mut Causes) {
+    match field.int() {
+        Some(n) if n < 0 => field.invalid(NOT_NEGATIVE, out),
         Some(_) => {}
-        None if percent(share).is_some() => {}
-        None => share.invalid("a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')", out),
+        None if percent(field).is_some() => {}
+        None => field.invalid("a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')", out),
     }
 }
 
-fn percent(share: &Field<'_, '_>) -> Option<u64> {
-    let digits = share.text().strip_suffix('%').filter(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))?;
+fn percent(field: &Field<'_, '_>) -> Option<u64> {
+    let digits = field.text().strip_suffix('%').filter(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))?;
     // A number with too many digits exceeds every limit.
     Some(digits.parse().unwrap_or(u64::MAX))
 }
 
 /// Returns true for 0 and 0 %.
-pub fn is_zero_int_or_percent(share: &Field<'_, '_>) -> bool {
-    share.int() == Some(0) || percent(share) == Some(0)
+pub fn is_zero_int_or_percent(field: &Field<'_, '_>) -> bool {
+    field.int() == Some(0) || percent(field) == Some(0)
 }

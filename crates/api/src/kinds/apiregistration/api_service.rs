@@ -59,9 +59,9 @@ impl Strategy for ApiService {
         let is_local = tree::at(obj, "spec.service").is_none_or(Value::is_null);
         if let Some(obj) = obj.as_object_mut().filter(|_| old.is_none() && is_local) {
             let (status, reason, message) = LOCAL_API_SERVICE;
-            let since = time::rfc3339(ctx.now);
+            let transition_time = time::rfc3339(ctx.now);
             let condition = json!({"type": "Available", "status": status, "reason": reason, "message": message,
-                "lastTransitionTime": since});
+                "lastTransitionTime": transition_time});
             obj.insert("status".into(), json!({"conditions": [condition]}));
         }
     }

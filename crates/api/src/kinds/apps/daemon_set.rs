@@ -61,21 +61,21 @@ impl Strategy for DaemonSet {
     }
     /// Updates the template generation in an annotation, which older clients read.
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
-        let count = |obj: &Value| {
+        let template_generation = |obj: &Value| {
             let annotations = tree::at(obj, "metadata.annotations")?;
             annotations.get(TEMPLATE_GENERATION)?.as_str()?.parse::<i64>().ok().filter(|n| *n > 0)
         };
-        let now = match old {
-            None => count(obj).unwrap_or(1),
+        let generation = match old {
+            None => template_generation(obj).unwrap_or(1),
             Some(old) => {
                 let changed = tree::at(obj, "spec.template") != tree::at(old, "spec.template");
-                count(old).unwrap_or(1).saturating_add(changed.into())
+                template_generation(old).unwrap_or(1).saturating_add(changed.into())
             }
         };
         if let Some(annotations) =
             tree::object_or_insert(obj, "metadata").and_then(|m| tree::object_or_insert(m, "annotations"))
         {
-            annotations[TEMPLATE_GENERATION] = now.to_string().into();
+            annotations[TEMPLATE_GENERATION] = generation.to_string().into();
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {

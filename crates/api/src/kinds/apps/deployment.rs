@@ -68,8 +68,8 @@ impl Strategy for Deployment {
         for key in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
             spec.field(key).not_negative(out);
         }
-        let (deadline, ready) = (spec.field("progressDeadlineSeconds"), spec.field("minReadySeconds"));
-        if deadline.int().is_some_and(|d| d <= ready.int().unwrap_or_default()) {
+        let (deadline, min_ready) = (spec.field("progressDeadlineSeconds"), spec.field("minReadySeconds"));
+        if deadline.int().is_some_and(|d| d <= min_ready.int().unwrap_or_default()) {
             deadline.invalid("must be greater than minReadySeconds", out);
         }
         validate::immutable_selector(&spec, old, out);
@@ -84,8 +84,8 @@ impl Strategy for Deployment {
 fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     validate::non_negative_counts(status, &["observedGeneration", "replicas", "updatedReplicas", "readyReplicas"], out);
     validate::non_negative_counts(status, &["availableReplicas", "unavailableReplicas", "terminatingReplicas"], out);
-    let parts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
-    validate::counts_up_to(status, &parts, "replicas", "status.replicas", out);
+    let counts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
+    validate::counts_up_to(status, &counts, "replicas", "status.replicas", out);
     validate::counts_up_to(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
     validate::collision_count(status, old, out);
 }

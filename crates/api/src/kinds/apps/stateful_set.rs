@@ -48,9 +48,9 @@ impl Strategy for StatefulSet {
     /// Drops a new maxUnavailable like Kubernetes v1.36, where the feature is disabled by default.
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         const FIELD: &str = "maxUnavailable";
-        const HOLDER: &str = "spec.updateStrategy.rollingUpdate";
-        let is_known = old.and_then(|old| tree::at(old, HOLDER)?.get(FIELD)).is_some();
-        if let Some(rolling) = tree::at_mut(obj, HOLDER).filter(|_| !is_known) {
+        const PARENT_PATH: &str = "spec.updateStrategy.rollingUpdate";
+        let was_set = old.and_then(|old| tree::at(old, PARENT_PATH)?.get(FIELD)).is_some();
+        if let Some(rolling) = tree::at_mut(obj, PARENT_PATH).filter(|_| !was_set) {
             tree::remove(rolling, FIELD);
         }
     }
@@ -67,8 +67,8 @@ impl Strategy for StatefulSet {
         validate_update_strategy(&spec.field("updateStrategy"), out);
         let retention = spec.field("persistentVolumeClaimRetentionPolicy");
         if retention.is_present() {
-            for when in ["whenDeleted", "whenScaled"] {
-                retention.field(when).one_of(&["Retain", "Delete"], out);
+            for key in ["whenDeleted", "whenScaled"] {
+                retention.field(key).one_of(&["Retain", "Delete"], out);
             }
         }
         spec.field("replicas").not_negative(out);
@@ -115,38 +115,42 @@ fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates the template with the volumes that the claim templates add to it.
 fn validate_template(spec: &Field<'_, '_>, out: &mut Causes) {
-    let mut whole = spec.field("template").value.clone();
+    let mut full_template = spec.field("template").value.clone();
     let templates = tree::list(spec.value, "volumeClaimTemplates");
     let names: Vec<&str> = templates.iter().map(|c| tree::text(c, "metadata.name")).collect();
     if !names.is_empty()
-        && let Some(pod) = whole.get_mut("spec").filter(|s| s.is_object())
+        && let Some(pod) = full_template.get_mut("spec").filter(|s| s.is_object())
     {
         tree::set_if_absent(pod, "volumes", Vec::<Value>::new());
         if let Some(volumes) = pod["volumes"].as_array_mut() {
             // Claim templates replace volumes of the same name.
-            let taken: HashSet<&str> = names.iter().copied().collect();
-            volumes.retain(|v| !taken.contains(tree::text(v, "name")));
+            let claim_names: HashSet<&str> = names.iter().copied().collect();
+            volumes.retain(|v| !claim_names.contains(tree::text(v, "name")));
             volumes.extend(names.iter().map(|n| json!({"name": n, "persistentVolumeClaim": {"claimName": n}})));
         }
     }
-    validate::template(&spec.field("template").with_value(&whole), TemplateOwner::LongRunning("StatefulSet"), out);
+    validate::template(
+        &spec.field("template").with_value(&full_template),
+        TemplateOwner::LongRunning("StatefulSet"),
+        out,
+    );
 }
 
 fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     validate::non_negative_counts(status, &["replicas", "readyReplicas", "currentReplicas", "updatedReplicas"], out);
     validate::non_negative_counts(status, &["availableReplicas", "observedGeneration"], out);
-    let parts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
-    validate::counts_up_to(status, &parts, "replicas", "status.replicas", out);
+    let counts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
+    validate::counts_up_to(status, &counts, "replicas", "status.replicas", out);
     validate::counts_up_to(status, &["availableReplicas"], "readyReplicas", "status.readyReplicas", out);
     validate::collision_count(status, old, out);
 }
 
 fn default_update_strategy(strategy: &mut Value) {
-    let implied = tree::is_unset(strategy.get("type"));
+    let is_type_defaulted = tree::is_unset(strategy.get("type"));
     tree::set_default(strategy, "type", "RollingUpdate");
     let rolling = tree::text(strategy, "type") == "RollingUpdate";
     if rolling
-        && (implied || strategy.get("rollingUpdate").is_some())
+        && (is_type_defaulted || strategy.get("rollingUpdate").is_some())
         && let Some(rolling) = tree::object_or_insert(strategy, "rollingUpdate")
     {
         tree::set_if_absent(rolling, "partition", 0);
@@ -176,10 +180,10 @@ const MUTABLE_FIELDS: [&str; 7] = [
 ];
 
 fn validate_immutable_fields(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
-    let mut rest = spec.value.clone();
+    let mut restored_spec = spec.value.clone();
     let old = tree::at(old, "spec").unwrap_or(&tree::NULL);
-    MUTABLE_FIELDS.iter().for_each(|key| tree::copy(&mut rest, old, key));
-    if rest != *old {
+    MUTABLE_FIELDS.iter().for_each(|key| tree::copy(&mut restored_spec, old, key));
+    if restored_spec != *old {
         spec.forbidden(
             "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden",
             out,

@@ -21,13 +21,13 @@ impl Strategy for LocalSubjectAccessReview {
         super::validate_attributes(&spec, out);
         super::validate_subject(&spec, out);
         super::forbid_metadata(&root, "namespace", "must be empty except for namespace", out);
-        let (resource, path) = (spec.field("resourceAttributes"), spec.field("nonResourceAttributes"));
+        let (resource, non_resource) = (spec.field("resourceAttributes"), spec.field("nonResourceAttributes"));
         let namespace = resource.field("namespace");
         if resource.is_present() && namespace.text() != metadata.field("namespace").text() {
             namespace.invalid_value(&namespace.text().into(), "must match metadata.namespace", out);
         }
-        if path.is_present() {
-            path.invalid_struct(&super::NON_RESOURCE_ATTRIBUTES, "disallowed on this kind of request", out);
+        if non_resource.is_present() {
+            non_resource.invalid_struct(&super::NON_RESOURCE_ATTRIBUTES, "disallowed on this kind of request", out);
         }
     }
 }

@@ -21,11 +21,11 @@ const NON_RESOURCE_ATTRIBUTES: GoStruct = GoStruct(&[("path", "Path", GoType::Te
 
 /// Requires attributes of either a resource or a path.
 fn validate_attributes(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (resource, path) = (spec.field("resourceAttributes"), spec.field("nonResourceAttributes"));
-    match (resource.is_present(), path.is_present()) {
+    let (resource, non_resource) = (spec.field("resourceAttributes"), spec.field("nonResourceAttributes"));
+    match (resource.is_present(), non_resource.is_present()) {
         (true, true) => {
             let text = "cannot be specified in combination with resourceAttributes";
-            path.invalid_struct(&NON_RESOURCE_ATTRIBUTES, text, out);
+            non_resource.invalid_struct(&NON_RESOURCE_ATTRIBUTES, text, out);
         }
         (false, false) => {
             let text = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
@@ -43,10 +43,10 @@ fn validate_subject(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Rejects metadata, because a review is not stored. Only the field `allowed` may be set.
-fn forbid_metadata(review: &Field<'_, '_>, allowed: &str, text: &str, out: &mut Causes) {
+/// Rejects metadata, because a review is not stored. Only the field `allowed_field` may be set.
+fn forbid_metadata(review: &Field<'_, '_>, allowed_field: &str, message: &str, out: &mut Causes) {
     let metadata = review.field("metadata");
-    if metadata.entries().any(|(key, value)| value.is_set() && key != "managedFields" && key != allowed) {
-        metadata.invalid(text, out);
+    if metadata.entries().any(|(key, value)| value.is_set() && key != "managedFields" && key != allowed_field) {
+        metadata.invalid(message, out);
     }
 }

@@ -36,11 +36,11 @@ pub(super) fn row() -> KindDef {
 fn targets(obj: &Value) -> Value {
     let metrics = tree::list(obj, "spec.metrics");
     let current = tree::list(obj, "status.currentMetrics");
-    let all: Vec<String> = metrics.iter().enumerate().map(|(i, m)| target(m, current.get(i))).collect();
-    let shown = cells::joined(all.iter().take(2).map(String::as_str), ", ", cells::NONE);
-    match (&shown, all.len()) {
-        (Value::String(text), 3..) => format!("{text} + {} more...", all.len() - 2).into(),
-        _ => shown,
+    let descriptions: Vec<String> = metrics.iter().enumerate().map(|(i, m)| target(m, current.get(i))).collect();
+    let cell = cells::joined(descriptions.iter().take(2).map(String::as_str), ", ", cells::NONE);
+    match (&cell, descriptions.len()) {
+        (Value::String(text), 3..) => format!("{text} + {} more...", descriptions.len() - 2).into(),
+        _ => cell,
     }
 }
 
@@ -54,17 +54,18 @@ fn target(metric: &Value, current: Option<&Value>) -> String {
         "External" => "external",
         _ => return "<unknown type>".to_owned(),
     };
-    let named = matches!(source, "resource" | "containerResource");
-    let prefix = if named { format!("{}: ", tree::text(metric, &format!("{source}.name"))) } else { String::new() };
-    let averaged = matches!(source, "external" | "object");
+    let has_resource_name = matches!(source, "resource" | "containerResource");
+    let prefix =
+        if has_resource_name { format!("{}: ", tree::text(metric, &format!("{source}.name"))) } else { String::new() };
+    let has_average_suffix = matches!(source, "external" | "object");
     for (key, unit) in
-        [("averageUtilization", "%"), ("averageValue", if averaged { " (avg)" } else { "" }), ("value", "")]
+        [("averageUtilization", "%"), ("averageValue", if has_average_suffix { " (avg)" } else { "" }), ("value", "")]
     {
-        if let Some(wanted) = scalar_text(tree::at(metric, &format!("{source}.target.{key}"))) {
-            let have = current.and_then(|c| scalar_text(tree::at(c, &format!("{source}.current.{key}"))));
-            let have =
-                have.map_or_else(|| cells::UNKNOWN.to_owned(), |h| if unit == "%" { format!("{h}%") } else { h });
-            return format!("{prefix}{have}/{wanted}{unit}");
+        if let Some(target_value) = scalar_text(tree::at(metric, &format!("{source}.target.{key}"))) {
+            let current_value = current.and_then(|c| scalar_text(tree::at(c, &format!("{source}.current.{key}"))));
+            let current_value = current_value
+                .map_or_else(|| cells::UNKNOWN.to_owned(), |h| if unit == "%" { format!("{h}%") } else { h });
+            return format!("{prefix}{current_value}/{target_value}{unit}");
         }
     }
     format!("{prefix}{}/<auto>", cells::UNKNOWN)
@@ -88,9 +89,9 @@ impl Strategy for HorizontalPodAutoscaler {
             status.field("currentReplicas").not_negative(out);
             status.field("desiredReplicas").not_negative(out);
         } else {
-            let stored = old.map(|old| tree::text(old, "spec.scaleTargetRef.apiVersion"));
-            let known_target = stored.is_some_and(|version| validation::target_version(version).is_err());
-            validation::spec(&root.field("spec"), known_target, out);
+            let old_version = old.map(|old| tree::text(old, "spec.scaleTargetRef.apiVersion"));
+            let old_target_is_invalid = old_version.is_some_and(|version| validation::target_version(version).is_err());
+            validation::spec(&root.field("spec"), old_target_is_invalid, out);
         }
     }
     fn set_defaults(&self, obj: &mut Value) {
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_targets_are_shown() {
+    fn targets_column_shows_at_most_two_metrics() {
         let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 80}}});
         let pods = json!({"type": "Pods", "pods": {"target": {"averageValue": "10"}}});
         let obj = json!({"spec": {"metrics": [cpu, pods, cpu]},

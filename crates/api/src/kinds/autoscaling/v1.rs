@@ -14,8 +14,8 @@ const ANNOTATION_FIELDS: [(&str, &str); 4] = [
 
 /// Converts v2 to v1.
 pub(super) fn from_stored(obj: &mut Value) {
-    lower_cpu(obj, "spec.metrics", "target", "spec", "targetCPUUtilizationPercentage");
-    lower_cpu(obj, "status.currentMetrics", "current", "status", "currentCPUUtilizationPercentage");
+    cpu_metric_to_field(obj, "spec.metrics", "target", "spec", "targetCPUUtilizationPercentage");
+    cpu_metric_to_field(obj, "status.currentMetrics", "current", "status", "currentCPUUtilizationPercentage");
     for (annotation, path) in ANNOTATION_FIELDS {
         let Some((parent, key)) = path.split_once('.') else { continue };
         let Some(value) = tree::at_mut(obj, parent).and_then(|p| tree::remove(p, key)) else { continue };
@@ -33,8 +33,8 @@ pub(super) fn from_stored(obj: &mut Value) {
 /// Converts v1 to v2.
 pub(super) fn to_stored(obj: &mut Value) {
     for (annotation, path) in ANNOTATION_FIELDS {
-        let carried = tree::at_mut(obj, "metadata.annotations").and_then(|a| tree::remove(a, annotation));
-        let Some(value) = carried.as_ref().and_then(Value::as_str).and_then(|t| serde_json::from_str::<Value>(t).ok())
+        let encoded = tree::at_mut(obj, "metadata.annotations").and_then(|a| tree::remove(a, annotation));
+        let Some(value) = encoded.as_ref().and_then(Value::as_str).and_then(|t| serde_json::from_str::<Value>(t).ok())
         else {
             continue;
         };
@@ -47,14 +47,20 @@ pub(super) fn to_stored(obj: &mut Value) {
     if tree::at(obj, "metadata.annotations").and_then(Value::as_object).is_some_and(serde_json::Map::is_empty) {
         tree::at_mut(obj, "metadata").and_then(|m| tree::remove(m, "annotations"));
     }
-    raise_cpu(
+    cpu_field_to_metric(
         obj,
         "spec",
         "targetCPUUtilizationPercentage",
         "metrics",
         |n| json!({"type": "Utilization", "averageUtilization": n}),
     );
-    raise_cpu(obj, "status", "currentCPUUtilizationPercentage", "currentMetrics", |n| json!({"averageUtilization": n}));
+    cpu_field_to_metric(
+        obj,
+        "status",
+        "currentCPUUtilizationPercentage",
+        "currentMetrics",
+        |n| json!({"averageUtilization": n}),
+    );
 }
 
 /// Returns the field of a metric that contains the utilization.
@@ -63,10 +69,10 @@ fn utilization_field(list: &str) -> &'static str {
 }
 
 /// Moves the CPU utilization metric from the list at `path` to its own field.
-fn lower_cpu(obj: &mut Value, path: &str, half: &str, parent: &str, key: &str) {
+fn cpu_metric_to_field(obj: &mut Value, path: &str, value_field: &str, parent: &str, key: &str) {
     let utilization = |m: &Value| {
-        let cpu = tree::text(m, "type") == "Resource" && tree::text(m, "resource.name") == "cpu";
-        cpu.then(|| tree::int(m, &format!("resource.{half}.averageUtilization"))).flatten()
+        let is_cpu = tree::text(m, "type") == "Resource" && tree::text(m, "resource.name") == "cpu";
+        is_cpu.then(|| tree::int(m, &format!("resource.{value_field}.averageUtilization"))).flatten()
     };
     let Some(Value::Array(metrics)) = tree::at_mut(obj, path) else { return };
     let Some((index, value)) = metrics.iter().enumerate().find_map(|(i, m)| Some((i, utilization(m)?))) else { return };
@@ -77,7 +83,7 @@ fn lower_cpu(obj: &mut Value, path: &str, half: &str, parent: &str, key: &str) {
 }
 
 /// Moves the utilization from its field to the start of the list.
-fn raise_cpu(obj: &mut Value, parent: &str, key: &str, list: &str, wrap: fn(i64) -> Value) {
+fn cpu_field_to_metric(obj: &mut Value, parent: &str, key: &str, list: &str, wrap: fn(i64) -> Value) {
     let Some(parent) = tree::at_mut(obj, parent) else { return };
     let Some(value) = tree::remove(parent, key).and_then(|v| v.as_i64()) else { return };
     let metric = json!({"type": "Resource", "resource": {"name": "cpu", utilization_field(list): wrap(value)}});
@@ -92,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn conversions_are_each_other_s_inverse() {
+    fn conversion_round_trips() {
         let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}});
         let pods = json!({"type": "Pods", "pods": {"metric": {"name": "q"}, "target": {"type": "AverageValue", "averageValue": "1"}}});
         let current = json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 5}}});

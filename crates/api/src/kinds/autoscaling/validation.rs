@@ -20,34 +20,34 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// Validates the spec. `known_target` is true if the stored object has a target version that would be rejected
+/// Validates the spec. `old_target_is_invalid` is true if the stored object has a target version that would be rejected
 /// today.
-pub(super) fn spec(spec: &Field<'_, '_>, known_target: bool, out: &mut Causes) {
-    let (least, most) = (spec.field("minReplicas"), spec.field("maxReplicas"));
-    if least.int().is_some_and(|n| n < 1) {
-        least.invalid("must be greater than or equal to 1", out);
+pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut Causes) {
+    let (min_replicas, max_replicas) = (spec.field("minReplicas"), spec.field("maxReplicas"));
+    if min_replicas.int().is_some_and(|n| n < 1) {
+        min_replicas.invalid("must be greater than or equal to 1", out);
     }
-    let highest = most.int().unwrap_or(0);
-    if highest < 1 {
-        most.invalid_value(&highest.into(), "must be greater than 0", out);
+    let max = max_replicas.int().unwrap_or(0);
+    if max < 1 {
+        max_replicas.invalid_value(&max.into(), "must be greater than 0", out);
     }
-    if least.int().is_some_and(|n| highest < n) {
-        most.invalid_value(&highest.into(), "must be greater than or equal to `minReplicas`", out);
+    if min_replicas.int().is_some_and(|n| max < n) {
+        max_replicas.invalid_value(&max.into(), "must be greater than or equal to `minReplicas`", out);
     }
     let target = spec.field("scaleTargetRef");
-    reference(&target, out);
+    validate_reference(&target, out);
     let version = target.field("apiVersion");
-    if !known_target && let Err(why) = target_version(version.text()) {
-        version.invalid_value(&version.text().into(), &why, out);
+    if !old_target_is_invalid && let Err(reason) = target_version(version.text()) {
+        version.invalid_value(&version.text().into(), &reason, out);
     }
     for metric in spec.field("metrics").items() {
-        source(&metric, out);
+        validate_metric(&metric, out);
     }
     let behavior = spec.field("behavior");
     for direction in ["scaleUp", "scaleDown"] {
         let rules = behavior.field(direction);
         if rules.is_present() {
-            scaling_rules(&rules, out);
+            validate_scaling_rules(&rules, out);
         }
     }
 }
@@ -66,7 +66,7 @@ pub(super) fn target_version(version: &str) -> Result<(), String> {
 }
 
 /// Validates a reference by kind and name.
-fn reference(reference: &Field<'_, '_>, out: &mut Causes) {
+fn validate_reference(reference: &Field<'_, '_>, out: &mut Causes) {
     for key in ["kind", "name"] {
         let field = reference.field(key);
         if !field.is_set() {
@@ -77,29 +77,29 @@ fn reference(reference: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn source(metric: &Field<'_, '_>, out: &mut Causes) {
+fn validate_metric(metric: &Field<'_, '_>, out: &mut Causes) {
     let kind = metric.field("type");
     if !kind.is_set() {
         return kind.required("must specify a metric source type", out);
     }
     let Some((_, expected)) = SOURCES.iter().find(|(name, _)| *name == kind.text()) else {
-        let all: Vec<&str> = SOURCES.iter().map(|(name, _)| *name).collect();
-        return kind.unsupported(&all, out);
+        let supported: Vec<&str> = SOURCES.iter().map(|(name, _)| *name).collect();
+        return kind.unsupported(&supported, out);
     };
     for (_, name) in SOURCES {
         let source = metric.field(name);
         match (name == *expected, source.is_present()) {
             (true, false) => source.required("must populate information for the given metric source", out),
             (false, true) => source.forbidden("must populate the given metric source only", out),
-            (true, true) => metric_source(&source, name, out),
+            (true, true) => validate_metric_source(&source, name, out),
             (false, false) => {}
         }
     }
 }
 
-fn metric_source(source: &Field<'_, '_>, kind: &str, out: &mut Causes) {
+fn validate_metric_source(source: &Field<'_, '_>, kind: &str, out: &mut Causes) {
     let target = source.field("target");
-    metric_target(&target, out);
+    validate_metric_target(&target, out);
     match kind {
         "resource" | "containerResource" => {
             if kind == "containerResource" && !source.field("container").is_set() {
@@ -108,22 +108,22 @@ fn metric_source(source: &Field<'_, '_>, kind: &str, out: &mut Causes) {
             if !source.field("name").is_set() {
                 source.field("name").required("must specify a resource name", out);
             }
-            let (share, amount) = (target.field("averageUtilization"), target.field("averageValue"));
-            if !share.is_present() && !amount.is_present() {
-                share.required("must set either a target raw value or a target utilization", out);
+            let (utilization, average_value) = (target.field("averageUtilization"), target.field("averageValue"));
+            if !utilization.is_present() && !average_value.is_present() {
+                utilization.required("must set either a target raw value or a target utilization", out);
             }
-            if share.is_present() && amount.is_present() {
-                amount.forbidden("may not set both a target raw value and a target utilization", out);
+            if utilization.is_present() && average_value.is_present() {
+                average_value.forbidden("may not set both a target raw value and a target utilization", out);
             }
         }
         _ => {
-            identifier(&source.field("metric"), out);
-            named_target(source, kind, &target, out);
+            validate_metric_identifier(&source.field("metric"), out);
+            validate_custom_metric_target(source, kind, &target, out);
         }
     }
 }
 
-fn named_target(source: &Field<'_, '_>, kind: &str, target: &Field<'_, '_>, out: &mut Causes) {
+fn validate_custom_metric_target(source: &Field<'_, '_>, kind: &str, target: &Field<'_, '_>, out: &mut Causes) {
     let (value, average) = (target.field("value"), target.field("averageValue"));
     if kind == "pods" {
         if quantity(&average).is_none_or(|q| q <= Quantity::ZERO) {
@@ -132,7 +132,7 @@ fn named_target(source: &Field<'_, '_>, kind: &str, target: &Field<'_, '_>, out:
         return;
     }
     if kind == "object" {
-        reference(&source.field("describedObject"), out);
+        validate_reference(&source.field("describedObject"), out);
     }
     if !value.is_present() && !average.is_present() {
         let text = match kind {
@@ -146,7 +146,7 @@ fn named_target(source: &Field<'_, '_>, kind: &str, target: &Field<'_, '_>, out:
     }
 }
 
-fn identifier(metric: &Field<'_, '_>, out: &mut Causes) {
+fn validate_metric_identifier(metric: &Field<'_, '_>, out: &mut Causes) {
     let name = metric.field("name");
     if !name.is_set() {
         name.required("must specify a metric name", out);
@@ -156,7 +156,7 @@ fn identifier(metric: &Field<'_, '_>, out: &mut Causes) {
     validate_label_selector(&metric.field("selector"), out);
 }
 
-fn metric_target(target: &Field<'_, '_>, out: &mut Causes) {
+fn validate_metric_target(target: &Field<'_, '_>, out: &mut Causes) {
     let kind = target.field("type");
     if !kind.is_set() {
         kind.required("must specify a metric target type", out);
@@ -169,13 +169,13 @@ fn metric_target(target: &Field<'_, '_>, out: &mut Causes) {
             amount.invalid("must be positive", out);
         }
     }
-    let share = target.field("averageUtilization");
-    if share.int().is_some_and(|n| n < 1) {
-        share.invalid("must be greater than 0", out);
+    let utilization = target.field("averageUtilization");
+    if utilization.int().is_some_and(|n| n < 1) {
+        utilization.invalid("must be greater than 0", out);
     }
 }
 
-fn scaling_rules(rules: &Field<'_, '_>, out: &mut Causes) {
+fn validate_scaling_rules(rules: &Field<'_, '_>, out: &mut Causes) {
     let window = rules.field("stabilizationWindowSeconds");
     match window.int() {
         Some(n) if n < 0 => window.invalid("must be greater than or equal to zero", out),

@@ -93,22 +93,22 @@ impl Strategy for CronJob {
 
 /// Validates the schedule. A time zone inside it is rejected, unless the stored object has one.
 fn validate_schedule(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
-    let text = spec.field("schedule");
-    if !text.require(out) {
+    let schedule = spec.field("schedule");
+    if !schedule.require(out) {
         return;
     }
-    let (fields, has_zone) = match text.text().split_once(' ') {
+    let (fields, has_zone) = match schedule.text().split_once(' ') {
         Some((first, rest)) if first.starts_with("TZ=") || first.starts_with("CRON_TZ=") => (rest.trim(), true),
-        _ => (text.text(), text.text().contains("TZ")),
+        _ => (schedule.text(), schedule.text().contains("TZ")),
     };
-    if let Err(why) = Schedule::parse(fields) {
-        text.invalid(&why, out);
+    if let Err(reason) = Schedule::parse(fields) {
+        schedule.invalid(&reason, out);
     }
     let had_zone = old.is_some_and(|old| tree::text(old, "spec.schedule").contains("TZ"));
     if has_zone && had_zone && spec.field("timeZone").is_present() {
-        text.invalid("cannot use both timeZone field and TZ or CRON_TZ in schedule", out);
+        schedule.invalid("cannot use both timeZone field and TZ or CRON_TZ in schedule", out);
     } else if has_zone && !had_zone {
-        text.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead", out);
+        schedule.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead", out);
     }
 }
 
@@ -122,8 +122,8 @@ fn validate_time_zone(zone: &Field<'_, '_>, out: &mut Causes) {
     if zone.text().eq_ignore_ascii_case("Local") {
         zone.invalid("timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones", out);
     }
-    if let Err(why) = cron::time_zone(zone.text()) {
-        zone.invalid(&why, out);
+    if let Err(reason) = cron::time_zone(zone.text()) {
+        zone.invalid(&reason, out);
     }
 }
 

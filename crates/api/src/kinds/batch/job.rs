@@ -35,15 +35,15 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-fn status(view: &CellInput<'_>) -> &'static str {
-    let is = |kind: &str| cells::condition_is_true(view.obj, kind);
+fn status(input: &CellInput<'_>) -> &'static str {
+    let has_condition = |kind: &str| cells::condition_is_true(input.obj, kind);
     match () {
-        () if is("Complete") => "Complete",
-        () if is("Failed") => "Failed",
-        () if view.metadata.deletion_timestamp.is_some() => "Terminating",
-        () if is("Suspended") => "Suspended",
-        () if is("FailureTarget") => "FailureTarget",
-        () if is("SuccessCriteriaMet") => "SuccessCriteriaMet",
+        () if has_condition("Complete") => "Complete",
+        () if has_condition("Failed") => "Failed",
+        () if input.metadata.deletion_timestamp.is_some() => "Terminating",
+        () if has_condition("Suspended") => "Suspended",
+        () if has_condition("FailureTarget") => "FailureTarget",
+        () if has_condition("SuccessCriteriaMet") => "SuccessCriteriaMet",
         () => "Running",
     }
 }
@@ -51,15 +51,15 @@ fn status(view: &CellInput<'_>) -> &'static str {
 fn completions(obj: &Value) -> Value {
     let succeeded = tree::int(obj, "status.succeeded").unwrap_or_default();
     match (tree::int(obj, "spec.completions"), tree::int(obj, "spec.parallelism").unwrap_or_default()) {
-        (Some(wanted), _) => format!("{succeeded}/{wanted}").into(),
-        (None, parallel @ 2..) => format!("{succeeded}/1 of {parallel}").into(),
+        (Some(desired), _) => format!("{succeeded}/{desired}").into(),
+        (None, parallelism @ 2..) => format!("{succeeded}/1 of {parallelism}").into(),
         (None, _) => format!("{succeeded}/1").into(),
     }
 }
 
-fn duration(view: &CellInput<'_>) -> CellValue {
-    let at = |path: &str| time::parse_value(tree::at(view.obj, path));
-    match (at("status.startTime"), at("status.completionTime")) {
+fn duration(input: &CellInput<'_>) -> CellValue {
+    let time_at = |path: &str| time::parse_value(tree::at(input.obj, path));
+    match (time_at("status.startTime"), time_at("status.completionTime")) {
         (None, _) => CellValue::Fixed("".into()),
         (Some(start), None) => CellValue::age(start),
         (Some(start), Some(end)) => CellValue::Fixed(time::human_duration(end - start).into()),
@@ -103,9 +103,9 @@ impl Strategy for Job {
     }
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::from_iter(super::name_warning(obj, old));
-        let over = |path: &str, limit: i64| tree::int(obj, path).is_some_and(|n| n > limit);
+        let exceeds = |path: &str, limit: i64| tree::int(obj, path).is_some_and(|n| n > limit);
         let indexed = tree::text(obj, "spec.completionMode") == "Indexed";
-        if indexed && over("spec.completions", 100_000) && over("spec.parallelism", 10_000) {
+        if indexed && exceeds("spec.completions", 100_000) && exceeds("spec.parallelism", 10_000) {
             warnings.push("In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail".to_owned());
         }
         warnings
@@ -187,9 +187,11 @@ fn validate_selector(spec: &Field<'_, '_>, out: &mut Causes) {
 fn validate_pod_hostname(root: &Field<'_, '_>, out: &mut Causes) {
     let (metadata, spec) = (root.field("metadata"), root.field("spec"));
     let name = metadata.field("name");
-    let Some(last) = spec.field("completions").int().filter(|n| *n > 0 && job_spec::is_indexed(&spec)) else { return };
-    let longest = format!("{}-{}", name.text(), last - 1);
-    if !names::label(&longest).is_empty() {
-        name.invalid(&format!("will not able to create pod with invalid DNS label: {longest}"), out);
+    let Some(completions) = spec.field("completions").int().filter(|n| *n > 0 && job_spec::is_indexed(&spec)) else {
+        return;
+    };
+    let longest_hostname = format!("{}-{}", name.text(), completions - 1);
+    if !names::label(&longest_hostname).is_empty() {
+        name.invalid(&format!("will not able to create pod with invalid DNS label: {longest_hostname}"), out);
     }
 }

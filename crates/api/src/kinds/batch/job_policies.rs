@@ -14,12 +14,12 @@ const INDEXES_TEXT_MAX: usize = 64 * 1024;
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 
 /// Requires one of the supported values, with its own message if the field is missing.
-fn supported_value(field: &Field<'_, '_>, supported: &[&str], out: &mut Causes) {
+fn require_supported_value(field: &Field<'_, '_>, supported: &[&str], out: &mut Causes) {
     if field.is_set() {
         field.optional_one_of(supported, out);
     } else {
-        let quoted: Vec<String> = supported.iter().map(|w| format!("{w:?}")).collect();
-        field.required(&format!("valid values: [{}]", quoted.join(" ")), out);
+        let quoted_values: Vec<String> = supported.iter().map(|w| format!("{w:?}")).collect();
+        field.required(&format!("valid values: [{}]", quoted_values.join(" ")), out);
     }
 }
 
@@ -34,12 +34,12 @@ pub(super) fn failure_policy(spec: &Field<'_, '_>, policy: &Field<'_, '_>, out: 
         if action.text() == "FailIndex" && !spec.field("backoffLimitPerIndex").is_present() {
             action.invalid("requires the backoffLimitPerIndex to be set", out);
         }
-        supported_value(&action, &ACTIONS, out);
+        require_supported_value(&action, &ACTIONS, out);
         let (codes, conditions) = (rule.field("onExitCodes"), rule.field("onPodConditions"));
         if codes.is_present() {
-            exit_codes(&codes, &names, out);
+            validate_exit_codes(&codes, &names, out);
         }
-        pod_conditions(&conditions, out);
+        validate_pod_conditions(&conditions, out);
         match (codes.is_present(), !conditions.is_empty()) {
             (true, true) => {
                 rule.invalid_without_value("specifying both OnExitCodes and OnPodConditions is not supported", out);
@@ -54,19 +54,19 @@ pub(super) fn failure_policy(spec: &Field<'_, '_>, policy: &Field<'_, '_>, out: 
 
 fn container_names<'v>(spec: &Field<'_, 'v>) -> HashSet<&'v str> {
     let lists = ["initContainers", "containers"];
-    let named = |list| crate::tree::list(spec.value, &format!("template.spec.{list}")).iter();
-    lists.into_iter().flat_map(named).map(|c| crate::tree::text(c, "name")).collect()
+    let containers_in = |list| crate::tree::list(spec.value, &format!("template.spec.{list}")).iter();
+    lists.into_iter().flat_map(containers_in).map(|c| crate::tree::text(c, "name")).collect()
 }
 
-fn exit_codes(codes: &Field<'_, '_>, containers: &HashSet<&str>, out: &mut Causes) {
+fn validate_exit_codes(codes: &Field<'_, '_>, containers: &HashSet<&str>, out: &mut Causes) {
     let (operator, container, values) = (codes.field("operator"), codes.field("containerName"), codes.field("values"));
-    supported_value(&operator, &["In", "NotIn"], out);
+    require_supported_value(&operator, &["In", "NotIn"], out);
     if container.is_present() && !containers.contains(container.text()) {
         container.invalid("must be one of the container or initContainer names in the pod template", out);
     }
     if values.is_empty() {
-        let none = Value::Array(Vec::new());
-        values.invalid_value(&none, "at least one value is required", out);
+        let empty_list = Value::Array(Vec::new());
+        values.invalid_value(&empty_list, "at least one value is required", out);
     } else if values.len() > EXIT_CODES_MAX {
         values.too_many(EXIT_CODES_MAX, out);
     }
@@ -84,14 +84,14 @@ fn exit_codes(codes: &Field<'_, '_>, containers: &HashSet<&str>, out: &mut Cause
     }
 }
 
-fn pod_conditions(conditions: &Field<'_, '_>, out: &mut Causes) {
+fn validate_pod_conditions(conditions: &Field<'_, '_>, out: &mut Causes) {
     if conditions.len() > RULES_MAX {
         conditions.too_many(RULES_MAX, out);
     }
     for pattern in conditions.items() {
         let kind = pattern.field("type");
         kind.invalid_each(names::qualified_name(kind.text()), out);
-        supported_value(&pattern.field("status"), &["False", "True", "Unknown"], out);
+        require_supported_value(&pattern.field("status"), &["False", "True", "Unknown"], out);
     }
 }
 
@@ -105,34 +105,34 @@ pub(super) fn success_policy(spec: &Field<'_, '_>, policy: &Field<'_, '_>, out: 
     }
     let completions = spec.field("completions").int().unwrap_or_default();
     for rule in rules.items() {
-        success_rule(&rule, completions, out);
+        validate_success_rule(&rule, completions, out);
     }
 }
 
-fn success_rule(rule: &Field<'_, '_>, completions: i64, out: &mut Causes) {
+fn validate_success_rule(rule: &Field<'_, '_>, completions: i64, out: &mut Causes) {
     let (count, indexes) = (rule.field("succeededCount"), rule.field("succeededIndexes"));
     if !count.is_present() && !indexes.is_present() {
         rule.required("at least one of succeededCount or succeededIndexes must be specified", out);
     }
-    let mut named = 0;
+    let mut index_count = 0;
     if indexes.is_present() {
         if indexes.text().len() > INDEXES_TEXT_MAX {
             indexes.too_long(INDEXES_TEXT_MAX, out);
         }
         match Indexes::parse(indexes.text(), completions) {
-            Ok(set) => named = i64::try_from(set.total()).unwrap_or(i64::MAX),
-            Err(why) => indexes.invalid(&format!("error parsing succeededIndexes: {why}"), out),
+            Ok(set) => index_count = i64::try_from(set.total()).unwrap_or(i64::MAX),
+            Err(reason) => indexes.invalid(&format!("error parsing succeededIndexes: {reason}"), out),
         }
     }
     count.not_negative(out);
-    let over = |limit: i64| count.int().is_some_and(|n| n > limit);
-    if over(completions) {
+    let count_exceeds = |limit: i64| count.int().is_some_and(|n| n > limit);
+    if count_exceeds(completions) {
         let text = format!("must be less than or equal to {completions} (the number of specified completions)");
         count.invalid(&text, out);
     }
-    if indexes.is_present() && over(named) {
+    if indexes.is_present() && count_exceeds(index_count) {
         let text = format!(
-            "must be less than or equal to {named} (the number of indexes in the specified succeededIndexes field)"
+            "must be less than or equal to {index_count} (the number of indexes in the specified succeededIndexes field)"
         );
         count.invalid(&text, out);
     }

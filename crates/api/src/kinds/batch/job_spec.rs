@@ -29,8 +29,12 @@ pub(super) fn defaults(spec: &mut Value) {
     tree::set_if_absent(spec, "completionMode", "NonIndexed");
     tree::set_if_absent(spec, "suspend", false);
     tree::set_if_absent(spec, "manualSelector", false);
-    let failure_policy = spec.get("podFailurePolicy").is_some();
-    tree::set_if_absent(spec, "podReplacementPolicy", if failure_policy { "Failed" } else { "TerminatingOrFailed" });
+    let has_failure_policy = spec.get("podFailurePolicy").is_some();
+    tree::set_if_absent(
+        spec,
+        "podReplacementPolicy",
+        if has_failure_policy { "Failed" } else { "TerminatingOrFailed" },
+    );
     if let Some(policy) = spec.get_mut("podFailurePolicy") {
         tree::for_each(policy, "rules", |rule| {
             tree::for_each(rule, "onPodConditions", |condition| tree::set_default(condition, "status", "True"));
@@ -59,20 +63,20 @@ pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     ] {
         spec.field(key).not_negative(out);
     }
-    let (per_index, failed) = (spec.field("backoffLimitPerIndex"), spec.field("maxFailedIndexes"));
-    if failed.is_present() && !per_index.is_present() {
+    let (per_index, max_failed) = (spec.field("backoffLimitPerIndex"), spec.field("maxFailedIndexes"));
+    if max_failed.is_present() && !per_index.is_present() {
         per_index.required("when maxFailedIndexes is specified", out);
     }
-    managed_by(&spec.field("managedBy"), out);
+    validate_managed_by(&spec.field("managedBy"), out);
     spec.field("completionMode").optional_one_of(&["Indexed", "NonIndexed"], out);
     if is_indexed(spec) {
-        indexed(spec, out);
+        validate_indexed_job(spec, out);
     } else {
-        for field in [per_index, failed].iter().filter(|f| f.is_present()) {
+        for field in [per_index, max_failed].iter().filter(|f| f.is_present()) {
             field.invalid("requires indexed completion mode", out);
         }
     }
-    policies(spec, out);
+    validate_policies(spec, out);
     let template = spec.field("template");
     validate::template(&template, TemplateOwner::RunToCompletion, out);
     let pod = template.field("spec");
@@ -82,7 +86,7 @@ pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn managed_by(name: &Field<'_, '_>, out: &mut Causes) {
+fn validate_managed_by(name: &Field<'_, '_>, out: &mut Causes) {
     if !name.is_present() {
         return;
     }
@@ -92,28 +96,28 @@ fn managed_by(name: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn indexed(spec: &Field<'_, '_>, out: &mut Causes) {
+fn validate_indexed_job(spec: &Field<'_, '_>, out: &mut Causes) {
     let (completions, parallelism) = (spec.field("completions"), spec.field("parallelism"));
-    let failed = spec.field("maxFailedIndexes");
-    let over = |field: &Field<'_, '_>, limit: i64| field.int().is_some_and(|n| n > limit);
+    let max_failed = spec.field("maxFailedIndexes");
+    let exceeds = |field: &Field<'_, '_>, limit: i64| field.int().is_some_and(|n| n > limit);
     if !completions.is_present() {
         completions.required("when completion mode is Indexed", out);
     }
-    if over(&parallelism, PARALLELISM_MAX) {
+    if exceeds(&parallelism, PARALLELISM_MAX) {
         let text = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
         parallelism.invalid(&text, out);
     }
-    if completions.int().is_some_and(|n| over(&failed, n)) {
-        failed.invalid("must be less than or equal to completions", out);
+    if completions.int().is_some_and(|n| exceeds(&max_failed, n)) {
+        max_failed.invalid("must be less than or equal to completions", out);
     }
-    if over(&failed, FAILED_INDEXES_MAX) {
-        failed.invalid(&format!("must be less than or equal to {FAILED_INDEXES_MAX}"), out);
+    if exceeds(&max_failed, FAILED_INDEXES_MAX) {
+        max_failed.invalid(&format!("must be less than or equal to {FAILED_INDEXES_MAX}"), out);
     }
-    if over(&completions, COMPLETIONS_SOFT_MAX) && spec.field("backoffLimitPerIndex").is_present() {
-        if !failed.is_present() {
-            failed.required(&format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}"), out);
+    if exceeds(&completions, COMPLETIONS_SOFT_MAX) && spec.field("backoffLimitPerIndex").is_present() {
+        if !max_failed.is_present() {
+            max_failed.required(&format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}"), out);
         }
-        for field in [&parallelism, &failed].into_iter().filter(|f| over(f, HIGH_COMPLETIONS_LIMIT)) {
+        for field in [&parallelism, &max_failed].into_iter().filter(|f| exceeds(f, HIGH_COMPLETIONS_LIMIT)) {
             let text = format!(
                 "must be less than or equal to {HIGH_COMPLETIONS_LIMIT} when completions are above {COMPLETIONS_SOFT_MAX} and used with backoff limit per index"
             );
@@ -128,7 +132,7 @@ const SUCCESS_RULE: GoStruct = GoStruct(&[
     ("succeededCount", "SucceededCount", GoType::Nullable),
 ]);
 
-fn policies(spec: &Field<'_, '_>, out: &mut Causes) {
+fn validate_policies(spec: &Field<'_, '_>, out: &mut Causes) {
     let (failure, success) = (spec.field("podFailurePolicy"), spec.field("successPolicy"));
     if failure.is_present() {
         failure_policy(spec, &failure, out);

@@ -14,18 +14,18 @@ pub(super) fn validate(job: &Field<'_, '_>, out: &mut Causes) {
     for key in ["active", "succeeded", "failed", "ready", "terminating"] {
         status.field(key).not_negative(out);
     }
-    uncounted_terminated_pods(&status.field("uncountedTerminatedPods"), out);
-    conditions(job, &status, out);
-    times(job, &status, out);
-    finished(job, &status, out);
-    indexes(job, &status, out);
+    validate_uncounted_terminated_pods(&status.field("uncountedTerminatedPods"), out);
+    validate_conditions(job, &status, out);
+    validate_timestamps(job, &status, out);
+    validate_finished_job(job, &status, out);
+    validate_indexes(job, &status, out);
 }
 
 fn has_condition(job: &Field<'_, '_>, condition: &str) -> bool {
     condition_is_true(job.value, condition)
 }
 
-fn uncounted_terminated_pods(pods: &Field<'_, '_>, out: &mut Causes) {
+fn validate_uncounted_terminated_pods(pods: &Field<'_, '_>, out: &mut Causes) {
     let mut seen = Unique::default();
     for list in [pods.field("succeeded"), pods.field("failed")] {
         for uid in list.items() {
@@ -37,7 +37,7 @@ fn uncounted_terminated_pods(pods: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn conditions(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
+fn validate_conditions(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     let list = status.field("conditions");
     let complete = has_condition(job, "Complete");
     if complete && has_condition(job, "Failed") {
@@ -62,7 +62,7 @@ fn conditions(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn times(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
+fn validate_timestamps(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     let (start, end) = (status.field("startTime"), status.field("completionTime"));
     let complete = has_condition(job, "Complete");
     if end.is_present() && !complete {
@@ -71,8 +71,8 @@ fn times(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     if !end.is_present() && complete {
         end.required("completionTime is required for Complete jobs", out);
     }
-    let at = |field: &Field<'_, '_>| time::parse_value(Some(field.value));
-    if at(&end).zip(at(&start)).is_some_and(|(end, start)| end < start) {
+    let parse_time = |field: &Field<'_, '_>| time::parse_value(Some(field.value));
+    if parse_time(&end).zip(parse_time(&start)).is_some_and(|(end, start)| end < start) {
         end.invalid("completionTime cannot be set before startTime", out);
     }
     if !start.is_present() && (complete || has_condition(job, "Failed")) {
@@ -80,7 +80,7 @@ fn times(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn finished(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
+fn validate_finished_job(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     if !has_condition(job, "Complete") && !has_condition(job, "Failed") {
         return;
     }
@@ -96,23 +96,23 @@ fn finished(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn indexes(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
+fn validate_indexes(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     let spec = job.field("spec");
     let completions = spec.field("completions").int().unwrap_or_default();
-    let (done, failed) = (status.field("completedIndexes"), status.field("failedIndexes"));
-    if done.is_set() && !is_indexed(&spec) {
-        return done.invalid("cannot set non-empty completedIndexes when non-indexed completion mode", out);
+    let (completed, failed) = (status.field("completedIndexes"), status.field("failedIndexes"));
+    if completed.is_set() && !is_indexed(&spec) {
+        return completed.invalid("cannot set non-empty completedIndexes when non-indexed completion mode", out);
     }
     if failed.is_present() && !spec.field("backoffLimitPerIndex").is_present() {
         return failed.invalid("cannot set non-null failedIndexes when backoffLimitPerIndex is null", out);
     }
-    let read = |field: &Field<'_, '_>, name: &str, out: &mut Causes| {
+    let parse_indexes = |field: &Field<'_, '_>, name: &str, out: &mut Causes| {
         Indexes::parse(field.text(), completions)
-            .map_err(|why| field.invalid(&format!("error parsing {name}: {why}"), out))
+            .map_err(|reason| field.invalid(&format!("error parsing {name}: {reason}"), out))
             .unwrap_or_default()
     };
-    let both = [read(&done, "completedIndexes", out), read(&failed, "failedIndexes", out)];
-    if !both[0].intersection(&both[1]).is_empty() {
+    let index_sets = [parse_indexes(&completed, "completedIndexes", out), parse_indexes(&failed, "failedIndexes", out)];
+    if !index_sets[0].intersection(&index_sets[1]).is_empty() {
         failed.invalid("failedIndexes and completedIndexes overlap", out);
     }
 }

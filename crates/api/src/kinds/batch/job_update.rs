@@ -13,58 +13,59 @@ const IMMUTABLE_FIELDS: [&str; 5] =
 /// Validates an update of the spec.
 pub(super) fn validate(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let root = Field::root(old);
-    let before = root.field("spec");
-    completions(spec, &before, out);
-    spec.field("selector").immutable(&before.field("selector"), out);
+    let old_spec = root.field("spec");
+    validate_completions(spec, &old_spec, out);
+    spec.field("selector").immutable(&old_spec.field("selector"), out);
     let template = spec.field("template");
-    if template.value != before.field("template").value && template.value != &with_mutable_fields(template.value, old) {
+    if template.value != old_spec.field("template").value && template.value != &with_mutable_fields(template.value, old)
+    {
         template.invalid(crate::validate::field::IMMUTABLE, out);
     }
     for key in IMMUTABLE_FIELDS {
-        spec.field(key).immutable(&before.field(key), out);
+        spec.field(key).immutable(&old_spec.field(key), out);
     }
 }
 
-fn completions(spec: &Field<'_, '_>, before: &Field<'_, '_>, out: &mut Causes) {
-    let (now, then) = (spec.field("completions"), before.field("completions"));
+fn validate_completions(spec: &Field<'_, '_>, old_spec: &Field<'_, '_>, out: &mut Causes) {
+    let (completions, old_completions) = (spec.field("completions"), old_spec.field("completions"));
     if !is_indexed(spec) {
-        return now.immutable(&then, out);
+        return completions.immutable(&old_completions, out);
     }
-    let in_tandem = now.int() == spec.field("parallelism").int();
-    if now.value != then.value && now.is_present() && !in_tandem {
-        now.invalid("can only be modified in tandem with spec.parallelism", out);
+    let equals_parallelism = completions.int() == spec.field("parallelism").int();
+    if completions.value != old_completions.value && completions.is_present() && !equals_parallelism {
+        completions.invalid("can only be modified in tandem with spec.parallelism", out);
     }
 }
 
 /// Returns the old template with the new values of all fields that may change.
 fn with_mutable_fields(template: &Value, old: &Value) -> Value {
-    let mut allowed = tree::at(old, "spec.template").cloned().unwrap_or_default();
-    let not_begun = tree::at(old, "status.startTime").is_none_or(Value::is_null);
-    if !tree::flag(old, "spec.suspend") || !not_begun {
-        return allowed;
+    let mut allowed_template = tree::at(old, "spec.template").cloned().unwrap_or_default();
+    let never_started = tree::at(old, "status.startTime").is_none_or(Value::is_null);
+    if !tree::flag(old, "spec.suspend") || !never_started {
+        return allowed_template;
     }
-    let none = Value::Object(serde_json::Map::new());
-    let (new_meta, new_spec) = (template.get("metadata").unwrap_or(&none), template.get("spec").unwrap_or(&none));
-    if let Some(meta) = tree::object_or_insert(&mut allowed, "metadata") {
+    let empty = Value::Object(serde_json::Map::new());
+    let (new_meta, new_spec) = (template.get("metadata").unwrap_or(&empty), template.get("spec").unwrap_or(&empty));
+    if let Some(meta) = tree::object_or_insert(&mut allowed_template, "metadata") {
         ["labels", "annotations"].iter().for_each(|key| tree::copy(meta, new_meta, key));
     }
     if template.get("metadata").is_none() {
-        tree::remove(&mut allowed, "metadata");
+        tree::remove(&mut allowed_template, "metadata");
     }
-    if let Some(spec) = allowed.get_mut("spec") {
+    if let Some(spec) = allowed_template.get_mut("spec") {
         ["nodeSelector", "tolerations", "schedulingGates"].iter().for_each(|key| tree::copy(spec, new_spec, key));
-        affinity(spec, new_spec);
-        ["containers", "initContainers"].iter().for_each(|list| resources(spec, new_spec, list));
+        copy_node_affinity(spec, new_spec);
+        ["containers", "initContainers"].iter().for_each(|list| copy_container_resources(spec, new_spec, list));
         tree::copy(spec, new_spec, "resources");
     }
-    allowed
+    allowed_template
 }
 
 /// Only the node affinity may change.
-fn affinity(spec: &mut Value, new: &Value) {
-    let wanted = tree::at(new, "affinity.nodeAffinity");
-    if let (Some(wanted), Some(affinity)) = (wanted, tree::object_or_insert(spec, "affinity")) {
-        affinity["nodeAffinity"] = wanted.clone();
+fn copy_node_affinity(spec: &mut Value, new: &Value) {
+    let node_affinity = tree::at(new, "affinity.nodeAffinity");
+    if let (Some(node_affinity), Some(affinity)) = (node_affinity, tree::object_or_insert(spec, "affinity")) {
+        affinity["nodeAffinity"] = node_affinity.clone();
         return;
     }
     if let Some(affinity) = spec.get_mut("affinity") {
@@ -76,11 +77,11 @@ fn affinity(spec: &mut Value, new: &Value) {
     }
 }
 
-fn resources(spec: &mut Value, new: &Value, list: &str) {
+fn copy_container_resources(spec: &mut Value, new: &Value, list: &str) {
     let mut containers = tree::list(new, list).iter();
     tree::for_each(spec, list, |container| {
-        if let Some(other) = containers.next() {
-            tree::copy(container, other, "resources");
+        if let Some(new_container) = containers.next() {
+            tree::copy(container, new_container, "resources");
         }
     });
 }

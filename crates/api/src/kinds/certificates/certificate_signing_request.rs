@@ -37,15 +37,15 @@ pub(super) fn row() -> KindDef {
 }
 
 fn condition(obj: &Value) -> Value {
-    let has = |kind: &str| cells::condition(obj, kind).is_some();
-    let decision = if has("Denied") {
+    let has_condition = |kind: &str| cells::condition(obj, kind).is_some();
+    let decision = if has_condition("Denied") {
         "Denied"
-    } else if has("Approved") {
+    } else if has_condition("Approved") {
         "Approved"
     } else {
         "Pending"
     };
-    let failed = if has("Failed") { ",Failed" } else { "" };
+    let failed = if has_condition("Failed") { ",Failed" } else { "" };
     let issued = if tree::text(obj, "status.certificate").is_empty() { "" } else { ",Issued" };
     format!("{decision}{failed}{issued}").into()
 }
@@ -60,10 +60,12 @@ impl Strategy for CertificateSigningRequest {
                 // The spec is immutable. An update only changes metadata and status.
                 tree::copy(obj, old, "spec");
                 restore_read_only_fields(obj, old, ctx.subresource);
-                let (before, now) =
+                let (old_conditions, now) =
                     (tree::index_by(tree::list(old, "status.conditions"), "type"), time::rfc3339(ctx.now));
                 if let Some(status) = obj.get_mut("status") {
-                    tree::for_each(status, "conditions", |condition| set_condition_times(condition, &before, &now));
+                    tree::for_each(status, "conditions", |condition| {
+                        set_condition_times(condition, &old_conditions, &now)
+                    });
                 }
             }
         }
@@ -83,9 +85,9 @@ impl Strategy for CertificateSigningRequest {
             return;
         };
         let old = Field::root(old);
-        let (status, before) = (root.field("status"), old.field("status"));
-        if before.field("certificate").is_set() {
-            status.field("certificate").immutable(&before.field("certificate"), out);
+        let (status, old_status) = (root.field("status"), old.field("status"));
+        if old_status.field("certificate").is_set() {
+            status.field("certificate").immutable(&old_status.field("certificate"), out);
         }
     }
     /// Sets the requester to the user of the request, regardless of the body.
@@ -185,12 +187,12 @@ fn validate_conditions(root: &Field<'_, '_>, old: Option<&Value>, out: &mut Caus
             state.unsupported(&["True"], out);
         }
     }
-    let has = |kind: &str| cells::condition(root.value, kind).is_some();
-    if has("Approved") && has("Denied") {
+    let has_condition = |kind: &str| cells::condition(root.value, kind).is_some();
+    if has_condition("Approved") && has_condition("Denied") {
         list.invalid("Approved and Denied conditions are mutually exclusive", out);
     }
     for kind in ["Approved", "Denied", "Failed"] {
-        if old.is_some_and(|o| cells::condition(o, kind).is_some()) && !has(kind) {
+        if old.is_some_and(|o| cells::condition(o, kind).is_some()) && !has_condition(kind) {
             list.forbidden(&format!("updates may not remove a condition of type \"{kind}\""), out);
         }
     }
@@ -202,13 +204,13 @@ const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 /// Approval and signing require different permissions. Of the status, an update of `approval` only changes the
 /// conditions, and an update of `status` everything but the decisions.
 fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
-    let sent = tree::list(obj, "status.conditions").to_vec();
+    let new_conditions = tree::list(obj, "status.conditions").to_vec();
     let conditions = match subresource {
         "approval" => {
             tree::copy(obj, old, "status");
-            sent
+            new_conditions
         }
-        "status" => restore_decisions(sent, tree::list(old, "status.conditions")),
+        "status" => restore_decisions(new_conditions, tree::list(old, "status.conditions")),
         _ => return,
     };
     if let Some(status) = tree::object_or_insert(obj, "status") {
@@ -221,27 +223,31 @@ fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
 
 /// Returns the sent conditions with the stored decisions in their places. If decisions were added or removed, returns
 /// all stored conditions.
-fn restore_decisions(mut sent: Vec<Value>, stored: &[Value]) -> Vec<Value> {
+fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     for decision in DECISIONS {
         let is_decision = |condition: &Value| tree::text(condition, "type") == decision;
-        let before: Vec<&Value> = stored.iter().filter(|c| is_decision(c)).collect();
-        let places: Vec<&mut Value> = sent.iter_mut().filter(|c| is_decision(c)).collect();
-        if places.len() != before.len() {
+        let old_decisions: Vec<&Value> = stored.iter().filter(|c| is_decision(c)).collect();
+        let new_decisions: Vec<&mut Value> = new_conditions.iter_mut().filter(|c| is_decision(c)).collect();
+        if new_decisions.len() != old_decisions.len() {
             return stored.to_vec();
         }
-        places.into_iter().zip(before).for_each(|(place, condition)| place.clone_from(condition));
+        new_decisions
+            .into_iter()
+            .zip(old_decisions)
+            .for_each(|(new_decision, condition)| new_decision.clone_from(condition));
     }
-    sent
+    new_conditions
 }
 
-/// Sets the times of a condition's last update and last transition. `before` are the stored conditions by their types.
-fn set_condition_times(condition: &mut Value, before: &HashMap<&str, &Value>, now: &str) {
-    let before = before.get(tree::text(condition, "type"));
-    let held =
-        before.filter(|b| b.get("status") == condition.get("status")).map(|b| tree::text(b, "lastTransitionTime"));
-    let since = held.filter(|t| !t.is_empty()).unwrap_or(now).to_owned();
+/// Sets the times of a condition's last update and last transition. `old_conditions` are the stored conditions by their types.
+fn set_condition_times(condition: &mut Value, old_conditions: &HashMap<&str, &Value>, now: &str) {
+    let old_conditions = old_conditions.get(tree::text(condition, "type"));
+    let old_transition_time = old_conditions
+        .filter(|b| b.get("status") == condition.get("status"))
+        .map(|b| tree::text(b, "lastTransitionTime"));
+    let transition_time = old_transition_time.filter(|t| !t.is_empty()).unwrap_or(now).to_owned();
     tree::set_default(condition, "lastUpdateTime", now);
-    tree::set_default(condition, "lastTransitionTime", since);
+    tree::set_default(condition, "lastTransitionTime", transition_time);
 }
 
 #[cfg(test)]
@@ -250,11 +256,11 @@ mod tests {
     use crate::kinds;
 
     #[test]
-    fn approval_and_status_write_their_own_part() {
+    fn approval_and_status_subresources_change_only_their_fields() {
         let def = kinds::find("certificates.k8s.io", "certificatesigningrequests").expect("a row");
         let status = json!({"certificate": "eA==", "conditions": [
             {"type": "Approved", "status": "True"}, {"type": "Failed", "status": "True"}]});
-        let written = |subresource: &str| {
+        let update_through = |subresource: &str| {
             let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
             let mut obj = json!({ "spec": {}, "status": status });
             CertificateSigningRequest.prepare(&ctx, &mut obj, Some(&json!({"spec": {}})));
@@ -264,25 +270,25 @@ mod tests {
                 .collect();
             (types, tree::text(&obj, "status.certificate").to_owned())
         };
-        let both = ["Approved", "Failed"].map(|kind| format!("{kind} since 1970-01-01T00:00:00Z"));
-        assert_eq!(written("approval"), (both.to_vec(), String::new()));
-        assert_eq!(written("status"), (vec![], "eA==".into()), "the status cannot add an approval");
+        let both_conditions = ["Approved", "Failed"].map(|kind| format!("{kind} since 1970-01-01T00:00:00Z"));
+        assert_eq!(update_through("approval"), (both_conditions.to_vec(), String::new()));
+        assert_eq!(update_through("status"), (vec![], "eA==".into()), "the status cannot add an approval");
     }
 
     #[test]
-    fn decisions_stay_unchanged_in_their_places() {
+    fn stored_decisions_are_restored_in_place() {
         let conditions = |list: &[(&str, &str)]| -> Vec<Value> {
             list.iter().map(|(kind, reason)| json!({"type": kind, "reason": reason})).collect()
         };
         let stored = conditions(&[("Checked", "a"), ("Approved", "a")]);
-        let sent = conditions(&[("Checked", "b"), ("Approved", "b"), ("Failed", "b")]);
+        let new_conditions = conditions(&[("Checked", "b"), ("Approved", "b"), ("Failed", "b")]);
         let expected = conditions(&[("Checked", "b"), ("Approved", "a"), ("Failed", "b")]);
-        assert_eq!(restore_decisions(sent, &stored), expected);
+        assert_eq!(restore_decisions(new_conditions, &stored), expected);
         assert_eq!(restore_decisions(conditions(&[("Checked", "b")]), &stored), stored);
     }
 
     #[test]
-    fn the_requester_is_the_user_of_the_request() {
+    fn requester_is_the_authenticated_user() {
         let mut obj = json!({"spec": {"username": "admin", "groups": ["system:masters"], "uid": "1"}});
         let user = UserInfo { name: "bob".into(), groups: vec!["staff".into()], ..UserInfo::default() };
         CertificateSigningRequest.set_creator(&mut obj, &user);

@@ -17,8 +17,8 @@ pub(super) fn row() -> KindDef {
                 Some(c) if tree::text(c, "status") == "True" => "Healthy".into(),
                 Some(_) => "Unhealthy".into(),
             }),
-            computed("Message", "Message of the component conditions", |v| part(v.obj, "message")),
-            computed("Error", "Error of the component conditions", |v| part(v.obj, "error")),
+            computed("Message", "Message of the component conditions", |v| healthy_condition_field(v.obj, "message")),
+            computed("Error", "Error of the component conditions", |v| healthy_condition_field(v.obj, "error")),
         ])
         .stored_only()
         .deprecated("v1 ComponentStatus is deprecated in v1.19+")
@@ -29,6 +29,6 @@ fn healthy_condition(obj: &Value) -> Option<&Value> {
     tree::list(obj, "conditions").iter().find(|c| tree::text(c, "type") == "Healthy")
 }
 
-fn part(obj: &Value, key: &str) -> Value {
+fn healthy_condition_field(obj: &Value, key: &str) -> Value {
     healthy_condition(obj).map(|c| tree::text(c, key)).unwrap_or_default().into()
 }

@@ -21,17 +21,17 @@ pub(super) fn row() -> KindDef {
 
 /// Returns `ip:port` of all ready addresses and ports, or the address alone for a subset without ports.
 fn addresses(obj: &Value) -> Value {
-    let mut all = Vec::new();
+    let mut endpoints = Vec::new();
     for subset in tree::list(obj, "subsets") {
         let ports = tree::list(subset, "ports");
         for ip in tree::list(subset, "addresses").iter().map(|a| tree::text(a, "ip")) {
-            all.extend(ports.iter().filter_map(|p| tree::int(p, "port")).map(|port| host_port(ip, port)));
+            endpoints.extend(ports.iter().filter_map(|p| tree::int(p, "port")).map(|port| host_port(ip, port)));
             if ports.is_empty() {
-                all.push(ip.to_owned());
+                endpoints.push(ip.to_owned());
             }
         }
     }
-    cells::first_three(&all, cells::NONE)
+    cells::first_three(&endpoints, cells::NONE)
 }
 
 fn host_port(ip: &str, port: i64) -> String {

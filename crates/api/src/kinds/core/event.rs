@@ -8,15 +8,15 @@ use crate::validate::Field;
 use serde_json::Value;
 
 pub(super) fn row() -> KindDef {
-    let row = KindDefBuilder::new("", "v1", "Event", "events")
+    let builder = KindDefBuilder::new("", "v1", "Event", "events")
         .short_names(&["ev"])
         .create_on_update()
         .ttl(super::super::events::TTL_SECONDS);
     // The name of an event contains that of its object, which may not be a DNS name, for example for roles.
-    let row = row.name_rule(NameRule::Path);
+    let builder = builder.name_rule(NameRule::Path);
     FIELDS
         .iter()
-        .fold(row, |row, field| row.selectable_field(&format!("involvedObject.{field}")))
+        .fold(builder, |builder, field| builder.selectable_field(&format!("involvedObject.{field}")))
         .selectable_field("reason")
         .selectable_field("reportingComponent")
         .selectable_field("type")
@@ -45,25 +45,25 @@ impl Strategy for Event {
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        let newer_group = !ctx.def.group.is_empty();
+        let is_events_group = !ctx.def.group.is_empty();
         let namespace = tree::text(obj, "metadata.namespace");
-        let (involved, dated) = (root.field("involvedObject"), root.field("eventTime").is_present());
-        let place = involved.field("namespace");
+        let (involved_object, has_event_time) = (root.field("involvedObject"), root.field("eventTime").is_present());
+        let object_namespace = involved_object.field("namespace");
         // Events of cluster-scoped objects are in the default namespace.
-        let fits = match (place.text(), namespace) {
+        let is_namespace_valid = match (object_namespace.text(), namespace) {
             ("", "default") => true,
-            ("", "kube-system") => dated,
-            (about, own) => about == own || (dated && !about.is_empty()),
+            ("", "kube-system") => has_event_time,
+            (object_ns, event_ns) => object_ns == event_ns || (has_event_time && !object_ns.is_empty()),
         };
-        if !fits {
-            place.invalid_value(&place.text().into(), "does not match event.namespace", out);
+        if !is_namespace_valid {
+            object_namespace.invalid_value(&object_namespace.text().into(), "does not match event.namespace", out);
         }
-        if dated {
-            validate_reporter(&root, if newer_group { "reportingController" } else { "reportingComponent" }, out);
+        if has_event_time {
+            validate_reporter(&root, if is_events_group { "reportingController" } else { "reportingComponent" }, out);
         }
         match old {
             // The older group has no further requirements, for compatibility with its clients.
-            _ if !newer_group => {}
+            _ if !is_events_group => {}
             None => validate_create(&root, out),
             Some(old) => validate_update(&root, &Field::root(old), out),
         }
@@ -75,9 +75,9 @@ const MESSAGE_MAX: usize = 1024;
 /// Maximum length of the other strings in bytes.
 const TEXT_MAX: usize = 128;
 
-/// Events with an eventTime must name their reporter. `controller` is the group's name for the field.
-fn validate_reporter(event: &Field<'_, '_>, controller: &str, out: &mut Causes) {
-    let reporter = event.field(controller).with_value(event.field("reportingComponent").value);
+/// Events with an eventTime must name their reporter. `controller_field` is the group's name for the field.
+fn validate_reporter(event: &Field<'_, '_>, controller_field: &str, out: &mut Causes) {
+    let reporter = event.field(controller_field).with_value(event.field("reportingComponent").value);
     reporter.require(out);
     reporter.invalid_each(names::qualified_name(reporter.text()), out);
     for key in ["reportingInstance", "action", "reason"] {
@@ -102,9 +102,9 @@ fn validate_create(event: &Field<'_, '_>, out: &mut Causes) {
         kind.invalid_value(&"".into(), &format!("has invalid value: {}", kind.text()), out);
     }
     let source = event.field("source");
-    let given = source.field("component").is_set() || source.field("host").is_set();
+    let has_source = source.field("component").is_set() || source.field("host").is_set();
     let deprecated = ["firstTimestamp", "lastTimestamp", "count"].map(|key| event.field(key));
-    for field in deprecated.iter().filter(|field| field.is_present()).chain(given.then_some(&source)) {
+    for field in deprecated.iter().filter(|field| field.is_present()).chain(has_source.then_some(&source)) {
         field.invalid_value(&"".into(), "needs to be unset", out);
     }
 }
@@ -141,8 +141,8 @@ fn validate_update(event: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes)
         validate_series(&event.field("series"), out);
     }
     for key in IMMUTABLE_FIELDS {
-        let named = if key == "reportingComponent" { "reportingController" } else { key };
-        event.field(named).with_value(event.field(key).value).immutable(&old.field(key), out);
+        let reported_key = if key == "reportingComponent" { "reportingController" } else { key };
+        event.field(reported_key).with_value(event.field(key).value).immutable(&old.field(key), out);
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
     use crate::kinds;
     use serde_json::json;
 
-    fn refused(group: &str, event: &Value, old: Option<&Value>) -> Vec<String> {
+    fn invalid_fields(group: &str, event: &Value, old: Option<&Value>) -> Vec<String> {
         let def = kinds::find(group, "events").expect("a row");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut out = Causes::new();
@@ -161,23 +161,24 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_group_demands_more() {
-        let about = json!({"kind": "Pod", "namespace": "a", "name": "p"});
-        let old_form = json!({"metadata": {"namespace": "a"}, "involvedObject": about, "reason": "r", "count": 1});
-        assert_eq!(refused("", &old_form, None), [""; 0]);
-        assert_eq!(refused("events.k8s.io", &old_form, None), ["eventTime", "type", "count"]);
-        let new_form = json!({"metadata": {"namespace": "a"}, "involvedObject": about, "reason": "r", "type": "Normal",
+    fn events_group_validates_more_strictly_than_core() {
+        let involved_object = json!({"kind": "Pod", "namespace": "a", "name": "p"});
+        let old_form =
+            json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r", "count": 1});
+        assert_eq!(invalid_fields("", &old_form, None), [""; 0]);
+        assert_eq!(invalid_fields("events.k8s.io", &old_form, None), ["eventTime", "type", "count"]);
+        let new_form = json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r", "type": "Normal",
             "eventTime": "2026-01-01T00:00:00.000000Z", "action": "a", "reportingComponent": "c", "reportingInstance": "i"});
-        assert_eq!(refused("events.k8s.io", &new_form, None), [""; 0]);
+        assert_eq!(invalid_fields("events.k8s.io", &new_form, None), [""; 0]);
         let mut changed = new_form.clone();
         changed["series"] = json!({"count": 1, "lastObservedTime": "2026-01-01T00:00:00.000000Z"});
         changed["reason"] = "x".repeat(129).into();
-        assert_eq!(refused("", &changed, Some(&new_form)), ["reason"]);
-        assert_eq!(refused("events.k8s.io", &changed, Some(&new_form)), ["reason", "series.count", "reason"]);
+        assert_eq!(invalid_fields("", &changed, Some(&new_form)), ["reason"]);
+        assert_eq!(invalid_fields("events.k8s.io", &changed, Some(&new_form)), ["reason", "series.count", "reason"]);
     }
 
     #[test]
-    fn an_event_without_a_source_has_its_reporter_as_source() {
+    fn source_selector_falls_back_to_reporting_component() {
         let def = kinds::find("", "events").expect("a row");
         let field = def.selectable_fields.iter().find(|s| s.path == "source").expect("a field");
         assert_eq!(field.value(&json!({"source": {}, "reportingComponent": "c"})), "c");

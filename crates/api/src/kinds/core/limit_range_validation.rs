@@ -14,11 +14,11 @@ pub(super) fn limits(list: &Field<'_, '_>, out: &mut Causes) {
     let mut types = Unique::default();
     for limit in list.items() {
         let kind = limit.field("type");
-        type_name(&kind, out);
+        validate_limit_type(&kind, out);
         types.check(&kind, out);
-        amounts(&limit, out);
-        let bounds: BTreeSet<&str> = LISTS.iter().flat_map(|list| keys(&limit, list)).collect();
-        bounds.iter().for_each(|resource| amounts_in_order(&limit, resource, out));
+        validate_resource_lists(&limit, out);
+        let resources: BTreeSet<&str> = LISTS.iter().flat_map(|list| keys(&limit, list)).collect();
+        resources.iter().for_each(|resource| validate_resource_bounds(&limit, resource, out));
     }
 }
 
@@ -29,7 +29,7 @@ fn keys<'v>(limit: &Field<'_, 'v>, list: &str) -> impl Iterator<Item = &'v str> 
     limit.value.get(list).and_then(serde_json::Value::as_object).into_iter().flatten().map(|(key, _)| key.as_str())
 }
 
-fn type_name(kind: &Field<'_, '_>, out: &mut Causes) {
+fn validate_limit_type(kind: &Field<'_, '_>, out: &mut Causes) {
     let problems = names::qualified_name(kind.text());
     if problems.is_empty() && !kind.text().contains('/') && !TYPES.contains(&kind.text()) {
         kind.invalid("must be a standard limit type or fully qualified", out);
@@ -38,9 +38,9 @@ fn type_name(kind: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates the names of the resources, and the lists that a limit of its type may have.
-fn amounts(limit: &Field<'_, '_>, out: &mut Causes) {
+fn validate_resource_lists(limit: &Field<'_, '_>, out: &mut Causes) {
     let kind = limit.field("type");
-    let of_containers = matches!(kind.text(), "Container" | "Pod");
+    let uses_container_resources = matches!(kind.text(), "Container" | "Pod");
     for name in LISTS {
         let list = limit.field(name);
         if kind.text() == "Pod" && name.starts_with("default") {
@@ -50,24 +50,25 @@ fn amounts(limit: &Field<'_, '_>, out: &mut Causes) {
             continue;
         }
         for (resource, amount) in list.entries() {
-            if of_containers {
+            if uses_container_resources {
                 container_resource_name(&amount, resource, out);
             } else {
                 resource_name(&amount, resource, out);
             }
         }
     }
-    let bounded = ["min", "max"].iter().any(|list| limit.field(list).entry("storage").is_present());
-    if kind.text() == "PersistentVolumeClaim" && !bounded {
+    let has_storage_bound = ["min", "max"].iter().any(|list| limit.field(list).entry("storage").is_present());
+    if kind.text() == "PersistentVolumeClaim" && !has_storage_bound {
         let text = "either minimum or maximum storage value is required, but neither was provided";
         limit.field("limits").required(text, out);
     }
 }
 
 /// Checks that minimum, default request, default and maximum of a resource are in order.
-fn amounts_in_order(limit: &Field<'_, '_>, resource: &str, out: &mut Causes) {
-    let read = |list: &str| quantity(&limit.field(list).entry(resource));
-    let (min, max, default, request) = (read("min"), read("max"), read("default"), read("defaultRequest"));
+fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Causes) {
+    let quantity_in = |list: &str| quantity(&limit.field(list).entry(resource));
+    let (min, max, default, request) =
+        (quantity_in("min"), quantity_in("max"), quantity_in("default"), quantity_in("defaultRequest"));
     let rules = [
         ("min", min, "min", min, "max", max),
         ("defaultRequest", request, "min", min, "default request", request),
@@ -76,15 +77,15 @@ fn amounts_in_order(limit: &Field<'_, '_>, resource: &str, out: &mut Causes) {
         ("default", min, "min", min, "default", default),
         ("default", max, "default", default, "max", max),
     ];
-    for (list, shown, low_name, low, high_name, high) in rules {
-        if let (Some(low), Some(high), Some(shown)) = (low, high, shown)
+    for (list, reported_value, low_name, low, high_name, high) in rules {
+        if let (Some(low), Some(high), Some(reported_value)) = (low, high, reported_value)
             && low > high
         {
             let text = format!("{low_name} value {low} is greater than {high_name} value {high}");
-            limit.field(list).entry(resource).invalid_value(&shown.to_string().into(), &text, out);
+            limit.field(list).entry(resource).invalid_value(&reported_value.to_string().into(), &text, out);
         }
     }
-    ratio(&limit.field("maxLimitRequestRatio").entry(resource), min, max, out);
+    validate_ratio(&limit.field("maxLimitRequestRatio").entry(resource), min, max, out);
     if let (Some(default), Some(request)) = (default, request)
         && default != request
         && !is_overcommit_allowed(resource)
@@ -96,15 +97,15 @@ fn amounts_in_order(limit: &Field<'_, '_>, resource: &str, out: &mut Causes) {
 
 /// Validates the maximum ratio of limit to request. It must be at least 1 and consistent with minimum and
 /// maximum.
-fn ratio(field: &Field<'_, '_>, min: Option<Quantity>, max: Option<Quantity>, out: &mut Causes) {
+fn validate_ratio(field: &Field<'_, '_>, min: Option<Quantity>, max: Option<Quantity>, out: &mut Causes) {
     let Some(ratio) = quantity(field) else { return };
     if ratio < Quantity::from_int(1) {
         field.invalid(&format!("ratio {ratio} is less than 1"), out);
     }
     if let (Some(min), Some(max)) = (min, max) {
-        let most = max.milli() as f64 / min.milli() as f64;
-        if ratio.milli() as f64 / 1000.0 > most {
-            field.invalid(&format!("ratio {ratio} is greater than max/min = {most:.6}"), out);
+        let max_ratio = max.milli() as f64 / min.milli() as f64;
+        if ratio.milli() as f64 / 1000.0 > max_ratio {
+            field.invalid(&format!("ratio {ratio} is greater than max/min = {max_ratio:.6}"), out);
         }
     }
 }

@@ -55,17 +55,17 @@ pub(super) fn rows() -> Vec<KindDef> {
 }
 
 /// Returns the phase of a volume or claim, or Terminating if it is being deleted.
-fn phase(view: &CellInput<'_>) -> Value {
-    if view.metadata.deletion_timestamp.is_some() {
+fn phase(input: &CellInput<'_>) -> Value {
+    if input.metadata.deletion_timestamp.is_some() {
         "Terminating".into()
     } else {
-        tree::text(view.obj, "status.phase").into()
+        tree::text(input.obj, "status.phase").into()
     }
 }
 
 /// Returns the class of a volume or claim. The older annotation takes precedence over the field.
-fn storage_class(view: &CellInput<'_>) -> Value {
+fn storage_class(input: &CellInput<'_>) -> Value {
     let annotation =
-        tree::at(view.obj, "metadata.annotations").and_then(|a| a.get("volume.beta.kubernetes.io/storage-class"));
-    annotation.and_then(Value::as_str).unwrap_or_else(|| tree::text(view.obj, "spec.storageClassName")).into()
+        tree::at(input.obj, "metadata.annotations").and_then(|a| a.get("volume.beta.kubernetes.io/storage-class"));
+    annotation.and_then(Value::as_str).unwrap_or_else(|| tree::text(input.obj, "spec.storageClassName")).into()
 }

@@ -105,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_namespace_lives_until_its_finalizers_are_gone() {
+    fn spec_finalizers_block_deletion_until_finalized() {
         let ctx = Context {
             def: kinds::find("", "namespaces").expect("a row"),
             subresource: "",
@@ -131,22 +131,22 @@ mod tests {
     }
 
     #[test]
-    fn finalizers_are_named_like_those_of_any_object() {
+    fn spec_finalizers_must_have_valid_finalizer_names() {
         let ctx = Context {
             def: kinds::find("", "namespaces").expect("a row"),
             subresource: "finalize",
             now: jiff::Timestamp::UNIX_EPOCH,
             dual_stack: false,
         };
-        let refused = |finalizer: &str, old: Option<&Value>| {
+        let invalid_fields = |finalizer: &str, old: Option<&Value>| {
             let (namespace, mut out) = (json!({"spec": {"finalizers": [finalizer]}}), Causes::new());
             Namespace.validate(&ctx, &namespace, old, &mut out);
             out.into_iter().map(|cause| cause.field).collect::<Vec<_>>()
         };
         for good in ["kubernetes", "orphan", "foregroundDeletion", "example.com/mine"] {
-            assert_eq!(refused(good, None), [""; 0], "{good}");
+            assert_eq!(invalid_fields(good, None), [""; 0], "{good}");
         }
-        assert_eq!(refused("mine", None), ["spec.finalizers"]);
-        assert_eq!(refused("mine", Some(&json!({}))), ["spec.finalizers[0]"]);
+        assert_eq!(invalid_fields("mine", None), ["spec.finalizers"]);
+        assert_eq!(invalid_fields("mine", Some(&json!({}))), ["spec.finalizers[0]"]);
     }
 }

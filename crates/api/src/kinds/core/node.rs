@@ -62,12 +62,12 @@ fn address(obj: &Value, kind: &str) -> Value {
 /// Sets the time at which a NoExecute taint was added, because the seconds of a toleration count from then.
 fn set_taint_times(ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
     let identity = |taint: &Value| ["key", "value", "effect"].map(|key| tree::text(taint, key).to_owned());
-    let before = old.map_or(&[] as &[Value], |o| tree::list(o, "spec.taints"));
-    let added: HashMap<_, _> = before.iter().filter_map(|t| Some((identity(t), t.get("timeAdded")?))).collect();
+    let old_taints = old.map_or(&[] as &[Value], |o| tree::list(o, "spec.taints"));
+    let old_times: HashMap<_, _> = old_taints.iter().filter_map(|t| Some((identity(t), t.get("timeAdded")?))).collect();
     tree::for_each(obj, "spec.taints", |taint| {
         if tree::text(taint, "effect") == "NoExecute" && tree::text(taint, "timeAdded").is_empty() {
-            let since = added.get(&identity(taint)).map(|since| (*since).clone());
-            taint["timeAdded"] = since.unwrap_or_else(|| time::from_epoch_seconds(ctx.now.as_second()).into());
+            let time_added = old_times.get(&identity(taint)).map(|time_added| (*time_added).clone());
+            taint["timeAdded"] = time_added.unwrap_or_else(|| time::from_epoch_seconds(ctx.now.as_second()).into());
         }
     });
 }
@@ -86,8 +86,8 @@ impl Strategy for Node {
             tree::remove(spec, "configSource");
             let first = tree::list(spec, "podCIDRs").first().cloned();
             match (tree::text(spec, "podCIDR").to_owned(), first) {
-                (own, None) if !own.is_empty() => tree::set_default(spec, "podCIDRs", vec![own]),
-                (own, Some(first)) if own.is_empty() => tree::set_default(spec, "podCIDR", first),
+                (pod_cidr, None) if !pod_cidr.is_empty() => tree::set_default(spec, "podCIDRs", vec![pod_cidr]),
+                (pod_cidr, Some(first)) if pod_cidr.is_empty() => tree::set_default(spec, "podCIDR", first),
                 _ => {}
             }
         }
@@ -124,9 +124,9 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn taints_that_drive_pods_out_are_dated_once() {
+    fn no_execute_taints_get_time_added_once() {
         let def = crate::kinds::find("", "nodes").expect("a row");
-        let at = |second| Context {
+        let context_at = |second| Context {
             def,
             subresource: "",
             now: jiff::Timestamp::from_second(second).expect("a time"),
@@ -134,11 +134,11 @@ mod tests {
         };
         let taint = |effect: &str| json!({"key": "k", "value": "v", "effect": effect});
         let mut node = json!({"spec": {"taints": [taint("NoExecute"), taint("NoSchedule")]}});
-        Node.prepare(&at(60), &mut node, None);
+        Node.prepare(&context_at(60), &mut node, None);
         assert_eq!(node["spec"]["taints"][0]["timeAdded"], "1970-01-01T00:01:00Z");
         assert_eq!(node["spec"]["taints"][1], taint("NoSchedule"));
-        let mut again = json!({"spec": {"taints": [taint("NoExecute")]}});
-        Node.prepare(&at(90), &mut again, Some(&node));
-        assert_eq!(again["spec"]["taints"][0]["timeAdded"], "1970-01-01T00:01:00Z", "it is the same taint");
+        let mut updated = json!({"spec": {"taints": [taint("NoExecute")]}});
+        Node.prepare(&context_at(90), &mut updated, Some(&node));
+        assert_eq!(updated["spec"]["taints"][0]["timeAdded"], "1970-01-01T00:01:00Z", "it is the same taint");
     }
 }

@@ -40,8 +40,8 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-fn is_bound(view: &CellInput<'_>) -> bool {
-    !tree::text(view.obj, "spec.volumeName").is_empty()
+fn is_bound(input: &CellInput<'_>) -> bool {
+    !tree::text(input.obj, "spec.volumeName").is_empty()
 }
 
 struct PersistentVolumeClaim;
@@ -83,13 +83,13 @@ impl Strategy for PersistentVolumeClaim {
         let one = Quantity::from_int(1);
         let size = |path: &str| tree::at(obj, path).and_then(|v| Quantity::from_value(v).ok());
         // A claim whose request was reduced still uses the allocated size.
-        let asked = size("spec.resources.requests.storage").max(size("status.allocatedResources.storage"));
+        let storage = size("spec.resources.requests.storage").max(size("status.allocatedResources.storage"));
         let mut used = ResourceList::from([(def.plural.clone(), one)]);
-        used.extend(asked.map(|size| ("requests.storage".into(), size)));
+        used.extend(storage.map(|size| ("requests.storage".into(), size)));
         let class = tree::text(obj, "spec.storageClassName");
         if !class.is_empty() {
             used.insert(format_smolstr!("{class}.{STORAGE_CLASS_SUFFIX}/{}", def.plural), one);
-            used.extend(asked.map(|size| (format_smolstr!("{class}.{STORAGE_CLASS_SUFFIX}/requests.storage"), size)));
+            used.extend(storage.map(|size| (format_smolstr!("{class}.{STORAGE_CLASS_SUFFIX}/requests.storage"), size)));
         }
         used
     }

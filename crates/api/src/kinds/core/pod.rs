@@ -75,10 +75,10 @@ impl Strategy for Pod {
         let Some(old_pod) = old else { return validate_new(&spec, out) };
         let old = Field::root(old_pod);
         let old = old.field("spec");
-        if let Some(why) = refused_change(ctx.subresource, old_pod) {
+        if let Some(reason) = unsupported_subresource_reason(ctx.subresource, old_pod) {
             // Like in Kubernetes, this is the only cause.
             out.clear();
-            return root.forbidden(why, out);
+            return root.forbidden(reason, out);
         }
         match ctx.subresource {
             "status" | "binding" => {}
@@ -106,8 +106,8 @@ impl Strategy for Pod {
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let (new, old) = (Field::root(new), Field::root(old));
         let (new, old) = (new.field("spec"), old.field("spec"));
-        let others = |spec: &Field<'_, '_>| spec.entries().filter(|(key, _)| *key != "nodeName").count();
-        others(&new) != others(&old)
+        let count_other_fields = |spec: &Field<'_, '_>| spec.entries().filter(|(key, _)| *key != "nodeName").count();
+        count_other_fields(&new) != count_other_fields(&old)
             || new.entries().any(|(key, field)| key != "nodeName" && *field.value != *old.field(key).value)
     }
     /// Returns the requested grace period, or that of the spec. Pods that have no node or have finished are
@@ -135,8 +135,8 @@ impl Strategy for Pod {
     fn missing_for_quota(&self, obj: &Value, quota: &quota::Quota) -> Option<String> {
         quota::pod::missing_for_quota(obj, quota.hard.keys())
     }
-    fn cells(&self, def: &KindDef, obj: &Value, head: &ObjectMeta) -> Vec<CellValue> {
-        pod_cells::cells(&def.columns, &CellInput { obj, metadata: head })
+    fn cells(&self, def: &KindDef, obj: &Value, metadata: &ObjectMeta) -> Vec<CellValue> {
+        pod_cells::cells(&def.columns, &CellInput { obj, metadata })
     }
 }
 
@@ -146,15 +146,16 @@ const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Rejects a change of the QoS class, because the pod's cgroup depends on it.
 fn validate_qos_class_unchanged(spec: &Field<'_, '_>, class: &str, obj: &Value, out: &mut Causes) {
-    let known = tree::text(obj, "status.qosClass");
-    if !known.is_empty() && known != class {
+    let current_class = tree::text(obj, "status.qosClass");
+    if !current_class.is_empty() && current_class != class {
         spec.invalid_value(&class.into(), "Pod QOS Class may not change as a result of resizing", out);
     }
 }
 
 /// Returns why the containers of a pod cannot be changed through a subresource.
-fn refused_change(subresource: &str, pod: &Value) -> Option<&'static str> {
-    let is_static = tree::at(pod, "metadata.annotations").is_some_and(|notes| notes.get(MIRROR_ANNOTATION).is_some());
+fn unsupported_subresource_reason(subresource: &str, pod: &Value) -> Option<&'static str> {
+    let is_static =
+        tree::at(pod, "metadata.annotations").is_some_and(|annotations| annotations.get(MIRROR_ANNOTATION).is_some());
     match subresource {
         "ephemeralcontainers" if is_static => Some("static pods do not support ephemeral containers"),
         "resize" if is_static => Some("static pods cannot be resized"),
@@ -180,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grace_is_what_was_asked_for_unless_nothing_runs() {
+    fn grace_period_is_zero_for_unscheduled_and_finished_pods() {
         let pod = |phase: &str, node: &str, seconds: i64| json!({"spec": {"nodeName": node, "terminationGracePeriodSeconds": seconds}, "status": {"phase": phase}});
         let cases = [
             (pod("Running", "n", 30), None, 30),
@@ -190,13 +191,13 @@ mod tests {
             (pod("Pending", "", 30), None, 0),
             (pod("Succeeded", "n", 30), Some(9), 0),
         ];
-        for (pod, requested, want) in cases {
-            assert_eq!(Pod.grace_period(&pod, requested), Some(want), "{pod} {requested:?}");
+        for (pod, requested, expected) in cases {
+            assert_eq!(Pod.grace_period(&pod, requested), Some(expected), "{pod} {requested:?}");
         }
     }
 
     #[test]
-    fn a_binding_is_no_new_generation() {
+    fn binding_does_not_change_the_generation() {
         let pod = |spec: Value| json!({ "spec": spec });
         let old = pod(json!({"hostname": "h"}));
         assert!(!Pod.spec_changed(&pod(json!({"hostname": "h", "nodeName": "n"})), &old));

@@ -36,13 +36,13 @@ pub(super) fn columns() -> [Column; 9] {
 }
 
 /// Returns the cells of a row. Reads the container statuses only once for the three columns that depend on them.
-pub(super) fn cells(columns: &[Column], view: &CellInput<'_>) -> Vec<CellValue> {
-    let summary = Summary::of(view);
+pub(super) fn cells(columns: &[Column], input: &CellInput<'_>) -> Vec<CellValue> {
+    let summary = Summary::of(input);
     let cell = |(i, column): (usize, &Column)| match i {
         1 => CellValue::Fixed(summary.ready()),
         2 => CellValue::Fixed(summary.status.as_str().into()),
         3 => summary.restarts(),
-        _ => column.cell.read(view),
+        _ => column.cell.read(input),
     };
     columns.iter().enumerate().map(cell).collect()
 }
@@ -60,19 +60,20 @@ struct Summary {
 struct Restarts {
     count: i64,
     /// Time at which a container last terminated before a restart, in seconds since 1970.
-    last_end: Option<i64>,
+    last_finished_at: Option<i64>,
 }
 
 impl Restarts {
     fn add(&mut self, status: &Value) {
         self.count += tree::int(status, "restartCount").unwrap_or_default();
-        self.last_end = self.last_end.max(time::parse_value(tree::at(status, "lastState.terminated.finishedAt")));
+        self.last_finished_at =
+            self.last_finished_at.max(time::parse_value(tree::at(status, "lastState.terminated.finishedAt")));
     }
 }
 
 impl Summary {
-    fn of(view: &CellInput<'_>) -> Self {
-        let pod = view.obj;
+    fn of(input: &CellInput<'_>) -> Self {
+        let pod = input.obj;
         let phase = tree::text(pod, "status.phase");
         let reason = tree::text(pod, "status.reason");
         let sidecars: HashSet<&str> = tree::list(pod, "spec.initContainers")
@@ -94,7 +95,7 @@ impl Summary {
             out.restarts = sidecar_restarts;
             out.add_regular_containers(pod);
         }
-        if view.metadata.deletion_timestamp.is_some() {
+        if input.metadata.deletion_timestamp.is_some() {
             if reason == "NodeLost" {
                 "Unknown".clone_into(&mut out.status);
             } else if !matches!(phase, "Succeeded" | "Failed") {
@@ -161,7 +162,7 @@ impl Summary {
 
     fn restarts(&self) -> CellValue {
         let count = self.restarts.count;
-        match self.restarts.last_end {
+        match self.restarts.last_finished_at {
             Some(since) if count > 0 => CellValue::WithAge { before: format!("{count} ("), since, after: " ago)" },
             _ => CellValue::Fixed(count.to_string().into()),
         }
@@ -197,7 +198,7 @@ mod tests {
     use serde_json::json;
 
     /// Returns ready, status and restarts of a pod with one regular container `c` and the given fields.
-    fn shown(spec: Value, status: Value, deleting: bool) -> String {
+    fn render_cells(spec: Value, status: Value, deleting: bool) -> String {
         let mut obj = json!({ "spec": spec, "status": status });
         tree::set_if_absent(&mut obj["spec"], "containers", json!([{"name": "c"}]));
         let metadata = ObjectMeta { deletion_timestamp: deleting.then_some(1), ..ObjectMeta::default() };
@@ -214,10 +215,10 @@ mod tests {
     }
 
     #[test]
-    fn regular_containers() {
+    fn cells_reflect_regular_container_statuses() {
         let waiting = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "restartCount": 3,
             "lastState": {"terminated": {"finishedAt": "1970-01-01T00:15:00Z"}}});
-        let ended = |t: Value| json!({"restartCount": 0, "state": {"terminated": t}});
+        let terminated = |t: Value| json!({"restartCount": 0, "state": {"terminated": t}});
         let status = |phase: &str, containers: Value| json!({"phase": phase, "containerStatuses": containers});
         let cases = [
             (json!({"phase": "Pending"}), "0/1 Pending 0"),
@@ -229,18 +230,18 @@ mod tests {
             (status("Running", json!([running(true)])), "1/1 Running 0"),
             (status("Running", json!([running(false)])), "0/1 Running 0"),
             (status("Running", json!([waiting])), "0/1 CrashLoopBackOff 3 (100s ago)"),
-            (status("Failed", json!([ended(json!({"reason": "Error", "exitCode": 1}))])), "0/1 Error 0"),
-            (status("Failed", json!([ended(json!({"exitCode": 2}))])), "0/1 ExitCode:2 0"),
-            (status("Failed", json!([ended(json!({"signal": 9}))])), "0/1 Signal:9 0"),
-            (status("Running", json!([ended(json!({"reason": "Completed"})), running(true)])), "1/1 NotReady 0"),
+            (status("Failed", json!([terminated(json!({"reason": "Error", "exitCode": 1}))])), "0/1 Error 0"),
+            (status("Failed", json!([terminated(json!({"exitCode": 2}))])), "0/1 ExitCode:2 0"),
+            (status("Failed", json!([terminated(json!({"signal": 9}))])), "0/1 Signal:9 0"),
+            (status("Running", json!([terminated(json!({"reason": "Completed"})), running(true)])), "1/1 NotReady 0"),
         ];
-        for (status, want) in cases {
-            assert_eq!(shown(json!({}), status.clone(), false), want, "{status}");
+        for (status, expected) in cases {
+            assert_eq!(render_cells(json!({}), status.clone(), false), expected, "{status}");
         }
     }
 
     #[test]
-    fn init_containers() {
+    fn cells_reflect_init_container_statuses() {
         let spec = json!({"initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]});
         let done = json!({"name": "i", "restartCount": 2, "state": {"terminated": {"exitCode": 0}}});
         let cases = [
@@ -254,22 +255,22 @@ mod tests {
                 "1/2 Pending 4",
             ),
         ];
-        for (statuses, want) in cases {
+        for (statuses, expected) in cases {
             let status = json!({"phase": "Pending", "initContainerStatuses": statuses});
-            assert_eq!(shown(spec.clone(), status, false), want, "{statuses}");
+            assert_eq!(render_cells(spec.clone(), status, false), expected, "{statuses}");
         }
     }
 
     #[test]
-    fn deletion() {
+    fn status_cell_reflects_deletion() {
         let status = |phase: &str, reason: &str| json!({"phase": phase, "reason": reason});
-        assert_eq!(shown(json!({}), status("Running", ""), true), "0/1 Terminating 0");
-        assert_eq!(shown(json!({}), status("Running", "NodeLost"), true), "0/1 Unknown 0");
-        assert_eq!(shown(json!({}), status("Succeeded", ""), true), "0/1 Succeeded 0");
+        assert_eq!(render_cells(json!({}), status("Running", ""), true), "0/1 Terminating 0");
+        assert_eq!(render_cells(json!({}), status("Running", "NodeLost"), true), "0/1 Unknown 0");
+        assert_eq!(render_cells(json!({}), status("Succeeded", ""), true), "0/1 Succeeded 0");
     }
 
     #[test]
-    fn gates_are_counted() {
+    fn readiness_gates_are_counted() {
         let pod = json!({"spec": {"readinessGates": [{"conditionType": "a"}, {"conditionType": "b"}]},
             "status": {"conditions": [{"type": "a", "status": "True"}]}});
         assert_eq!(count_readiness_gates(&pod), "1/2");

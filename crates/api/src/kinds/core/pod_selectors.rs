@@ -12,8 +12,8 @@ const TERMS: [(&str, &str); 2] = [
 /// Adds the requirements from `matchLabelKeys` and `mismatchLabelKeys` to the label selectors of affinity terms
 /// and spread constraints. Called once, when the pod is created.
 pub(super) fn merge_label_keys(pod: &mut Value) {
-    let uses = |key: &str| pod.get("spec").is_some_and(|spec| spec.get(key).is_some());
-    if !uses("affinity") && !uses("topologySpreadConstraints") {
+    let has_field = |key: &str| pod.get("spec").is_some_and(|spec| spec.get(key).is_some());
+    if !has_field("affinity") && !has_field("topologySpreadConstraints") {
         return;
     }
     let labels = match tree::at(pod, "metadata.labels") {
@@ -21,14 +21,14 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
         _ => return,
     };
     let Some(spec) = pod.get_mut("spec") else { return };
-    tree::for_each(spec, "topologySpreadConstraints", |constraint| merge(constraint, &labels));
+    tree::for_each(spec, "topologySpreadConstraints", |constraint| merge_into_selector(constraint, &labels));
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(affinity) = spec.get_mut("affinity").and_then(|a| a.get_mut(kind)) else { continue };
         for (list, path) in TERMS {
             tree::for_each(affinity, list, |element| {
                 let term = if path.is_empty() { Some(element) } else { element.get_mut(path) };
                 if let Some(term) = term {
-                    merge(term, &labels);
+                    merge_into_selector(term, &labels);
                 }
             });
         }
@@ -36,7 +36,7 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
 }
 
 /// A term without a selector selects nothing, regardless of its keys.
-fn merge(term: &mut Value, labels: &Map<String, Value>) {
+fn merge_into_selector(term: &mut Value, labels: &Map<String, Value>) {
     let mut expressions = Vec::new();
     for (keys, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in tree::list(term, keys).iter().filter_map(Value::as_str) {
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_become_requirements() {
+    fn label_keys_become_selector_requirements() {
         let term = json!({"labelSelector": {}, "matchLabelKeys": ["a", "absent"], "mismatchLabelKeys": ["b"]});
         let mut pod = json!({
             "metadata": {"labels": {"a": "1", "b": "2"}},

@@ -12,7 +12,7 @@ pub(super) fn class(pod: &Value) -> &'static str {
     let pod_level = tree::at(pod, "spec.resources");
     let containers = ["spec.containers", "spec.initContainers"].into_iter().flat_map(|path| tree::list(pod, path));
     let resources: Vec<Option<&Value>> = match pod_level {
-        Some(own) => vec![Some(own)],
+        Some(pod_resources) => vec![Some(pod_resources)],
         None => containers.map(|c| c.get("resources")).collect(),
     };
     if resources.iter().all(|r| amounts(*r, "requests").chain(amounts(*r, "limits")).all(|a| a.is_none())) {
@@ -36,9 +36,9 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn classes() {
-        let both = json!({"cpu": "1", "memory": "1Gi"});
-        let guaranteed = json!({"name": "a", "resources": {"limits": both, "requests": both}});
+    fn class_depends_on_requests_and_limits() {
+        let cpu_and_memory = json!({"cpu": "1", "memory": "1Gi"});
+        let guaranteed = json!({"name": "a", "resources": {"limits": cpu_and_memory, "requests": cpu_and_memory}});
         let pod = |containers: Value| json!({"spec": {"containers": containers}});
         let cases = [
             (json!([{"name": "a"}]), "BestEffort"),
@@ -51,8 +51,8 @@ mod tests {
                 "Burstable",
             ),
         ];
-        for (containers, want) in cases {
-            assert_eq!(class(&pod(containers.clone())), want, "{containers}");
+        for (containers, expected) in cases {
+            assert_eq!(class(&pod(containers.clone())), expected, "{containers}");
         }
     }
 }

@@ -59,16 +59,16 @@ impl Strategy for ReplicationController {
         }
         let spec = root.field("spec");
         spec.field("minReadySeconds").not_negative(out);
-        let (selects, template) = (spec.field("selector"), spec.field("template"));
-        if selects.is_empty() {
-            selects.required("", out);
+        let (selector_field, template) = (spec.field("selector"), spec.field("template"));
+        if selector_field.is_empty() {
+            selector_field.required("", out);
         }
         spec.field("replicas").not_negative(out);
         if !template.is_present() {
             return template.required("", out);
         }
-        let selector = Selector::from_map(selects.is_present().then_some(selects.value));
-        if !selects.is_empty() {
+        let selector = Selector::from_map(selector_field.is_present().then_some(selector_field.value));
+        if !selector_field.is_empty() {
             validate::selectors::validate_template_labels(&spec, &selector, out);
         }
         validate::template(&template, TemplateOwner::LongRunning("ReplicationController"), out);

@@ -36,14 +36,14 @@ pub(super) fn row() -> KindDef {
 /// Returns `name: used/hard` of either the resource limits or all other resources.
 fn usage(obj: &Value, limits: bool) -> Value {
     let used = tree::at(obj, "status.used");
-    let all: Vec<String> = tree::entries(obj, "status.hard")
+    let entries: Vec<String> = tree::entries(obj, "status.hard")
         .filter(|(name, _)| name.starts_with("limits.") == limits)
         .map(|(name, hard)| {
             let used = used.and_then(|u| u.get(name)).and_then(Value::as_str).unwrap_or("0");
             format!("{name}: {used}/{}", hard.as_str().unwrap_or("0"))
         })
         .collect();
-    cells::joined(all.iter().map(String::as_str), ", ", "")
+    cells::joined(entries.iter().map(String::as_str), ", ", "")
 }
 
 struct ResourceQuota;

@@ -33,8 +33,12 @@ const SCOPES: [&str; 7] = [
 const CONFLICTING_SCOPES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
 
 fn is_standard(name: &str) -> bool {
-    let huge = ["", "requests."].iter().any(|p| name.strip_prefix(p).is_some_and(|n| n.starts_with("hugepages-")));
-    huge || OBJECT_COUNTS.contains(&name) || COMPUTE_RESOURCES.contains(&name) || STORAGE_RESOURCES.contains(&name)
+    let is_hugepages =
+        ["", "requests."].iter().any(|p| name.strip_prefix(p).is_some_and(|n| n.starts_with("hugepages-")));
+    is_hugepages
+        || OBJECT_COUNTS.contains(&name)
+        || COMPUTE_RESOURCES.contains(&name)
+        || STORAGE_RESOURCES.contains(&name)
 }
 
 /// Validates hard limits or usage.
@@ -45,61 +49,62 @@ pub(super) fn amounts(list: &Field<'_, '_>, out: &mut Causes) {
             entry.invalid_value(&name.into(), "must be a standard resource for quota", out);
         }
         non_negative_quantity(&entry, out);
-        let whole = OBJECT_COUNTS.contains(&name) || name.starts_with("count/");
-        if whole && quantity(&entry).is_some_and(|q| !q.is_integer()) {
+        let is_object_count = OBJECT_COUNTS.contains(&name) || name.starts_with("count/");
+        if is_object_count && quantity(&entry).is_some_and(|q| !q.is_integer()) {
             entry.invalid("must be an integer", out);
         }
     }
 }
 
 /// Returns true if a scope applies to a resource.
-fn scope_applies(scope: &str, bound: &str) -> bool {
+fn scope_applies(scope: &str, resource: &str) -> bool {
     match scope {
-        "BestEffort" => bound == "pods",
-        "VolumeAttributesClass" => matches!(bound, "persistentvolumeclaims" | "requests.storage"),
-        _ => bound == "pods" || COMPUTE_RESOURCES.contains(&bound),
+        "BestEffort" => resource == "pods",
+        "VolumeAttributesClass" => matches!(resource, "persistentvolumeclaims" | "requests.storage"),
+        _ => resource == "pods" || COMPUTE_RESOURCES.contains(&resource),
     }
 }
 
 /// Validates spec.scopes and spec.scopeSelector against the hard limits.
 pub(super) fn scopes(spec: &Field<'_, '_>, out: &mut Causes) {
     let hard = spec.field("hard");
-    let has_other = |scope: &str| hard.entries().any(|(bound, _)| is_standard(bound) && !scope_applies(scope, bound));
-    let misfits: Vec<&str> = SCOPES.into_iter().filter(|scope| has_other(scope)).collect();
+    let has_unsupported_resource =
+        |scope: &str| hard.entries().any(|(resource, _)| is_standard(resource) && !scope_applies(scope, resource));
+    let unsupported_scopes: Vec<&str> = SCOPES.into_iter().filter(|scope| has_unsupported_resource(scope)).collect();
     let scopes = spec.field("scopes");
-    let mut named = Vec::new();
+    let mut scope_names = Vec::new();
     for scope in scopes.items() {
         if !SCOPES.contains(&scope.text()) {
             scopes.invalid("unsupported scope", out);
-        } else if misfits.contains(&scope.text()) {
+        } else if unsupported_scopes.contains(&scope.text()) {
             scopes.invalid("unsupported scope applied to resource", out);
         }
-        named.push(scope.text());
+        scope_names.push(scope.text());
     }
-    conflicts(&scopes, &named, out);
+    validate_no_conflicts(&scopes, &scope_names, out);
     let selector = spec.field("scopeSelector");
     let expressions = selector.field("matchExpressions");
-    let mut named = Vec::new();
+    let mut scope_names = Vec::new();
     for expression in expressions.items() {
         let scope = expression.field("scopeName");
         if !SCOPES.contains(&scope.text()) {
             scope.invalid("unsupported scope", out);
-        } else if misfits.contains(&scope.text()) {
+        } else if unsupported_scopes.contains(&scope.text()) {
             scope.invalid("unsupported scope applied to resource", out);
         }
-        operator(&expression, scope.text(), out);
-        named.push(scope.text());
+        validate_scope_operator(&expression, scope.text(), out);
+        scope_names.push(scope.text());
     }
-    conflicts(&expressions, &named, out);
+    validate_no_conflicts(&expressions, &scope_names, out);
 }
 
-fn conflicts(field: &Field<'_, '_>, named: &[&str], out: &mut Causes) {
-    if CONFLICTING_SCOPES.iter().any(|pair| pair.iter().all(|scope| named.contains(scope))) {
+fn validate_no_conflicts(field: &Field<'_, '_>, scope_names: &[&str], out: &mut Causes) {
+    if CONFLICTING_SCOPES.iter().any(|pair| pair.iter().all(|scope| scope_names.contains(scope))) {
         field.invalid("conflicting scopes", out);
     }
 }
 
-fn operator(expression: &Field<'_, '_>, scope: &str, out: &mut Causes) {
+fn validate_scope_operator(expression: &Field<'_, '_>, scope: &str, out: &mut Causes) {
     let (operator, values) = (expression.field("operator"), expression.field("values"));
     if !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && operator.text() != "Exists" {
         let text = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";

@@ -23,11 +23,11 @@ struct Secret;
 impl Strategy for Secret {
     fn set_defaults(&self, obj: &mut Value) {
         tree::set_default(obj, "type", "Opaque");
-        if let Some(Value::Object(texts)) = tree::remove(obj, "stringData")
+        if let Some(Value::Object(string_data)) = tree::remove(obj, "stringData")
             && let Some(Value::Object(data)) = tree::object_or_insert(obj, "data")
         {
             let encode = |v: &Value| BASE64.encode(v.as_str().unwrap_or_default());
-            data.extend(texts.iter().map(|(k, v)| (k.clone(), encode(v).into())));
+            data.extend(string_data.iter().map(|(k, v)| (k.clone(), encode(v).into())));
         }
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
@@ -49,9 +49,9 @@ impl Strategy for Secret {
             }
         }
         for key in JSON_KEYS.iter().filter(|(t, _)| *t == kind.text()).map(|(_, key)| *key) {
-            let found = data.entry(key);
-            if found.is_present() && !is_json(found.text()) {
-                found.invalid_value(&"<secret contents redacted>".into(), "must be JSON", out);
+            let entry = data.entry(key);
+            if entry.is_present() && !is_json(entry.text()) {
+                entry.invalid_value(&"<secret contents redacted>".into(), "must be JSON", out);
             }
         }
         if let Some(old) = old {
@@ -88,7 +88,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn texts_become_data_and_win() {
+    fn string_data_is_encoded_and_overrides_data() {
         let mut secret = json!({"data": {"a": "eA==", "b": "eA=="}, "stringData": {"a": "y"}});
         Secret.set_defaults(&mut secret);
         assert_eq!(secret, json!({"type": "Opaque", "data": {"a": "eQ==", "b": "eA=="}}));

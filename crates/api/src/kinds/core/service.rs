@@ -38,23 +38,25 @@ fn cluster_ip(obj: &Value) -> Value {
 }
 
 fn external_ip(obj: &Value) -> Value {
-    let listed = tree::list(obj, "spec.externalIPs").iter().filter_map(Value::as_str);
+    let external_ips = tree::list(obj, "spec.externalIPs").iter().filter_map(Value::as_str);
     match tree::text(obj, "spec.type") {
-        "ClusterIP" | "NodePort" => cells::joined(listed, ",", cells::NONE),
-        "LoadBalancer" => cells::joined(cells::ingress_addresses(obj).into_iter().chain(listed), ",", "<pending>"),
+        "ClusterIP" | "NodePort" => cells::joined(external_ips, ",", cells::NONE),
+        "LoadBalancer" => {
+            cells::joined(cells::ingress_addresses(obj).into_iter().chain(external_ips), ",", "<pending>")
+        }
         "ExternalName" => tree::text(obj, "spec.externalName").into(),
         _ => cells::UNKNOWN.into(),
     }
 }
 
 fn ports(obj: &Value) -> Value {
-    let text = |port: &Value| {
+    let format_port = |port: &Value| {
         let (number, protocol) = (tree::int(port, "port").unwrap_or_default(), tree::text(port, "protocol"));
         match tree::int(port, "nodePort").unwrap_or_default() {
             0 => format!("{number}/{protocol}"),
-            node => format!("{number}:{node}/{protocol}"),
+            node_port => format!("{number}:{node_port}/{protocol}"),
         }
     };
-    let all: Vec<String> = tree::list(obj, "spec.ports").iter().map(text).collect();
-    cells::joined(all.iter().map(String::as_str), ",", cells::NONE)
+    let entries: Vec<String> = tree::list(obj, "spec.ports").iter().map(format_port).collect();
+    cells::joined(entries.iter().map(String::as_str), ",", cells::NONE)
 }

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 const POLICY: &str = "ipFamilyPolicy";
 const FAMILIES: &str = "ipFamilies";
-const ADDRESSES: &str = "clusterIPs";
+const CLUSTER_IPS: &str = "clusterIPs";
 const SINGLE_STACK: &str = "SingleStack";
 const PREFER_DUAL_STACK: &str = "PreferDualStack";
 const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
@@ -26,24 +26,24 @@ pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_sta
     let old = old.unwrap_or(&Value::Null);
     normalize_cluster_ips(spec);
     // A change of the cluster's configuration alone neither adds nor removes a second address.
-    let same = |key: &str| spec.get(key) == old.get(key);
-    if tree::text(spec, POLICY) == PREFER_DUAL_STACK && [POLICY, ADDRESSES, FAMILIES].into_iter().all(same) {
+    let is_unchanged = |key: &str| spec.get(key) == old.get(key);
+    if tree::text(spec, POLICY) == PREFER_DUAL_STACK && [POLICY, CLUSTER_IPS, FAMILIES].into_iter().all(is_unchanged) {
         return;
     }
-    let unselected = is_headless_without_selector(spec);
-    tree::set_if_absent(spec, POLICY, if unselected { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
-    let single = tree::text(spec, POLICY) == SINGLE_STACK;
-    if single {
+    let allows_any_family = is_headless_without_selector(spec);
+    tree::set_if_absent(spec, POLICY, if allows_any_family { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
+    let is_single_stack = tree::text(spec, POLICY) == SINGLE_STACK;
+    if is_single_stack {
         trim_secondary(spec, old);
     } else if trimmed_fields(spec, old).next().is_some() {
         return;
     }
-    let mut families = named_families(spec);
+    let mut families = requested_families(spec);
     if families.is_empty() {
         families.push(IpFamily::V4.as_str().into());
     }
-    if let ([only], false, true) = (families.as_slice(), single, dual_stack || unselected)
-        && let Some(family) = only.as_str().and_then(IpFamily::from_name)
+    if let ([primary], false, true) = (families.as_slice(), is_single_stack, dual_stack || allows_any_family)
+        && let Some(family) = primary.as_str().and_then(IpFamily::from_name)
     {
         families.push(family.other().as_str().into());
     }
@@ -54,27 +54,27 @@ pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_sta
 
 /// Derives `clusterIP` from `clusterIPs`, or vice versa.
 fn normalize_cluster_ips(spec: &mut Value) {
-    let own = tree::text(spec, "clusterIP").to_owned();
-    let first = tree::list(spec, ADDRESSES).first().and_then(Value::as_str).unwrap_or_default().to_owned();
-    if !own.is_empty() {
-        tree::set_if_absent(spec, ADDRESSES, vec![own]);
+    let cluster_ip = tree::text(spec, "clusterIP").to_owned();
+    let first = tree::list(spec, CLUSTER_IPS).first().and_then(Value::as_str).unwrap_or_default().to_owned();
+    if !cluster_ip.is_empty() {
+        tree::set_if_absent(spec, CLUSTER_IPS, vec![cluster_ip]);
     } else if !first.is_empty() {
         tree::set_default(spec, "clusterIP", first);
     } else {
         // The registry writes the allocated address to this list.
-        tree::set_if_absent(spec, ADDRESSES, Vec::<Value>::new());
+        tree::set_if_absent(spec, CLUSTER_IPS, Vec::<Value>::new());
     }
 }
 
 /// Returns true for headless services without a selector, whose endpoints may have any family.
 fn is_headless_without_selector(spec: &Value) -> bool {
-    let selects = tree::at(spec, "selector").and_then(Value::as_object).is_some_and(|s| !s.is_empty());
-    tree::text(spec, "clusterIP") == HEADLESS && !selects
+    let has_selector = tree::at(spec, "selector").and_then(Value::as_object).is_some_and(|s| !s.is_empty());
+    tree::text(spec, "clusterIP") == HEADLESS && !has_selector
 }
 
 /// Removes the second address and family for the policy SingleStack, unless the client has changed them itself.
 fn trim_secondary(spec: &mut Value, old: &Value) {
-    for key in [ADDRESSES, FAMILIES] {
+    for key in [CLUSTER_IPS, FAMILIES] {
         if spec.get(key) == old.get(key)
             && let Some(list) = spec.get_mut(key).and_then(Value::as_array_mut)
         {
@@ -84,19 +84,19 @@ fn trim_secondary(spec: &mut Value, old: &Value) {
 }
 
 /// Returns the specified families, and those of further addresses.
-fn named_families(spec: &Value) -> Vec<Value> {
+fn requested_families(spec: &Value) -> Vec<Value> {
     let mut families = tree::list(spec, FAMILIES).to_vec();
-    let addresses = tree::list(spec, ADDRESSES).iter().skip(families.len());
-    let known = addresses.map_while(|a| a.as_str()?.parse::<IpAddr>().ok());
-    families.extend(known.map(|a| Value::from(IpFamily::of(a).as_str())));
+    let addresses = tree::list(spec, CLUSTER_IPS).iter().skip(families.len());
+    let parsed_addresses = addresses.map_while(|a| a.as_str()?.parse::<IpAddr>().ok());
+    families.extend(parsed_addresses.map(|a| Value::from(IpFamily::of(a).as_str())));
     families
 }
 
 /// Returns the names of the items that were released by shortening a list from two items to one.
 fn trimmed_fields(spec: &Value, old: &Value) -> impl Iterator<Item = &'static str> {
-    let shorter = |key: &str| tree::list(old, key).len() == 2 && tree::list(spec, key).len() == 1;
-    let lists = [(ADDRESSES, "cluster IP"), (FAMILIES, "IP family")];
-    lists.map(|(key, what)| shorter(key).then_some(what)).into_iter().flatten()
+    let is_shortened = |key: &str| tree::list(old, key).len() == 2 && tree::list(spec, key).len() == 1;
+    let lists = [(CLUSTER_IPS, "cluster IP"), (FAMILIES, "IP family")];
+    lists.map(|(key, description)| is_shortened(key).then_some(description)).into_iter().flatten()
 }
 
 /// Returns an allocation request for each family. A headless service has none.
@@ -104,10 +104,10 @@ pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
     if !ServiceType::of(spec).has_address || tree::text(spec, "clusterIP") == HEADLESS {
         return Vec::new();
     }
-    let addresses = tree::list(spec, ADDRESSES);
-    let of = |(i, family): (usize, &Value)| {
+    let addresses = tree::list(spec, CLUSTER_IPS);
+    let request_for = |(i, family): (usize, &Value)| {
         let address = addresses.get(i).and_then(Value::as_str).filter(|a| !a.is_empty());
-        let mut pointers = vec![format!("/spec/{ADDRESSES}/{i}")];
+        let mut pointers = vec![format!("/spec/{CLUSTER_IPS}/{i}")];
         if i == 0 {
             pointers.insert(0, "/spec/clusterIP".to_owned());
         }
@@ -119,29 +119,30 @@ pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
             pointers,
         }
     };
-    tree::list(spec, FAMILIES).iter().enumerate().map(of).collect()
+    tree::list(spec, FAMILIES).iter().enumerate().map(request_for).collect()
 }
 
 /// Validates addresses and families against each other, the cluster and the stored object.
 pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bool, out: &mut Causes) {
-    let known = out.len();
+    let errors_before = out.len();
     validate_cluster_ips(spec, out);
     validate_ip_families(spec, out);
     let policy = spec.field(POLICY);
     policy.optional_one_of(&[PREFER_DUAL_STACK, REQUIRE_DUAL_STACK, SINGLE_STACK], out);
-    if out.len() > known {
+    if out.len() > errors_before {
         return;
     }
     if policy.text() == SINGLE_STACK {
-        for (key, what) in [(ADDRESSES, "cluster IPs"), (FAMILIES, "IP families")] {
+        for (key, description) in [(CLUSTER_IPS, "cluster IPs"), (FAMILIES, "IP families")] {
             if spec.field(key).len() == 2 {
-                let text = format!("must be RequireDualStack or PreferDualStack when multiple {what} are specified");
+                let text =
+                    format!("must be RequireDualStack or PreferDualStack when multiple {description} are specified");
                 policy.invalid(&text, out);
             }
         }
     } else {
-        for what in trimmed_fields(spec.value, old.unwrap_or(&Value::Null)) {
-            policy.invalid(&format!("must be 'SingleStack' to release the secondary {what}"), out);
+        for description in trimmed_fields(spec.value, old.unwrap_or(&Value::Null)) {
+            policy.invalid(&format!("must be 'SingleStack' to release the secondary {description}"), out);
         }
     }
     // Families that were assigned while the cluster had both are kept.
@@ -158,32 +159,34 @@ pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bo
 }
 
 fn validate_cluster_ips(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (own, list) = (spec.field("clusterIP"), spec.field(ADDRESSES));
-    if own.is_set() && list.items().next().is_some_and(|first| first.text() != own.text()) {
+    let (cluster_ip, list) = (spec.field("clusterIP"), spec.field(CLUSTER_IPS));
+    if cluster_ip.is_set() && list.items().next().is_some_and(|first| first.text() != cluster_ip.text()) {
         list.invalid("first value must match `clusterIP`", out);
     }
-    if own.text() == HEADLESS {
+    if cluster_ip.text() == HEADLESS {
         if list.len() > 1 {
             list.invalid("'None' must be the first and only value", out);
         }
         return;
     }
-    let known = out.len();
+    let errors_before = out.len();
     list.items().for_each(|address| validate_ip(&address, out));
-    if out.len() > known {
+    if out.len() > errors_before {
         return;
     }
-    let of: Vec<&str> =
+    let actual_families: Vec<&str> =
         list.items().filter_map(|a| a.text().parse::<IpAddr>().ok()).map(|a| IpFamily::of(a).as_str()).collect();
-    match of.as_slice() {
+    match actual_families.as_slice() {
         [_, _, _, ..] => list.invalid("may only hold up to 2 values", out),
         [a, b] if a == b => list.invalid("may specify no more than one IP for each IP family", out),
         _ => {}
     }
-    let wanted = spec.field(FAMILIES);
-    for (i, ((address, has), wants)) in list.items().zip(of).zip(wanted.items()).enumerate() {
-        if has != wants.text() {
-            let text = format!("expected an {} value as indicated by `ipFamilies[{i}]`", wants.text());
+    let expected_families = spec.field(FAMILIES);
+    for (i, ((address, actual), expected)) in
+        list.items().zip(actual_families).zip(expected_families.items()).enumerate()
+    {
+        if actual != expected.text() {
+            let text = format!("expected an {} value as indicated by `ipFamilies[{i}]`", expected.text());
             address.invalid(&text, out);
         }
     }
@@ -202,16 +205,20 @@ fn validate_ip_families(spec: &Field<'_, '_>, out: &mut Causes) {
 
 /// The first address and family are immutable. The second ones may be added and removed, but not changed.
 pub(super) fn validate_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
-    let (addresses, had) = (new.field(ADDRESSES), old.field(ADDRESSES));
-    if addresses.is_empty() && !had.is_empty() {
+    let (addresses, old_addresses) = (new.field(CLUSTER_IPS), old.field(CLUSTER_IPS));
+    if addresses.is_empty() && !old_addresses.is_empty() {
         addresses.invalid("primary clusterIP can not be unset", out);
     }
-    for (now, _) in addresses.items().zip(had.items()).filter(|(now, before)| now.value != before.value) {
-        now.invalid_value(addresses.value, "may not change once set", out);
+    for (address, _) in
+        addresses.items().zip(old_addresses.items()).filter(|(address, old_address)| address.value != old_address.value)
+    {
+        address.invalid_value(addresses.value, "may not change once set", out);
     }
-    let (families, were) = (new.field(FAMILIES), old.field(FAMILIES));
+    let (families, old_families) = (new.field(FAMILIES), old.field(FAMILIES));
     let first = |f: &Field<'_, '_>| f.items().next().map(|f| f.text().to_owned());
-    if old.field("clusterIP").text() != HEADLESS && first(&were).is_some_and(|w| first(&families) != Some(w)) {
+    if old.field("clusterIP").text() != HEADLESS
+        && first(&old_families).is_some_and(|old_family| first(&families) != Some(old_family))
+    {
         families.invalid("primary family is immutable", out);
     }
 }
@@ -224,7 +231,7 @@ mod tests {
     const DUAL: [&str; 2] = ["IPv4", "IPv6"];
 
     /// Returns the resulting spec, or the error messages.
-    fn outcome(mut spec: Value, old: Option<&Value>, dual_stack: bool) -> Result<Value, Vec<String>> {
+    fn assign_and_validate(mut spec: Value, old: Option<&Value>, dual_stack: bool) -> Result<Value, Vec<String>> {
         tree::set_default(&mut spec, "type", "ClusterIP");
         assign_ip_families(&mut spec, old, dual_stack);
         let mut out = Causes::new();
@@ -232,8 +239,8 @@ mod tests {
         if let Some(old) = old {
             validate_update(&Field::root(&spec), &Field::root(old), &mut out);
         }
-        let said = |c: &crate::error::Cause| format!("{}: {}", c.field, c.message);
-        if out.is_empty() { Ok(spec) } else { Err(out.iter().map(said).collect()) }
+        let format_cause = |c: &crate::error::Cause| format!("{}: {}", c.field, c.message);
+        if out.is_empty() { Ok(spec) } else { Err(out.iter().map(format_cause).collect()) }
     }
 
     #[test]
@@ -256,10 +263,10 @@ mod tests {
             (json!({"clusterIP": "None"}), false, "RequireDualStack", &DUAL[..], 0),
             (json!({"clusterIP": "None", "selector": {"a": "b"}}), true, "SingleStack", &DUAL[..1], 0),
         ];
-        for (spec, dual, policy, families, taken) in cases {
-            let resolved = outcome(spec.clone(), None, dual).unwrap_or_else(|e| panic!("{spec}: {e:?}"));
+        for (spec, dual, policy, families, request_count) in cases {
+            let resolved = assign_and_validate(spec.clone(), None, dual).unwrap_or_else(|e| panic!("{spec}: {e:?}"));
             let found = (&resolved[POLICY], &resolved[FAMILIES], cluster_ip_requests(&resolved).len());
-            assert_eq!(found, (&json!(policy), &json!(families), taken), "{spec}");
+            assert_eq!(found, (&json!(policy), &json!(families), request_count), "{spec}");
         }
     }
 
@@ -275,33 +282,44 @@ mod tests {
             (json!({"ipFamilies": ["IPv4", "IPv4"], "ipFamilyPolicy": "PreferDualStack"}), true, "Duplicate value"),
         ];
         for (spec, dual, text) in cases {
-            let refused = outcome(spec.clone(), None, dual).expect_err(text);
-            assert!(refused[0].contains(text), "{spec}: {refused:?}");
+            let errors = assign_and_validate(spec.clone(), None, dual).expect_err(text);
+            assert!(errors[0].contains(text), "{spec}: {errors:?}");
         }
     }
 
     #[test]
-    fn the_second_address_comes_and_goes_with_the_policy() {
+    fn secondary_ip_is_added_and_removed_with_the_policy() {
         let single = json!({"type": "ClusterIP", "clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7"], "ipFamilies": ["IPv4"],
             "ipFamilyPolicy": "SingleStack"});
-        let changed = |from: &Value, key: &str, value: Value| {
+        let with_field = |from: &Value, key: &str, value: Value| {
             let mut spec = from.clone();
             spec[key] = value;
             spec
         };
-        let wider =
-            outcome(changed(&single, POLICY, PREFER_DUAL_STACK.into()), Some(&single), true).expect("an upgrade");
-        assert_eq!((cluster_ip_requests(&wider).len(), cluster_ip_requests(&wider)[1].value.as_deref()), (2, None));
-        let dual = changed(&wider, ADDRESSES, json!(["10.43.0.7", "fd43::7"]));
-        let back = outcome(changed(&dual, POLICY, SINGLE_STACK.into()), Some(&dual), true).expect("a downgrade");
-        assert_eq!((&back[ADDRESSES], &back[FAMILIES]), (&single[ADDRESSES], &single[FAMILIES]));
-        let shorter = outcome(changed(&dual, ADDRESSES, json!(["10.43.0.7"])), Some(&dual), true).expect_err("a loss");
-        assert!(shorter[0].contains("must be 'SingleStack' to release the secondary cluster IP"), "{shorter:?}");
-        let other = changed(&dual, ADDRESSES, json!(["10.43.0.7", "fd43::8"]));
-        assert!(outcome(other, Some(&dual), true).expect_err("a change")[0].contains("may not change once set"));
+        let upgraded = assign_and_validate(with_field(&single, POLICY, PREFER_DUAL_STACK.into()), Some(&single), true)
+            .expect("an upgrade");
+        assert_eq!(
+            (cluster_ip_requests(&upgraded).len(), cluster_ip_requests(&upgraded)[1].value.as_deref()),
+            (2, None)
+        );
+        let dual = with_field(&upgraded, CLUSTER_IPS, json!(["10.43.0.7", "fd43::7"]));
+        let downgraded = assign_and_validate(with_field(&dual, POLICY, SINGLE_STACK.into()), Some(&dual), true)
+            .expect("a downgrade");
+        assert_eq!((&downgraded[CLUSTER_IPS], &downgraded[FAMILIES]), (&single[CLUSTER_IPS], &single[FAMILIES]));
+        let errors = assign_and_validate(with_field(&dual, CLUSTER_IPS, json!(["10.43.0.7"])), Some(&dual), true)
+            .expect_err("a loss");
+        assert!(errors[0].contains("must be 'SingleStack' to release the secondary cluster IP"), "{errors:?}");
+        let changed_ip = with_field(&dual, CLUSTER_IPS, json!(["10.43.0.7", "fd43::8"]));
+        assert!(
+            assign_and_validate(changed_ip, Some(&dual), true).expect_err("a change")[0]
+                .contains("may not change once set")
+        );
         // If the cluster loses or gains a family, the service does not change.
-        assert_eq!(outcome(dual.clone(), Some(&dual), false).as_ref(), Ok(&dual));
-        let preferring = changed(&single, POLICY, PREFER_DUAL_STACK.into());
-        assert_eq!(outcome(preferring.clone(), Some(&preferring), true).as_ref(), Ok(&preferring));
+        assert_eq!(assign_and_validate(dual.clone(), Some(&dual), false).as_ref(), Ok(&dual));
+        let prefer_dual_stack = with_field(&single, POLICY, PREFER_DUAL_STACK.into());
+        assert_eq!(
+            assign_and_validate(prefer_dual_stack.clone(), Some(&prefer_dual_stack), true).as_ref(),
+            Ok(&prefer_dual_stack)
+        );
     }
 }

@@ -17,7 +17,7 @@ use std::collections::HashSet;
 pub(super) struct Service;
 
 /// Default session affinity timeout in seconds.
-const AFFINITY_SECONDS: i64 = 10_800;
+const DEFAULT_AFFINITY_SECONDS: i64 = 10_800;
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 /// The clusterIP of a headless service.
 pub(super) const HEADLESS: &str = "None";
@@ -31,14 +31,14 @@ impl Strategy for Service {
         tree::set_default(spec, "sessionAffinity", "None");
         default_session_affinity(spec);
         tree::for_each(spec, "ports", default_port);
-        let kind = ServiceType::of(spec);
+        let service_type = ServiceType::of(spec);
         if is_externally_accessible(spec) {
             tree::set_default(spec, "externalTrafficPolicy", "Cluster");
         }
-        if kind.has_address {
+        if service_type.has_address {
             tree::set_if_absent(spec, "internalTrafficPolicy", "Cluster");
         }
-        if kind.load_balancer {
+        if service_type.load_balancer {
             tree::set_if_absent(spec, "allocateLoadBalancerNodePorts", true);
             if let Some(balancer) = obj.get_mut("status").and_then(|s| s.get_mut("loadBalancer")) {
                 tree::for_each(balancer, "ingress", |i| {
@@ -58,10 +58,10 @@ impl Strategy for Service {
                 service_cluster_ips::assign_ip_families(spec, old.and_then(|o| o.get("spec")), ctx.dual_stack);
             }
         }
-        let balanced = ServiceType::of(obj.get("spec").unwrap_or(&Value::Null)).load_balancer;
-        let was = old.and_then(|o| o.get("spec")).is_some_and(|s| ServiceType::of(s).load_balancer);
+        let is_load_balancer = ServiceType::of(obj.get("spec").unwrap_or(&Value::Null)).load_balancer;
+        let was_load_balancer = old.and_then(|o| o.get("spec")).is_some_and(|s| ServiceType::of(s).load_balancer);
         if let Some(status) = tree::object_or_insert(obj, "status") {
-            if was && !balanced {
+            if was_load_balancer && !is_load_balancer {
                 tree::remove(status, "loadBalancer");
             }
             tree::set_if_absent(status, "loadBalancer", serde_json::Map::new());
@@ -71,17 +71,17 @@ impl Strategy for Service {
         let count = |n: usize| Quantity::from_int(i64::try_from(n).unwrap_or(i64::MAX));
         let spec = obj.get("spec").unwrap_or(&Value::Null);
         let ports = tree::list(spec, "ports");
-        let kind = ServiceType::of(spec);
-        let node_ports = match (kind.load_balancer, spec.get("allocateLoadBalancerNodePorts")) {
+        let service_type = ServiceType::of(spec);
+        let node_ports = match (service_type.load_balancer, spec.get("allocateLoadBalancerNodePorts")) {
             (true, Some(Value::Bool(false))) => {
                 ports.iter().filter(|p| tree::int(p, "nodePort").is_some_and(|n| n != 0)).count()
             }
-            _ if kind.node_ports => ports.len(),
+            _ if service_type.node_ports => ports.len(),
             _ => 0,
         };
         ResourceList::from([
             (def.plural.clone(), count(1)),
-            ("services.loadbalancers".into(), count(usize::from(kind.load_balancer))),
+            ("services.loadbalancers".into(), count(usize::from(service_type.load_balancer))),
             ("services.nodeports".into(), count(node_ports)),
         ])
     }
@@ -91,20 +91,20 @@ impl Strategy for Service {
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");
-        let kind = ServiceType::of(spec.value);
+        let service_type = ServiceType::of(spec.value);
         if ctx.subresource == "status" {
-            return validate_status(&root.field("status").field("loadBalancer").field("ingress"), &kind, out);
+            return validate_status(&root.field("status").field("loadBalancer").field("ingress"), &service_type, out);
         }
         spec.field("type").one_of(&TYPES, out);
         meta::labels(&spec.field("selector"), out);
-        validate_ports(&spec, &kind, out);
+        validate_ports(&spec, &service_type, out);
         validate_traffic_policies(&spec, out);
-        validate_external_fields(&spec, &kind, out);
+        validate_external_fields(&spec, &service_type, out);
         for address in spec.field("externalIPs").items() {
             validate_ip(&address, out);
         }
-        if kind.has_address {
-            if spec.field("clusterIP").text() == HEADLESS && kind.node_ports {
+        if service_type.has_address {
+            if spec.field("clusterIP").text() == HEADLESS && service_type.node_ports {
                 let text = format!("may not be set to 'None' for {} services", spec.field("type").text());
                 spec.field("clusterIP").invalid(&text, out);
             }
@@ -119,11 +119,11 @@ impl Strategy for Service {
     }
     fn allocation_requests(&self, obj: &Value) -> Vec<AllocationRequest> {
         let Some(spec) = obj.get("spec") else { return Vec::new() };
-        let kind = ServiceType::of(spec);
+        let service_type = ServiceType::of(spec);
         let mut out = service_cluster_ips::cluster_ip_requests(spec);
-        if kind.node_ports {
-            let automatic = tree::at(spec, "allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
-            out.extend(port_requests(spec, automatic || !kind.load_balancer));
+        if service_type.node_ports {
+            let allocate_all = tree::at(spec, "allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
+            out.extend(port_requests(spec, allocate_all || !service_type.load_balancer));
         }
         if needs_health_check(spec) {
             let number = tree::int(spec, HEALTH_PORT).filter(|n| *n != 0);
@@ -157,19 +157,19 @@ pub(super) struct ServiceType {
 
 impl ServiceType {
     pub(super) fn of(spec: &Value) -> Self {
-        let kind = tree::text(spec, "type");
+        let service_type = tree::text(spec, "type");
         Self {
-            has_address: kind != "ExternalName",
-            node_ports: matches!(kind, "NodePort" | "LoadBalancer"),
-            load_balancer: kind == "LoadBalancer",
+            has_address: service_type != "ExternalName",
+            node_ports: matches!(service_type, "NodePort" | "LoadBalancer"),
+            load_balancer: service_type == "LoadBalancer",
         }
     }
 }
 
 /// Returns true if the service can be reached from outside the cluster.
 pub(super) fn is_externally_accessible(spec: &Value) -> bool {
-    let kind = ServiceType::of(spec);
-    kind.node_ports || (kind.has_address && !tree::list(spec, "externalIPs").is_empty())
+    let service_type = ServiceType::of(spec);
+    service_type.node_ports || (service_type.has_address && !tree::list(spec, "externalIPs").is_empty())
 }
 
 /// Returns true if load balancers need to know which nodes have endpoints.
@@ -182,7 +182,7 @@ fn default_session_affinity(spec: &mut Value) {
         if let Some(client) =
             tree::object_or_insert(spec, "sessionAffinityConfig").and_then(|c| tree::object_or_insert(c, "clientIP"))
         {
-            tree::set_if_absent(client, "timeoutSeconds", AFFINITY_SECONDS);
+            tree::set_if_absent(client, "timeoutSeconds", DEFAULT_AFFINITY_SECONDS);
         }
     } else {
         tree::remove(spec, "sessionAffinityConfig");
@@ -198,12 +198,12 @@ fn default_port(port: &mut Value) {
     }
 }
 
-/// Returns an allocation request for each port, or only for those with an explicit node port if `automatic` is
+/// Returns an allocation request for each port, or only for those with an explicit node port if `allocate_all` is
 /// false.
-fn port_requests(spec: &Value, automatic: bool) -> impl Iterator<Item = AllocationRequest> {
+fn port_requests(spec: &Value, allocate_all: bool) -> impl Iterator<Item = AllocationRequest> {
     tree::list(spec, "ports").iter().enumerate().filter_map(move |(i, port)| {
         let number = tree::int(port, "nodePort").filter(|n| *n != 0);
-        (automatic || number.is_some()).then(|| AllocationRequest {
+        (allocate_all || number.is_some()).then(|| AllocationRequest {
             pool: Pool::NodePort,
             class: tree::text(port, "protocol").into(),
             value: number.map(|n| format_smolstr!("{n}")),
@@ -221,13 +221,13 @@ const PORT: GoStruct = GoStruct(&[
     ("nodePort", "NodePort", GoType::Number),
 ]);
 
-fn validate_ports(spec: &Field<'_, '_>, kind: &ServiceType, out: &mut Causes) {
+fn validate_ports(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
     let ports = spec.field("ports");
     let headless = spec.field("clusterIP").text() == HEADLESS;
-    if ports.is_empty() && kind.has_address && !headless {
+    if ports.is_empty() && service_type.has_address && !headless {
         ports.required("", out);
     }
-    let (mut seen_names, mut seen_ports, mut seen_nodes) = (Unique::default(), HashSet::new(), HashSet::new());
+    let (mut seen_names, mut seen_ports, mut seen_node_ports) = (Unique::default(), HashSet::new(), HashSet::new());
     for port in ports.items() {
         let (name, number, protocol) = (port.field("name"), port.field("port"), port.field("protocol"));
         if ports.len() > 1 {
@@ -241,16 +241,16 @@ fn validate_ports(spec: &Field<'_, '_>, kind: &ServiceType, out: &mut Causes) {
         port.field("appProtocol").valid_if_present(names::qualified_name, out);
         if !seen_ports.insert((protocol.text(), number.int())) {
             // Kubernetes quotes only what is compared.
-            let compared = json!({"protocol": protocol.value, "port": number.value});
-            port.with_value(&compared).duplicate_struct(&PORT, out);
+            let port_key = json!({"protocol": protocol.value, "port": number.value});
+            port.with_value(&port_key).duplicate_struct(&PORT, out);
         }
-        let node = port.field("nodePort");
-        let Some(wanted) = node.int().filter(|n| *n != 0) else { continue };
-        if !kind.node_ports {
-            node.forbidden("may not be used when `type` is 'ClusterIP'", out);
+        let node_port = port.field("nodePort");
+        let Some(node_port_number) = node_port.int().filter(|n| *n != 0) else { continue };
+        if !service_type.node_ports {
+            node_port.forbidden("may not be used when `type` is 'ClusterIP'", out);
         }
-        if !seen_nodes.insert((protocol.text(), wanted)) {
-            node.duplicate(out);
+        if !seen_node_ports.insert((protocol.text(), node_port_number)) {
+            node_port.duplicate(out);
         }
     }
 }
@@ -260,8 +260,8 @@ fn validate_traffic_policies(spec: &Field<'_, '_>, out: &mut Causes) {
     affinity.one_of(&["ClientIP", "None"], out);
     spec.field("externalTrafficPolicy").optional_one_of(&["Cluster", "Local"], out);
     spec.field("internalTrafficPolicy").optional_one_of(&["Cluster", "Local"], out);
-    let near = ["PreferClose", "PreferSameNode", "PreferSameZone"];
-    spec.field("trafficDistribution").optional_one_of(&near, out);
+    let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
+    spec.field("trafficDistribution").optional_one_of(&distributions, out);
     let config = spec.field("sessionAffinityConfig");
     let client = config.field("clientIP");
     let seconds = client.field("timeoutSeconds");
@@ -275,7 +275,7 @@ fn validate_traffic_policies(spec: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates fields that only apply to externally accessible services.
-fn validate_external_fields(spec: &Field<'_, '_>, kind: &ServiceType, out: &mut Causes) {
+fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
     let policy = spec.field("externalTrafficPolicy");
     if !is_externally_accessible(spec.value) && policy.is_set() {
         policy.invalid("may only be set for externally-accessible services", out);
@@ -290,18 +290,18 @@ fn validate_external_fields(spec: &Field<'_, '_>, kind: &ServiceType, out: &mut 
         }
     }
     for key in ["loadBalancerSourceRanges", "allocateLoadBalancerNodePorts", "loadBalancerClass"] {
-        if !kind.load_balancer && spec.field(key).is_present() {
+        if !service_type.load_balancer && spec.field(key).is_present() {
             spec.field(key).forbidden("may only be used when `type` is 'LoadBalancer'", out);
         }
     }
-    if kind.load_balancer {
+    if service_type.load_balancer {
         spec.field("loadBalancerClass").valid_if_present(names::qualified_name, out);
     }
 }
 
 /// Validates the addresses of the load balancer.
-fn validate_status(ingress: &Field<'_, '_>, kind: &ServiceType, out: &mut Causes) {
-    if !kind.load_balancer {
+fn validate_status(ingress: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
+    if !service_type.load_balancer {
         if !ingress.is_empty() {
             ingress.forbidden("may only be used when `spec.type` is 'LoadBalancer'", out);
         }
@@ -337,7 +337,7 @@ mod tests {
     use crate::kinds;
     use serde_json::json;
 
-    fn created(spec: Value) -> Value {
+    fn new_service(spec: Value) -> Value {
         let def = kinds::find("", "services").expect("a row");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut service = json!({ "spec": spec });
@@ -347,10 +347,10 @@ mod tests {
     }
 
     #[test]
-    fn slots_follow_the_type() {
+    fn allocation_requests_depend_on_the_service_type() {
         let pools = |spec: Value| -> Vec<(Pool, Option<String>)> {
             Service
-                .allocation_requests(&created(spec))
+                .allocation_requests(&new_service(spec))
                 .into_iter()
                 .map(|s| (s.pool, s.value.map(|v| v.to_string())))
                 .collect()
@@ -363,9 +363,10 @@ mod tests {
             pools(json!({"type": "NodePort", "clusterIP": "10.43.0.9", "ports": [{"port": 80, "nodePort": 30080}]})),
             [(Pool::ServiceAddress, Some("10.43.0.9".into())), (Pool::NodePort, Some("30080".into()))]
         );
-        let quiet = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports});
-        assert_eq!(pools(quiet.clone()), [(Pool::ServiceAddress, None)]);
-        let mut local = quiet;
+        let without_node_ports =
+            json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports});
+        assert_eq!(pools(without_node_ports.clone()), [(Pool::ServiceAddress, None)]);
+        let mut local = without_node_ports;
         local["externalTrafficPolicy"] = "Local".into();
         assert_eq!(pools(local.clone()), [(Pool::ServiceAddress, None), (Pool::NodePort, None)]);
         local["healthCheckNodePort"] = 30081.into();
@@ -374,7 +375,7 @@ mod tests {
 
     #[test]
     fn fields_for_external_access_are_rejected_on_internal_services() {
-        let refused = |spec: Value| {
+        let invalid_fields = |spec: Value| {
             let mut out = Causes::new();
             let spec = json!({"spec": spec});
             let root = Field::root(&spec);
@@ -382,25 +383,27 @@ mod tests {
             validate_external_fields(&spec, &ServiceType::of(spec.value), &mut out);
             out.iter().map(|c| c.field.to_string()).collect::<Vec<_>>()
         };
-        let inside = json!({"type": "ClusterIP", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
+        let internal = json!({"type": "ClusterIP", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
             "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
         let fields = ["externalTrafficPolicy", "healthCheckNodePort", "loadBalancerSourceRanges", "loadBalancerClass"];
-        assert_eq!(refused(inside), fields.map(|f| format!("spec.{f}")));
-        let balanced = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
+        assert_eq!(invalid_fields(internal), fields.map(|f| format!("spec.{f}")));
+        let load_balancer = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
             "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
-        assert_eq!(refused(balanced), Vec::<String>::new());
+        assert_eq!(invalid_fields(load_balancer), Vec::<String>::new());
         assert_eq!(
-            refused(json!({"type": "ClusterIP", "externalIPs": ["192.0.2.1"], "externalTrafficPolicy": "Local"})),
+            invalid_fields(
+                json!({"type": "ClusterIP", "externalIPs": ["192.0.2.1"], "externalTrafficPolicy": "Local"})
+            ),
             Vec::<String>::new()
         );
     }
 
     #[test]
-    fn a_new_service_is_single_stack_and_has_room_for_its_address() {
-        let service = created(json!({"ports": [{"port": 80}], "selector": {"a": "b"}}));
-        let want = json!({"type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster", "clusterIPs": [],
+    fn new_service_is_single_stack_with_empty_cluster_ips() {
+        let service = new_service(json!({"ports": [{"port": 80}], "selector": {"a": "b"}}));
+        let expected = json!({"type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster", "clusterIPs": [],
             "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack", "selector": {"a": "b"},
             "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}]});
-        assert_eq!(service["spec"], want);
+        assert_eq!(service["spec"], expected);
     }
 }

@@ -16,17 +16,17 @@ const ADDRESS_FIELDS: [&str; 4] = ["clusterIP", "clusterIPs", "ipFamilies", "ipF
 /// changed them in the same update.
 pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
     let (Some(spec), Some(old)) = (obj.get_mut("spec"), old.get("spec")) else { return };
-    let (kind, before) = (ServiceType::of(spec), ServiceType::of(old));
-    if kind.has_address && before.has_address {
+    let (new_type, old_type) = (ServiceType::of(spec), ServiceType::of(old));
+    if new_type.has_address && old_type.has_address {
         keep_address(spec, old);
     }
-    if kind.node_ports && before.node_ports {
+    if new_type.node_ports && old_type.node_ports {
         keep_node_ports(spec, old);
     }
-    if !kind.has_address && before.has_address {
+    if !new_type.has_address && old_type.has_address {
         drop_unchanged(spec, old, &ADDRESS_FIELDS);
     }
-    if before.node_ports && !kind.node_ports {
+    if old_type.node_ports && !new_type.node_ports {
         let allocated: HashSet<Option<&Value>> = tree::list(old, "ports").iter().map(|p| p.get("nodePort")).collect();
         tree::for_each(spec, "ports", |port| {
             if allocated.contains(&port.get("nodePort")) {
@@ -42,23 +42,23 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
         (true, false) => drop_unchanged(spec, old, &[HEALTH_PORT]),
         _ => {}
     }
-    if before.load_balancer && !kind.load_balancer {
+    if old_type.load_balancer && !new_type.load_balancer {
         drop_unchanged(spec, old, &["allocateLoadBalancerNodePorts", "loadBalancerClass"]);
     }
 }
 
 /// Keeps the addresses that the client omits. A changed `clusterIP` is not combined with the old list.
 fn keep_address(spec: &mut Value, old: &Value) {
-    let (own, list) = (tree::text(spec, "clusterIP").to_owned(), spec.get("clusterIPs").is_some());
-    let changed = own != tree::text(old, "clusterIP");
-    if own.is_empty() && !list {
+    let (cluster_ip, has_list) = (tree::text(spec, "clusterIP").to_owned(), spec.get("clusterIPs").is_some());
+    let changed = cluster_ip != tree::text(old, "clusterIP");
+    if cluster_ip.is_empty() && !has_list {
         ADDRESS_FIELDS.iter().for_each(|key| keep_if_unset(spec, old, key));
-    } else if !list && !changed {
+    } else if !has_list && !changed {
         keep_if_unset(spec, old, "clusterIPs");
-    } else if changed && !own.is_empty() && spec.get("clusterIPs") == old.get("clusterIPs") {
+    } else if changed && !cluster_ip.is_empty() && spec.get("clusterIPs") == old.get("clusterIPs") {
         // Older clients only change `clusterIP`, so the list follows it.
         tree::remove(spec, "clusterIPs");
-        tree::set_if_absent(spec, "clusterIPs", vec![own]);
+        tree::set_if_absent(spec, "clusterIPs", vec![cluster_ip]);
     }
     keep_if_unset(spec, old, "ipFamilies");
     keep_if_unset(spec, old, "ipFamilyPolicy");
@@ -78,14 +78,16 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
     let node_port = |p: &Value| tree::int(p, "nodePort").filter(|n| *n != 0);
     let ports = tree::list(spec, "ports");
     let claimed: HashSet<i64> = ports.iter().filter_map(node_port).collect();
-    let named: HashSet<String> = ports.iter().map(name).collect();
-    let free = || tree::list(old, "ports").iter().filter_map(|p| Some((p, node_port(p)?)));
-    let free = || free().filter(|(_, number)| !claimed.contains(number));
-    let by_name: HashMap<_, i64> = free().map(|(p, number)| (name(p), number)).collect();
-    let renamed: HashMap<_, i64> =
-        free().filter(|(p, _)| !named.contains(&name(p))).map(|(p, number)| (identity(p), number)).collect();
+    let port_names: HashSet<String> = ports.iter().map(name).collect();
+    let old_node_ports = || tree::list(old, "ports").iter().filter_map(|p| Some((p, node_port(p)?)));
+    let old_node_ports = || old_node_ports().filter(|(_, number)| !claimed.contains(number));
+    let by_name: HashMap<_, i64> = old_node_ports().map(|(p, number)| (name(p), number)).collect();
+    let by_identity: HashMap<_, i64> = old_node_ports()
+        .filter(|(p, _)| !port_names.contains(&name(p)))
+        .map(|(p, number)| (identity(p), number))
+        .collect();
     tree::for_each(spec, "ports", |port| {
-        if let Some(number) = by_name.get(&name(port)).or_else(|| renamed.get(&identity(port))) {
+        if let Some(number) = by_name.get(&name(port)).or_else(|| by_identity.get(&identity(port))) {
             tree::set_default_if_zero(port, "nodePort", *number);
         }
     });
@@ -101,19 +103,19 @@ fn drop_unchanged(spec: &mut Value, old: &Value, keys: &[&str]) {
 
 /// Rejects changes of immutable fields.
 pub(super) fn validate(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
-    let (kind, before) = (ServiceType::of(new.value), ServiceType::of(old.value));
-    if kind.has_address && before.has_address {
+    let (new_type, old_type) = (ServiceType::of(new.value), ServiceType::of(old.value));
+    if new_type.has_address && old_type.has_address {
         service_cluster_ips::validate_update(new, old, out);
     }
     if needs_health_check(new.value) && needs_health_check(old.value) {
-        let (port, was) = (new.field(HEALTH_PORT), old.field(HEALTH_PORT));
-        if port.value != was.value {
-            port.immutable(&was, out);
+        let (port, old_value) = (new.field(HEALTH_PORT), old.field(HEALTH_PORT));
+        if port.value != old_value.value {
+            port.immutable(&old_value, out);
         }
     }
-    if kind.load_balancer && before.load_balancer {
-        let (class, was) = (new.field("loadBalancerClass"), old.field("loadBalancerClass"));
-        if class.value != was.value {
+    if new_type.load_balancer && old_type.load_balancer {
+        let (class, old_value) = (new.field("loadBalancerClass"), old.field("loadBalancerClass"));
+        if class.value != old_value.value {
             class.invalid("may not change once set", out);
         }
     }
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn node_ports_stay_with_their_ports_names() {
+    fn node_ports_are_matched_by_port_name() {
         let port = |name: &str, number: i64, node: i64| match node {
             0 => json!({"name": name, "port": number, "protocol": "TCP"}),
             _ => json!({"name": name, "port": number, "protocol": "TCP", "nodePort": node}),
@@ -157,12 +159,12 @@ mod tests {
             (vec![port("a", 80, 1)], vec![port("renamed", 80, 0), port("new", 81, 0)], vec![Some(1), None]),
             (vec![port("a", 80, 1)], vec![port("a", 80, 0), port("b", 81, 1)], vec![None, Some(1)]),
         ];
-        for (old, sent, want) in cases {
+        for (old, new_ports, expected) in cases {
             let service = |ports: &[Value]| json!({"spec": {"type": "NodePort", "ports": ports}});
-            let mut new = service(&sent);
+            let mut new = service(&new_ports);
             patch_allocated_values(&mut new, &service(&old));
-            let have: Vec<_> = tree::list(&new, "spec.ports").iter().map(|p| tree::int(p, "nodePort")).collect();
-            assert_eq!(have, want, "{sent:?}");
+            let actual: Vec<_> = tree::list(&new, "spec.ports").iter().map(|p| tree::int(p, "nodePort")).collect();
+            assert_eq!(actual, expected, "{new_ports:?}");
         }
     }
 
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_for_life() {
+    fn cluster_ip_is_immutable() {
         let old = stored();
         let mut new = old.clone();
         new["spec"]["clusterIP"] = "10.43.0.10".into();

@@ -10,9 +10,9 @@ use crate::validate::selectors::validate_label_selector;
 use crate::validate::{Field, node_selector, validate_host_path, validate_no_backsteps, validate_source_options};
 use serde_json::{Value, json};
 
-const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
+const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
-const RECLAIM: [&str; 3] = ["Delete", "Recycle", "Retain"];
+const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
 
 const IMMUTABLE_CLAIM_MESSAGE: &str =
     "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
@@ -49,10 +49,10 @@ fn require_access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
+fn validate_access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
     for mode in modes.items() {
         // Kubernetes reports the path of the list.
-        modes.with_value(mode.value).optional_one_of(&MODES, out);
+        modes.with_value(mode.value).optional_one_of(&ACCESS_MODES, out);
     }
     if modes.len() > 1 && modes.items().any(|m| m.text() == "ReadWriteOncePod") {
         modes.forbidden("may not use ReadWriteOncePod with other access modes", out);
@@ -60,7 +60,7 @@ fn access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Requires a positive storage size.
-fn storage_request(list: &Field<'_, '_>, out: &mut Causes) {
+fn validate_storage_size(list: &Field<'_, '_>, out: &mut Causes) {
     let amount = list.entry("storage");
     if !amount.is_present() {
         return amount.required("", out);
@@ -79,15 +79,15 @@ pub(crate) fn claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     if selector.is_present() {
         validate_label_selector(&selector, out);
     }
-    access_modes(&modes, out);
+    validate_access_modes(&modes, out);
     // Kubernetes reports the path `spec.resources[storage]`, which does not exist.
     let resources = spec.field("resources");
-    storage_request(&resources.with_value(resources.field("requests").value), out);
+    validate_storage_size(&resources.with_value(resources.field("requests").value), out);
     spec.field("storageClassName").valid_if_set(names::subdomain, out);
     spec.field("volumeMode").optional_one_of(&VOLUME_MODES, out);
     let (source, reference) = (spec.field("dataSource"), spec.field("dataSourceRef"));
     for source in [&source, &reference].into_iter().filter(|source| source.is_present()) {
-        data_source(source, out);
+        validate_data_source(source, out);
     }
     let differs = ["apiGroup", "kind", "name"].iter().any(|key| source.field(key).value != reference.field(key).value);
     if source.is_present() && reference.is_present() && differs {
@@ -97,7 +97,7 @@ pub(crate) fn claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates the object from which a claim's volume gets its content.
-fn data_source(source: &Field<'_, '_>, out: &mut Causes) {
+fn validate_data_source(source: &Field<'_, '_>, out: &mut Causes) {
     let (group, kind) = (source.field("apiGroup"), source.field("kind"));
     source.field("name").require(out);
     kind.require(out);
@@ -112,37 +112,39 @@ fn data_source(source: &Field<'_, '_>, out: &mut Causes) {
 /// Validates an update of a claim. It may be assigned a volume once, and a bound claim may grow.
 pub(super) fn claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let spec = root.field("spec");
-    let then = tree::at(old, "spec").unwrap_or(&tree::NULL);
-    let mut allowed = spec.value.clone();
+    let old_spec = tree::at(old, "spec").unwrap_or(&tree::NULL);
+    let mut restored_spec = spec.value.clone();
     if let (Some(size), Some(requests)) =
-        (tree::at(then, "resources.requests.storage"), tree::at_mut(&mut allowed, "resources.requests"))
+        (tree::at(old_spec, "resources.requests.storage"), tree::at_mut(&mut restored_spec, "resources.requests"))
     {
         requests["storage"] = size.clone();
     }
-    if tree::text(then, "volumeName").is_empty() {
-        tree::copy(&mut allowed, then, "volumeName");
+    if tree::text(old_spec, "volumeName").is_empty() {
+        tree::copy(&mut restored_spec, old_spec, "volumeName");
     }
-    if tree::text(then, "storageClassName").is_empty() && !then.get("storageClassName").is_some_and(Value::is_string) {
+    if tree::text(old_spec, "storageClassName").is_empty()
+        && !old_spec.get("storageClassName").is_some_and(Value::is_string)
+    {
         // A claim that was created before there was a default class may get one.
-        tree::copy(&mut allowed, then, "storageClassName");
+        tree::copy(&mut restored_spec, old_spec, "storageClassName");
     }
     let bound = tree::text(old, "status.phase") == "Bound";
     if bound {
-        tree::copy(&mut allowed, then, "volumeAttributesClassName");
+        tree::copy(&mut restored_spec, old_spec, "volumeAttributesClassName");
     }
-    if allowed != *then {
+    if restored_spec != *old_spec {
         return spec.forbidden(IMMUTABLE_CLAIM_MESSAGE, out);
     }
     let resources = spec.field("resources");
     let requests = resources.field("requests");
     let size = requests.field("storage");
-    let before = tree::at(then, "resources.requests.storage").and_then(|v| Quantity::from_value(v).ok());
+    let old_size = tree::at(old_spec, "resources.requests.storage").and_then(|v| Quantity::from_value(v).ok());
     let capacity = tree::at(old, "status.capacity.storage").and_then(|v| Quantity::from_value(v).ok());
-    match (quantity(&size), before) {
-        (Some(now), Some(before)) if now != before && !bound => {
+    match (quantity(&size), old_size) {
+        (Some(new_size), Some(old_size)) if new_size != old_size && !bound => {
             spec.forbidden(IMMUTABLE_CLAIM_MESSAGE, out);
         }
-        (Some(now), Some(before)) if now < before && capacity.is_none_or(|c| now <= c) => {
+        (Some(new_size), Some(old_size)) if new_size < old_size && capacity.is_none_or(|c| new_size <= c) => {
             size.forbidden("field can not be less than status.capacity", out);
         }
         _ => {}
@@ -152,17 +154,17 @@ pub(super) fn claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) 
 /// Validates the spec of a volume.
 pub(super) fn volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     require_access_modes(&spec.field("accessModes"), out);
-    access_modes(&spec.field("accessModes"), out);
+    validate_access_modes(&spec.field("accessModes"), out);
     let capacity = spec.field("capacity");
     if capacity.is_empty() {
         capacity.required("", out);
     } else if !capacity.entry("storage").is_present() || capacity.len() > 1 {
         capacity.unsupported(&["storage"], out);
     } else {
-        storage_request(&capacity, out);
+        validate_storage_size(&capacity, out);
     }
     let reclaim = spec.field("persistentVolumeReclaimPolicy");
-    reclaim.optional_one_of(&RECLAIM, out);
+    reclaim.optional_one_of(&RECLAIM_POLICIES, out);
     spec.field("storageClassName").valid_if_present(names::subdomain, out);
     spec.field("volumeMode").optional_one_of(&VOLUME_MODES, out);
     let affinity = spec.field("nodeAffinity");
@@ -183,15 +185,15 @@ pub(super) fn volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
             spec.field("csi").required("has to be specified when using volumeAttributesClassName", out);
         }
     }
-    sources(spec, out);
+    validate_volume_sources(spec, out);
     let host = spec.field("hostPath");
     if host.field("path").text() == "/" && reclaim.text() == "Recycle" {
         reclaim.forbidden("may not be 'recycle' for a hostPath mount of '/'", out);
     }
 }
 
-fn sources(spec: &Field<'_, '_>, out: &mut Causes) {
-    let given: Vec<&str> = spec
+fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
+    let source_types: Vec<&str> = spec
         .value
         .as_object()
         .into_iter()
@@ -199,22 +201,22 @@ fn sources(spec: &Field<'_, '_>, out: &mut Causes) {
         .filter(|(key, value)| !NON_SOURCE_FIELDS.contains(&key.as_str()) && !value.is_null())
         .map(|(key, _)| key.as_str())
         .collect();
-    if given.is_empty() {
+    if source_types.is_empty() {
         spec.required("must specify a volume type", out);
     }
-    let flexible = given.contains(&"flexVolume");
-    for (index, extra) in given.iter().filter(|kind| **kind != "flexVolume").enumerate() {
-        if index > 0 || (flexible && EXCLUDED_WITH_FLEX_VOLUME.contains(extra)) {
+    let has_flex_volume = source_types.contains(&"flexVolume");
+    for (index, extra) in source_types.iter().filter(|kind| **kind != "flexVolume").enumerate() {
+        if index > 0 || (has_flex_volume && EXCLUDED_WITH_FLEX_VOLUME.contains(extra)) {
             spec.field(extra).forbidden("may not specify more than 1 volume type", out);
         }
     }
-    for kind in ["hostPath", "local"].iter().filter(|kind| given.contains(kind)) {
+    for kind in ["hostPath", "local"].iter().filter(|kind| source_types.contains(kind)) {
         spec.field(kind).field("path").require(out);
     }
     validate_host_path(&spec.field("hostPath"), out);
     validate_source_options(spec, out);
     validate_no_backsteps(&spec.field("local").field("path"), out);
-    if given.contains(&"local") && !spec.field("nodeAffinity").is_present() {
+    if source_types.contains(&"local") && !spec.field("nodeAffinity").is_present() {
         spec.field("nodeAffinity").required("Local volume requires node affinity", out);
     }
     let nfs = spec.field("nfs");
@@ -227,7 +229,7 @@ fn sources(spec: &Field<'_, '_>, out: &mut Causes) {
     }
     let csi = spec.field("csi");
     if csi.is_present() {
-        csi_source(&csi, out);
+        validate_csi_source(&csi, out);
     }
 }
 
@@ -236,7 +238,7 @@ const SECRET_REFERENCES: [&str; 4] =
     ["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
 /// Validates the source of a CSI driver's volume.
-fn csi_source(source: &Field<'_, '_>, out: &mut Causes) {
+fn validate_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
     driver_name(&source.field("driver"), out);
     source.field("volumeHandle").require(out);
     for key in SECRET_REFERENCES {
@@ -264,17 +266,17 @@ pub(crate) fn inline_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
 /// Validates an update of a volume. Its source is immutable.
 pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let root = Field::root(old);
-    let before = root.field("spec");
+    let old_spec = root.field("spec");
     let source = |spec: &Value| {
         let mut source = spec.clone();
         NON_SOURCE_FIELDS.iter().for_each(|key| drop(tree::remove(&mut source, key)));
         source
     };
-    if source(spec.value) != source(before.value) {
+    if source(spec.value) != source(old_spec.value) {
         spec.field("persistentvolumesource").forbidden("spec.persistentvolumesource is immutable after creation", out);
     }
-    spec.field("volumeMode").immutable(&before.field("volumeMode"), out);
-    let affinity = before.field("nodeAffinity");
+    spec.field("volumeMode").immutable(&old_spec.field("volumeMode"), out);
+    let affinity = old_spec.field("nodeAffinity");
     if affinity.is_present() {
         spec.field("nodeAffinity").immutable(&affinity, out);
     }
@@ -289,16 +291,16 @@ const DATA_SOURCE_KINDS: [(&str, &str); 2] =
 /// stored object has are kept.
 pub(super) fn default_data_sources(spec: &mut Value, old: Option<&Value>) {
     let is_stored = |path: &str| old.is_some_and(|old| tree::at(old, path).is_some());
-    let known = is_stored("spec.dataSource");
+    let had_data_source = is_stored("spec.dataSource");
     if !tree::text(spec, "dataSourceRef.namespace").is_empty() && !is_stored("spec.dataSourceRef") {
         tree::remove(spec, "dataSourceRef");
     }
-    let plain =
+    let is_supported_kind =
         |source: &Value| DATA_SOURCE_KINDS.contains(&(tree::text(source, "apiGroup"), tree::text(source, "kind")));
     let source = spec.get("dataSource").filter(|s| s.is_object()).cloned();
     let reference = spec.get("dataSourceRef").filter(|s| s.is_object()).cloned();
     match (source, reference) {
-        (Some(source), None) if known || plain(&source) => tree::set_if_absent(spec, "dataSourceRef", source),
+        (Some(source), None) if had_data_source || is_supported_kind(&source) => tree::set_if_absent(spec, "dataSourceRef", source),
         (Some(_), None) => drop(tree::remove(spec, "dataSource")),
         (None, Some(reference)) if tree::text(&reference, "namespace").is_empty() => {
             let mut source = reference;

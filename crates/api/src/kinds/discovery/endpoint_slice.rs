@@ -25,23 +25,23 @@ pub(super) fn row() -> KindDef {
 
 /// Returns the port numbers, the name of a port without a number, or `*`.
 fn ports(obj: &Value) -> Value {
-    let text = |port: &Value| match (tree::int(port, "port"), tree::text(port, "name")) {
+    let format_port = |port: &Value| match (tree::int(port, "port"), tree::text(port, "name")) {
         (Some(number), _) => number.to_string(),
         (None, "") => "*".to_owned(),
         (None, name) => name.to_owned(),
     };
-    let all: Vec<String> = tree::list(obj, "ports").iter().map(text).collect();
-    cells::first_three(&all, cells::UNSET)
+    let entries: Vec<String> = tree::list(obj, "ports").iter().map(format_port).collect();
+    cells::first_three(&entries, cells::UNSET)
 }
 
 fn addresses(obj: &Value) -> Value {
-    let all: Vec<String> = tree::list(obj, "endpoints")
+    let entries: Vec<String> = tree::list(obj, "endpoints")
         .iter()
         .flat_map(|e| tree::list(e, "addresses"))
         .filter_map(Value::as_str)
         .map(str::to_owned)
         .collect();
-    cells::first_three(&all, cells::UNSET)
+    cells::first_three(&entries, cells::UNSET)
 }
 
 struct EndpointSlice;
@@ -85,12 +85,12 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, kind: &str, out: &mut Causes) {
             _ => {}
         }
         for address in list.items() {
-            let fits = match kind {
+            let is_valid = match kind {
                 "IPv4" => address.text().parse::<std::net::Ipv4Addr>().is_ok(),
                 "IPv6" => address.text().parse::<std::net::Ipv6Addr>().is_ok(),
                 _ => names::subdomain(address.text()).is_empty(),
             };
-            if !fits {
+            if !is_valid {
                 address.invalid(&format!("must be a valid {kind} address"), out);
             }
             validate_endpoint_ip(&address, out);
@@ -104,13 +104,13 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, kind: &str, out: &mut Causes) {
 }
 
 /// Validates the zones or nodes for which an endpoint is intended: at most eight, without duplicates.
-fn validate_hints(places: &Field<'_, '_>, check: fn(&str) -> Vec<String>, out: &mut Causes) {
-    if places.len() > HINTS_MAX {
-        return places.too_many(HINTS_MAX, out);
+fn validate_hints(hints: &Field<'_, '_>, check: fn(&str) -> Vec<String>, out: &mut Causes) {
+    if hints.len() > HINTS_MAX {
+        return hints.too_many(HINTS_MAX, out);
     }
     let mut seen = Unique::default();
-    for place in places.items() {
-        let name = place.field("name");
+    for hint in hints.items() {
+        let name = hint.field("name");
         name.invalid_each(check(name.text()), out);
         seen.check(&name, out);
     }

@@ -7,7 +7,7 @@ use crate::tree;
 use serde_json::Value;
 
 pub(super) fn row() -> KindDef {
-    let row = KindDefBuilder::new("events.k8s.io", "v1", "Event", "events")
+    let builder = KindDefBuilder::new("events.k8s.io", "v1", "Event", "events")
         .short_names(&["ev"])
         .create_on_update()
         .ttl(super::TTL_SECONDS)
@@ -15,8 +15,8 @@ pub(super) fn row() -> KindDef {
     // Same order as in the core group, whose cached metadata these selectors use.
     FIELDS
         .iter()
-        .fold(row, |row, field| {
-            row.selectable_field_from(&format!("regarding.{field}"), &format!("involvedObject.{field}"))
+        .fold(builder, |builder, field| {
+            builder.selectable_field_from(&format!("regarding.{field}"), &format!("involvedObject.{field}"))
         })
         .selectable_field("reason")
         .selectable_field_from("reportingController", "reportingComponent")
@@ -38,11 +38,11 @@ const RENAMED_FIELDS: [(&str, &str); 7] = [
 ];
 
 fn from_stored(obj: &mut Value) {
-    RENAMED_FIELDS.iter().for_each(|(stored, here)| tree::rename(obj, stored, here));
+    RENAMED_FIELDS.iter().for_each(|(stored, served)| tree::rename(obj, stored, served));
 }
 
 fn to_stored(obj: &mut Value) {
-    RENAMED_FIELDS.iter().for_each(|(stored, here)| tree::rename(obj, here, stored));
+    RENAMED_FIELDS.iter().for_each(|(stored, served)| tree::rename(obj, served, stored));
 }
 
 #[cfg(test)]
@@ -51,19 +51,19 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn conversions_are_each_other_s_inverse() {
+    fn conversion_round_trips() {
         let stored = json!({
             "metadata": {"name": "e"}, "involvedObject": {"kind": "Pod"}, "message": "m", "reason": "r",
             "reportingComponent": "c", "reportingInstance": "i", "source": {"component": "s"}, "count": 2,
             "firstTimestamp": "2026-01-01T00:00:00Z", "lastTimestamp": "2026-01-01T00:00:01Z", "type": "Normal",
             "series": {"count": 3}, "eventTime": null,
         });
-        let mut here = stored.clone();
-        from_stored(&mut here);
-        assert_eq!(here["regarding"]["kind"], "Pod");
-        assert_eq!(here["deprecatedCount"], 2);
-        assert!(RENAMED_FIELDS.iter().all(|(stored, _)| here.get(stored).is_none()));
-        to_stored(&mut here);
-        assert_eq!(here, stored);
+        let mut event = stored.clone();
+        from_stored(&mut event);
+        assert_eq!(event["regarding"]["kind"], "Pod");
+        assert_eq!(event["deprecatedCount"], 2);
+        assert!(RENAMED_FIELDS.iter().all(|(stored, _)| event.get(stored).is_none()));
+        to_stored(&mut event);
+        assert_eq!(event, stored);
     }
 }

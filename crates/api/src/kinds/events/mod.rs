@@ -33,15 +33,15 @@ pub(super) fn columns() -> [Column; 10] {
     ]
 }
 
-fn first_seen(view: &CellInput<'_>) -> CellValue {
-    let first = ["firstTimestamp", "eventTime"].iter().find_map(|p| time::parse_value(tree::at(view.obj, p)));
+fn first_seen(input: &CellInput<'_>) -> CellValue {
+    let first = ["firstTimestamp", "eventTime"].iter().find_map(|p| time::parse_value(tree::at(input.obj, p)));
     CellValue::age(first.unwrap_or_default())
 }
 
-fn last_seen(view: &CellInput<'_>) -> CellValue {
+fn last_seen(input: &CellInput<'_>) -> CellValue {
     let last =
-        ["series.lastObservedTime", "lastTimestamp"].iter().find_map(|p| time::parse_value(tree::at(view.obj, p)));
-    last.map_or_else(|| first_seen(view), CellValue::age)
+        ["series.lastObservedTime", "lastTimestamp"].iter().find_map(|p| time::parse_value(tree::at(input.obj, p)));
+    last.map_or_else(|| first_seen(input), CellValue::age)
 }
 
 fn object(obj: &Value) -> Value {
@@ -53,11 +53,14 @@ fn object(obj: &Value) -> Value {
 }
 
 fn source(obj: &Value) -> Value {
-    let either = |path: &str, other: &str| match tree::text(obj, path) {
-        "" => tree::text(obj, other).to_owned(),
+    let text_or_fallback = |path: &str, fallback: &str| match tree::text(obj, path) {
+        "" => tree::text(obj, fallback).to_owned(),
         found => found.to_owned(),
     };
-    let parts = [either("source.component", "reportingComponent"), either("source.host", "reportingInstance")];
+    let parts = [
+        text_or_fallback("source.component", "reportingComponent"),
+        text_or_fallback("source.host", "reportingInstance"),
+    ];
     cells::joined(parts.iter().map(String::as_str).filter(|p| !p.is_empty()), ", ", "")
 }
 

@@ -68,14 +68,14 @@ impl Strategy for FlowSchema {
 }
 
 fn validate_rule(rule: &Field<'_, '_>, out: &mut Causes) {
-    let (subjects, of_resources, of_paths) =
+    let (subjects, resource_rules, non_resource_rules) =
         (rule.field("subjects"), rule.field("resourceRules"), rule.field("nonResourceRules"));
     validate_not_empty(&subjects, "subjects must contain at least one value", out);
     subjects.items().for_each(|s| validate_subject(&s, out));
-    if of_resources.is_empty() && of_paths.is_empty() {
+    if resource_rules.is_empty() && non_resource_rules.is_empty() {
         rule.required("at least one of resourceRules and nonResourceRules has to be non-empty", out);
     }
-    for rule in of_resources.items() {
+    for rule in resource_rules.items() {
         validate_verbs(&rule.field("verbs"), out);
         let (groups, resources) = (rule.field("apiGroups"), rule.field("resources"));
         validate_not_empty(&groups, "resource rules must supply at least one api group", out);
@@ -84,7 +84,7 @@ fn validate_rule(rule: &Field<'_, '_>, out: &mut Causes) {
         validate_lone_wildcard(&resources, "resources", out);
         validate_namespaces(&rule, out);
     }
-    for rule in of_paths.items() {
+    for rule in non_resource_rules.items() {
         validate_verbs(&rule.field("verbs"), out);
         let paths = rule.field("nonResourceURLs");
         validate_not_empty(&paths, "nonResourceURLs must contain at least one value", out);
@@ -123,9 +123,9 @@ fn has_wildcard(list: &Field<'_, '_>) -> bool {
 }
 
 /// Rejects other values next to `*`.
-fn validate_lone_wildcard(list: &Field<'_, '_>, what: &str, out: &mut Causes) {
+fn validate_lone_wildcard(list: &Field<'_, '_>, item_name: &str, out: &mut Causes) {
     if list.len() > 1 && has_wildcard(list) {
-        list.invalid(&format!("if '*' is present, must not specify other {what}"), out);
+        list.invalid(&format!("if '*' is present, must not specify other {item_name}"), out);
     }
 }
 
@@ -137,28 +137,35 @@ fn validate_not_empty(list: &Field<'_, '_>, text: &str, out: &mut Causes) {
 
 /// Requires exactly the field that belongs to the subject's kind.
 fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
-    const PARTS: [(&str, &str); 3] = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
+    const FIELD_BY_KIND: [(&str, &str); 3] =
+        [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
     let kind = subject.field("kind");
-    if !PARTS.iter().any(|(k, _)| *k == kind.text()) {
-        kind.unsupported(&PARTS.map(|(k, _)| k), out);
+    if !FIELD_BY_KIND.iter().any(|(k, _)| *k == kind.text()) {
+        kind.unsupported(&FIELD_BY_KIND.map(|(k, _)| k), out);
         return;
     }
-    for (of, part) in PARTS {
+    for (field_kind, part) in FIELD_BY_KIND {
         let part = subject.field(part);
-        if of != kind.text() {
+        if field_kind != kind.text() {
             if part.is_present() {
                 part.forbidden(
-                    &format!("{part_name} is forbidden when subject kind is not '{of}'", part_name = subject_field(of)),
+                    &format!(
+                        "{part_name} is forbidden when subject kind is not '{field_kind}'",
+                        part_name = subject_field(field_kind)
+                    ),
                     out,
                 );
             }
         } else if part.is_present() {
             part.field("name").require(out);
-            if of == "ServiceAccount" {
+            if field_kind == "ServiceAccount" {
                 part.field("namespace").require(out);
             }
         } else {
-            part.required(&format!("{} is required when subject kind is '{of}'", subject_field(of)), out);
+            part.required(
+                &format!("{} is required when subject kind is '{field_kind}'", subject_field(field_kind)),
+                out,
+            );
         }
     }
 }

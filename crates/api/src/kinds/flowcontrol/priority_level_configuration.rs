@@ -84,12 +84,12 @@ impl Strategy for PriorityLevelConfiguration {
     }
 }
 
-fn validate_shares(of: &Field<'_, '_>, out: &mut Causes) {
-    let shares = of.field("nominalConcurrencyShares");
+fn validate_shares(config: &Field<'_, '_>, out: &mut Causes) {
+    let shares = config.field("nominalConcurrencyShares");
     if shares.int().is_some_and(|n| n < 0) {
         shares.invalid("must be a non-negative integer", out);
     }
-    of.field("lendablePercent").in_range(0..=100, out);
+    config.field("lendablePercent").in_range(0..=100, out);
 }
 
 fn validate_limited(limited: &Field<'_, '_>, out: &mut Causes) {
@@ -114,26 +114,28 @@ fn validate_limited(limited: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_queuing(queuing: &Field<'_, '_>, out: &mut Causes) {
-    let (queues, hand) = (queuing.field("queues"), queuing.field("handSize"));
-    for number in [&queuing.field("queueLengthLimit"), &queues, &hand] {
+    let (queues, hand_size) = (queuing.field("queues"), queuing.field("handSize"));
+    for number in [&queuing.field("queueLengthLimit"), &queues, &hand_size] {
         if number.int().is_some_and(|n| n <= 0) {
             number.invalid("must be positive", out);
         }
     }
-    match (queues.int(), hand.int()) {
-        (Some(all), Some(dealt)) if dealt > all => {
-            hand.invalid(&format!("should not be greater than queues ({all})"), out)
+    match (queues.int(), hand_size.int()) {
+        (Some(queue_count), Some(size)) if size > queue_count => {
+            hand_size.invalid(&format!("should not be greater than queues ({queue_count})"), out)
         }
         // The queues of a hand are selected with 60 bits of a hash.
-        (Some(all), Some(dealt)) if all > 0 && dealt > 0 && required_entropy_bits(all, dealt) > 60.0 => {
-            let bits = required_entropy_bits(all, dealt).ceil();
-            hand.invalid(&format!("required entropy bits of deckSize {all} and handSize {dealt} should not be greater than 60 but is {bits}"), out);
+        (Some(queue_count), Some(size))
+            if queue_count > 0 && size > 0 && required_entropy_bits(queue_count, size) > 60.0 =>
+        {
+            let bits = required_entropy_bits(queue_count, size).ceil();
+            hand_size.invalid(&format!("required entropy bits of deckSize {queue_count} and handSize {size} should not be greater than 60 but is {bits}"), out);
         }
         _ => {}
     }
 }
 
 /// Returns the number of bits that are needed to select a hand of queues.
-fn required_entropy_bits(queues: i64, hand: i64) -> f64 {
-    (0..hand.min(64)).map(|dealt| ((queues - dealt) as f64).log2()).sum()
+fn required_entropy_bits(queues: i64, hand_size: i64) -> f64 {
+    (0..hand_size.min(64)).map(|i| ((queues - i) as f64).log2()).sum()
 }

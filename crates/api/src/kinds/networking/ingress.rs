@@ -34,17 +34,17 @@ pub(super) fn row() -> KindDef {
 
 fn hosts(obj: &Value) -> Value {
     let rules = tree::list(obj, "spec.rules");
-    let named = rules.iter().map(|r| tree::text(r, "host")).filter(|h| !h.is_empty()).take(3);
-    match (rules.len(), cells::joined(named, ",", "*")) {
+    let first_hosts = rules.iter().map(|r| tree::text(r, "host")).filter(|h| !h.is_empty()).take(3);
+    match (rules.len(), cells::joined(first_hosts, ",", "*")) {
         (4.., Value::String(text)) => format!("{text} + {} more...", rules.len() - 3).into(),
-        (_, shown) => shown,
+        (_, cell) => cell,
     }
 }
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// Strings that a path must not contain, and strings with which it must not end.
-const PATH_CONTAINS: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
-const PATH_ENDS: [&str; 2] = ["/..", "/."];
+const INVALID_PATH_SEQUENCES: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
+const INVALID_PATH_SUFFIXES: [&str; 2] = ["/..", "/."];
 
 struct Ingress;
 
@@ -66,9 +66,9 @@ impl Strategy for Ingress {
             let annotation = metadata.field("annotations").field(CLASS_ANNOTATION).value;
             if !annotation.is_null() {
                 // Kubernetes reports the annotations as a field of the object.
-                let place = root.field("annotations");
+                let reported_path = root.field("annotations");
                 let text = "can not be set when the class field is also set";
-                place.field(CLASS_ANNOTATION).invalid_value(annotation, text, out);
+                reported_path.field(CLASS_ANNOTATION).invalid_value(annotation, text, out);
             }
         }
         validate_rules(&spec, out);
@@ -127,11 +127,11 @@ fn validate_path(entry: &Field<'_, '_>, out: &mut Causes) {
             if !absolute {
                 path.invalid_value(&path.text().into(), "must be an absolute path", out);
             }
-            for part in PATH_CONTAINS.into_iter().filter(|part| path.text().contains(part)) {
-                path.invalid(&format!("must not contain '{part}'"), out);
+            for sequence in INVALID_PATH_SEQUENCES.into_iter().filter(|sequence| path.text().contains(sequence)) {
+                path.invalid(&format!("must not contain '{sequence}'"), out);
             }
-            for end in PATH_ENDS.into_iter().filter(|end| path.text().ends_with(end)) {
-                path.invalid(&format!("cannot end with '{end}'"), out);
+            for suffix in INVALID_PATH_SUFFIXES.into_iter().filter(|suffix| path.text().ends_with(suffix)) {
+                path.invalid(&format!("cannot end with '{suffix}'"), out);
             }
         }
         "ImplementationSpecific" => {
@@ -166,15 +166,15 @@ fn validate_backend(backend: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates a reference by group, kind and name. The object need not exist.
-pub(super) fn validate_typed_reference(to: &Field<'_, '_>, out: &mut Causes) {
-    let group = to.field("apiGroup");
+pub(super) fn validate_typed_reference(reference: &Field<'_, '_>, out: &mut Causes) {
+    let group = reference.field("apiGroup");
     if group.is_present() {
         group.invalid_each(names::subdomain(group.text()), out);
     }
-    for (key, missing) in [("kind", "kind is required"), ("name", "name is required")] {
-        let field = to.field(key);
+    for (key, message) in [("kind", "kind is required"), ("name", "name is required")] {
+        let field = reference.field(key);
         match field.text() {
-            "" => field.required(missing, out),
+            "" => field.required(message, out),
             text => field.invalid_each(names::path_segment(text), out),
         }
     }

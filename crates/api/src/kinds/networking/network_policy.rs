@@ -86,12 +86,12 @@ fn validate_port(entry: &Field<'_, '_>, out: &mut Causes) {
 fn validate_peer(entry: &Field<'_, '_>, out: &mut Causes) {
     let selectors = ["podSelector", "namespaceSelector"].map(|key| entry.field(key));
     let block = entry.field("ipBlock");
-    let selecting = selectors.iter().filter(|s| s.is_present()).count();
+    let selector_count = selectors.iter().filter(|s| s.is_present()).count();
     selectors.iter().for_each(|s| validate_label_selector(s, out));
     if block.is_present() {
         validate_ip_block(&block, out);
     }
-    match (selecting, block.is_present()) {
+    match (selector_count, block.is_present()) {
         (0, false) => entry.required("must specify a peer", out),
         (1.., true) => entry.forbidden("may not specify both ipBlock and another peer", out),
         _ => {}
@@ -99,16 +99,16 @@ fn validate_peer(entry: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_ip_block(block: &Field<'_, '_>, out: &mut Causes) {
-    const BAD: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+    const INVALID_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
     let cidr = block.field("cidr");
     if !cidr.require(out) {
         return;
     }
-    let Ok(whole) = cidr.text().parse::<IpNet>() else { return cidr.invalid(BAD, out) };
+    let Ok(network) = cidr.text().parse::<IpNet>() else { return cidr.invalid(INVALID_CIDR, out) };
     for except in block.field("except").items() {
         match except.text().parse::<IpNet>() {
-            Err(_) => except.invalid(BAD, out),
-            Ok(part) if part.prefix_len() > whole.prefix_len() && whole.contains(&part.addr()) => {}
+            Err(_) => except.invalid(INVALID_CIDR, out),
+            Ok(excluded) if excluded.prefix_len() > network.prefix_len() && network.contains(&excluded.addr()) => {}
             Ok(_) => except.invalid("must be a strict subset of `cidr`", out),
         }
     }

@@ -68,13 +68,13 @@ fn validate_dual_stack(spec: &Field<'_, '_>, ranges: &Field<'_, '_>, out: &mut C
 }
 
 /// Ranges are immutable, but one of a second family may be added.
-fn validate_cidrs_update(ranges: &Field<'_, '_>, before: &[Value], out: &mut Causes) {
-    if ranges.len() != before.len() && (before.len(), ranges.len()) != (1, 2) {
+fn validate_cidrs_update(ranges: &Field<'_, '_>, old_ranges: &[Value], out: &mut Causes) {
+    if ranges.len() != old_ranges.len() && (old_ranges.len(), ranges.len()) != (1, 2) {
         return ranges.invalid(IMMUTABLE, out);
     }
-    for (now, then) in ranges.items().zip(before) {
-        if now.value != then {
-            now.invalid(IMMUTABLE, out);
+    for (range, old_range) in ranges.items().zip(old_ranges) {
+        if range.value != old_range {
+            range.invalid(IMMUTABLE, out);
         }
     }
 }

@@ -38,6 +38,6 @@ impl Strategy for RuntimeClass {
 
 /// Validates the pod overhead like the limits of a container.
 fn validate_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
-    let fixed = json!({"limits": overhead.field("podFixed").value});
-    validate::quantities::container_resources(&overhead.with_value(&fixed), out);
+    let resources = json!({"limits": overhead.field("podFixed").value});
+    validate::quantities::container_resources(&overhead.with_value(&resources), out);
 }

@@ -57,11 +57,11 @@ impl Strategy for PodDisruptionBudget {
             return;
         }
         let spec = root.field("spec");
-        let (least, most) = (spec.field("minAvailable"), spec.field("maxUnavailable"));
-        if least.is_present() && most.is_present() {
+        let (min_available, max_unavailable) = (spec.field("minAvailable"), spec.field("maxUnavailable"));
+        if min_available.is_present() && max_unavailable.is_present() {
             spec.invalid_struct(&SPEC, "minAvailable and maxUnavailable cannot be both set", out);
         }
-        for bound in [&least, &most] {
+        for bound in [&min_available, &max_unavailable] {
             if bound.is_present() {
                 validate::int_or_percent(bound, out);
                 validate::percent_up_to_100(bound, out);

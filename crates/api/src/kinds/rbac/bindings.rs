@@ -8,18 +8,20 @@ use crate::tree;
 use crate::validate::{Field, GoStruct, GoType};
 use serde_json::Value;
 
-/// Returns the columns of the binding that its help texts call `what`.
-pub(super) fn columns(what: &str) -> [Column; 6] {
+/// Returns the columns of the binding that its help texts call `kind_name`.
+pub(super) fn columns(kind_name: &str) -> [Column; 6] {
     [
         name(),
         computed("Role", ".roleRef", |v| {
             format!("{}/{}", tree::text(v.obj, "roleRef.kind"), tree::text(v.obj, "roleRef.name")).into()
         }),
         age(),
-        computed("Users", &format!("Users in the {what}"), |v| subject_names(v, "User")).wide(),
-        computed("Groups", &format!("Groups in the {what}"), |v| subject_names(v, "Group")).wide(),
-        computed("ServiceAccounts", &format!("ServiceAccounts in the {what}"), |v| subject_names(v, "ServiceAccount"))
-            .wide(),
+        computed("Users", &format!("Users in the {kind_name}"), |v| subject_names(v, "User")).wide(),
+        computed("Groups", &format!("Groups in the {kind_name}"), |v| subject_names(v, "Group")).wide(),
+        computed("ServiceAccounts", &format!("ServiceAccounts in the {kind_name}"), |v| {
+            subject_names(v, "ServiceAccount")
+        })
+        .wide(),
     ]
 }
 
@@ -29,8 +31,8 @@ fn subject_names(view: &CellInput<'_>, kind: &str) -> Value {
         namespace => format!("{namespace}/{}", tree::text(s, "name")),
     };
     let subjects = tree::list(view.obj, "subjects").iter().filter(|s| tree::text(s, "kind") == kind);
-    let all: Vec<String> = subjects.map(name).collect();
-    cells::joined(all.iter().map(String::as_str), ", ", "")
+    let qualified_names: Vec<String> = subjects.map(name).collect();
+    cells::joined(qualified_names.iter().map(String::as_str), ", ", "")
 }
 
 /// The API group of roles, users and groups.

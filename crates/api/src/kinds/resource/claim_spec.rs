@@ -12,13 +12,13 @@ use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
 const REQUESTS_MAX: usize = 32;
-const ALTERNATIVES_MAX: usize = 8;
+const SUBREQUESTS_MAX: usize = 8;
 const CONSTRAINTS_MAX: usize = 32;
 const SELECTORS_MAX: usize = 32;
 
 const EXACT_COUNT: &str = "ExactCount";
-const ONE_KIND: &str = "exactly one of `exactly` or `firstAvailable` is required";
-const UNKNOWN_REQUEST: &str =
+const EXACTLY_ONE_MESSAGE: &str = "exactly one of `exactly` or `firstAvailable` is required";
+const UNKNOWN_REQUEST_MESSAGE: &str =
     "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
 
 /// Sets the defaults of a claim's spec.
@@ -46,8 +46,8 @@ impl<'v> RequestNames<'v> {
     /// Collects the names from a claim's spec.
     pub(super) fn of(spec: &'v Value) -> Self {
         let names = tree::list(spec, "devices.requests").iter().map(|request| {
-            let alternatives = tree::list(request, "firstAvailable").iter().map(|a| tree::text(a, "name"));
-            (tree::text(request, "name"), alternatives.collect())
+            let subrequests = tree::list(request, "firstAvailable").iter().map(|a| tree::text(a, "name"));
+            (tree::text(request, "name"), subrequests.collect())
         });
         Self(names.collect())
     }
@@ -56,16 +56,16 @@ impl<'v> RequestNames<'v> {
     pub(super) fn check(&self, name: &Field<'_, '_>, out: &mut Causes) {
         let parts: Vec<&str> = name.text().split('/').collect();
         if parts.len() > 2 {
-            return name.invalid(UNKNOWN_REQUEST, out);
+            return name.invalid(UNKNOWN_REQUEST_MESSAGE, out);
         }
         for part in &parts {
             for problem in names::label(part) {
                 name.invalid_value(&(*part).into(), &problem, out);
             }
         }
-        let known = self.0.get(parts[0]);
-        if !known.is_some_and(|alternatives| parts.get(1).is_none_or(|name| alternatives.contains(name))) {
-            name.invalid(UNKNOWN_REQUEST, out);
+        let request = self.0.get(parts[0]);
+        if !request.is_some_and(|subrequests| parts.get(1).is_none_or(|name| subrequests.contains(name))) {
+            name.invalid(UNKNOWN_REQUEST_MESSAGE, out);
         }
     }
 
@@ -85,16 +85,16 @@ impl<'v> RequestNames<'v> {
 /// Validates a claim's spec except its CEL expressions.
 pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     let devices = spec.field("devices");
-    let known = RequestNames::of(spec.value);
+    let request_names = RequestNames::of(spec.value);
     named_items(&devices.field("requests"), REQUESTS_MAX, out, check_request);
     let constraints = devices.field("constraints");
     if is_within(&constraints, CONSTRAINTS_MAX, out) {
-        constraints.items().for_each(|constraint| check_constraint(&constraint, &known, out));
+        constraints.items().for_each(|constraint| check_constraint(&constraint, &request_names, out));
     }
     let config = devices.field("config");
     if is_within(&config, CONFIGURATIONS_MAX, out) {
         for config in config.items() {
-            known.check_all(&config.field("requests"), out);
+            request_names.check_all(&config.field("requests"), out);
             driver_configuration(&config, out);
         }
     }
@@ -120,14 +120,14 @@ pub(super) fn named_items(
 }
 
 fn check_request(request: &Field<'_, '_>, out: &mut Causes) {
-    let (exactly, alternatives) = (request.field("exactly"), request.field("firstAvailable"));
-    match (exactly.is_present(), !alternatives.is_empty()) {
-        (false, false) => request.required(ONE_KIND, out),
+    let (exactly, subrequests) = (request.field("exactly"), request.field("firstAvailable"));
+    match (exactly.is_present(), !subrequests.is_empty()) {
+        (false, false) => request.required(EXACTLY_ONE_MESSAGE, out),
         (true, true) => {
-            request.invalid_value(&Value::Null, &format!("{ONE_KIND}, but multiple fields are set"), out);
+            request.invalid_value(&Value::Null, &format!("{EXACTLY_ONE_MESSAGE}, but multiple fields are set"), out);
         }
         (true, false) => check_device_request(&exactly, out),
-        (false, true) => named_items(&alternatives, ALTERNATIVES_MAX, out, check_device_request),
+        (false, true) => named_items(&subrequests, SUBREQUESTS_MAX, out, check_device_request),
     }
 }
 
@@ -157,8 +157,8 @@ pub(super) fn validate_selectors(selectors: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn check_constraint(constraint: &Field<'_, '_>, known: &RequestNames<'_>, out: &mut Causes) {
-    known.check_all(&constraint.field("requests"), out);
+fn check_constraint(constraint: &Field<'_, '_>, request_names: &RequestNames<'_>, out: &mut Causes) {
+    request_names.check_all(&constraint.field("requests"), out);
     let attributes = ["matchAttribute", "distinctAttribute"].map(|key| constraint.field(key));
     match attributes.iter().filter(|attribute| attribute.is_present()).count() {
         0 => constraint.required("exactly one of \"matchAttribute\" or \"distinctAttribute\" is required", out),

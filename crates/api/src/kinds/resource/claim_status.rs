@@ -45,11 +45,11 @@ fn check_consumers(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
         ["resource", "name", "uid"].iter().for_each(|key| _ = consumer.field(key).require(out));
         seen.check(&consumer.with_value(consumer.field("uid").value), out);
     }
-    let before = tree::list(old, "status.reservedFor");
+    let old_consumers = tree::list(old, "status.reservedFor");
     if !consumers.is_empty() && !status.field("allocation").is_present() {
         consumers.forbidden("may not be specified when `allocated` is not set", out);
     } else if claim.field("metadata").field("deletionTimestamp").is_set()
-        && consumers.items().any(|consumer| !before.contains(consumer.value))
+        && consumers.items().any(|consumer| !old_consumers.contains(consumer.value))
     {
         let text = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
         consumers.forbidden(text, out);
@@ -104,12 +104,12 @@ fn check_devices(status: &Field<'_, '_>, out: &mut Causes) {
     for device in devices.items() {
         check_device_id(&device, out);
         let id = device_id(device.value);
-        let shown = Value::from(id[..3].join("/"));
+        let reported_id = Value::from(id[..3].join("/"));
         if !allocated.contains(&id) {
-            device.invalid_value(&shown, "must be an allocated device in the claim", out);
+            device.invalid_value(&reported_id, "must be an allocated device in the claim", out);
         }
         if !seen.insert(id) {
-            device.with_value(&shown).duplicate(out);
+            device.with_value(&reported_id).duplicate(out);
         }
         is_within(&device.field("conditions"), DEVICE_CONDITIONS_MAX, out);
         let data = device.field("data");

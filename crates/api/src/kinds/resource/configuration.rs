@@ -62,20 +62,20 @@ pub(super) fn tolerations(list: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates the binding conditions and the binding failure conditions of a device.
 pub(super) fn binding_conditions(device: &Field<'_, '_>, out: &mut Causes) {
-    let (wanted, failures) = (device.field("bindingConditions"), device.field("bindingFailureConditions"));
-    for list in [&wanted, &failures] {
+    let (conditions, failures) = (device.field("bindingConditions"), device.field("bindingFailureConditions"));
+    for list in [&conditions, &failures] {
         let mut seen = Unique::default();
         if is_within(list, CONDITIONS_MAX, out) {
             list.items().for_each(|condition| condition.invalid_each(names::qualified_name(condition.text()), out));
         }
         list.items().for_each(|condition| seen.check(&condition, out));
     }
-    let known: HashSet<&str> = wanted.items().map(|condition| condition.text()).collect();
-    for failure in failures.items().filter(|failure| known.contains(failure.text())) {
+    let condition_types: HashSet<&str> = conditions.items().map(|condition| condition.text()).collect();
+    for failure in failures.items().filter(|failure| condition_types.contains(failure.text())) {
         failure.invalid("bindingFailureConditions must not overlap with bindingConditions", out);
     }
-    match (wanted.is_empty(), failures.is_empty()) {
-        (true, false) => wanted.invalid("bindingConditions are required to use bindingFailureConditions", out),
+    match (conditions.is_empty(), failures.is_empty()) {
+        (true, false) => conditions.invalid("bindingConditions are required to use bindingFailureConditions", out),
         (false, true) => failures.invalid("bindingFailureConditions are required to use bindingConditions", out),
         _ => {}
     }

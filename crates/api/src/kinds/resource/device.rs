@@ -30,10 +30,10 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
     }
     check_capacities(&capacity, device.field("allowMultipleAllocations").flag(), out);
     check_taints(&device.field("taints"), out);
-    let consumed = device.field("consumesCounters");
-    if is_within(&consumed, CONSUMED_COUNTER_SETS_MAX, out) {
+    let counter_sets = device.field("consumesCounters");
+    if is_within(&counter_sets, CONSUMED_COUNTER_SETS_MAX, out) {
         let mut seen = Unique::default();
-        for set in consumed.items() {
+        for set in counter_sets.items() {
             let name = set.field("counterSet");
             name.require_valid(names::label, out);
             check_counters(&set.field("counters"), out);
@@ -44,7 +44,7 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn check_attribute(attribute: &Field<'_, '_>, out: &mut Causes) {
-    const TEXT: &str = "exactly one value must be specified";
+    const MESSAGE: &str = "exactly one value must be specified";
     let (string, version) = (attribute.field("string"), attribute.field("version"));
     for text in [&string, &version] {
         if text.text().len() > ATTRIBUTE_LENGTH_MAX {
@@ -54,25 +54,29 @@ fn check_attribute(attribute: &Field<'_, '_>, out: &mut Causes) {
     if version.is_present() && !is_semantic_version(version.text()) {
         version.invalid("must be a string compatible with semver.org spec 2.0.0", out);
     }
-    let given = ["bool", "int", "string", "version"].iter().filter(|key| attribute.field(key).is_present()).count();
-    match given {
-        0 => attribute.invalid_value(&"".into(), TEXT, out),
+    let value_count =
+        ["bool", "int", "string", "version"].iter().filter(|key| attribute.field(key).is_present()).count();
+    match value_count {
+        0 => attribute.invalid_value(&"".into(), MESSAGE, out),
         1 => {}
-        _ => attribute.invalid(TEXT, out),
+        _ => attribute.invalid(MESSAGE, out),
     }
 }
 
 /// Returns true if a text is a semantic version (semver.org), such as `1.2.3-rc.1+build`.
 fn is_semantic_version(text: &str) -> bool {
     let (rest, build) = text.split_once('+').map_or((text, None), |(rest, build)| (rest, Some(build)));
-    let (core, before) = rest.split_once('-').map_or((rest, None), |(core, before)| (core, Some(before)));
-    let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-    let number = |part: &str| digits(part) && (part.len() == 1 || !part.starts_with('0'));
-    let word = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    let (core, pre_release) =
+        rest.split_once('-').map_or((rest, None), |(core, pre_release)| (core, Some(pre_release)));
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
+    let is_number = |part: &str| is_digits(part) && (part.len() == 1 || !part.starts_with('0'));
+    let is_identifier = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     core.split('.').count() == 3
-        && core.split('.').all(number)
-        && before.is_none_or(|before| before.split('.').all(|part| word(part) && (!digits(part) || number(part))))
-        && build.is_none_or(|build| build.split('.').all(word))
+        && core.split('.').all(is_number)
+        && pre_release.is_none_or(|pre_release| {
+            pre_release.split('.').all(|part| is_identifier(part) && (!is_digits(part) || is_number(part)))
+        })
+        && build.is_none_or(|build| build.split('.').all(is_identifier))
 }
 
 fn check_taints(taints: &Field<'_, '_>, out: &mut Causes) {
@@ -102,9 +106,9 @@ pub(super) fn check_counters(counters: &Field<'_, '_>, out: &mut Causes) {
 /// it.
 pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Causes) {
     const KEYS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
-    const ONE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
+    const EXACTLY_ONE_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
     if per_device {
-        return exactly_one(device, &KEYS, (ONE, ONE), out);
+        return exactly_one(device, &KEYS, (EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE), out);
     }
     if KEYS.iter().any(|key| device.field(key).is_present()) {
         let text = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
@@ -112,11 +116,11 @@ pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Ca
     }
 }
 
-/// Requires exactly one of several fields. `texts` are the messages for none and for more than one.
-pub(super) fn exactly_one(holder: &Field<'_, '_>, keys: &[&str], texts: (&str, &str), out: &mut Causes) {
-    let mut set = Vec::new();
+/// Requires exactly one of several fields. `messages` are the messages for none and for more than one.
+pub(super) fn exactly_one(parent: &Field<'_, '_>, keys: &[&str], messages: (&str, &str), out: &mut Causes) {
+    let mut set_fields = Vec::new();
     for key in keys {
-        let field = holder.field(key);
+        let field = parent.field(key);
         if !field.is_present() {
             continue;
         }
@@ -127,19 +131,19 @@ pub(super) fn exactly_one(holder: &Field<'_, '_>, keys: &[&str], texts: (&str, &
             }
             Value::String(name) => {
                 field.invalid_each(names::subdomain(name), out);
-                set.push(format!("`{key}`"));
+                set_fields.push(format!("`{key}`"));
             }
             Value::Object(_) => {
                 check_node_selector(&field, out);
-                set.push(format!("`{key}`"));
+                set_fields.push(format!("`{key}`"));
             }
-            _ => set.push(format!("`{key}`")),
+            _ => set_fields.push(format!("`{key}`")),
         }
     }
-    match set.len() {
-        0 => holder.required(texts.0, out),
+    match set_fields.len() {
+        0 => parent.required(messages.0, out),
         1 => {}
-        _ => holder.invalid_value(&format!("{{{}}}", set.join(", ")).into(), texts.1, out),
+        _ => parent.invalid_value(&format!("{{{}}}", set_fields.join(", ")).into(), messages.1, out),
     }
 }
 
@@ -157,7 +161,7 @@ mod tests {
     use super::is_semantic_version;
 
     #[test]
-    fn versions_are_those_of_semver_org() {
+    fn versions_must_follow_semver() {
         for good in ["1.2.3", "0.0.0-rc.1", "1.2.3-a-b.0+01.x"] {
             assert!(is_semantic_version(good), "{good}");
         }

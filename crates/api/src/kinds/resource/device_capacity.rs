@@ -31,7 +31,7 @@ fn amount(field: &Field<'_, '_>) -> Option<Quantity> {
 fn check_policy(policy: &Field<'_, '_>, capacity: Quantity, out: &mut Causes) {
     let (values, range) = (policy.field("validValues"), policy.field("validRange"));
     let default = policy.field("default");
-    let given = match (values.is_empty(), range.is_present()) {
+    let policy_field = match (values.is_empty(), range.is_present()) {
         (true, false) => return,
         (false, true) => {
             let text = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time";
@@ -41,7 +41,7 @@ fn check_policy(policy: &Field<'_, '_>, capacity: Quantity, out: &mut Causes) {
         (true, true) => "validRange",
     };
     let Some(amount) = amount(&default) else {
-        return default.required(&format!("required when {given} is defined"), out);
+        return default.required(&format!("required when {policy_field} is defined"), out);
     };
     if range.is_present() {
         check_range(&range, &default, amount, capacity, out);
@@ -86,37 +86,37 @@ fn check_range(
     out: &mut Causes,
 ) {
     let (min, max, step) = (range.field("min"), range.field("max"), range.field("step"));
-    let Some(least) = amount(&min) else { return min.required("required when validRange is defined", out) };
-    let bad_default = range.field("default");
-    if least > capacity {
+    let Some(min_amount) = amount(&min) else { return min.required("required when validRange is defined", out) };
+    let default_path = range.field("default");
+    if min_amount > capacity {
         min.invalid(&format!("min is larger than capacity value: {capacity}"), out);
     }
-    if default_amount < least {
-        bad_default.invalid_value(default.value, &format!("default is less than min: {least}"), out);
+    if default_amount < min_amount {
+        default_path.invalid_value(default.value, &format!("default is less than min: {min_amount}"), out);
     }
-    if let Some(most) = amount(&max) {
-        if least > most {
-            max.invalid_value(min.value, &format!("min is larger than max: {most}"), out);
+    if let Some(max_amount) = amount(&max) {
+        if min_amount > max_amount {
+            max.invalid_value(min.value, &format!("min is larger than max: {max_amount}"), out);
         }
-        if most > capacity {
+        if max_amount > capacity {
             max.invalid(&format!("max is larger than capacity value: {capacity}"), out);
         }
-        if default_amount > most {
-            bad_default.invalid_value(default.value, &format!("default is more than max: {most}"), out);
+        if default_amount > max_amount {
+            default_path.invalid_value(default.value, &format!("default is more than max: {max_amount}"), out);
         }
     }
-    let Some(width) = amount(&step) else { return };
-    if width <= Quantity::ZERO {
+    let Some(step_size) = amount(&step) else { return };
+    if step_size <= Quantity::ZERO {
         return step.invalid("must be greater than zero", out);
     }
-    if least + width > capacity {
-        let text = format!("one step {} is larger than capacity value: {capacity}", least + width);
+    if min_amount + step_size > capacity {
+        let text = format!("one step {} is larger than capacity value: {capacity}", min_amount + step_size);
         step.invalid(&text, out);
     }
     for (value, amount) in [(default, Some(default_amount)), (&max, amount(&max))] {
-        let off = amount.is_some_and(|amount| (amount - least).value() % width.value().max(1) != 0);
-        if off {
-            let text = format!("value is not a multiple of a given step ({width}) from ({least})");
+        let is_misaligned = amount.is_some_and(|amount| (amount - min_amount).value() % step_size.value().max(1) != 0);
+        if is_misaligned {
+            let text = format!("value is not a multiple of a given step ({step_size}) from ({min_amount})");
             step.invalid_value(value.value, &text, out);
         }
     }

@@ -10,7 +10,7 @@ const IDENTIFIER_MAX: usize = 32;
 /// Maximum length of a pool's name, in bytes.
 const POOL_NAME_MAX: usize = 253;
 
-const IDENTIFIER_TEXT: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
+const IDENTIFIER_MESSAGE: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
 
 /// Requires a valid pool name: subdomains separated by slashes.
 pub(super) fn pool_name(name: &Field<'_, '_>, out: &mut Causes) {
@@ -27,19 +27,19 @@ pub(super) fn pool_name(name: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the name of an attribute or capacity, whose domain is optional. Reports errors at `at`.
-pub(super) fn qualified_name(name: &str, at: &Field<'_, '_>, out: &mut Causes) {
-    let Some((domain, identifier)) = name.split_once('/') else { return check_identifier(name, at, out) };
+/// Validates the name of an attribute or capacity, whose domain is optional. Reports errors at `field`.
+pub(super) fn qualified_name(name: &str, field: &Field<'_, '_>, out: &mut Causes) {
+    let Some((domain, identifier)) = name.split_once('/') else { return check_identifier(name, field, out) };
     if identifier.contains('/') {
-        return at.invalid_value(&name.into(), "must not contain more than one slash", out);
+        return field.invalid_value(&name.into(), "must not contain more than one slash", out);
     }
     match domain {
-        "" => at.invalid_value(&"".into(), "the domain must not be empty", out),
-        _ => driver_name(&at.with_value(&domain.into()), out),
+        "" => field.invalid_value(&"".into(), "the domain must not be empty", out),
+        _ => driver_name(&field.with_value(&domain.into()), out),
     }
     match identifier {
-        "" => at.invalid_value(&"".into(), "the name must not be empty", out),
-        _ => check_identifier(identifier, at, out),
+        "" => field.invalid_value(&"".into(), "the name must not be empty", out),
+        _ => check_identifier(identifier, field, out),
     }
 }
 
@@ -51,12 +51,12 @@ pub(super) fn fully_qualified_name(name: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-fn check_identifier(name: &str, at: &Field<'_, '_>, out: &mut Causes) {
+fn check_identifier(name: &str, field: &Field<'_, '_>, out: &mut Causes) {
     if name.len() > IDENTIFIER_MAX {
-        at.too_long(IDENTIFIER_MAX, out);
+        field.too_long(IDENTIFIER_MAX, out);
     }
-    let legal = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || !name.chars().all(legal) {
-        at.invalid_value(&name.into(), IDENTIFIER_TEXT, out);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || !name.chars().all(is_allowed) {
+        field.invalid_value(&name.into(), IDENTIFIER_MESSAGE, out);
     }
 }

@@ -23,16 +23,16 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-fn allocation_state(view: &CellInput<'_>) -> Value {
-    let allocated = tree::at(view.obj, "status.allocation").is_some();
-    let deleted = view.metadata.deletion_timestamp.is_some();
+fn allocation_state(input: &CellInput<'_>) -> Value {
+    let allocated = tree::at(input.obj, "status.allocation").is_some();
+    let deleted = input.metadata.deletion_timestamp.is_some();
     let states = [
         (deleted, "deleted"),
         (!allocated && !deleted, "pending"),
         (allocated, "allocated"),
-        (!tree::list(view.obj, "status.reservedFor").is_empty(), "reserved"),
+        (!tree::list(input.obj, "status.reservedFor").is_empty(), "reserved"),
     ];
-    cells::joined(states.into_iter().filter(|(holds, _)| *holds).map(|(_, word)| word), ",", "")
+    cells::joined(states.into_iter().filter(|(applies, _)| *applies).map(|(_, state)| state), ",", "")
 }
 
 /// Follows the name of a device class in the name of its quota resource.
@@ -41,7 +41,7 @@ const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
 const ALL_DEVICES: i64 = 32;
 
 /// Returns the quota resource of a request's device class, and the requested number of devices.
-fn devices(request: &Value) -> (SmolStr, Quantity) {
+fn requested_devices(request: &Value) -> (SmolStr, Quantity) {
     let count = match tree::text(request, "allocationMode") {
         "All" => ALL_DEVICES,
         _ => tree::int(request, "count").unwrap_or_default(),
@@ -79,10 +79,10 @@ impl Strategy for ResourceClaim {
             // If several subrequests have the same class, only the largest one counts.
             let mut largest = ResourceList::new();
             for (class, count) in
-                request.get("exactly").into_iter().chain(tree::list(request, "firstAvailable")).map(devices)
+                request.get("exactly").into_iter().chain(tree::list(request, "firstAvailable")).map(requested_devices)
             {
-                let known = largest.entry(class).or_insert(count);
-                *known = count.max(*known);
+                let max_count = largest.entry(class).or_insert(count);
+                *max_count = count.max(*max_count);
             }
             for (class, count) in largest {
                 let sum = used.entry(class).or_insert(Quantity::ZERO);
@@ -111,16 +111,16 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn quotas_count_the_devices_that_a_claim_may_get() {
+    fn quota_usage_is_the_maximum_number_of_devices_per_class() {
         let exactly = |class: &str, count: i64| json!({"exactly": {"deviceClassName": class, "count": count}});
         let all = json!({"exactly": {"deviceClassName": "tpu", "allocationMode": "All"}});
         let alternative = |class: &str, count: i64| json!({"deviceClassName": class, "count": count});
         let alternatives = [alternative("gpu", 4), alternative("gpu", 2), alternative("tpu", 1)];
         let requests = json!([exactly("gpu", 1), exactly("gpu", 2), all, {"firstAvailable": alternatives}]);
-        let row = row();
-        let used = row.strategy.usage(&row, &json!({"spec": {"devices": {"requests": requests}}}));
-        let shown: Vec<String> = used.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
-        let wanted = ["gpu.deviceclass.resource.k8s.io/devices=7", "tpu.deviceclass.resource.k8s.io/devices=33"];
-        assert_eq!(shown, wanted);
+        let def = row();
+        let used = def.strategy.usage(&def, &json!({"spec": {"devices": {"requests": requests}}}));
+        let actual: Vec<String> = used.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
+        let expected = ["gpu.deviceclass.resource.k8s.io/devices=7", "tpu.deviceclass.resource.k8s.io/devices=33"];
+        assert_eq!(actual, expected);
     }
 }

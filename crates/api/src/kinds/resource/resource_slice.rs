@@ -18,8 +18,9 @@ const COMPLEX_DEVICES_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 
 const NODE_KEYS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
-const NO_NODES: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-const SEVERAL_NODES: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set";
+const NO_NODE_FIELD_MESSAGE: &str =
+    "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
+const MULTIPLE_NODE_FIELDS_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set";
 
 /// Fields of alpha features, which Kubernetes drops unless the features are enabled.
 const ALPHA_ATTRIBUTE_FIELDS: [&str; 4] = ["bools", "ints", "strings", "versions"];
@@ -70,7 +71,7 @@ impl Strategy for ResourceSlice {
             spec.field("pool").field("name").immutable(&old.field("pool").field("name"), out);
             ["driver", "nodeName"].iter().for_each(|key| spec.field(key).immutable(&old.field(key), out));
         }
-        device::exactly_one(&spec, &NODE_KEYS, (NO_NODES, SEVERAL_NODES), out);
+        device::exactly_one(&spec, &NODE_KEYS, (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE), out);
         let (devices, counters) = (spec.field("devices"), spec.field("sharedCounters"));
         if devices.is_present() && counters.is_present() {
             spec.invalid_value(&"".into(), "only one of `sharedCounters` or `devices` is allowed", out);
@@ -87,8 +88,8 @@ impl Strategy for ResourceSlice {
 fn devices_max(devices: &Value) -> usize {
     let is_complex =
         |device: &Value| ["taints", "consumesCounters"].iter().any(|key| !tree::list(device, key).is_empty());
-    let any = devices.as_array().is_some_and(|devices| devices.iter().any(is_complex));
-    if any { COMPLEX_DEVICES_MAX } else { DEVICES_MAX }
+    let has_complex_device = devices.as_array().is_some_and(|devices| devices.iter().any(is_complex));
+    if has_complex_device { COMPLEX_DEVICES_MAX } else { DEVICES_MAX }
 }
 
 fn check_pool(pool: &Field<'_, '_>, out: &mut Causes) {

@@ -50,10 +50,11 @@ fn validate_new(root: &Field<'_, '_>, out: &mut Causes) {
     let (value, metadata) = (root.field("value"), root.field("metadata"));
     let name = metadata.field("name");
     if name.text().starts_with("system-") {
-        if let Err(why) = check_system_class(name.text(), value.int().unwrap_or(0), root.field("globalDefault").flag())
+        if let Err(reason) =
+            check_system_class(name.text(), value.int().unwrap_or(0), root.field("globalDefault").flag())
         {
             let text = "priority class names with 'system-' prefix are reserved for system use only. error: ";
-            name.forbidden(&format!("{text}{why}"), out);
+            name.forbidden(&format!("{text}{reason}"), out);
         }
     } else if value.int().is_some_and(|v| v > HIGHEST_USER_PRIORITY) {
         value.forbidden(&format!("maximum allowed value of a user defined priority is {HIGHEST_USER_PRIORITY}"), out);
@@ -62,11 +63,11 @@ fn validate_new(root: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Checks the name, value and default flag of a system priority class.
-fn check_system_class(name: &str, value: i64, default: bool) -> Result<(), String> {
+fn check_system_class(name: &str, value: i64, is_global_default: bool) -> Result<(), String> {
     match SYSTEM_PRIORITIES.iter().find(|(n, _)| *n == name) {
         None => Err(format!("{name} is not a known system priority class")),
-        Some((_, wanted)) if *wanted != value => Err(format!("value of {name} PriorityClass must be {wanted}")),
-        Some(_) if default => Err(format!("globalDefault of {name} PriorityClass must be false")),
+        Some((_, expected)) if *expected != value => Err(format!("value of {name} PriorityClass must be {expected}")),
+        Some(_) if is_global_default => Err(format!("globalDefault of {name} PriorityClass must be false")),
         Some(_) => Ok(()),
     }
 }
@@ -77,7 +78,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_and_values_of_the_system_are_its_own() {
+    fn system_names_and_values_are_reserved() {
         let cases = [
             (json!({"metadata": {"name": "high"}, "value": 1_000_000_000}), ""),
             (json!({"metadata": {"name": "high"}, "value": 1_000_000_001}), "value"),

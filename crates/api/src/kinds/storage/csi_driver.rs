@@ -78,8 +78,8 @@ impl Strategy for CsiDriver {
         let old = Field::root(old);
         let old = old.field("spec");
         // Kubernetes reports the field with this name.
-        let required = spec.field("attachedRequired").with_value(spec.field("attachRequired").value);
-        required.immutable(&old.field("attachRequired"), out);
+        let attach_required = spec.field("attachedRequired").with_value(spec.field("attachRequired").value);
+        attach_required.immutable(&old.field("attachRequired"), out);
         modes.immutable(&old.field("volumeLifecycleModes"), out);
     }
     fn returns_deleted_object(&self) -> bool {

@@ -40,13 +40,16 @@ impl Strategy for CsiNode {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let (spec, mut names) = (root.field("spec"), Unique::default());
-        let before = old.map_or(&[][..], |old| tree::list(old, "spec.drivers"));
-        let before: HashMap<&str, &Value> = before.iter().map(|b| (tree::text(b, "name"), b)).collect();
+        let old_drivers = old.map_or(&[][..], |old| tree::list(old, "spec.drivers"));
+        let old_drivers: HashMap<&str, &Value> = old_drivers.iter().map(|b| (tree::text(b, "name"), b)).collect();
         for entry in spec.field("drivers").items() {
             validation::driver_name(&entry.field("name"), out);
             validate_driver(&entry, out);
             names.check(&entry.field("name"), out);
-            if before.get(entry.field("name").text()).is_some_and(|before| fixed(before) != fixed(entry.value)) {
+            if old_drivers
+                .get(entry.field("name").text())
+                .is_some_and(|old_drivers| fixed(old_drivers) != fixed(entry.value))
+            {
                 // Kubernetes reports this path.
                 root.field("CSINodeDriver").with_value(entry.value).invalid_struct(&DRIVER, IMMUTABLE, out);
             }
@@ -59,9 +62,9 @@ impl Strategy for CsiNode {
 
 /// Returns the part of a driver's entry that cannot change. The number of volumes may.
 fn fixed(entry: &Value) -> Value {
-    let mut fixed = entry.clone();
-    tree::remove(&mut fixed, "allocatable");
-    fixed
+    let mut fields = entry.clone();
+    tree::remove(&mut fields, "allocatable");
+    fields
 }
 
 /// Maximum length of the id that a driver gives a node.

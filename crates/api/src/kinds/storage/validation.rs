@@ -57,16 +57,16 @@ pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
     for term in terms.items() {
         let expressions = term.field("matchLabelExpressions");
         // Identifies a term by its contents, regardless of their order.
-        let mut said: Vec<(&str, Vec<&str>)> = Vec::new();
+        let mut term_key: Vec<(&str, Vec<&str>)> = Vec::new();
         for requirement in expressions.items() {
             let list = requirement.field("values");
             let mut values: Vec<&str> = list.items().map(|v| v.text()).collect();
             values.sort_unstable();
-            said.push((requirement.field("key").text(), values));
+            term_key.push((requirement.field("key").text(), values));
         }
-        said.sort_unstable();
+        term_key.sort_unstable();
         // Like Kubernetes, reports an empty term as a duplicate too.
-        if said.is_empty() || !terms_seen.insert(said) {
+        if term_key.is_empty() || !terms_seen.insert(term_key) {
             expressions.with_value(&"".into()).duplicate(out);
         }
         let mut keys = Unique::default();
@@ -89,17 +89,17 @@ pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
 pub(super) fn token_requests(requests: &Field<'_, '_>, out: &mut Causes) {
     let mut audiences = HashSet::new();
     for request in requests.items() {
-        let (audience, life) = (request.field("audience"), request.field("expirationSeconds"));
+        let (audience, expiration) = (request.field("audience"), request.field("expirationSeconds"));
         if !audiences.insert(audience.text()) {
             audience.with_value(&audience.text().into()).duplicate(out);
             continue;
         }
-        match life.int() {
+        match expiration.int() {
             Some(n) if n < *TOKEN_EXPIRATION_SECONDS.start() => {
-                life.invalid("may not specify a duration less than 10 minutes", out)
+                expiration.invalid("may not specify a duration less than 10 minutes", out)
             }
             Some(n) if n > *TOKEN_EXPIRATION_SECONDS.end() => {
-                life.invalid("may not specify a duration larger than 2^32 seconds", out);
+                expiration.invalid("may not specify a duration larger than 2^32 seconds", out);
             }
             _ => {}
         }

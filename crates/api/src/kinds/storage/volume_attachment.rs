@@ -71,10 +71,10 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     validation::driver_name(&spec.field("attacher"), out);
     let source = spec.field("source");
     let (inline, name) = (source.field("inlineVolumeSpec"), source.field("persistentVolumeName"));
-    let one = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
+    let message = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     match (inline.is_present(), name.is_present()) {
-        (false, false) => source.required(one, out),
-        (true, true) => source.forbidden(one, out),
+        (false, false) => source.required(message, out),
+        (true, true) => source.forbidden(message, out),
         (false, true) if !name.is_set() => name.required("must specify non empty persistentVolumeName", out),
         (false, true) => name.invalid_each(names::subdomain(name.text()), out),
         (true, false) => {}
