@@ -64,7 +64,7 @@ impl KindDefBuilder {
         self.0.verbs = smol_strs(verbs);
         self
     }
-    /// Allows only `create`, for kinds such as TokenReview that are answered but never stored.
+    /// Allows only `create`, for kinds such as TokenReview that are evaluated but never stored.
     pub(crate) fn create_only(self) -> Self {
         self.verbs(&["create"])
     }
@@ -72,7 +72,7 @@ impl KindDefBuilder {
         self.0.verbs.retain(|v| v != verb);
         self
     }
-    /// Adds a further served version after the preferred one, with its conversions from and to the stored form.
+    /// Adds a served version after the preferred one, with its conversions from and to the stored form.
     pub(crate) fn additional_version(
         mut self,
         version: &str,
@@ -140,7 +140,7 @@ impl KindDefBuilder {
         });
         self
     }
-    /// Adds a selectable field that has another path in the stored form.
+    /// Adds a selectable field whose value is at the path `source` in the stored form.
     pub(crate) fn selectable_field_from(mut self, path: &str, source: &str) -> Self {
         let missing = SmolStr::default();
         let (path, source) = (path.into(), source.into());
@@ -184,7 +184,7 @@ impl KindDefBuilder {
         self.0.support = Support::StoredOnly;
         self
     }
-    /// Marks the kind as deprecated. It is served with this warning.
+    /// Marks the kind as deprecated. Clients that use it get this warning.
     pub(crate) fn deprecated(mut self, warning: &'static str) -> Self {
         self.0.deprecated = Some(SmolStr::new_static(warning));
         self
@@ -243,7 +243,7 @@ fn openapi_definition_name(group: &str, version: &str, kind: &str) -> SmolStr {
     format_smolstr!("io.k8s.{package}.{version}.{kind}")
 }
 
-/// Returns the name column, the first one of nearly every kind.
+/// Returns the name column, which comes first for nearly every kind.
 pub(crate) fn name() -> Column {
     Column { format: "name".into(), ..column("Name", "string", ".metadata.name", Cell::Name) }
 }
@@ -253,7 +253,7 @@ pub(crate) fn age() -> Column {
     column("Age", "string", ".metadata.creationTimestamp", Cell::Age)
 }
 
-/// Returns the column with the creation time, for kinds without their own columns.
+/// Returns the creation time column, for kinds that define no columns.
 pub(crate) fn created() -> Column {
     column("Created At", "date", ".metadata.creationTimestamp", Cell::Created)
 }

@@ -14,7 +14,7 @@ pub(crate) const UNSET: &str = "<unset>";
 /// Text for an unknown value.
 pub(crate) const UNKNOWN: &str = "<unknown>";
 
-/// Joins strings, or returns `placeholder` if there are none.
+/// Joins strings, or returns `placeholder` if the result is empty.
 pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &str, placeholder: &str) -> Value {
     let mut out = String::new();
     for (i, part) in parts.into_iter().enumerate() {
@@ -26,7 +26,7 @@ pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &s
     if out.is_empty() { placeholder.into() } else { out.into() }
 }
 
-/// Joins the first three strings, followed by the number of further ones.
+/// Joins the first three strings, followed by the number of remaining strings.
 pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
     let cell = joined(parts.iter().take(3).map(String::as_str), ",", placeholder);
     match (parts.len(), &cell) {
@@ -35,7 +35,7 @@ pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
     }
 }
 
-/// Joins a field of all items of a list with commas.
+/// Joins the values of the field `key` of all list items with commas.
 pub(crate) fn column_of(list: &[Value], key: &str, placeholder: &str) -> Value {
     joined(list.iter().map(|v| tree::text(v, key)), ",", placeholder)
 }
@@ -67,17 +67,17 @@ pub(crate) fn selector(object: Option<&Value>) -> Value {
     }
 }
 
-/// Returns the length of a list of the object.
+/// Returns the length of the list at `path`.
 pub(crate) fn length(input: &CellInput<'_>, path: &str) -> Value {
     tree::list(input.obj, path).len().into()
 }
 
-/// Returns the number of entries of a map of the object.
+/// Returns the number of entries in the map at `path`.
 pub(crate) fn size(input: &CellInput<'_>, path: &str) -> usize {
     tree::entries(input.obj, path).count()
 }
 
-/// Returns the time since a timestamp of the object.
+/// Returns the age of the timestamp at `path`, or `missing` if it is absent.
 pub(crate) fn age_at(input: &CellInput<'_>, path: &str, missing: &str) -> CellValue {
     time::parse_value(tree::at(input.obj, path)).map_or_else(|| CellValue::Fixed(missing.into()), CellValue::age)
 }
@@ -100,7 +100,7 @@ pub(crate) fn access_modes(modes: &[Value]) -> Value {
     joined(ABBREVIATIONS.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short), ",", "")
 }
 
-/// Returns the sorted distinct addresses or names in `status.loadBalancer.ingress`.
+/// Returns the IP addresses and hostnames in `status.loadBalancer.ingress`, sorted and without duplicates.
 pub(crate) fn ingress_addresses(obj: &Value) -> std::collections::BTreeSet<&str> {
     let ingress = tree::list(obj, "status.loadBalancer.ingress").iter();
     ingress

@@ -22,8 +22,8 @@ const PACKAGE: &str = "io.k8s.api.metrics.v1beta1.";
 const OBJECT_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
-/// Sorted fields with their types in the notation of the built-in schema table. The name of another shape
-/// stands for a list of it.
+/// The fields of a definition, sorted by name, each with its type in the notation of the built-in schema table. A type
+/// that names another entry of `DEFINITIONS` means a list of that definition.
 type FieldTypes = &'static [(&'static str, &'static str)];
 
 const DEFINITIONS: [(&str, FieldTypes); 5] = [
@@ -54,8 +54,8 @@ const DEFINITIONS: [(&str, FieldTypes); 5] = [
     ("PodMetricsList", &[("apiVersion", "s"), ("items", "PodMetrics"), ("kind", "s"), ("metadata", LIST_META)]),
 ];
 
-/// Returns the definition with this full name if it belongs to this group. The built-in schema table does not
-/// contain them.
+/// Returns the schema definition with this full name if it belongs to the metrics group. The built-in schema table does
+/// not contain these definitions.
 pub fn definition(name: &str) -> Option<Definition> {
     let kind = name.strip_prefix(PACKAGE)?;
     let (_, field_types) = DEFINITIONS.iter().find(|(short_name, _)| *short_name == kind)?;

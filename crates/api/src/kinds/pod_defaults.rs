@@ -1,4 +1,4 @@
-//! Defaults of pod specs: those of pods and templates, and those of pods only.
+//! Defaults for pod specs. Most apply to pods and pod templates, some only to pods.
 
 use crate::meta::quantity::Quantity;
 use crate::tree::{
@@ -8,7 +8,7 @@ use regex::Regex;
 use serde_json::{Map, Value};
 use std::sync::LazyLock;
 
-/// Default mode of files in projected volumes (rw-r--r--).
+/// Default mode of the files in Secret, ConfigMap, downward API and projected volumes (rw-r--r--).
 const DEFAULT_FILE_MODE: i64 = 0o644;
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
@@ -19,7 +19,7 @@ pub(crate) fn template(template: &mut Value) {
     }
 }
 
-/// Sets the defaults of a pod spec in pods and templates.
+/// Sets the defaults that apply to both pods and pod templates.
 pub(crate) fn pod_spec(spec: &mut Value) {
     drop_disabled_fields(spec);
     set_default(spec, "restartPolicy", "Always");
@@ -31,9 +31,9 @@ pub(crate) fn pod_spec(spec: &mut Value) {
     }
     set_if_absent(spec, "securityContext", Map::new());
     sync_service_account_fields(spec);
-    for_each(spec, "volumes", volume);
+    for_each(spec, "volumes", default_volume);
     for list in CONTAINER_LISTS {
-        for_each(spec, list, container);
+        for_each(spec, list, default_container);
     }
     if let Some(overhead) = spec.get_mut("overhead") {
         round_to_milli(overhead);
@@ -60,7 +60,7 @@ fn drop_disabled_fields(spec: &mut Value) {
     });
 }
 
-/// Sets the defaults that only pods have.
+/// Sets the defaults that apply to pods but not to pod templates.
 pub(crate) fn pod_only(spec: &mut Value) {
     set_if_absent(spec, "enableServiceLinks", true);
     let host_network = at(spec, "hostNetwork") == Some(&Value::Bool(true));
@@ -80,8 +80,8 @@ pub(crate) fn pod_only(spec: &mut Value) {
     default_pod_level_resources(spec);
 }
 
-/// Sets pod-level resources: the sum of the containers if each specifies the resource, otherwise the request
-/// defaults to the limit.
+/// Defaults the pod-level resources. A missing limit or request becomes the sum over the containers, if every container
+/// specifies it. A request that is still missing defaults to the limit.
 fn default_pod_level_resources(spec: &mut Value) {
     if at(spec, "resources").is_none() {
         return;
@@ -123,12 +123,12 @@ fn sync_service_account_fields(spec: &mut Value) {
     }
 }
 
-fn container(c: &mut Value) {
+fn default_container(c: &mut Value) {
     set_default(c, "terminationMessagePath", "/dev/termination-log");
     set_default(c, "terminationMessagePolicy", "File");
     default_pull_policy(c, "image", "imagePullPolicy");
-    // Clients with typed templates always send this field. A template that is sent back (rollout undo) must
-    // equal the stored one.
+    // Typed clients always send this field. Setting it keeps a template that such a client sends back (as `kubectl
+    // rollout undo` does) equal to the stored template.
     set_if_absent(c, "resources", Map::new());
     for_each(c, "ports", |p| set_default(p, "protocol", "TCP"));
     for_each(c, "env", |e| {
@@ -194,7 +194,8 @@ fn default_pull_policy(parent: &mut Value, image_key: &str, policy_key: &str) {
     }
 }
 
-/// Matches image names that container runtimes accept. `None` if the pattern is invalid, which a test excludes.
+/// Matches the image names that container runtimes accept. It is `None` only if the pattern is invalid, which a test
+/// rules out.
 static IMAGE_NAME: LazyLock<Option<Regex>> = LazyLock::new(|| {
     let domain = r"(?:\[[A-Fa-f0-9:]+\]|[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?(?:\.[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?)*)(?::[0-9]+)?";
     let part = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*";
@@ -212,8 +213,8 @@ fn uses_latest_tag(image: &str) -> bool {
     }
 }
 
-/// Rounds resources to thousandths. The decoder has made quantities canonical, so finer ones can be recognised
-/// by their suffix.
+/// Rounds the quantities in a resource list to thousandths. The decoder has already made them canonical, so the suffix
+/// shows whether a quantity has a finer precision.
 pub(super) fn round_to_milli(list: &mut Value) {
     for quantity in list.as_object_mut().into_iter().flat_map(Map::values_mut) {
         if let Value::String(text) = quantity
@@ -245,7 +246,7 @@ fn default_requests_from_limits(resources: &mut Value) {
 /// Volume sources with a default file mode.
 const SOURCES_WITH_MODE: [&str; 4] = ["secret", "configMap", "downwardAPI", "projected"];
 
-fn volume(v: &mut Value) {
+fn default_volume(v: &mut Value) {
     let Some(map) = v.as_object() else { return };
     if map.iter().all(|(key, source)| key == "name" || source.is_null()) {
         set_if_absent(v, "emptyDir", Map::new());
@@ -306,8 +307,8 @@ pub(crate) fn storage_source(parent: &mut Value) {
     }
 }
 
-/// Copies the template's labels to `metadata.labels` if the object has none. Only the older kinds have this
-/// default.
+/// Copies the template's labels to `metadata.labels` if the object has none. Only Jobs and ReplicationControllers have
+/// this default.
 pub(crate) fn labels_from_template(obj: &mut Value) {
     let empty = |v: Option<&Value>| v.and_then(Value::as_object).is_none_or(Map::is_empty);
     let labels = at(obj, "spec.template.metadata.labels");

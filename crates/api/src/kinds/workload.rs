@@ -6,7 +6,7 @@ use crate::kind::{Causes, Column};
 use crate::tree;
 use crate::validate::{self, Field};
 
-/// Returns the two wide columns of a kind with a pod template in `spec.template`.
+/// Returns the Containers and Images columns (`-o wide`) for a kind with a pod template in `spec.template`.
 pub(super) fn container_columns() -> [Column; 2] {
     [
         computed("Containers", "Names of each container in the template.", |v| {

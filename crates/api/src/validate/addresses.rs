@@ -9,7 +9,7 @@ use std::net::IpAddr;
 const INVALID_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 /// The message for an invalid CIDR.
 const INVALID_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-/// The message for an IP address in place of a name.
+/// The message for an IP address where a DNS name is required.
 pub const NO_ADDRESS: &str = "must be a DNS name, not an IP address";
 
 /// Validates an IP address.
@@ -42,8 +42,8 @@ pub fn validate_load_balancer_status(list: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Rejects addresses with a special meaning on every machine: a Service that sends traffic to them would reach
-/// ports that only listen for local clients.
+/// Rejects unspecified, loopback and link-local addresses. Their meaning depends on the machine, so a Service that sent
+/// traffic to them could reach ports that are meant only for local clients.
 pub fn validate_endpoint_ip(address: &Field<'_, '_>, out: &mut Causes) {
     if let Some(reason) = address.text().parse().ok().and_then(endpoint_ip_error) {
         address.invalid(&reason, out);

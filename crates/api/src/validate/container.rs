@@ -8,7 +8,7 @@ use crate::meta::names;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
-/// The list of the pod that contains a container.
+/// The list in the pod spec that a container belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ContainerType {
     /// `containers`
@@ -33,7 +33,8 @@ pub(super) struct PodContext<'v> {
     pub(super) host_users: bool,
 }
 
-/// Validates a container in Kubernetes' order. `names` contains the names of those before it.
+/// Validates a container, reporting errors in the same order as Kubernetes. `names` collects the container names seen
+/// so far, to detect duplicates.
 pub(super) fn container<'v>(
     c: &Field<'_, 'v>,
     container_type: ContainerType,
@@ -89,7 +90,7 @@ fn validate_common_fields(c: &Field<'_, '_>, pod: &PodContext<'_>, out: &mut Cau
     }
 }
 
-/// Rejects blanks around an image. Templates may have them.
+/// Rejects leading and trailing whitespace in the image name. Pod templates are exempt from this check.
 pub(super) fn image_without_blanks(c: &Field<'_, '_>, out: &mut Causes) {
     let image = c.field("image");
     if image.text().trim() != image.text() {
@@ -97,7 +98,7 @@ pub(super) fn image_without_blanks(c: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// The fields that ephemeral containers do not have.
+/// The fields that ephemeral containers must not set.
 const FORBIDDEN_EPHEMERAL_FIELDS: [&str; 9] = [
     "ports",
     "resources",
@@ -110,7 +111,8 @@ const FORBIDDEN_EPHEMERAL_FIELDS: [&str; 9] = [
     "lifecycle",
 ];
 
-/// Validates the rules that only ephemeral containers have. `targets` are the names of the other containers.
+/// Checks the rules that apply only to ephemeral containers. `targets` holds the names of the regular and init
+/// containers.
 pub(super) fn ephemeral_rules(c: &Field<'_, '_>, targets: &HashSet<&str>, out: &mut Causes) {
     const MESSAGE: &str = "cannot be set for an Ephemeral Container";
     let target = c.field("targetContainerName");
@@ -150,7 +152,7 @@ fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Rejects duplicate host ports, which have the same protocol, address and number.
+/// Rejects duplicate host ports: ports with the same protocol, host IP and number.
 pub(super) fn host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mut Causes) {
     for port in c.field("ports").items() {
         let host = port.field("hostPort");
@@ -164,7 +166,7 @@ pub(super) fn host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mu
     }
 }
 
-/// Validates `resizePolicy`. Kubernetes reports most errors with the path of the list.
+/// Validates `resizePolicy`. Kubernetes reports most errors on the list, not on the item.
 fn validate_resize_policies(policies: &Field<'_, '_>, never_restarts: bool, out: &mut Causes) {
     let mut seen = HashSet::new();
     for policy in policies.items() {

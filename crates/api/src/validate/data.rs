@@ -12,7 +12,7 @@ const DATA_MAX: usize = 1024 * 1024;
 pub enum Encoding {
     /// Plain text.
     Plain,
-    /// Base64, which needs a third more space.
+    /// Base64, which is a third longer than the data that it encodes.
     Base64,
 }
 
@@ -44,7 +44,7 @@ pub fn data_keys(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Caus
     }
 }
 
-/// Rejects changes to data that is marked as immutable, and to the mark itself.
+/// Rejects changes to the data of an immutable object, and rejects unsetting `immutable`.
 pub fn immutable_data(new: &Field<'_, '_>, old: &Field<'_, '_>, maps: &[&str], out: &mut Causes) {
     const MESSAGE: &str = "field is immutable when `immutable` is set";
     if !old.field("immutable").flag() {

@@ -65,7 +65,7 @@ pub(super) fn env_from(sources: &Field<'_, '_>, out: &mut Causes) {
                 count += 1;
             }
         }
-        // Kubernetes reports the path of the list.
+        // Kubernetes reports the error on the list, not on the item.
         match count {
             0 => sources.invalid_value(&"".into(), "must specify one of: `configMapRef` or `secretRef`", out),
             1 => {}

@@ -36,11 +36,11 @@ pub const POSITIVE: &str = "must be greater than zero";
 
 /// Maximum number of causes in an error.
 const CAUSES_MAX: usize = 1000;
-/// Total length of the causes in bytes after which no further cause is added. A cause may quote a whole list
-/// for each of its items.
+/// Total length of the causes, in bytes, after which no more are added. Without this limit, the cause for each item of
+/// a list could quote the whole list.
 const CAUSES_BYTES_MAX: usize = 1 << 20;
 
-/// The values that Kubernetes prints for missing strings and numbers that are not pointers in its Go types.
+/// The zero values that Kubernetes prints for a missing string or number whose Go type is not a pointer.
 static EMPTY: Value = Value::String(String::new());
 static ZERO: LazyLock<Value> = LazyLock::new(|| 0.into());
 
@@ -53,18 +53,18 @@ impl<'p, 'v> Field<'p, 'v> {
     pub fn field<'b>(&'b self, name: &'b str) -> Field<'b, 'v> {
         Field { parent: Some(self), element: PathElement::Name(name), value: self.value.get(name).unwrap_or(&NULL) }
     }
-    /// Returns the same field with another value.
+    /// Returns a field with the same path but a different value.
     pub fn with_value<'b>(&self, value: &'b Value) -> Field<'p, 'b>
     where
         'v: 'b,
     {
         Field { parent: self.parent, element: self.element, value }
     }
-    /// Returns the same field with an empty string if it is missing.
+    /// Returns this field, with an empty string as its value if it is missing.
     pub fn or_empty(&self) -> Self {
         if self.is_present() { *self } else { Self { value: &EMPTY, ..*self } }
     }
-    /// Returns the same field with the number 0 if it is missing.
+    /// Returns this field, with 0 as its value if it is missing.
     pub fn or_zero(&self) -> Self {
         if self.is_present() { *self } else { Self { value: &ZERO, ..*self } }
     }
@@ -96,7 +96,7 @@ impl<'p, 'v> Field<'p, 'v> {
     pub fn text(&self) -> &'v str {
         self.value.as_str().unwrap_or_default()
     }
-    /// Returns the integer.
+    /// Returns the integer, or `None` if the field is missing or not an integer.
     pub fn int(&self) -> Option<i64> {
         self.value.as_i64()
     }
@@ -134,7 +134,7 @@ impl<'p, 'v> Field<'p, 'v> {
     pub fn invalid(&self, text: &str, out: &mut Causes) {
         self.invalid_value(self.value, text, out);
     }
-    /// Like [`Self::invalid`], but the text is only formatted if the cause is kept.
+    /// Like [`Self::invalid`], but formats the text only if the cause is within the limits and is actually added.
     pub fn invalid_lazily(&self, text: fmt::Arguments<'_>, out: &mut Causes) {
         self.report("FieldValueInvalid", format_args!("Invalid value: {}: {text}", self.value), out);
     }
@@ -142,11 +142,12 @@ impl<'p, 'v> Field<'p, 'v> {
     pub fn invalid_value(&self, value: &Value, text: &str, out: &mut Causes) {
         self.report("FieldValueInvalid", format_args!("Invalid value: {value}: {text}"), out);
     }
-    /// Adds `Invalid value: text`, for errors that concern no single value.
+    /// Adds `Invalid value: text`, for errors that are not about a specific value.
     pub fn invalid_without_value(&self, text: &str, out: &mut Causes) {
         self.report("FieldValueInvalid", format_args!("Invalid value: {text}"), out);
     }
-    /// Adds an `Invalid value` for each problem of a string. For numbers, see [`Self::or_zero`].
+    /// Adds an `Invalid value` cause for each problem. A missing field is printed as an empty string; for numbers, call
+    /// [`Self::or_zero`] first.
     pub fn invalid_each(&self, problems: Vec<String>, out: &mut Causes) {
         problems.iter().for_each(|p| self.or_empty().invalid(p, out));
     }
@@ -184,7 +185,7 @@ impl<'p, 'v> Field<'p, 'v> {
     pub fn too_many(&self, max: usize, out: &mut Causes) {
         self.report("FieldValueTooMany", format_args!("Too many: {}: must have at most {max} items", self.len()), out);
     }
-    /// Adds a cause unless the limits are reached.
+    /// Adds a cause, unless the limit on the number or total length of causes has been reached.
     pub(super) fn report(&self, reason: &str, message: fmt::Arguments<'_>, out: &mut Causes) {
         let total_bytes = || out.iter().map(|cause| cause.message.len() + cause.field.len()).sum::<usize>();
         if out.len() < CAUSES_MAX && total_bytes() < CAUSES_BYTES_MAX {
@@ -199,14 +200,14 @@ impl<'p, 'v> Field<'p, 'v> {
         }
         self.is_set()
     }
-    /// Requires one of the supported values, given in Kubernetes' order.
+    /// Requires one of the supported values. List them in the order in which Kubernetes prints them.
     pub fn one_of(&self, supported: &[&str], out: &mut Causes) {
         if self.require(out) && !supported.contains(&self.text()) {
             self.unsupported(supported, out);
         }
     }
-    /// Requires one of the supported values if the field is present. This includes empty strings: the decoder
-    /// has already removed those that mean an unset field.
+    /// Requires one of the supported values if the field is present. An empty string counts as present, because the
+    /// decoder has already removed the empty strings that mean "unset".
     pub fn optional_one_of(&self, supported: &[&str], out: &mut Causes) {
         if self.is_present() && !supported.contains(&self.text()) {
             self.unsupported(supported, out);
@@ -224,20 +225,20 @@ impl<'p, 'v> Field<'p, 'v> {
             self.invalid(&format!("must be between {} and {}, inclusive", range.start(), range.end()), out);
         }
     }
-    /// Checks a string with a function of [`crate::meta::names`] if the field is present. See
+    /// Checks a string with a function from [`crate::meta::names`] if the field is present. See
     /// [`Self::optional_one_of`] for empty strings.
     pub fn valid_if_present(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
         if self.is_present() {
             self.invalid_each(check(self.text()), out);
         }
     }
-    /// Checks a string with a function of [`crate::meta::names`] unless it is empty.
+    /// Checks a string with a function from [`crate::meta::names`] unless it is empty.
     pub fn valid_if_set(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
         if self.is_set() {
             self.invalid_each(check(self.text()), out);
         }
     }
-    /// Requires a string that passes a function of [`crate::meta::names`].
+    /// Requires a string and checks it with a function from [`crate::meta::names`].
     pub fn require_valid(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
         if self.require(out) {
             self.invalid_each(check(self.text()), out);
@@ -278,7 +279,7 @@ pub struct Unique<'v> {
 }
 
 impl<'v> Unique<'v> {
-    /// Adds an error if the string occurred before.
+    /// Adds an error if the string has been seen before. Empty strings are ignored.
     pub fn check(&mut self, field: &Field<'_, 'v>, out: &mut Causes) {
         if field.is_set() && !self.seen.insert(field.text()) {
             field.duplicate(out);

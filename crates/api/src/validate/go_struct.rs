@@ -1,5 +1,5 @@
-//! The form in which messages quote a struct. Kubernetes prints its internal types, which have Go's field names and
-//! also print fields without a value.
+//! Formats structs in error messages the way Kubernetes does. It prints its internal Go types, so the output uses Go
+//! field names and includes unset fields.
 
 use super::Field;
 use crate::kind::Causes;

@@ -54,7 +54,7 @@ pub fn metadata(ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut C
     crate::meta::validate(ctx.def, obj, old, out);
 }
 
-/// Returns the warnings for an accepted object: those of its kind, and those for its pod template.
+/// Returns the warnings for a valid object, from its kind's strategy and from its pod template.
 pub fn warnings(ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
     let strategy = &ctx.def.strategy;
     let mut messages = strategy.warnings(ctx, obj, old);

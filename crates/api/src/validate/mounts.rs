@@ -5,7 +5,7 @@ use super::volumes::{Volumes, validate_descending_path, validate_no_backsteps};
 use crate::kind::Causes;
 use std::collections::HashSet;
 
-/// Validates `volumeMounts` and `volumeDevices`. A volume is used in one of the two ways, and a path once.
+/// Validates `volumeMounts` and `volumeDevices`. A volume cannot be used in both lists, and each path must be unique.
 pub(super) fn mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut Causes) {
     let (mounts, devices) = (container.field("volumeMounts"), container.field("volumeDevices"));
     let context = container.field("securityContext");
@@ -35,12 +35,13 @@ pub(super) fn mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut
     }
 }
 
-/// Returns the texts that a field has in the items of a list.
+/// Returns the values of the string field `key` in all items of a list.
 fn field_values<'v>(list: &Field<'_, 'v>, key: &str) -> HashSet<&'v str> {
     list.items().map(|item| item.field(key).text()).collect()
 }
 
-/// Validates the optional fields of a mount. Kubernetes reports most of them with the path of the list.
+/// Validates the optional fields of a mount. Kubernetes reports most of these errors on the list, without the item's
+/// index.
 fn validate_mount_options(mounts: &Field<'_, '_>, mount: &Field<'_, '_>, privileged: bool, out: &mut Causes) {
     let option = |key| (mount.field(key), mounts.field(key));
     let ((path, reported_path), (expression, reported_expression)) = (option("subPath"), option("subPathExpr"));

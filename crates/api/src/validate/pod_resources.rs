@@ -23,8 +23,8 @@ pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     resource_requirements(&resources, validate_resource_entry, out);
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
     validate_covers_containers(&requests, &containers_resources(spec.value, "requests"), "requests", out);
-    // The sum of other limits may exceed the pod's limit, because the containers may not need them at the same
-    // time.
+    // Only huge pages are checked. For other resources, the containers' limits may add up to more than the pod's limit,
+    // because the containers need not reach them at the same time.
     let mut hugepage_limits = containers_resources(spec.value, "limits");
     hugepage_limits.retain(|name, _| is_hugepages(name));
     validate_covers_containers(&limits, &hugepage_limits, "limits", out);
@@ -38,7 +38,7 @@ fn validate_resource_entry(entry: &Field<'_, '_>, name: &str, out: &mut Causes) 
     non_negative_quantity(entry, out);
 }
 
-/// Checks that the sum of the containers' resources does not exceed those of the pod.
+/// Checks that each pod-level amount in `list` is at least the sum over the containers.
 fn validate_covers_containers(list: &Field<'_, '_>, container_sums: &ResourceList, list_name: &str, out: &mut Causes) {
     for (name, sum) in container_sums {
         let entry = list.entry(name);
@@ -48,7 +48,7 @@ fn validate_covers_containers(list: &Field<'_, '_>, container_sums: &ResourceLis
     }
 }
 
-/// Checks that no container's limit exceeds that of the pod.
+/// Checks that no container's limit exceeds the pod's limit.
 fn validate_container_limits(resources: &Field<'_, '_>, containers: &Field<'_, '_>, out: &mut Causes) {
     let limits = resources.field("limits");
     // Kubernetes reports the path `spec.resources.containers[0][cpu].limits`, which does not exist.

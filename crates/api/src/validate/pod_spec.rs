@@ -35,7 +35,7 @@ pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the spec of a pod or template in Kubernetes' order.
+/// Validates the spec of a pod or template, reporting errors in the same order as Kubernetes.
 pub(super) fn pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     validate_containers(spec, is_pod, out);
     pod_resources(spec, out);
@@ -96,7 +96,7 @@ fn validate_containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     }
 }
 
-/// On the host's network a container's port is the host's. Templates may leave the latter out.
+/// Checks that `hostPort` equals `containerPort` if the pod uses the host network. Templates may omit `hostPort`.
 fn validate_host_network_ports(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     if !spec.field("hostNetwork").flag() {
         return;
@@ -171,7 +171,7 @@ fn validate_scheduling_gates(gates: &Field<'_, '_>, out: &mut Causes) {
     let mut seen = Unique::default();
     for gate in gates.items() {
         let name = gate.field("name");
-        // Kubernetes reports the path of the gate, not that of its name.
+        // Kubernetes reports the error on the gate, not on its name.
         let reported_field = gate.with_value(name.value);
         reported_field.invalid_each(names::qualified_name(name.text()), out);
         seen.check(&reported_field, out);

@@ -11,8 +11,8 @@ use std::collections::{HashMap, HashSet};
 
 const IMMUTABLE_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-/// Validates an update of a pod. It may change images, shorten the deadline and add tolerations. If the pod has
-/// scheduling gates, it may also remove these, and narrow the node selector and the node affinity.
+/// Validates an update of a pod. The update may change images, shorten the deadline and add tolerations. While the pod
+/// has scheduling gates, it may also remove gates and narrow the node selector and node affinity.
 pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if new.value == old.value {
         return;
@@ -31,9 +31,9 @@ pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if out.len() > errors_before && new.field("activeDeadlineSeconds").is_present() {
         return;
     }
-    tolerations(&new.field("tolerations"), &old.field("tolerations"), out);
+    validate_tolerations_update(&new.field("tolerations"), &old.field("tolerations"), out);
     validate_scheduling_gates_update(&new.field("schedulingGates"), &old.field("schedulingGates"), out);
-    // Restores the fields that may change. The rest must be equal.
+    // Reset the mutable fields to their old values. The result must then equal the old spec.
     let mut restored_spec = new.value.clone();
     for key in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
         tree::copy(&mut restored_spec, old.value, key);
@@ -57,7 +57,7 @@ pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// The node selector of a gated pod may only get more labels.
+/// Checks that the update only adds labels to the node selector of a pod with scheduling gates.
 fn validate_node_selector_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if old.entries().any(|(label, value)| new.entry(label).value != value.value) {
         new.invalid("only additions to spec.nodeSelector are allowed (no mutations or deletions)", out);
@@ -74,7 +74,7 @@ const REQUIREMENT: GoStruct = GoStruct(&[
     ("values", "Values", GoType::Nullable),
 ]);
 
-/// The terms of a gated pod's required node affinity may only get more requirements.
+/// Checks that the update only adds requirements to the required node affinity terms of a pod with scheduling gates.
 fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let old =
         tree::list(old.value, "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms");
@@ -95,7 +95,7 @@ fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
     for (term, old) in terms.items().zip(old) {
         let parts =
             ["matchExpressions", "matchFields"].map(|part| (tree::list(term.value, part), tree::list(old, part)));
-        // An empty term matches nothing, so it would be widened.
+        // An empty term matches no nodes, so adding a requirement would widen it.
         let was_empty = parts.iter().all(|(_, old)| old.is_empty());
         let is_narrower = parts.iter().all(|(new, old)| new.starts_with(old) && (!was_empty || new.is_empty()));
         if !is_narrower {
@@ -104,7 +104,8 @@ fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
     }
 }
 
-/// Restores the old node affinity. That of pods must stay, because it depends on the labels of the new pod.
+/// Restores the old node affinity. Pod affinity is not restored and so remains immutable, because it depends on the
+/// labels that the pod was created with.
 fn restore_node_affinity(spec: &mut Value, old: &Value) {
     let old_node_affinity = tree::at(old, "affinity.nodeAffinity");
     match (spec.get_mut("affinity"), old_node_affinity) {
@@ -157,8 +158,8 @@ fn validate_deadline_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut 
     }
 }
 
-/// Existing tolerations may only change their seconds. New ones may be added.
-fn tolerations(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+/// Validates changed tolerations. New ones may be added, but existing ones may change only their `tolerationSeconds`.
+fn validate_tolerations_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if new.value == old.value {
         return;
     }
@@ -174,7 +175,7 @@ fn tolerations(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     scheduling::tolerations(new, out);
 }
 
-/// Gates may be removed, but not added.
+/// Checks that scheduling gates are only removed, never added.
 fn validate_scheduling_gates_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let name = |g: &Field<'_, '_>| g.field("name").text().to_owned();
     let old_names: HashSet<String> = old.items().map(|g| name(&g)).collect();
@@ -242,7 +243,7 @@ pub fn pod_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates a change of the pod-level resources. They may also be added to a pod without them.
+/// Validates a change to the pod-level resources. They may also be added to a pod that has none.
 fn validate_pod_level_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let (resources, old_resources) = (new.field("resources"), old.field("resources"));
     if old_resources.is_present() && !resources.is_present() {
@@ -267,7 +268,7 @@ fn require_same_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, list_name: 
     }
 }
 
-/// Limits and requests may be changed and added, but not removed. `subject` begins the message.
+/// Checks that no limit or request is removed; changing and adding them is allowed. `subject` starts the error message.
 fn validate_resources_not_removed(new: &Field<'_, '_>, old: &Field<'_, '_>, subject: &str, out: &mut Causes) {
     for list in ["requests", "limits"] {
         let (new_list, old_list) = (new.field(list), old.field(list));
@@ -277,7 +278,7 @@ fn validate_resources_not_removed(new: &Field<'_, '_>, old: &Field<'_, '_>, subj
     }
 }
 
-/// Returns a container, or another holder of `resources`, without the resources that a resize may change.
+/// Returns a container, or another object with a `resources` field, without the resources that a resize may change.
 fn without_resizable(container: &Value) -> Value {
     let mut container = container.clone();
     let Some(resources) = tree::object_or_insert(&mut container, "resources") else { return container };

@@ -29,7 +29,7 @@ const DEPRECATED_ANNOTATIONS: &DeprecatedKeys = &[
     ("security.alpha.kubernetes.io/sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
-/// Kubernetes' warnings, and the CSI drivers that replace the removed types.
+/// Deprecated volume types. The warnings are Kubernetes' messages, plus the CSI driver that replaces a removed type.
 const DEPRECATED_VOLUME_TYPES: &DeprecatedKeys = &[
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
@@ -54,7 +54,7 @@ const CONTAINER_SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Returns the warnings for a pod or a pod template. Paths are relative to it.
+/// Returns the warnings for a pod or a pod template. Field paths are relative to that object.
 pub fn pod_warnings(pod: &Value) -> Vec<String> {
     let root = Field::root(pod);
     let (metadata, spec) = (root.field("metadata"), root.field("spec"));
@@ -157,7 +157,7 @@ fn warn_fractional_bytes(resources: &Field<'_, '_>, out: &mut Vec<String>) {
     }
 }
 
-/// Warns of an annotation without effect, unless the field that replaced it is set too.
+/// Warns about a seccomp annotation, which has no effect, unless `seccompProfile` is set too.
 fn warn_seccomp_annotation(pod_or_container: &Field<'_, '_>, annotation: &Field<'_, '_>, out: &mut Vec<String>) {
     if annotation.is_present() && !pod_or_container.field("securityContext").field("seccompProfile").is_present() {
         warn(annotation, "non-functional in v1.27+; use the \"seccompProfile\" field instead", out);

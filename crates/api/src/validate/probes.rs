@@ -39,7 +39,7 @@ fn check_probe(probe: &Field<'_, '_>, is_readiness: bool, grace_period: Option<i
     }
 }
 
-/// Validates the first handler; further ones are refused and not looked at.
+/// Validates the first handler that is set. Any additional handler is rejected without being validated.
 fn validate_handler(parent: &Field<'_, '_>, kinds: &[&str], grace_period: Option<i64>, out: &mut Causes) {
     let mut handlers = kinds.iter().map(|kind| (*kind, parent.field(kind))).filter(|(_, field)| field.is_present());
     let Some((kind, action)) = handlers.next() else {
@@ -55,7 +55,7 @@ fn validate_handler(parent: &Field<'_, '_>, kinds: &[&str], grace_period: Option
                 grace_period.filter(|max_seconds| !(0..=*max_seconds).contains(&seconds.int().unwrap_or_default()))
             {
                 let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({max_seconds})");
-                // Kubernetes reports the path of the action.
+                // Kubernetes reports the error on the action, not on `seconds`.
                 action.with_value(seconds.value).invalid(&text, out);
             }
         }
@@ -73,7 +73,7 @@ fn validate_http_get(action: &Field<'_, '_>, out: &mut Causes) {
     let headers = action.field("httpHeaders");
     for header in headers.items() {
         let name = header.field("name").or_empty();
-        // Kubernetes reports the path of the list.
+        // Kubernetes reports the error on the list, not on the item.
         headers.with_value(name.value).invalid_each(header_name_errors(name.text()), out);
     }
 }

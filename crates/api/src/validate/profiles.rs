@@ -5,7 +5,7 @@ use super::volumes::validate_descending_path;
 use crate::kind::Causes;
 
 const TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
-/// Maximum length of an AppArmor profile's name: a page without the final zero byte.
+/// Maximum length of an AppArmor profile name: 4096 bytes minus the terminating NUL.
 const APP_ARMOR_NAME_MAX: usize = 4095;
 /// Maximum length of a sysctl's name.
 const SYSCTL_NAME_MAX: usize = 253;
@@ -35,7 +35,8 @@ pub(super) fn app_armor(context: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Returns the name of a localhost profile, if the type is Localhost and the name is set.
+/// Validates the type and `localhostProfile` of a profile. Returns the profile name if the type is Localhost and the
+/// name is set.
 fn validate_profile<'v>(profile: &Field<'_, 'v>, field: &str, system: &str, out: &mut Causes) -> Option<&'v str> {
     if !profile.is_present() {
         return None;
@@ -55,8 +56,8 @@ fn validate_profile<'v>(profile: &Field<'_, 'v>, field: &str, system: &str, out:
     (local && name.is_present()).then(|| name.text())
 }
 
-/// Validates the sysctls of a pod. Those of the network and of System V IPC would change the host if the pod shares
-/// them with it.
+/// Validates the sysctls of a pod. Network and IPC sysctls are rejected if the pod shares that namespace with the host,
+/// because they would change the host's settings.
 pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
     let (context, mut seen) = (spec.field("securityContext"), Unique::default());
     let list = context.field("sysctls");

@@ -54,17 +54,17 @@ pub(super) fn is_hugepages(name: &str) -> bool {
     name.starts_with("hugepages-")
 }
 
-/// Returns true if containers can request devices by this resource name.
+/// Returns true for a valid extended resource name, such as containers use to request devices.
 pub fn is_extended_resource(name: &str) -> bool {
     is_extended(name) && !name.starts_with("requests.") && names::qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// Returns true for extended resources, whose domain is not one of Kubernetes.
+/// Returns true if the name has a domain outside `kubernetes.io`, which makes it an extended resource.
 fn is_extended(name: &str) -> bool {
     name.split_once('/').is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
 }
 
-/// Returns true if the limits of a resource may exceed its capacity.
+/// Returns true if a resource can be overcommitted, which means that its request may be lower than its limit.
 pub fn is_overcommit_allowed(name: &str) -> bool {
     let native = !name.contains('/') || name.split('/').next().is_some_and(|domain| domain.ends_with("kubernetes.io"));
     native && !is_hugepages(name)
@@ -114,7 +114,8 @@ pub(super) fn pod_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates limits and requests against each other. `validate_entry` validates a single entry with its key.
+/// Validates limits and requests against each other. `validate_entry` validates a single entry, given its resource
+/// name.
 pub(super) fn resource_requirements(
     resources: &Field<'_, '_>,
     validate_entry: fn(&Field<'_, '_>, &str, &mut Causes),
@@ -128,7 +129,7 @@ pub(super) fn resource_requirements(
     for (name, request) in requests.entries() {
         validate_entry(&request, name, out);
         let must_equal_limit = is_extended(name) || is_hugepages(name);
-        // Kubernetes reports the path of the list.
+        // Kubernetes reports the error on `requests`, not on the entry.
         let reject = |text: &str, out: &mut Causes| requests.with_value(request.value).invalid(text, out);
         match (quantity(&request), quantity(&limits.entry(name))) {
             (Some(r), Some(l)) if must_equal_limit && r != l => {

@@ -5,7 +5,7 @@ use super::quantities::quantity;
 use crate::kind::Causes;
 use crate::meta::names;
 
-/// The fields that an environment variable can show.
+/// The pod fields that the downward API can expose as environment variables.
 pub(super) const ENV_FIELDS: [&str; 9] = [
     "metadata.name",
     "metadata.namespace",
@@ -17,10 +17,11 @@ pub(super) const ENV_FIELDS: [&str; 9] = [
     "status.podIP",
     "status.podIPs",
 ];
-/// The fields that a file can show.
+/// The pod fields that the downward API can expose as files.
 pub(super) const FILE_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
-/// Fields that can be selected, but not shown. Others have another message.
+/// Fields that are valid in field selectors but not in the downward API. They get a different error than unknown
+/// fields.
 const SELECTOR_ONLY_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
 /// Validates a `fieldRef`.
@@ -50,7 +51,7 @@ fn validate_label_key(reference: &Field<'_, '_>, key: &str, out: &mut Causes) {
     reference.with_value(&key.into()).invalid_each(names::qualified_name(key), out);
 }
 
-/// Splits `FIELD['KEY']`.
+/// Splits `FIELD['KEY']` into the field and the key.
 fn split_subscript(path: &str) -> Option<(&str, &str)> {
     path.strip_suffix("']")?.split_once("['").filter(|(field, _)| !field.is_empty())
 }
@@ -64,7 +65,7 @@ const RESOURCES: [&str; 6] = [
     "requests.memory",
 ];
 
-/// Validates a `resourceFieldRef`. A file has to name the container.
+/// Validates a `resourceFieldRef`. In a volume (`in_volume`), `containerName` is required.
 pub(super) fn resource_reference(reference: &Field<'_, '_>, in_volume: bool, out: &mut Causes) {
     let (container, resource) = (reference.field("containerName"), reference.field("resource"));
     let name = resource.text();
@@ -95,7 +96,7 @@ fn validate_divisor(divisor: &Field<'_, '_>, resource: &str, out: &mut Causes) {
     };
     if !allowed.contains(&amount.as_str()) {
         let text = format!("only divisor's values {allowed_text} are supported with the {resource_type} resource");
-        // Kubernetes reports the resource.
+        // Kubernetes prints the resource name as the invalid value, not the divisor.
         divisor.invalid_value(&resource.into(), &text, out);
     }
 }

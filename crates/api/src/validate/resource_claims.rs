@@ -36,8 +36,8 @@ pub(super) fn pod_resource_claims<'v>(claims: &Field<'_, 'v>, out: &mut Causes) 
     claims.items().map(|claim| claim.field("name").text()).filter(|name| !name.is_empty()).collect()
 }
 
-/// Validates `resources.claims` of a container: each item must refer to a different claim of the pod, or to a
-/// different request of one.
+/// Validates a container's `resources.claims`. Each item must refer to one of the pod's claims or to a request in such
+/// a claim, and the items must not overlap.
 pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&str>, out: &mut Causes) {
     let mut seen: HashMap<&str, HashSet<&str>> = HashMap::new();
     for claim in claims.items() {
@@ -49,7 +49,7 @@ pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&st
         request.valid_if_set(names::label, out);
         let request = request.text();
         let requests = seen.entry(name).or_default();
-        // The whole claim overlaps with each of its requests.
+        // An item without a request refers to the whole claim, so it overlaps with every request of that claim.
         if requests.contains("") || requests.contains(request) || (request.is_empty() && !requests.is_empty()) {
             let key = if request.is_empty() { name.to_owned() } else { format!("{name}/{request}") };
             claim.with_value(&key.into()).duplicate(out);
@@ -61,7 +61,7 @@ pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&st
     }
 }
 
-/// The names of a pod's claims for an error message. They are only formatted if the error is kept.
+/// The error detail that lists a pod's claim names. It is formatted only if the error is actually reported.
 struct ClaimNamesMessage<'a>(&'a BTreeSet<&'a str>);
 
 impl fmt::Display for ClaimNamesMessage<'_> {

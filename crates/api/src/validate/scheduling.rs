@@ -39,7 +39,7 @@ pub(crate) fn node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
     }
     for term in terms.items() {
         validate_node_selector_term(&term, out);
-        // Preferred terms may contain invalid label values, because they have no effect.
+        // Label values are checked only here, for required terms. In a preferred term, an invalid value is harmless.
         for expression in term.field("matchExpressions").items() {
             for value in expression.field("values").items() {
                 value.invalid_each(names::label_value(value.text()), out);
@@ -104,7 +104,7 @@ fn validate_pod_affinity_term(term: &Field<'_, '_>, out: &mut Causes) {
         selectors::validate_label_selector(&term.field(key), out);
     }
     for namespace in term.field("namespaces").items() {
-        // Kubernetes reports this path.
+        // Kubernetes reports the path `namespace`, although the field is `namespaces`.
         term.field("namespace").with_value(namespace.value).invalid_each(names::label(namespace.text()), out);
     }
     validate_label_keys(term, out);
@@ -140,7 +140,7 @@ fn check_toleration(t: &Field<'_, '_>, out: &mut Causes) {
         }
         "Exists" if value.is_set() => reject("value must be empty when `operator` is 'Exists'", out),
         "Exists" => {}
-        // Kubernetes knows these, but has disabled them by default.
+        // Kubernetes defines these operators, but disables them by default.
         "Lt" | "Gt" => operator.unsupported(&["Equal", "Exists", "Lt", "Gt"], out),
         _ => operator.unsupported(&["Equal", "Exists"], out),
     }
@@ -170,10 +170,10 @@ pub fn taints(taints: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates the topology spread constraints of a pod.
 pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut Causes) {
-    let kind =
+    let identity =
         |c: &Field<'_, '_>| (c.field("topologyKey").text().to_owned(), c.field("whenUnsatisfiable").text().to_owned());
-    let identities: Vec<(String, String)> = constraints.items().map(|constraint| kind(&constraint)).collect();
-    let last_indexes: HashMap<_, usize> = identities.iter().enumerate().map(|(index, kind)| (kind, index)).collect();
+    let identities: Vec<(String, String)> = constraints.items().map(|constraint| identity(&constraint)).collect();
+    let last_indexes: HashMap<_, usize> = identities.iter().enumerate().map(|(index, id)| (id, index)).collect();
     for (index, constraint) in constraints.items().enumerate() {
         let (key, action) = &identities[index];
         let skew = constraint.field("maxSkew");
@@ -225,10 +225,10 @@ fn validate_label_keys(parent: &Field<'_, '_>, out: &mut Causes) {
     let mut selector_keys: HashSet<&str> = labels.entries().map(|(key, _)| key).collect();
     for expression in selector.field("matchExpressions").items() {
         let key = expression.field("key");
-        // The selector of a new pod already contains the keys once.
+        // Each key has already been merged into a new pod's selector once, so only a second occurrence is an error.
         let repeated = !selector_keys.insert(key.text());
         if let Some(index) = key_indexes.get(key.text()).filter(|_| repeated) {
-            // Kubernetes reports this path.
+            // Kubernetes appends the key's index to the parent's path, omitting `matchLabelKeys`.
             let reported_index = index.to_string();
             parent.entry(&reported_index).invalid_value(
                 key.value,

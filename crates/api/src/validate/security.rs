@@ -4,7 +4,7 @@ use super::go_struct::{GoStruct, GoType};
 use super::{Field, profiles, windows};
 use crate::kind::Causes;
 
-/// Maximum user and group id.
+/// Maximum user and group ID.
 const ID_MAX: i64 = i32::MAX as i64;
 
 /// Validates the security context of a container. `host_users` is false if the pod has its own user namespace.

@@ -41,7 +41,7 @@ pub fn workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Causes) {
     optional_workload_selector(spec, kind, out);
 }
 
-/// Like [`workload_selector`], but a missing selector only does not match the template.
+/// Like [`workload_selector`], but a missing selector is reported only as a mismatch with the template's labels.
 pub fn optional_workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Causes) {
     let selector = spec.field("selector");
     validate_label_selector(&selector, out);

@@ -5,15 +5,15 @@ use super::pod_spec::pod_spec;
 use crate::kind::Causes;
 use crate::meta;
 
-/// The requirements of a workload for its template.
+/// The type of workload that owns a pod template, which determines the extra rules for the template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TemplateOwner {
-    /// Its pods run indefinitely: restartPolicy must be Always, without a deadline. Contains the kind for error
-    /// messages.
+    /// The pods run indefinitely: `restartPolicy` must be Always, and `activeDeadlineSeconds` is forbidden. Holds the
+    /// kind's name for error messages.
     LongRunning(&'static str),
-    /// Its pods run to completion: restartPolicy must be OnFailure or Never.
+    /// The pods run to completion: `restartPolicy` must be OnFailure or Never.
     RunToCompletion,
-    /// No requirements.
+    /// No extra rules apply.
     Any,
 }
 
@@ -39,7 +39,7 @@ pub fn template(template: &Field<'_, '_>, owner: TemplateOwner, out: &mut Causes
                 deadline.forbidden(&format!("activeDeadlineSeconds in {kind} is not Supported"), out);
             }
         }
-        // Always is also the default for a template without a policy.
+        // `Always` is the default, so this also covers a template that omits the policy.
         TemplateOwner::RunToCompletion if policy.text() == "Always" => {
             policy.required("valid values: \"OnFailure\", \"Never\"", out);
         }

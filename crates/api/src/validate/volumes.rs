@@ -13,14 +13,14 @@ use std::collections::{HashMap, HashSet};
 pub(super) struct Volumes<'v>(HashMap<&'v str, &'v Value>);
 
 impl<'v> Volumes<'v> {
-    /// Returns a volume.
+    /// Returns the volume with this name.
     pub(super) fn get(&self, name: &str) -> Option<&'v Value> {
         self.0.get(name).copied()
     }
 }
 
-/// The volume sources in Kubernetes' order, with the fields that they require. A volume has one; further ones are
-/// refused and not looked at.
+/// The volume sources in Kubernetes' order, each with its required fields. A volume must have exactly one source. Any
+/// additional source is rejected without being validated.
 const SOURCES: [(&str, &[&str]); 30] = [
     ("emptyDir", &[]),
     ("hostPath", &["path"]),
@@ -114,7 +114,7 @@ fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes
     }
 }
 
-/// Validates an ephemeral volume's claim template: a claim's spec, with labels and annotations only.
+/// Validates the claim template of an ephemeral volume: its metadata and its claim spec.
 fn validate_ephemeral_volume(source: &Field<'_, '_>, out: &mut Causes) {
     let template = source.field("volumeClaimTemplate");
     if !template.is_present() {
@@ -124,7 +124,7 @@ fn validate_ephemeral_volume(source: &Field<'_, '_>, out: &mut Causes) {
     claim_spec(&template.field("spec"), out);
 }
 
-/// Validates the metadata in a template of a pod's claims. It may only contain labels and annotations.
+/// Validates the metadata of a claim template. It may contain only labels and annotations.
 pub(crate) fn claim_template_metadata(metadata: &Field<'_, '_>, out: &mut Causes) {
     meta::labels(&metadata.field("labels"), out);
     meta::annotations(&metadata.field("annotations"), out);
@@ -147,7 +147,7 @@ pub(crate) fn validate_source_options(parent: &Field<'_, '_>, out: &mut Causes) 
     }
 }
 
-/// The types of host paths. An empty type disables the check.
+/// The valid hostPath types. The empty type means that the path is not checked before it is mounted.
 const HOST_PATH_TYPES: [&str; 8] =
     ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
@@ -176,7 +176,7 @@ fn validate_file_mode(mode: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates a file that shows a field or resource of the pod. Kubernetes reports the path of the volume source.
+/// Validates a downward API file. Kubernetes reports its errors on the volume source, not on the item.
 fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
     file.field("path").require(out);
     validate_local_path(&file.field("path"), out);
@@ -199,9 +199,9 @@ fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
 fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
     validate_file_mode(&source.field("defaultMode"), out);
     let (projections, mut paths) = (source.field("sources"), HashSet::new());
-    let mut add_path = |path: &str, downward_api: &str, out: &mut Causes| {
+    let mut add_path = |path: &str, reported_value: &str, out: &mut Causes| {
         if !path.is_empty() && !paths.insert(path.to_owned()) {
-            source.invalid_value(&downward_api.into(), "conflicting duplicate paths", out);
+            source.invalid_value(&reported_value.into(), "conflicting duplicate paths", out);
         }
     };
     for projection in projections.items() {
@@ -229,7 +229,7 @@ fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
         }
         if token.is_present() {
             count += 1;
-            // Kubernetes reports this path.
+            // Kubernetes reports the token's `path` directly under the projected volume source.
             let reported_path = source.field("path");
             validate_token_projection(&token, &reported_path.with_value(token.field("path").value), out);
         }

@@ -6,12 +6,12 @@ use crate::meta::names;
 
 /// Maximum size of a group managed service account's credential spec, in bytes.
 const CREDENTIAL_SPEC_MAX: usize = 64 * 1024;
-/// Limit for the length of a user's domain, which must be shorter.
+/// Exclusive upper limit for the length of the domain in `runAsUserName`.
 const DOMAIN_LIMIT: usize = 256;
 /// Maximum length of a username.
 const USER_MAX: usize = 104;
 
-/// The fields of a pod that Windows does not have, in Kubernetes' order.
+/// The pod fields that are not supported on Windows, in Kubernetes' order.
 const NOT_IN_WINDOWS_PODS: [&str; 15] = [
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
@@ -29,7 +29,7 @@ const NOT_IN_WINDOWS_PODS: [&str; 15] = [
     "securityContext.supplementalGroupsPolicy",
     "securityContext.seLinuxChangePolicy",
 ];
-/// The fields of a container's security context that Windows does not have.
+/// The fields of a container's security context that are not supported on Windows.
 const NOT_IN_WINDOWS_CONTAINERS: [&str; 10] = [
     "appArmorProfile",
     "seLinuxOptions",
@@ -43,7 +43,7 @@ const NOT_IN_WINDOWS_CONTAINERS: [&str; 10] = [
     "runAsGroup",
 ];
 
-/// Validates `os`, and refuses the fields that this system does not have.
+/// Validates `os`, and rejects the fields that this operating system does not support.
 pub(super) fn operating_system(spec: &Field<'_, '_>, out: &mut Causes) {
     let os = spec.field("os");
     let name = os.field("name");

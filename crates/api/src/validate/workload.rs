@@ -20,7 +20,8 @@ pub fn non_negative_counts(status: &Field<'_, '_>, names: &[&str], out: &mut Cau
     }
 }
 
-/// Rejects counts in a status that exceed another one, which messages call `limit_name`.
+/// Rejects the counts in `names` that exceed the status field `limit_field`. Error messages call that field
+/// `limit_name`.
 pub fn counts_up_to(status: &Field<'_, '_>, names: &[&str], limit_field: &str, limit_name: &str, out: &mut Causes) {
     let limit = status.field(limit_field).int().unwrap_or_default();
     for name in names {
@@ -41,7 +42,7 @@ pub fn collision_count(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Ca
     }
 }
 
-/// Rejects more than 100 %.
+/// Rejects a percentage above 100%.
 pub fn percent_up_to_100(field: &Field<'_, '_>, out: &mut Causes) {
     if percent(field).is_some_and(|n| n > 100) {
         field.invalid("must not be greater than 100%", out);
@@ -64,7 +65,7 @@ fn percent(field: &Field<'_, '_>) -> Option<u64> {
     Some(digits.parse().unwrap_or(u64::MAX))
 }
 
-/// Returns true for 0 and 0 %.
+/// Returns true for `0` and `"0%"`.
 pub fn is_zero_int_or_percent(field: &Field<'_, '_>) -> bool {
     field.int() == Some(0) || percent(field) == Some(0)
 }

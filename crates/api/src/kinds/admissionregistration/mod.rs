@@ -23,7 +23,7 @@ pub(super) fn rows() -> Vec<KindDef> {
     ]
 }
 
-/// Returns the column with the kind of a policy's parameters.
+/// Returns the column that shows a policy's `paramKind`.
 fn param_kind() -> Column {
     computed("ParamKind", "ParamKind specifies the kind of resources used to parameterize this policy", |v| {
         match tree::at(v.obj, "spec.paramKind") {
@@ -33,7 +33,7 @@ fn param_kind() -> Column {
     })
 }
 
-/// Returns the column with the parameters of a binding.
+/// Returns the column that shows a binding's `paramRef`.
 fn param_ref() -> Column {
     computed("ParamRef", "ParamRef indicates the param resource which sets the configuration param", |v| {
         let Some(p) = tree::at(v.obj, "spec.paramRef") else { return cells::UNSET.into() };

@@ -1,4 +1,4 @@
-//! MutatingAdmissionPolicy: changes requests with CEL expressions.
+//! MutatingAdmissionPolicy: mutates the objects in API requests with CEL expressions.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};

@@ -1,4 +1,4 @@
-//! MutatingWebhookConfiguration: webhooks that change requests.
+//! MutatingWebhookConfiguration: admission webhooks that may mutate the objects in API requests.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicyBinding: selects the resources and parameters of a policy.
+//! ValidatingAdmissionPolicyBinding: binds a policy to the resources that it applies to, and to its parameters.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, name, text};

@@ -1,5 +1,5 @@
-//! CustomResourceDefinition: defines further kinds. `kybern-extensions` implements its behaviour and compiles
-//! schemas.
+//! CustomResourceDefinition: defines a custom resource. The crate `kybern-extensions` implements its behaviour and
+//! compiles its schemas.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::KindDefBuilder;

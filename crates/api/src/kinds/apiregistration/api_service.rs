@@ -1,4 +1,4 @@
-//! APIService: names the server of a group version, which is the API server itself or an extension API server.
+//! APIService: registers the server for an API group version, either the API server itself or an extension API server.
 
 use crate::kind::{Causes, Context, KindDef, NameRule, Strategy, WRITTEN_METADATA};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::{Value, json};
 
-/// Status, reason and message of the condition `Available` of a group version that the API server serves itself.
+/// Status, reason and message of the `Available` condition for a group version that the API server serves itself.
 pub const LOCAL_API_SERVICE: (&str, &str, &str) = ("True", "Local", "Local APIServices are always available");
 
 pub(super) fn row() -> KindDef {
@@ -40,7 +40,7 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// The default port of the Service.
+/// The default for `spec.service.port`.
 const DEFAULT_PORT: i64 = 443;
 
 struct ApiService;
@@ -54,7 +54,7 @@ impl Strategy for ApiService {
             tree::set_if_absent(service, "port", DEFAULT_PORT);
         }
     }
-    /// Sets the condition `Available` of a local APIService, which needs no check.
+    /// Marks a new local APIService as `Available`, because it needs no availability check.
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         let is_local = tree::at(obj, "spec.service").is_none_or(Value::is_null);
         if let Some(obj) = obj.as_object_mut().filter(|_| old.is_none() && is_local) {

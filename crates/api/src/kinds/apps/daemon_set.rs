@@ -37,7 +37,7 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// Annotation with the number of template changes, starting at 1.
+/// Annotation with the generation of the pod template. It starts at 1 and increases with every template change.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 struct DaemonSet;
@@ -59,7 +59,7 @@ impl Strategy for DaemonSet {
             pod_defaults::template(template);
         }
     }
-    /// Updates the template generation in an annotation, which older clients read.
+    /// Updates the template generation annotation, which older clients read.
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         let template_generation = |obj: &Value| {
             let annotations = tree::at(obj, "metadata.annotations")?;

@@ -74,7 +74,7 @@ impl Strategy for Deployment {
         }
         validate::immutable_selector(&spec, old, out);
     }
-    /// A change of the annotations counts as a change of the spec, because they are copied to the replica sets.
+    /// Treats an annotation change as a spec change, because the annotations are copied to the ReplicaSets.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let annotations = |obj| tree::entries(obj, "metadata.annotations");
         new.get("spec") != old.get("spec") || !annotations(new).eq(annotations(old))
@@ -90,7 +90,7 @@ fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
     validate::collision_count(status, old, out);
 }
 
-/// The strategies of Deployments and DaemonSets.
+/// The Go struct for the update strategy of Deployments and DaemonSets, as error messages print it.
 pub(super) const STRATEGY: GoStruct =
     GoStruct(&[("type", "Type", GoType::Text), ("rollingUpdate", "RollingUpdate", GoType::Pointer(&ROLLING_UPDATE))]);
 const ROLLING_UPDATE: GoStruct =

@@ -1,4 +1,4 @@
-//! ReplicaSet: a number of identical pods.
+//! ReplicaSet: keeps a given number of identical pods running.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
@@ -41,7 +41,7 @@ impl Strategy for ReplicaSet {
         let spec = root.field("spec");
         spec.field("replicas").not_negative(out);
         spec.field("minReadySeconds").not_negative(out);
-        // Like in Kubernetes, the error for an empty selector mentions deployments.
+        // As in Kubernetes, the error for an empty selector says "deployment", even for a ReplicaSet.
         validate::selectors::workload_selector(&spec, "deployment", out);
         validate::template(&spec.field("template"), TemplateOwner::LongRunning("ReplicaSet"), out);
         validate::immutable_selector(&spec, old, out);

@@ -45,7 +45,8 @@ impl Strategy for StatefulSet {
             pod_defaults::template(template);
         }
     }
-    /// Drops a new maxUnavailable like Kubernetes v1.36, where the feature is disabled by default.
+    /// Drops `maxUnavailable` unless the stored object already has it. Kubernetes v1.36 does the same, because the
+    /// feature is disabled by default.
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         const FIELD: &str = "maxUnavailable";
         const PARENT_PATH: &str = "spec.updateStrategy.rollingUpdate";
@@ -113,7 +114,7 @@ fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the template with the volumes that the claim templates add to it.
+/// Validates the pod template, including the volumes that `volumeClaimTemplates` adds to it.
 fn validate_template(spec: &Field<'_, '_>, out: &mut Causes) {
     let mut full_template = spec.field("template").value.clone();
     let templates = tree::list(spec.value, "volumeClaimTemplates");

@@ -1,4 +1,4 @@
-//! SelfSubjectReview: returns the user of the request.
+//! SelfSubjectReview: returns the identity of the requesting user.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::KindDefBuilder;

@@ -19,7 +19,7 @@ pub(super) fn rows() -> Vec<KindDef> {
 
 const NON_RESOURCE_ATTRIBUTES: GoStruct = GoStruct(&[("path", "Path", GoType::Text), ("verb", "Verb", GoType::Text)]);
 
-/// Requires attributes of either a resource or a path.
+/// Requires exactly one of `resourceAttributes` and `nonResourceAttributes`.
 fn validate_attributes(spec: &Field<'_, '_>, out: &mut Causes) {
     let (resource, non_resource) = (spec.field("resourceAttributes"), spec.field("nonResourceAttributes"));
     match (resource.is_present(), non_resource.is_present()) {
@@ -43,7 +43,8 @@ fn validate_subject(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Rejects metadata, because a review is not stored. Only the field `allowed_field` may be set.
+/// Rejects metadata, because a review is not stored. Only `managedFields` and the field named by `allowed_field` may be
+/// set.
 fn forbid_metadata(review: &Field<'_, '_>, allowed_field: &str, message: &str, out: &mut Causes) {
     let metadata = review.field("metadata");
     if metadata.entries().any(|(key, value)| value.is_set() && key != "managedFields" && key != allowed_field) {

@@ -32,11 +32,11 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// Returns `current/target` of up to two metrics, and the number of further ones.
+/// Returns `current/target` for the first two metrics, followed by the number of remaining metrics.
 fn targets(obj: &Value) -> Value {
     let metrics = tree::list(obj, "spec.metrics");
     let current = tree::list(obj, "status.currentMetrics");
-    let descriptions: Vec<String> = metrics.iter().enumerate().map(|(i, m)| target(m, current.get(i))).collect();
+    let descriptions: Vec<String> = metrics.iter().enumerate().map(|(i, m)| format_metric(m, current.get(i))).collect();
     let cell = cells::joined(descriptions.iter().take(2).map(String::as_str), ", ", cells::NONE);
     match (&cell, descriptions.len()) {
         (Value::String(text), 3..) => format!("{text} + {} more...", descriptions.len() - 2).into(),
@@ -44,8 +44,9 @@ fn targets(obj: &Value) -> Value {
     }
 }
 
-/// Returns the text for one metric. Its source field has the name of the type with a lower-case first letter.
-fn target(metric: &Value, current: Option<&Value>) -> String {
+/// Formats one metric as `current/target`. The field that holds its source is named after its type, with a lower-case
+/// first letter.
+fn format_metric(metric: &Value, current: Option<&Value>) -> String {
     let source = match tree::text(metric, "type") {
         "Resource" => "resource",
         "ContainerResource" => "containerResource",

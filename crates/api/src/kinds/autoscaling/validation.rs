@@ -11,7 +11,7 @@ use crate::validate::{Field, quantities};
 const MAX_WINDOW: i64 = 3600;
 /// Maximum period of a scaling policy in seconds.
 const MAX_PERIOD: i64 = 1800;
-/// Types of metrics with the field of their source.
+/// The metric types, each with the name of the field that holds its source.
 const SOURCES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),
@@ -20,8 +20,8 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
 ];
 
-/// Validates the spec. `old_target_is_invalid` is true if the stored object has a target version that would be rejected
-/// today.
+/// Validates the spec. If `old_target_is_invalid` is true, the stored object already has an invalid
+/// `scaleTargetRef.apiVersion`, and that field is not checked.
 pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut Causes) {
     let (min_replicas, max_replicas) = (spec.field("minReplicas"), spec.field("maxReplicas"));
     if min_replicas.int().is_some_and(|n| n < 1) {
@@ -55,7 +55,7 @@ pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut 
 /// Validates the API version of the scaled object: `GROUP/VERSION`.
 ///
 /// # Errors
-/// Description of the error.
+/// Returns the validation message if the version has no group or more than one slash.
 pub(super) fn target_version(version: &str) -> Result<(), String> {
     match version.split('/').count() {
         1 => Err("apiVersion must specify API group".to_owned()),
@@ -65,7 +65,7 @@ pub(super) fn target_version(version: &str) -> Result<(), String> {
     }
 }
 
-/// Validates a reference by kind and name.
+/// Validates the kind and name of an object reference.
 fn validate_reference(reference: &Field<'_, '_>, out: &mut Causes) {
     for key in ["kind", "name"] {
         let field = reference.field(key);

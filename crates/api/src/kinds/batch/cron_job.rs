@@ -91,7 +91,7 @@ impl Strategy for CronJob {
     }
 }
 
-/// Validates the schedule. A time zone inside it is rejected, unless the stored object has one.
+/// Validates the schedule. A time zone in the schedule is rejected, unless the stored schedule already has one.
 fn validate_schedule(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     let schedule = spec.field("schedule");
     if !schedule.require(out) {
@@ -139,5 +139,5 @@ fn validate_job_template(template: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Maximum length of the name. The names of its jobs are 11 characters longer, and must be valid label values.
+/// Maximum length of a CronJob's name. The names of its Jobs are 11 characters longer and must be valid label values.
 const NAME_MAX: usize = 52;

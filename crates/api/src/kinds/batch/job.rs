@@ -78,8 +78,8 @@ impl Strategy for Job {
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         if old.is_none() && !tree::flag(obj, "spec.manualSelector") {
             generate_selector(obj);
-            // Sets the job's labels from the template, like the defaults of a stored object. Validation rejects
-            // a name that is not a valid label value.
+            // Copies the generated template labels to the job, as defaulting would do for a stored object. This is
+            // skipped if the name is not a valid label value, which validation rejects.
             if names::label_value(tree::text(obj, "metadata.name")).is_empty() {
                 pod_defaults::labels_from_template(obj);
             }
@@ -123,7 +123,8 @@ impl Strategy for Job {
 const UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
-/// Generates the selector of a job without its own: the job's uid, which is also a label of the template.
+/// Generates the selector of a job without `manualSelector`. It matches the job's UID, which is added to the template's
+/// labels together with the job's name.
 fn generate_selector(obj: &mut Value) {
     let (uid, name) = (tree::text(obj, "metadata.uid").to_owned(), tree::text(obj, "metadata.name").to_owned());
     let Some(spec) = obj.get_mut("spec") else { return };
@@ -139,7 +140,7 @@ fn generate_selector(obj: &mut Value) {
     }
 }
 
-/// Rejects labels of the client in place of the generated ones. Otherwise the pods could belong to another job.
+/// Rejects client-supplied values for the generated labels and selector, which could make the pods match another job.
 fn validate_generated_selector(root: &Field<'_, '_>, out: &mut Causes) {
     let spec = root.field("spec");
     if spec.field("manualSelector").flag() || !spec.field("selector").is_present() {
@@ -183,7 +184,7 @@ fn validate_selector(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// The hostnames of an indexed job's pods consist of the job's name and the index, and must be valid.
+/// Checks that the pods of an indexed job get valid hostnames, which consist of the job's name and the index.
 fn validate_pod_hostname(root: &Field<'_, '_>, out: &mut Causes) {
     let (metadata, spec) = (root.field("metadata"), root.field("spec"));
     let name = metadata.field("name");

@@ -1,4 +1,4 @@
-//! Defaults and validation of a job's spec, also in the template of a cron job.
+//! Defaults and validation of a job's spec, used for Jobs and for the job template of CronJobs.
 
 use super::job_policies::{failure_policy, success_policy};
 use crate::kind::Causes;
@@ -7,18 +7,18 @@ use crate::tree;
 use crate::validate::{self, Field, GoStruct, GoType, TemplateOwner};
 use serde_json::Value;
 
-/// Maximum parallelism of an indexed job. With more pods the text of its status would be too long.
+/// Maximum parallelism of an indexed job. With more pods, the index lists in its status could grow too long.
 const PARALLELISM_MAX: i64 = 100_000;
 /// Maximum number of failed indexes, for the same reason.
 const FAILED_INDEXES_MAX: i64 = 100_000;
 /// Number of completions above which stricter limits apply to jobs with a backoff limit per index.
 const COMPLETIONS_SOFT_MAX: i64 = 100_000;
-/// Maximum parallelism and maximum number of failed indexes above that number.
+/// Maximum parallelism and maximum number of failed indexes when completions exceed `COMPLETIONS_SOFT_MAX`.
 const HIGH_COMPLETIONS_LIMIT: i64 = 10_000;
-/// Maximum length of the controller's name, which becomes a label value.
+/// Maximum length of `managedBy`, which is the same as the maximum length of a label value.
 const MANAGED_BY_MAX: usize = 63;
 
-/// Sets the defaults.
+/// Sets the defaults of a job's spec.
 pub(super) fn defaults(spec: &mut Value) {
     if spec.get("parallelism").is_none_or(Value::is_null) {
         tree::set_if_absent(spec, "completions", 1);

@@ -6,7 +6,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-/// Immutable fields.
+/// The fields of the spec that never change, in addition to the selector.
 const IMMUTABLE_FIELDS: [&str; 5] =
     ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"];
 
@@ -61,7 +61,7 @@ fn with_mutable_fields(template: &Value, old: &Value) -> Value {
     allowed_template
 }
 
-/// Only the node affinity may change.
+/// Copies the node affinity from `new` to `spec`. The pod affinity and anti-affinity may not change.
 fn copy_node_affinity(spec: &mut Value, new: &Value) {
     let node_affinity = tree::at(new, "affinity.nodeAffinity");
     if let (Some(node_affinity), Some(affinity)) = (node_affinity, tree::object_or_insert(spec, "affinity")) {

@@ -16,7 +16,7 @@ pub(super) fn rows() -> Vec<KindDef> {
     vec![cron_job::row(), job::row()]
 }
 
-/// Warns if a new job's name is not a valid DNS label, because its pods and their hostnames contain it.
+/// Warns if a new object's name is not a valid DNS label, because it becomes part of pod names and hostnames.
 fn name_warning(obj: &Value, old: Option<&Value>) -> Option<String> {
     let problems = names::label(tree::text(obj, "metadata.name"));
     (old.is_none() && !problems.is_empty()).then(|| {

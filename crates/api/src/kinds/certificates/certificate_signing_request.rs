@@ -90,7 +90,7 @@ impl Strategy for CertificateSigningRequest {
             status.field("certificate").immutable(&old_status.field("certificate"), out);
         }
     }
-    /// Sets the requester to the user of the request, regardless of the body.
+    /// Records the authenticated user as the requester, ignoring the values in the request body.
     fn set_creator(&self, obj: &mut Value, user: &UserInfo) {
         let Some(spec) = tree::object_or_insert(obj, "spec").and_then(Value::as_object_mut) else { return };
         for (key, value) in [
@@ -114,7 +114,7 @@ impl Strategy for CertificateSigningRequest {
     }
 }
 
-/// The signer of requests that named none. Only v1beta1 allowed that, which is no longer served.
+/// The signer name for requests that did not specify one. Only v1beta1, which is no longer served, allowed that.
 const LEGACY_UNKNOWN_SIGNER: &str = "kubernetes.io/legacy-unknown";
 
 /// The valid key usages.
@@ -144,7 +144,7 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
-/// Minimum lifetime that a request may ask for, in seconds.
+/// Minimum value of `expirationSeconds`.
 const EXPIRATION_MIN: i64 = 600;
 
 fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
@@ -175,8 +175,8 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Approved, Denied and Failed conditions must be True and cannot be removed. Approved and Denied exclude each
-/// other.
+/// Validates the conditions. Approved, Denied and Failed must be True and cannot be removed. Approved and Denied are
+/// mutually exclusive.
 fn validate_conditions(root: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
     let status = root.field("status");
     let list = status.field("conditions");
@@ -201,8 +201,9 @@ fn validate_conditions(root: &Field<'_, '_>, old: Option<&Value>, out: &mut Caus
 /// The conditions that an update of `status` may not change.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 
-/// Approval and signing require different permissions. Of the status, an update of `approval` only changes the
-/// conditions, and an update of `status` everything but the decisions.
+/// Restores the status fields that the subresource may not change, because approving and signing require different
+/// permissions. `approval` may change only the conditions, and `status` may change everything except the Approved and
+/// Denied conditions.
 fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
     let new_conditions = tree::list(obj, "status.conditions").to_vec();
     let conditions = match subresource {
@@ -221,8 +222,8 @@ fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
     }
 }
 
-/// Returns the sent conditions with the stored decisions in their places. If decisions were added or removed, returns
-/// all stored conditions.
+/// Returns the new conditions with each Approved or Denied condition replaced by its stored version. If the update adds
+/// or removes such a condition, returns all stored conditions instead.
 fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     for decision in DECISIONS {
         let is_decision = |condition: &Value| tree::text(condition, "type") == decision;
@@ -239,10 +240,11 @@ fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Va
     new_conditions
 }
 
-/// Sets the times of a condition's last update and last transition. `old_conditions` are the stored conditions by their types.
+/// Defaults a condition's `lastUpdateTime` and `lastTransitionTime`. `old_conditions` holds the stored conditions by
+/// type.
 fn set_condition_times(condition: &mut Value, old_conditions: &HashMap<&str, &Value>, now: &str) {
-    let old_conditions = old_conditions.get(tree::text(condition, "type"));
-    let old_transition_time = old_conditions
+    let old_condition = old_conditions.get(tree::text(condition, "type"));
+    let old_transition_time = old_condition
         .filter(|b| b.get("status") == condition.get("status"))
         .map(|b| tree::text(b, "lastTransitionTime"));
     let transition_time = old_transition_time.filter(|t| !t.is_empty()).unwrap_or(now).to_owned();
@@ -257,7 +259,7 @@ mod tests {
 
     #[test]
     fn approval_and_status_subresources_change_only_their_fields() {
-        let def = kinds::find("certificates.k8s.io", "certificatesigningrequests").expect("a row");
+        let def = kinds::find("certificates.k8s.io", "certificatesigningrequests").expect("a built-in kind");
         let status = json!({"certificate": "eA==", "conditions": [
             {"type": "Approved", "status": "True"}, {"type": "Failed", "status": "True"}]});
         let update_through = |subresource: &str| {

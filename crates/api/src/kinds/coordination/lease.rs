@@ -18,7 +18,8 @@ pub(super) fn row() -> KindDef {
 struct Lease;
 
 impl Strategy for Lease {
-    /// Like Kubernetes, drops these fields, because coordinated leader election is disabled by default.
+    /// Drops `strategy` and `preferredHolder`, as Kubernetes does while coordinated leader election is disabled, which
+    /// is the default.
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(spec) = obj.get_mut("spec") {
             tree::remove(spec, "strategy");

@@ -1,4 +1,4 @@
-//! Binding: assigns a pod to a node. It is a request and never stored.
+//! Binding: assigns a pod to a node. It can only be created and is never stored.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;

@@ -19,7 +19,7 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// Returns `ip:port` of all ready addresses and ports, or the address alone for a subset without ports.
+/// Returns `ip:port` for each combination of ready address and port, or only the address if its subset has no ports.
 fn addresses(obj: &Value) -> Value {
     let mut endpoints = Vec::new();
     for subset in tree::list(obj, "subsets") {

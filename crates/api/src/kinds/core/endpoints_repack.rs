@@ -5,19 +5,19 @@ use crate::tree;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 
-/// The lists of addresses. The flag is true for ready ones.
+/// The address lists of a subset, each with a flag that is true if its addresses are ready.
 const ADDRESS_LISTS: [(&str, bool); 2] = [("addresses", true), ("notReadyAddresses", false)];
 
-/// Maximum number of pairs of a port and an address. Subsets with more pairs stay unchanged, because a small
-/// request could otherwise need more memory than there is.
+/// Maximum number of (port, address) pairs. Subsets with more pairs are not repacked, because a small request could
+/// otherwise exhaust the server's memory.
 const PAIRS_MAX: usize = 1 << 20;
 
-/// An address and the uid of its target.
+/// An IP address and the UID of its `targetRef`.
 type AddressKey<'a> = (&'a str, &'a str);
-/// Addresses by identity, with a flag for ready ones.
+/// Addresses by key, each with a flag that is true if it is ready.
 type Addresses<'a> = BTreeMap<AddressKey<'a>, (&'a Value, bool)>;
 
-/// Normalises `subsets`. Invalid ones stay unchanged for validation to reject.
+/// Normalises `subsets`. Invalid subsets are left unchanged so that validation rejects them.
 pub(super) fn repack_subsets(obj: &mut Value) {
     let subsets = tree::list(obj, "subsets");
     let addresses =
@@ -54,7 +54,7 @@ fn addresses_by_port(subsets: &[Value]) -> Vec<(&Value, Addresses<'_>)> {
     entries
 }
 
-/// Adds an address. It is not ready if one of its occurrences is not.
+/// Adds an address. An address that occurs several times is ready only if every occurrence is ready.
 fn add_address<'a>(addresses: &mut Addresses<'a>, address: &'a Value, ready: bool) {
     let key = (tree::text(address, "ip"), tree::text(address, "targetRef.uid"));
     addresses.entry(key).or_insert((address, true)).1 &= ready;

@@ -1,4 +1,5 @@
-//! Event: an event of an object. Two API groups serve events, which are stored once in this form.
+//! Event: a report of something that happened to an object. The core group and events.k8s.io serve the same events,
+//! which are stored in the core format.
 
 use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::KindDefBuilder;
@@ -12,7 +13,7 @@ pub(super) fn row() -> KindDef {
         .short_names(&["ev"])
         .create_on_update()
         .ttl(super::super::events::TTL_SECONDS);
-    // The name of an event contains that of its object, which may not be a DNS name, for example for roles.
+    // An event's name contains the name of its object, which need not be a DNS name (a Role's name, for example).
     let builder = builder.name_rule(NameRule::Path);
     FIELDS
         .iter()
@@ -27,7 +28,7 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// The fields of the object reference that selectors may use.
+/// The fields of `involvedObject` that field selectors may use.
 pub(in crate::kinds) const FIELDS: [&str; 7] =
     ["kind", "namespace", "name", "uid", "apiVersion", "resourceVersion", "fieldPath"];
 
@@ -62,7 +63,7 @@ impl Strategy for Event {
             validate_reporter(&root, if is_events_group { "reportingController" } else { "reportingComponent" }, out);
         }
         match old {
-            // The older group has no further requirements, for compatibility with its clients.
+            // The core group has no other requirements, for compatibility with older clients.
             _ if !is_events_group => {}
             None => validate_create(&root, out),
             Some(old) => validate_update(&root, &Field::root(old), out),
@@ -75,7 +76,8 @@ const MESSAGE_MAX: usize = 1024;
 /// Maximum length of the other strings in bytes.
 const TEXT_MAX: usize = 128;
 
-/// Events with an eventTime must name their reporter. `controller_field` is the group's name for the field.
+/// Validates the reporting fields, which an event with an `eventTime` must have. `controller_field` is the name of the
+/// reporting controller's field in the request's API group.
 fn validate_reporter(event: &Field<'_, '_>, controller_field: &str, out: &mut Causes) {
     let reporter = event.field(controller_field).with_value(event.field("reportingComponent").value);
     reporter.require(out);
@@ -93,7 +95,7 @@ fn validate_length(text: &Field<'_, '_>, max: usize, out: &mut Causes) {
     }
 }
 
-/// Validates a new event of the newer group.
+/// Validates an event that is created through events.k8s.io.
 fn validate_create(event: &Field<'_, '_>, out: &mut Causes) {
     validate_series(&event.field("series"), out);
     event.field("eventTime").require(out);
@@ -118,7 +120,7 @@ fn validate_series(series: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Immutable fields of an event of the newer group.
+/// The fields that cannot be changed through events.k8s.io.
 const IMMUTABLE_FIELDS: [&str; 13] = [
     "involvedObject",
     "reason",
@@ -135,7 +137,7 @@ const IMMUTABLE_FIELDS: [&str; 13] = [
     "reportingInstance",
 ];
 
-/// Validates an update of an event of the newer group. Only its series may change.
+/// Validates an update through events.k8s.io. Only `series` may change.
 fn validate_update(event: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     if event.field("series").value != old.field("series").value {
         validate_series(&event.field("series"), out);
@@ -153,7 +155,7 @@ mod tests {
     use serde_json::json;
 
     fn invalid_fields(group: &str, event: &Value, old: Option<&Value>) -> Vec<String> {
-        let def = kinds::find(group, "events").expect("a row");
+        let def = kinds::find(group, "events").expect("a built-in kind");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut out = Causes::new();
         Event.validate(&ctx, event, old, &mut out);
@@ -179,7 +181,7 @@ mod tests {
 
     #[test]
     fn source_selector_falls_back_to_reporting_component() {
-        let def = kinds::find("", "events").expect("a row");
+        let def = kinds::find("", "events").expect("a built-in kind");
         let field = def.selectable_fields.iter().find(|s| s.path == "source").expect("a field");
         assert_eq!(field.value(&json!({"source": {}, "reportingComponent": "c"})), "c");
         assert_eq!(field.value(&json!({"source": {"component": "s"}, "reportingComponent": "c"})), "s");

@@ -1,6 +1,6 @@
 //! LimitRange: limits and defaults for resources in a namespace.
 
-use super::limit_range_validation as rules;
+use super::limit_range_validation as validation;
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;
 use crate::tree;
@@ -30,11 +30,11 @@ impl Strategy for LimitRange {
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        rules::limits(&root.field("spec").field("limits"), out);
+        validation::validate_limits(&root.field("spec").field("limits"), out);
     }
 }
 
-/// Copies the resources of `from` that `to` lacks.
+/// Copies the resources that are missing from the list `to` from the list `from`.
 fn copy_missing(limit: &mut Value, from: &str, to: &str) {
     let Some(source) = limit.get(from).and_then(Value::as_object).cloned() else { return };
     if let Some(target) = tree::object_or_insert(limit, to) {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 const TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
 
 /// Validates `spec.limits`.
-pub(super) fn limits(list: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_limits(list: &Field<'_, '_>, out: &mut Causes) {
     let mut types = Unique::default();
     for limit in list.items() {
         let kind = limit.field("type");
@@ -37,7 +37,7 @@ fn validate_limit_type(kind: &Field<'_, '_>, out: &mut Causes) {
     kind.invalid_each(problems, out);
 }
 
-/// Validates the names of the resources, and the lists that a limit of its type may have.
+/// Validates the resource names in a limit, and checks which lists its type allows or requires.
 fn validate_resource_lists(limit: &Field<'_, '_>, out: &mut Causes) {
     let kind = limit.field("type");
     let uses_container_resources = matches!(kind.text(), "Container" | "Pod");
@@ -64,7 +64,7 @@ fn validate_resource_lists(limit: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Checks that minimum, default request, default and maximum of a resource are in order.
+/// Checks that min <= default request <= default <= max for a resource, and validates its limit-to-request ratio.
 fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Causes) {
     let quantity_in = |list: &str| quantity(&limit.field(list).entry(resource));
     let (min, max, default, request) =
@@ -95,8 +95,7 @@ fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Cau
     }
 }
 
-/// Validates the maximum ratio of limit to request. It must be at least 1 and consistent with minimum and
-/// maximum.
+/// Validates the maximum ratio of limit to request. It must be at least 1 and at most max/min.
 fn validate_ratio(field: &Field<'_, '_>, min: Option<Quantity>, max: Option<Quantity>, out: &mut Causes) {
     let Some(ratio) = quantity(field) else { return };
     if ratio < Quantity::from_int(1) {

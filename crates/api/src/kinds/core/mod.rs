@@ -63,7 +63,7 @@ fn phase(input: &CellInput<'_>) -> Value {
     }
 }
 
-/// Returns the class of a volume or claim. The older annotation takes precedence over the field.
+/// Returns the storage class of a volume or claim. The legacy annotation takes precedence over the field.
 fn storage_class(input: &CellInput<'_>) -> Value {
     let annotation =
         tree::at(input.obj, "metadata.annotations").and_then(|a| a.get("volume.beta.kubernetes.io/storage-class"));

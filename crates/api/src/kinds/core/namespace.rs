@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn spec_finalizers_block_deletion_until_finalized() {
         let ctx = Context {
-            def: kinds::find("", "namespaces").expect("a row"),
+            def: kinds::find("", "namespaces").expect("a built-in kind"),
             subresource: "",
             now: jiff::Timestamp::UNIX_EPOCH,
             dual_stack: false,
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn spec_finalizers_must_have_valid_finalizer_names() {
         let ctx = Context {
-            def: kinds::find("", "namespaces").expect("a row"),
+            def: kinds::find("", "namespaces").expect("a built-in kind"),
             subresource: "finalize",
             now: jiff::Timestamp::UNIX_EPOCH,
             dual_stack: false,

@@ -59,7 +59,7 @@ fn address(obj: &Value, kind: &str) -> Value {
     found.map_or(cells::NONE, |a| tree::text(a, "address")).into()
 }
 
-/// Sets the time at which a NoExecute taint was added, because the seconds of a toleration count from then.
+/// Sets `timeAdded` on NoExecute taints, because `tolerationSeconds` counts from that time.
 fn set_taint_times(ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
     let identity = |taint: &Value| ["key", "value", "effect"].map(|key| tree::text(taint, key).to_owned());
     let old_taints = old.map_or(&[] as &[Value], |o| tree::list(o, "spec.taints"));
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn no_execute_taints_get_time_added_once() {
-        let def = crate::kinds::find("", "nodes").expect("a row");
+        let def = crate::kinds::find("", "nodes").expect("a built-in kind");
         let context_at = |second| Context {
             def,
             subresource: "",
@@ -139,6 +139,9 @@ mod tests {
         assert_eq!(node["spec"]["taints"][1], taint("NoSchedule"));
         let mut updated = json!({"spec": {"taints": [taint("NoExecute")]}});
         Node.prepare(&context_at(90), &mut updated, Some(&node));
-        assert_eq!(updated["spec"]["taints"][0]["timeAdded"], "1970-01-01T00:01:00Z", "it is the same taint");
+        assert_eq!(
+            updated["spec"]["taints"][0]["timeAdded"], "1970-01-01T00:01:00Z",
+            "an existing taint keeps its timeAdded"
+        );
     }
 }

@@ -76,7 +76,7 @@ impl Strategy for Pod {
         let old = Field::root(old_pod);
         let old = old.field("spec");
         if let Some(reason) = unsupported_subresource_reason(ctx.subresource, old_pod) {
-            // Like in Kubernetes, this is the only cause.
+            // As in Kubernetes, no other error is reported along with this one.
             out.clear();
             return root.forbidden(reason, out);
         }
@@ -98,7 +98,8 @@ impl Strategy for Pod {
             }
         }
     }
-    /// Like in Kubernetes, updates cause no warnings, because there are many and most come from controllers.
+    /// Returns warnings only on creation, as Kubernetes does, because updates are frequent and mostly come from
+    /// controllers.
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
         if old.is_none() { validate::pod_warnings(obj) } else { Vec::new() }
     }
@@ -110,8 +111,8 @@ impl Strategy for Pod {
         count_other_fields(&new) != count_other_fields(&old)
             || new.entries().any(|(key, field)| key != "nodeName" && *field.value != *old.field(key).value)
     }
-    /// Returns the requested grace period, or that of the spec. Pods that have no node or have finished are
-    /// deleted immediately.
+    /// Returns the requested grace period, or else the grace period in the spec. Pods that are unscheduled or have
+    /// finished are deleted immediately.
     fn grace_period(&self, obj: &Value, requested: Option<i64>) -> Option<i64> {
         let finished = matches!(tree::text(obj, "status.phase"), "Succeeded" | "Failed");
         if finished || tree::text(obj, "spec.nodeName").is_empty() {
@@ -141,7 +142,7 @@ impl Strategy for Pod {
 }
 
 const DEFAULT_GRACE_SECONDS: i64 = 30;
-/// Marks the API's copy of a static pod, which a node runs from a file.
+/// Marks a mirror pod, the API object for a static pod that a node runs from a file.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Rejects a change of the QoS class, because the pod's cgroup depends on it.
@@ -152,7 +153,7 @@ fn validate_qos_class_unchanged(spec: &Field<'_, '_>, class: &str, obj: &Value, 
     }
 }
 
-/// Returns why the containers of a pod cannot be changed through a subresource.
+/// Returns the reason why this pod does not support the subresource, or `None` if it does.
 fn unsupported_subresource_reason(subresource: &str, pod: &Value) -> Option<&'static str> {
     let is_static =
         tree::at(pod, "metadata.annotations").is_some_and(|annotations| annotations.get(MIRROR_ANNOTATION).is_some());

@@ -59,7 +59,7 @@ struct Summary {
 #[derive(Default)]
 struct Restarts {
     count: i64,
-    /// Time at which a container last terminated before a restart, in seconds since 1970.
+    /// The most recent time at which a container terminated before a restart, in seconds since the Unix epoch.
     last_finished_at: Option<i64>,
 }
 
@@ -105,8 +105,8 @@ impl Summary {
         out
     }
 
-    /// Processes the init containers in order until one is not complete. Returns true if there was one, and the
-    /// restarts of the sidecars.
+    /// Processes the init containers in order, stopping at the first one that is not complete. Returns whether the pod
+    /// is still initializing, and the restarts of the sidecars.
     fn add_init_containers(&mut self, pod: &Value, sidecars: &HashSet<&str>) -> (bool, Restarts) {
         let mut sidecar_restarts = Restarts::default();
         let total = tree::list(pod, "spec.initContainers").len();
@@ -197,7 +197,7 @@ mod tests {
     use jiff::Timestamp;
     use serde_json::json;
 
-    /// Returns ready, status and restarts of a pod with one regular container `c` and the given fields.
+    /// Returns the Ready, Status and Restarts cells of a pod with one regular container `c` and the given fields.
     fn render_cells(spec: Value, status: Value, deleting: bool) -> String {
         let mut obj = json!({ "spec": spec, "status": status });
         tree::set_if_absent(&mut obj["spec"], "containers", json!([{"name": "c"}]));

@@ -1,9 +1,9 @@
-//! Selectors of a pod that use values of the pod's own labels.
+//! Merges the values of a pod's labels into its affinity and topology spread selectors.
 
 use crate::tree;
 use serde_json::{Map, Value, json};
 
-/// The lists of pod affinity terms, with the path of the term in their items.
+/// The lists of pod affinity terms, each with the path of the term within a list item.
 const TERMS: [(&str, &str); 2] = [
     ("requiredDuringSchedulingIgnoredDuringExecution", ""),
     ("preferredDuringSchedulingIgnoredDuringExecution", "podAffinityTerm"),
@@ -35,7 +35,8 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
     }
 }
 
-/// A term without a selector selects nothing, regardless of its keys.
+/// Adds the requirements from a term's label keys to its selector. A term without a selector is left unchanged, because
+/// it selects nothing regardless of its keys.
 fn merge_into_selector(term: &mut Value, labels: &Map<String, Value>) {
     let mut expressions = Vec::new();
     for (keys, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {

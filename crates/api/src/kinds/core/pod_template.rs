@@ -1,4 +1,4 @@
-//! PodTemplate: a separate pod template.
+//! PodTemplate: a pod template as a standalone object.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, computed, name};

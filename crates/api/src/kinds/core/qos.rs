@@ -6,8 +6,8 @@ use serde_json::Value;
 /// The resources that determine the class.
 const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
-/// Returns Guaranteed if every container has limits and equal requests, BestEffort if none has any, and
-/// otherwise Burstable.
+/// Returns Guaranteed if every container has CPU and memory limits that equal its requests, BestEffort if no container
+/// has requests or limits, and Burstable otherwise. If the pod has pod-level resources, only those count.
 pub(super) fn class(pod: &Value) -> &'static str {
     let pod_level = tree::at(pod, "spec.resources");
     let containers = ["spec.containers", "spec.initContainers"].into_iter().flat_map(|path| tree::list(pod, path));
@@ -24,7 +24,7 @@ pub(super) fn class(pod: &Value) -> &'static str {
     if resources.iter().all(guaranteed) { "Guaranteed" } else { "Burstable" }
 }
 
-/// Returns the relevant resources of a list. Zero counts as missing.
+/// Returns the CPU and memory amounts in `requests` or `limits`. Zero counts as missing.
 fn amounts<'a>(resources: Option<&'a Value>, list: &str) -> impl Iterator<Item = Option<&'a Value>> {
     let list = resources.and_then(|r| r.get(list));
     QOS_RESOURCES.into_iter().map(move |name| list?.get(name).filter(|a| *a != "0"))

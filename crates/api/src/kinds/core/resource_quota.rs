@@ -1,6 +1,6 @@
 //! ResourceQuota: limits the resources of a namespace.
 
-use super::resource_quota_validation as rules;
+use super::resource_quota_validation as validation;
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
@@ -33,7 +33,7 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// Returns `name: used/hard` of either the resource limits or all other resources.
+/// Returns `name: used/hard` for the `limits.*` resources if `limits` is true, and for all other resources otherwise.
 fn usage(obj: &Value, limits: bool) -> Value {
     let used = tree::at(obj, "status.used");
     let entries: Vec<String> = tree::entries(obj, "status.hard")
@@ -63,16 +63,16 @@ impl Strategy for ResourceQuota {
         let root = Field::root(obj);
         if ctx.subresource == "status" {
             let status = root.field("status");
-            rules::amounts(&status.field("hard"), out);
-            rules::amounts(&status.field("used"), out);
+            validation::validate_resource_list(&status.field("hard"), out);
+            validation::validate_resource_list(&status.field("used"), out);
             return;
         }
         let spec = root.field("spec");
-        rules::amounts(&spec.field("hard"), out);
-        rules::scopes(&spec, out);
+        validation::validate_resource_list(&spec.field("hard"), out);
+        validation::validate_scopes(&spec, out);
         let scopes = spec.field("scopes");
         if old.is_some_and(|old| {
-            rules::sorted_scopes(tree::at(old, "spec.scopes")) != rules::sorted_scopes(Some(scopes.value))
+            validation::sorted_scopes(tree::at(old, "spec.scopes")) != validation::sorted_scopes(Some(scopes.value))
         }) {
             scopes.invalid(crate::validate::field::IMMUTABLE, out);
         }

@@ -5,7 +5,7 @@ use crate::validate::quantities::{non_negative_quantity, quantity, resource_name
 use crate::validate::{Field, field::Unique};
 use serde_json::Value;
 
-/// Object counts without the `count/` prefix.
+/// The resources whose objects a quota can count without the `count/` prefix.
 const OBJECT_COUNTS: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -42,7 +42,7 @@ fn is_standard(name: &str) -> bool {
 }
 
 /// Validates hard limits or usage.
-pub(super) fn amounts(list: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_resource_list(list: &Field<'_, '_>, out: &mut Causes) {
     for (name, entry) in list.entries() {
         resource_name(&entry, name, out);
         if !name.contains('/') && !is_standard(name) {
@@ -66,7 +66,7 @@ fn scope_applies(scope: &str, resource: &str) -> bool {
 }
 
 /// Validates spec.scopes and spec.scopeSelector against the hard limits.
-pub(super) fn scopes(spec: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_scopes(spec: &Field<'_, '_>, out: &mut Causes) {
     let hard = spec.field("hard");
     let has_unsupported_resource =
         |scope: &str| hard.entries().any(|(resource, _)| is_standard(resource) && !scope_applies(scope, resource));

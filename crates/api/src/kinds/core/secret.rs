@@ -62,11 +62,11 @@ impl Strategy for Secret {
     }
 }
 
-/// The type of Secrets that a controller fills with a token for the service account in the annotation below.
+/// The type of Secret that a controller fills with a token for the service account named by the annotation below.
 const SERVICE_ACCOUNT_TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 const SERVICE_ACCOUNT_NAME_KEY: &str = "kubernetes.io/service-account.name";
 
-/// Keys that must contain JSON, by type.
+/// The keys that must contain JSON, by Secret type.
 const JSON_KEYS: [(&str, &str); 2] =
     [("kubernetes.io/dockercfg", ".dockercfg"), ("kubernetes.io/dockerconfigjson", ".dockerconfigjson")];
 
@@ -74,7 +74,7 @@ fn is_json(encoded: &str) -> bool {
     BASE64.decode(encoded).is_ok_and(|bytes| serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok())
 }
 
-/// Required keys by type.
+/// The required keys, by Secret type.
 const REQUIRED_KEYS: [(&str, &[&str]); 4] = [
     ("kubernetes.io/tls", &["tls.crt", "tls.key"]),
     ("kubernetes.io/dockercfg", &[".dockercfg"]),

@@ -1,5 +1,5 @@
-//! Cluster IPs and IP families of a service. It has one address, or one of each family, depending on
-//! `ipFamilyPolicy`.
+//! Cluster IPs and IP families of a service. Depending on `ipFamilyPolicy`, a service has one cluster IP or one per
+//! family.
 
 use super::service_strategy::{HEADLESS, ServiceType};
 use crate::kind::{AllocationRequest, Causes, Pool};
@@ -25,7 +25,7 @@ pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_sta
     }
     let old = old.unwrap_or(&Value::Null);
     normalize_cluster_ips(spec);
-    // A change of the cluster's configuration alone neither adds nor removes a second address.
+    // Enabling or disabling dual stack in the cluster does not by itself add or remove a service's secondary IP.
     let is_unchanged = |key: &str| spec.get(key) == old.get(key);
     if tree::text(spec, POLICY) == PREFER_DUAL_STACK && [POLICY, CLUSTER_IPS, FAMILIES].into_iter().all(is_unchanged) {
         return;
@@ -72,7 +72,8 @@ fn is_headless_without_selector(spec: &Value) -> bool {
     tree::text(spec, "clusterIP") == HEADLESS && !has_selector
 }
 
-/// Removes the second address and family for the policy SingleStack, unless the client has changed them itself.
+/// Removes the secondary IP and family of a SingleStack service. A list that the client changed in the same update is
+/// left as it is.
 fn trim_secondary(spec: &mut Value, old: &Value) {
     for key in [CLUSTER_IPS, FAMILIES] {
         if spec.get(key) == old.get(key)
@@ -83,7 +84,7 @@ fn trim_secondary(spec: &mut Value, old: &Value) {
     }
 }
 
-/// Returns the specified families, and those of further addresses.
+/// Returns the families in `ipFamilies`, followed by the families of any cluster IPs beyond the end of that list.
 fn requested_families(spec: &Value) -> Vec<Value> {
     let mut families = tree::list(spec, FAMILIES).to_vec();
     let addresses = tree::list(spec, CLUSTER_IPS).iter().skip(families.len());
@@ -92,7 +93,7 @@ fn requested_families(spec: &Value) -> Vec<Value> {
     families
 }
 
-/// Returns the names of the items that were released by shortening a list from two items to one.
+/// Returns a description ("cluster IP" or "IP family") for each list that the update shortens from two items to one.
 fn trimmed_fields(spec: &Value, old: &Value) -> impl Iterator<Item = &'static str> {
     let is_shortened = |key: &str| tree::list(old, key).len() == 2 && tree::list(spec, key).len() == 1;
     let lists = [(CLUSTER_IPS, "cluster IP"), (FAMILIES, "IP family")];
@@ -114,7 +115,7 @@ pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
         AllocationRequest {
             pool: Pool::ServiceAddress,
             class: family.as_str().unwrap_or_default().into(),
-            // Equal addresses must have the same spelling.
+            // Use the canonical form, so that equal addresses are equal strings.
             value: address.map(|a| a.parse::<IpAddr>().map_or_else(|_| a.into(), |a| smol_str::format_smolstr!("{a}"))),
             pointers,
         }
@@ -122,7 +123,7 @@ pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
     tree::list(spec, FAMILIES).iter().enumerate().map(request_for).collect()
 }
 
-/// Validates addresses and families against each other, the cluster and the stored object.
+/// Validates the cluster IPs and families against each other, the cluster's configuration and the stored object.
 pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bool, out: &mut Causes) {
     let errors_before = out.len();
     validate_cluster_ips(spec, out);
@@ -145,7 +146,7 @@ pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bo
             policy.invalid(&format!("must be 'SingleStack' to release the secondary {description}"), out);
         }
     }
-    // Families that were assigned while the cluster had both are kept.
+    // Families that were assigned while the cluster was dual-stack remain valid.
     let unchanged = old.is_some_and(|o| o.get(FAMILIES) == spec.value.get(FAMILIES));
     if dual_stack || unchanged || is_headless_without_selector(spec.value) {
         return;
@@ -203,7 +204,8 @@ fn validate_ip_families(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// The first address and family are immutable. The second ones may be added and removed, but not changed.
+/// Validates an update. The primary IP and family are immutable. The secondary ones may be added or removed, but not
+/// changed.
 pub(super) fn validate_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let (addresses, old_addresses) = (new.field(CLUSTER_IPS), old.field(CLUSTER_IPS));
     if addresses.is_empty() && !old_addresses.is_empty() {
@@ -307,11 +309,11 @@ mod tests {
             .expect("a downgrade");
         assert_eq!((&downgraded[CLUSTER_IPS], &downgraded[FAMILIES]), (&single[CLUSTER_IPS], &single[FAMILIES]));
         let errors = assign_and_validate(with_field(&dual, CLUSTER_IPS, json!(["10.43.0.7"])), Some(&dual), true)
-            .expect_err("a loss");
+            .expect_err("a removed secondary IP");
         assert!(errors[0].contains("must be 'SingleStack' to release the secondary cluster IP"), "{errors:?}");
         let changed_ip = with_field(&dual, CLUSTER_IPS, json!(["10.43.0.7", "fd43::8"]));
         assert!(
-            assign_and_validate(changed_ip, Some(&dual), true).expect_err("a change")[0]
+            assign_and_validate(changed_ip, Some(&dual), true).expect_err("a changed secondary IP")[0]
                 .contains("may not change once set")
         );
         // If the cluster loses or gains a family, the service does not change.

@@ -1,4 +1,4 @@
-//! The strategy of services. The registry allocates addresses and node ports from the cluster's ranges in the
+//! The strategy for Services. The registry allocates cluster IPs and node ports from the cluster's ranges, in the same
 //! transaction that writes the object.
 
 use super::{service_cluster_ips, service_update};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use smol_str::format_smolstr;
 use std::collections::HashSet;
 
-/// The strategy of services.
+/// The strategy for Services.
 pub(super) struct Service;
 
 /// Default session affinity timeout in seconds.
@@ -21,7 +21,7 @@ const DEFAULT_AFFINITY_SECONDS: i64 = 10_800;
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 /// The clusterIP of a headless service.
 pub(super) const HEADLESS: &str = "None";
-/// The field with the node port for load balancers' health checks.
+/// The name of the field that holds the node port for load balancer health checks.
 pub(super) const HEALTH_PORT: &str = "healthCheckNodePort";
 
 impl Strategy for Service {
@@ -198,8 +198,8 @@ fn default_port(port: &mut Value) {
     }
 }
 
-/// Returns an allocation request for each port, or only for those with an explicit node port if `allocate_all` is
-/// false.
+/// Returns a node port allocation request for each port. If `allocate_all` is false, ports without an explicit node
+/// port are skipped.
 fn port_requests(spec: &Value, allocate_all: bool) -> impl Iterator<Item = AllocationRequest> {
     tree::list(spec, "ports").iter().enumerate().filter_map(move |(i, port)| {
         let number = tree::int(port, "nodePort").filter(|n| *n != 0);
@@ -240,7 +240,7 @@ fn validate_ports(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Ca
         validate::port(&port.field("targetPort"), out);
         port.field("appProtocol").valid_if_present(names::qualified_name, out);
         if !seen_ports.insert((protocol.text(), number.int())) {
-            // Kubernetes quotes only what is compared.
+            // Kubernetes prints only the two fields that it compares.
             let port_key = json!({"protocol": protocol.value, "port": number.value});
             port.with_value(&port_key).duplicate_struct(&PORT, out);
         }
@@ -338,7 +338,7 @@ mod tests {
     use serde_json::json;
 
     fn new_service(spec: Value) -> Value {
-        let def = kinds::find("", "services").expect("a row");
+        let def = kinds::find("", "services").expect("a built-in kind");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut service = json!({ "spec": spec });
         Service.set_defaults(&mut service);

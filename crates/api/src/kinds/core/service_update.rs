@@ -56,7 +56,7 @@ fn keep_address(spec: &mut Value, old: &Value) {
     } else if !has_list && !changed {
         keep_if_unset(spec, old, "clusterIPs");
     } else if changed && !cluster_ip.is_empty() && spec.get("clusterIPs") == old.get("clusterIPs") {
-        // Older clients only change `clusterIP`, so the list follows it.
+        // Older clients change only `clusterIP`, so update the list to match.
         tree::remove(spec, "clusterIPs");
         tree::set_if_absent(spec, "clusterIPs", vec![cluster_ip]);
     }
@@ -70,8 +70,9 @@ fn keep_if_unset(spec: &mut Value, old: &Value, key: &str) {
     }
 }
 
-/// Keeps the node port of the old port with the same name, even if its other fields have changed. For renamed
-/// ports, protocol and number identify the old port. A node port that another port requests is not kept.
+/// Keeps the node ports that the client omits. A port gets the node port of the old port with the same name, even if
+/// its other fields have changed. A renamed port is matched by protocol and number. A node port that another port
+/// requests explicitly is not kept.
 fn keep_node_ports(spec: &mut Value, old: &Value) {
     let name = |p: &Value| tree::text(p, "name").to_owned();
     let identity = |p: &Value| (tree::text(p, "protocol").to_owned(), tree::int(p, "port"));

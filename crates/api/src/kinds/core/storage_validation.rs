@@ -51,7 +51,7 @@ fn require_access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
 
 fn validate_access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
     for mode in modes.items() {
-        // Kubernetes reports the path of the list.
+        // Kubernetes reports the error on the list, not on the item.
         modes.with_value(mode.value).optional_one_of(&ACCESS_MODES, out);
     }
     if modes.len() > 1 && modes.items().any(|m| m.text() == "ReadWriteOncePod") {
@@ -71,7 +71,7 @@ fn validate_storage_size(list: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the spec of a claim, also in a claim template.
+/// Validates the spec of a claim or a claim template.
 pub(crate) fn claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     let modes = spec.field("accessModes");
     require_access_modes(&modes, out);
@@ -233,7 +233,7 @@ fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// The references to Secrets that Kubernetes validates. It accepts any for staging.
+/// The Secret references that Kubernetes validates. It does not validate `nodeStageSecretRef`.
 const SECRET_REFERENCES: [&str; 4] =
     ["controllerPublishSecretRef", "controllerExpandSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
@@ -250,7 +250,7 @@ fn validate_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates a CSI driver's volume in a pod.
+/// Validates an inline CSI volume of a pod.
 pub(crate) fn inline_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
     driver_name(&source.field("driver"), out);
     let secret = source.field("nodePublishSecretRef");
@@ -286,9 +286,9 @@ pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes)
 const DATA_SOURCE_KINDS: [(&str, &str); 2] =
     [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
 
-/// Copies `dataSource` to the newer `dataSourceRef` and vice versa. Drops a `dataSource` that only the newer field
-/// supports, and a reference to another namespace, which Kubernetes v1.36 has disabled by default. Fields that the
-/// stored object has are kept.
+/// Copies `dataSource` to the newer `dataSourceRef` and vice versa. Drops a `dataSource` whose kind only
+/// `dataSourceRef` supports. Also drops a reference to another namespace, because Kubernetes v1.36 disables that
+/// feature by default. Fields that the stored object already has are kept.
 pub(super) fn default_data_sources(spec: &mut Value, old: Option<&Value>) {
     let is_stored = |path: &str| old.is_some_and(|old| tree::at(old, path).is_some());
     let had_data_source = is_stored("spec.dataSource");

@@ -1,4 +1,4 @@
-//! EndpointSlice: a part of a Service's endpoints.
+//! EndpointSlice: a subset of a Service's endpoints.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name, text};
@@ -23,7 +23,7 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// Returns the port numbers, the name of a port without a number, or `*`.
+/// Shows each port by its number, or by its name if it has no number, or as `*` if it has neither.
 fn ports(obj: &Value) -> Value {
     let format_port = |port: &Value| match (tree::int(port, "port"), tree::text(port, "name")) {
         (Some(number), _) => number.to_string(),

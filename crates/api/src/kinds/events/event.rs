@@ -12,7 +12,7 @@ pub(super) fn row() -> KindDef {
         .create_on_update()
         .ttl(super::TTL_SECONDS)
         .stored_as("", from_stored, to_stored);
-    // Same order as in the core group, whose cached metadata these selectors use.
+    // The order must match the core group's, because both groups read the same cached field values.
     FIELDS
         .iter()
         .fold(builder, |builder, field| {
@@ -26,7 +26,7 @@ pub(super) fn row() -> KindDef {
         .build()
 }
 
-/// Fields with other names in the stored form: the stored name, then the name in this group.
+/// The fields that have a different name in the stored form, as (stored name, name in this group).
 const RENAMED_FIELDS: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),

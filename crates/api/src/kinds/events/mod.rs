@@ -10,14 +10,14 @@ use crate::table_cells::CellValue;
 use crate::tree;
 use serde_json::Value;
 
-/// Time for which an event is kept after its last update, in seconds.
+/// How long an event is kept after its last update, in seconds.
 pub(super) const TTL_SECONDS: u64 = 3600;
 
 pub(super) fn rows() -> Vec<KindDef> {
     vec![event::row()]
 }
 
-/// Returns the columns of both groups. Their cells read the stored form.
+/// Returns the columns for events in both API groups. The cells are computed from the stored form.
 pub(super) fn columns() -> [Column; 10] {
     [
         computed_with_age("Last Seen", ".lastTimestamp", last_seen),

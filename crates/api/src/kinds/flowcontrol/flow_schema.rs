@@ -122,7 +122,7 @@ fn has_wildcard(list: &Field<'_, '_>) -> bool {
     list.items().any(|item| item.text() == "*")
 }
 
-/// Rejects other values next to `*`.
+/// Rejects a list that contains other values in addition to `*`.
 fn validate_lone_wildcard(list: &Field<'_, '_>, item_name: &str, out: &mut Causes) {
     if list.len() > 1 && has_wildcard(list) {
         list.invalid(&format!("if '*' is present, must not specify other {item_name}"), out);
@@ -135,7 +135,7 @@ fn validate_not_empty(list: &Field<'_, '_>, text: &str, out: &mut Causes) {
     }
 }
 
-/// Requires exactly the field that belongs to the subject's kind.
+/// Requires the field that matches the subject's kind, and forbids the fields for other kinds.
 fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
     const FIELD_BY_KIND: [(&str, &str); 3] =
         [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];

@@ -124,7 +124,7 @@ fn validate_queuing(queuing: &Field<'_, '_>, out: &mut Causes) {
         (Some(queue_count), Some(size)) if size > queue_count => {
             hand_size.invalid(&format!("should not be greater than queues ({queue_count})"), out)
         }
-        // The queues of a hand are selected with 60 bits of a hash.
+        // Shuffle sharding selects a flow's queues (its hand) with 60 bits of a hash.
         (Some(queue_count), Some(size))
             if queue_count > 0 && size > 0 && required_entropy_bits(queue_count, size) > 60.0 =>
         {
@@ -135,7 +135,7 @@ fn validate_queuing(queuing: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Returns the number of bits that are needed to select a hand of queues.
+/// Returns the number of hash bits needed to select `hand_size` out of `queues` queues.
 fn required_entropy_bits(queues: i64, hand_size: i64) -> f64 {
     (0..hand_size.min(64)).map(|i| ((queues - i) as f64).log2()).sum()
 }

@@ -42,7 +42,7 @@ fn hosts(obj: &Value) -> Value {
 }
 
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Strings that a path must not contain, and strings with which it must not end.
+/// Substrings and suffixes that a path must not have.
 const INVALID_PATH_SEQUENCES: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
 const INVALID_PATH_SUFFIXES: [&str; 2] = ["/..", "/."];
 
@@ -65,7 +65,7 @@ impl Strategy for Ingress {
             let metadata = root.field("metadata");
             let annotation = metadata.field("annotations").field(CLASS_ANNOTATION).value;
             if !annotation.is_null() {
-                // Kubernetes reports the annotations as a field of the object.
+                // Kubernetes reports the path `annotations`, without the `metadata` prefix.
                 let reported_path = root.field("annotations");
                 let text = "can not be set when the class field is also set";
                 reported_path.field(CLASS_ANNOTATION).invalid_value(annotation, text, out);

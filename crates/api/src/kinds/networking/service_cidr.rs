@@ -56,7 +56,7 @@ impl Strategy for ServiceCidr {
 
 const SPEC: GoStruct = GoStruct(&[("cidrs", "CIDRs", GoType::Nullable)]);
 
-/// Two ranges must have different families.
+/// Checks that the two CIDRs belong to different IP families.
 fn validate_dual_stack(spec: &Field<'_, '_>, ranges: &Field<'_, '_>, out: &mut Causes) {
     let parsed: Vec<IpNet> = ranges.items().filter_map(|range| range.text().parse().ok()).collect();
     if let [first, second] = parsed[..]
@@ -67,7 +67,7 @@ fn validate_dual_stack(spec: &Field<'_, '_>, ranges: &Field<'_, '_>, out: &mut C
     }
 }
 
-/// Ranges are immutable, but one of a second family may be added.
+/// Rejects changes to the CIDRs, except adding a second CIDR for the other IP family.
 fn validate_cidrs_update(ranges: &Field<'_, '_>, old_ranges: &[Value], out: &mut Causes) {
     if ranges.len() != old_ranges.len() && (old_ranges.len(), ranges.len()) != (1, 2) {
         return ranges.invalid(IMMUTABLE, out);

@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate::{Field, GoStruct, GoType};
 use serde_json::Value;
 
-/// Returns the columns of the binding that its help texts call `kind_name`.
+/// Returns the columns for a binding. `kind_name` is the name of its kind in the column descriptions.
 pub(super) fn columns(kind_name: &str) -> [Column; 6] {
     [
         name(),
@@ -38,7 +38,7 @@ fn subject_names(view: &CellInput<'_>, kind: &str) -> Value {
 /// The API group of roles, users and groups.
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Sets the defaults of both bindings.
+/// Sets the defaults of a RoleBinding or ClusterRoleBinding.
 pub(super) fn default(obj: &mut Value) {
     if let Some(role) = obj.get_mut("roleRef") {
         tree::set_default(role, "apiGroup", GROUP);
@@ -72,8 +72,8 @@ pub(super) fn validate(binding: &Field<'_, '_>, old: Option<&Value>, namespaced:
     }
 }
 
-/// Validates a subject. A service account without a namespace belongs to the binding's namespace, if there is
-/// one.
+/// Validates a subject. In a RoleBinding, a service account may omit its namespace, which then means the binding's
+/// namespace.
 fn validate_subject(subject: &Field<'_, '_>, namespaced: bool, out: &mut Causes) {
     let (kind, name, group) = (subject.field("kind"), subject.field("name"), subject.field("apiGroup"));
     if !name.is_set() {

@@ -1,4 +1,4 @@
-//! ClusterRole: a set of permissions in the whole cluster.
+//! ClusterRole: a cluster-scoped set of permissions.
 
 use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::KindDefBuilder;

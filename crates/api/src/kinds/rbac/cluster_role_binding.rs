@@ -1,4 +1,4 @@
-//! ClusterRoleBinding: grants a role to subjects in the whole cluster.
+//! ClusterRoleBinding: grants a role to subjects cluster-wide.
 
 use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::KindDefBuilder;

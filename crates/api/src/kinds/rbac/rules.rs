@@ -1,10 +1,10 @@
-//! The rules of a role.
+//! Defaults and validation of the rules in Roles and ClusterRoles.
 
 use crate::kind::Causes;
 use crate::validate::Field;
 use serde_json::Value;
 
-/// Sets missing or empty rules to `rules: null`, which aggregated roles have until they are filled.
+/// Replaces missing or empty rules with `rules: null`, as in an aggregated role that has not been populated yet.
 pub(super) fn default(role: &mut Value) {
     if let Some(role) = role.as_object_mut()
         && role.get("rules").is_none_or(|rules| rules.as_array().is_some_and(Vec::is_empty))
@@ -13,7 +13,7 @@ pub(super) fn default(role: &mut Value) {
     }
 }
 
-/// Validates `rules`. Those of a namespaced role cannot contain URL paths.
+/// Validates `rules`. The rules of a namespaced role cannot contain `nonResourceURLs`.
 pub(super) fn validate(rules: &Field<'_, '_>, namespaced: bool, out: &mut Causes) {
     for rule in rules.items() {
         if rule.field("verbs").is_empty() {

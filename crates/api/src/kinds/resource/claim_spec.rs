@@ -1,8 +1,8 @@
-//! The spec of a claim: device requests, constraints and configuration.
+//! Defaults and validation of a ResourceClaim's spec: device requests, constraints and configuration.
 
 use super::configuration::{CONFIGURATIONS_MAX, driver_configuration, tolerations};
 use super::is_within;
-use super::names::{fully_qualified_name, qualified_name};
+use super::names::{fully_qualified_name, validate_qualified_name};
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::tree;
@@ -69,7 +69,7 @@ impl<'v> RequestNames<'v> {
         }
     }
 
-    /// Validates a list of such references.
+    /// Validates a list of references to requests or subrequests.
     pub(super) fn check_all(&self, list: &Field<'_, '_>, out: &mut Causes) {
         if !is_within(list, REQUESTS_MAX, out) {
             return;
@@ -100,7 +100,7 @@ pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the items of a list, which have unique names.
+/// Validates a list of at most `max` items with unique names, and calls `check` for each item.
 pub(super) fn named_items(
     list: &Field<'_, '_>,
     max: usize,
@@ -147,7 +147,7 @@ fn check_device_request(request: &Field<'_, '_>, out: &mut Causes) {
     tolerations(&request.field("tolerations"), out);
     let capacity = request.field("capacity");
     let amounts = capacity.field("requests");
-    amounts.entries().for_each(|(name, _)| qualified_name(name, &amounts, out));
+    amounts.entries().for_each(|(name, _)| validate_qualified_name(name, &amounts, out));
 }
 
 /// Validates a list of selectors except their CEL expressions.

@@ -4,7 +4,7 @@
 use super::claim_spec::RequestNames;
 use super::configuration::{CONFIGURATIONS_MAX, binding_conditions, driver_configuration, json_object, tolerations};
 use super::is_within;
-use super::names::{pool_name, qualified_name};
+use super::names::{pool_name, validate_qualified_name};
 use crate::kind::Causes;
 use crate::kinds::storage::validation::driver_name;
 use crate::meta::names;
@@ -83,7 +83,7 @@ fn check_result(result: &Field<'_, '_>, requests: &RequestNames<'_>, out: &mut C
     binding_conditions(result, out);
     tolerations(&result.field("tolerations"), out);
     let amounts = result.field("consumedCapacity");
-    amounts.entries().for_each(|(name, _)| qualified_name(name, &amounts, out));
+    amounts.entries().for_each(|(name, _)| validate_qualified_name(name, &amounts, out));
 }
 
 fn check_device_id(device: &Field<'_, '_>, out: &mut Causes) {

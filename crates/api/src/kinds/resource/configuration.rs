@@ -1,4 +1,4 @@
-//! Validates driver configurations, tolerations and binding conditions, which several kinds have.
+//! Validation of driver configurations, tolerations and binding conditions, which several kinds in this group share.
 
 use super::is_within;
 use crate::kind::Causes;
@@ -18,7 +18,7 @@ const CONDITIONS_MAX: usize = 4;
 /// The effects that a taint can have.
 pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
-/// Validates the driver's part of a configuration.
+/// Validates the opaque, driver-specific part of a configuration.
 pub(super) fn driver_configuration(config: &Field<'_, '_>, out: &mut Causes) {
     let opaque = config.field("opaque");
     if !opaque.require(out) {
@@ -39,7 +39,7 @@ pub(super) fn json_object(value: &Field<'_, '_>, max: usize, out: &mut Causes) {
     }
 }
 
-/// Validates the taints that a request tolerates.
+/// Validates the device tolerations of a request or an allocation result.
 pub(super) fn tolerations(list: &Field<'_, '_>, out: &mut Causes) {
     if !is_within(list, TOLERATIONS_MAX, out) {
         return;

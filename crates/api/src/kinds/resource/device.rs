@@ -3,7 +3,7 @@
 use super::configuration::{TAINT_EFFECTS, binding_conditions};
 use super::device_capacity::check_capacities;
 use super::is_within;
-use super::names::qualified_name;
+use super::names::validate_qualified_name;
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::validate::field::Unique;
@@ -16,7 +16,7 @@ const TAINTS_MAX: usize = 16;
 const CONSUMED_COUNTER_SETS_MAX: usize = 2;
 const COUNTERS_MAX: usize = 32;
 
-/// Validates a device except its name, which the caller validates.
+/// Validates a device except its name, which the caller checks.
 pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
     let (attributes, capacity) = (device.field("attributes"), device.field("capacity"));
     let count = attributes.len() + capacity.len();
@@ -25,7 +25,7 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
         device.invalid_value(&count.into(), &text, out);
     }
     for (name, attribute) in attributes.entries() {
-        qualified_name(name, &attributes, out);
+        validate_qualified_name(name, &attributes, out);
         check_attribute(&attribute, out);
     }
     check_capacities(&capacity, device.field("allowMultipleAllocations").flag(), out);
@@ -63,7 +63,7 @@ fn check_attribute(attribute: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Returns true if a text is a semantic version (semver.org), such as `1.2.3-rc.1+build`.
+/// Returns true if a string is a semantic version (semver.org), such as `1.2.3-rc.1+build`.
 fn is_semantic_version(text: &str) -> bool {
     let (rest, build) = text.split_once('+').map_or((text, None), |(rest, build)| (rest, Some(build)));
     let (core, pre_release) =
@@ -90,7 +90,7 @@ fn check_taints(taints: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the counters of a counter set, or those that a device consumes.
+/// Validates the counters of a counter set, or the counters that a device consumes.
 pub(super) fn check_counters(counters: &Field<'_, '_>, out: &mut Causes) {
     if counters.is_empty() {
         counters.required("", out);
@@ -102,8 +102,8 @@ pub(super) fn check_counters(counters: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the node selection of a device. With `per_device`, each device has its own; otherwise the slice has
-/// it.
+/// Validates a device's node selection. If `per_device` is true, the device must select its nodes. Otherwise it must
+/// not, because the slice selects them.
 pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Causes) {
     const KEYS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
     const EXACTLY_ONE_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
@@ -116,7 +116,8 @@ pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Ca
     }
 }
 
-/// Requires exactly one of several fields. `messages` are the messages for none and for more than one.
+/// Requires exactly one of the node selection fields in `keys`, and validates its value. `messages` holds the error for
+/// no field and the error for several fields.
 pub(super) fn exactly_one(parent: &Field<'_, '_>, keys: &[&str], messages: (&str, &str), out: &mut Causes) {
     let mut set_fields = Vec::new();
     for key in keys {

@@ -1,17 +1,17 @@
 //! Validates the capacities of a device and their request policies.
 
 use super::is_within;
-use super::names::qualified_name;
+use super::names::validate_qualified_name;
 use crate::kind::Causes;
 use crate::meta::quantity::Quantity;
 use crate::validate::Field;
 
 const VALUES_MAX: usize = 10;
 
-/// Validates capacities by name. Only a device that allows multiple allocations can have request policies.
+/// Validates a map of capacities. Only a device that allows multiple allocations can have request policies.
 pub(super) fn check_capacities(capacities: &Field<'_, '_>, is_shared: bool, out: &mut Causes) {
     for (name, capacity) in capacities.entries() {
-        qualified_name(name, capacities, out);
+        validate_qualified_name(name, capacities, out);
         let policy = capacity.field("requestPolicy");
         if !policy.is_present() {
             continue;

@@ -18,8 +18,8 @@ pub(super) fn rows() -> Vec<KindDef> {
     vec![device_class::row(), resource_claim::row(), resource_claim_template::row(), resource_slice::row()]
 }
 
-/// Returns true if a list or map has at most `max` entries, and reports it otherwise. Callers skip its entries
-/// then.
+/// Returns true if a list or map has at most `max` entries. Otherwise adds an error and returns false, and callers skip
+/// the entries.
 fn is_within(list: &Field<'_, '_>, max: usize, out: &mut Causes) -> bool {
     if list.len() > max {
         list.too_many(max, out);

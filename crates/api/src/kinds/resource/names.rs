@@ -1,4 +1,4 @@
-//! Names of pools, attributes and capacities.
+//! Validation of the names of pools, attributes and capacities.
 
 use crate::kind::Causes;
 use crate::kinds::storage::validation::driver_name;
@@ -27,8 +27,8 @@ pub(super) fn pool_name(name: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the name of an attribute or capacity, whose domain is optional. Reports errors at `field`.
-pub(super) fn qualified_name(name: &str, field: &Field<'_, '_>, out: &mut Causes) {
+/// Validates the name of an attribute or capacity, whose domain is optional. Errors are reported on `field`.
+pub(super) fn validate_qualified_name(name: &str, field: &Field<'_, '_>, out: &mut Causes) {
     let Some((domain, identifier)) = name.split_once('/') else { return check_identifier(name, field, out) };
     if identifier.contains('/') {
         return field.invalid_value(&name.into(), "must not contain more than one slash", out);
@@ -45,7 +45,7 @@ pub(super) fn qualified_name(name: &str, field: &Field<'_, '_>, out: &mut Causes
 
 /// Validates the name of an attribute, whose domain is required.
 pub(super) fn fully_qualified_name(name: &Field<'_, '_>, out: &mut Causes) {
-    qualified_name(name.text(), name, out);
+    validate_qualified_name(name.text(), name, out);
     if !name.text().contains('/') {
         name.invalid("a fully qualified name must be a domain and a name separated by a slash", out);
     }

@@ -35,9 +35,9 @@ fn allocation_state(input: &CellInput<'_>) -> Value {
     cells::joined(states.into_iter().filter(|(applies, _)| *applies).map(|(_, state)| state), ",", "")
 }
 
-/// Follows the name of a device class in the name of its quota resource.
+/// The suffix in per-class quota resource names: `CLASS.deviceclass.resource.k8s.io/devices`.
 const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
-/// The number of devices that quotas count for a request for all devices.
+/// The number of devices that a request with `allocationMode: All` is charged against a quota.
 const ALL_DEVICES: i64 = 32;
 
 /// Returns the quota resource of a request's device class, and the requested number of devices.

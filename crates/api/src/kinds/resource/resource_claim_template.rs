@@ -1,4 +1,4 @@
-//! ResourceClaimTemplate: a template of claims.
+//! ResourceClaimTemplate: a template from which ResourceClaims are created.
 
 use super::claim_spec;
 use crate::kind::{Causes, Context, KindDef, Strategy};

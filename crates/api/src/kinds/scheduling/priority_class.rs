@@ -1,4 +1,4 @@
-//! PriorityClass: a named priority of pods.
+//! PriorityClass: maps a name to a pod priority.
 
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, count, field, name, text};

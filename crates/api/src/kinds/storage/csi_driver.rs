@@ -39,7 +39,7 @@ fn check_driver_name(name: &str) -> Result<(), String> {
     names::subdomain(&name.to_ascii_lowercase()).into_iter().next().map_or(Ok(()), Err)
 }
 
-/// Minimum interval at which drivers are asked for the remaining capacity of nodes, in seconds.
+/// Minimum interval between updates of a node's allocatable volume count, in seconds.
 const UPDATE_PERIOD_MIN: i64 = 10;
 
 struct CsiDriver;
@@ -77,7 +77,7 @@ impl Strategy for CsiDriver {
         let Some(old) = old else { return };
         let old = Field::root(old);
         let old = old.field("spec");
-        // Kubernetes reports the field with this name.
+        // Kubernetes misspells `attachRequired` in this error.
         let attach_required = spec.field("attachedRequired").with_value(spec.field("attachRequired").value);
         attach_required.immutable(&old.field("attachRequired"), out);
         modes.immutable(&old.field("volumeLifecycleModes"), out);

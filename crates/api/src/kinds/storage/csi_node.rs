@@ -48,9 +48,9 @@ impl Strategy for CsiNode {
             names.check(&entry.field("name"), out);
             if old_drivers
                 .get(entry.field("name").text())
-                .is_some_and(|old_drivers| fixed(old_drivers) != fixed(entry.value))
+                .is_some_and(|old| immutable_fields(old) != immutable_fields(entry.value))
             {
-                // Kubernetes reports this path.
+                // Kubernetes reports the type name `CSINodeDriver` instead of the entry's path.
                 root.field("CSINodeDriver").with_value(entry.value).invalid_struct(&DRIVER, IMMUTABLE, out);
             }
         }
@@ -60,14 +60,14 @@ impl Strategy for CsiNode {
     }
 }
 
-/// Returns the part of a driver's entry that cannot change. The number of volumes may.
-fn fixed(entry: &Value) -> Value {
+/// Returns a driver's entry without `allocatable`, the only field that may change.
+fn immutable_fields(entry: &Value) -> Value {
     let mut fields = entry.clone();
     tree::remove(&mut fields, "allocatable");
     fields
 }
 
-/// Maximum length of the id that a driver gives a node.
+/// Maximum length of the ID that a driver assigns to a node.
 const NODE_ID_MAX: usize = 256;
 
 /// Validates a driver's entry.

@@ -27,7 +27,7 @@ pub(super) fn rows() -> Vec<KindDef> {
 pub const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// Returns the name column of a class, which marks the default class.
+/// Returns a name column that appends "(default)" to the name of the default class.
 fn class_name_column() -> Column {
     Column {
         cell: Cell::Computed(|v| {

@@ -65,7 +65,7 @@ pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
             term_key.push((requirement.field("key").text(), values));
         }
         term_key.sort_unstable();
-        // Like Kubernetes, reports an empty term as a duplicate too.
+        // As in Kubernetes, an empty term is also reported as a duplicate.
         if term_key.is_empty() || !terms_seen.insert(term_key) {
             expressions.with_value(&"".into()).duplicate(out);
         }
