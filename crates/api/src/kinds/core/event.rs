@@ -169,8 +169,9 @@ mod tests {
             json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r", "count": 1});
         assert_eq!(invalid_fields("", &old_form, None), [""; 0]);
         assert_eq!(invalid_fields("events.k8s.io", &old_form, None), ["eventTime", "type", "count"]);
-        let new_form = json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r", "type": "Normal",
-            "eventTime": "2026-01-01T00:00:00.000000Z", "action": "a", "reportingComponent": "c", "reportingInstance": "i"});
+        let new_form = json!({"metadata": {"namespace": "a"}, "involvedObject": involved_object, "reason": "r",
+            "type": "Normal", "eventTime": "2026-01-01T00:00:00.000000Z", "action": "a",
+            "reportingComponent": "c", "reportingInstance": "i"});
         assert_eq!(invalid_fields("events.k8s.io", &new_form, None), [""; 0]);
         let mut changed = new_form.clone();
         changed["series"] = json!({"count": 1, "lastObservedTime": "2026-01-01T00:00:00.000000Z"});

@@ -387,8 +387,8 @@ mod tests {
             "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
         let fields = ["externalTrafficPolicy", "healthCheckNodePort", "loadBalancerSourceRanges", "loadBalancerClass"];
         assert_eq!(invalid_fields(internal), fields.map(|f| format!("spec.{f}")));
-        let load_balancer = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
-            "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
+        let load_balancer = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
+            "healthCheckNodePort": 30001, "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
         assert_eq!(invalid_fields(load_balancer), Vec::<String>::new());
         assert_eq!(
             invalid_fields(
@@ -401,8 +401,8 @@ mod tests {
     #[test]
     fn new_service_is_single_stack_with_empty_cluster_ips() {
         let service = new_service(json!({"ports": [{"port": 80}], "selector": {"a": "b"}}));
-        let expected = json!({"type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster", "clusterIPs": [],
-            "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack", "selector": {"a": "b"},
+        let expected = json!({"type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
+            "clusterIPs": [], "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack", "selector": {"a": "b"},
             "ports": [{"port": 80, "protocol": "TCP", "targetPort": 80}]});
         assert_eq!(service["spec"], expected);
     }

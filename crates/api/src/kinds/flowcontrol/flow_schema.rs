@@ -144,25 +144,25 @@ fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
         kind.unsupported(&FIELD_BY_KIND.map(|(k, _)| k), out);
         return;
     }
-    for (field_kind, part) in FIELD_BY_KIND {
-        let part = subject.field(part);
+    for (field_kind, key) in FIELD_BY_KIND {
+        let field = subject.field(key);
         if field_kind != kind.text() {
-            if part.is_present() {
-                part.forbidden(
+            if field.is_present() {
+                field.forbidden(
                     &format!(
-                        "{part_name} is forbidden when subject kind is not '{field_kind}'",
-                        part_name = subject_field(field_kind)
+                        "{field_name} is forbidden when subject kind is not '{field_kind}'",
+                        field_name = subject_field(field_kind)
                     ),
                     out,
                 );
             }
-        } else if part.is_present() {
-            part.field("name").require(out);
+        } else if field.is_present() {
+            field.field("name").require(out);
             if field_kind == "ServiceAccount" {
-                part.field("namespace").require(out);
+                field.field("namespace").require(out);
             }
         } else {
-            part.required(
+            field.required(
                 &format!("{} is required when subject kind is '{field_kind}'", subject_field(field_kind)),
                 out,
             );
