@@ -17,11 +17,12 @@ fn main() {
         return;
     }
     let checks = [
-        ("g++", std::env::var_os("CXX").is_some() || runs("c++", "--version")),
-        ("make", runs("make", "--version")),
+        ("g++", std::env::var_os("CXX").is_some() || succeeds("c++", "--version")),
+        ("make", succeeds("make", "--version")),
         ("libclang-dev", has_libclang()),
     ];
-    let missing: Vec<&str> = checks.into_iter().filter(|(_, is_there)| !is_there).map(|(package, _)| package).collect();
+    let missing: Vec<&str> =
+        checks.into_iter().filter(|(_, is_installed)| !is_installed).map(|(package, _)| package).collect();
     if !missing.is_empty() {
         let packages = missing.join(" ");
         println!(
@@ -30,25 +31,25 @@ fn main() {
     }
 }
 
-fn runs(program: &str, argument: &str) -> bool {
+fn succeeds(program: &str, argument: &str) -> bool {
     let status = Command::new(program).arg(argument).stdout(Stdio::null()).stderr(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
 }
 
 /// Returns true if libclang is in one of the directories that bindgen searches.
 fn has_libclang() -> bool {
-    if std::env::var_os("LIBCLANG_PATH").is_some() || runs("llvm-config", "--prefix") {
+    if std::env::var_os("LIBCLANG_PATH").is_some() || succeeds("llvm-config", "--prefix") {
         return true;
     }
     let has_libraries = |path: &PathBuf| {
         let name = path.file_name().map(OsStr::to_string_lossy).unwrap_or_default();
         name.starts_with("lib") || name.starts_with("llvm")
     };
-    let mut system = ["/usr", "/usr/local"].into_iter().flat_map(|prefix| entries(Path::new(prefix)));
+    let mut system_dirs = ["/usr", "/usr/local"].into_iter().flat_map(|prefix| entries(Path::new(prefix)));
     let variables = LIBRARY_PATHS.iter().filter_map(std::env::var_os);
-    let mut given = variables.flat_map(|paths| std::env::split_paths(&paths).collect::<Vec<_>>());
-    given.any(|directory| contains_libclang(&directory, 0))
-        || system.any(|directory| has_libraries(&directory) && contains_libclang(&directory, MAX_DEPTH))
+    let mut configured_dirs = variables.flat_map(|paths| std::env::split_paths(&paths).collect::<Vec<_>>());
+    configured_dirs.any(|directory| contains_libclang(&directory, 0))
+        || system_dirs.any(|directory| has_libraries(&directory) && contains_libclang(&directory, MAX_DEPTH))
 }
 
 fn contains_libclang(directory: &Path, depth: usize) -> bool {

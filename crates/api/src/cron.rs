@@ -88,23 +88,23 @@ impl Schedule {
 
 impl Fields {
     fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-        let mut at = ceil_to_minute(Timestamp::from_second(after.as_second() + 1).ok()?, zone)?;
-        let last_year = zone.to_datetime(at).year().checked_add(MAX_YEARS)?;
+        let mut time = ceil_to_minute(Timestamp::from_second(after.as_second() + 1).ok()?, zone)?;
+        let last_year = zone.to_datetime(time).year().checked_add(MAX_YEARS)?;
         loop {
-            let local = zone.to_datetime(at);
+            let local = zone.to_datetime(time);
             if local.year() > last_year {
                 return None;
             }
-            at = if !has_bit(self.month, local.month()) {
+            time = if !has_bit(self.month, local.month()) {
                 start_of_day(local.date().last_of_month().tomorrow().ok()?, zone)?
             } else if !self.has_day(local.date()) {
                 start_of_day(local.date().tomorrow().ok()?, zone)?
             } else if !has_bit(self.hour, local.hour()) {
-                add_seconds(at, 60 * (60 - i64::from(local.minute())))?
+                add_seconds(time, 60 * (60 - i64::from(local.minute())))?
             } else if !has_bit(self.minute, local.minute()) {
-                add_seconds(at, 60)?
+                add_seconds(time, 60)?
             } else {
-                return Some(at);
+                return Some(time);
             };
         }
     }
@@ -120,15 +120,15 @@ fn has_bit(bits: u64, value: i8) -> bool {
     bits & (1 << value) != 0
 }
 
-fn add_seconds(at: Timestamp, seconds: i64) -> Option<Timestamp> {
-    at.checked_add(SignedDuration::from_secs(seconds)).ok()
+fn add_seconds(time: Timestamp, seconds: i64) -> Option<Timestamp> {
+    time.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-/// Returns `at`, or the next full minute of the zone.
-fn ceil_to_minute(at: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
-    match zone.to_datetime(at).second() {
-        0 => Some(at),
-        s => add_seconds(at, 60 - i64::from(s)),
+/// Returns `time`, or the next full minute of the zone.
+fn ceil_to_minute(time: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    match zone.to_datetime(time).second() {
+        0 => Some(time),
+        s => add_seconds(time, 60 - i64::from(s)),
     }
 }
 
@@ -150,7 +150,7 @@ fn parse_descriptor(text: &str) -> Result<Schedule, String> {
             };
             return parse_duration(duration)
                 .map(|s| Schedule::Every(s.max(1)))
-                .map_err(|why| format!("failed to parse duration {text}: {why}"));
+                .map_err(|reason| format!("failed to parse duration {text}: {reason}"));
         }
     };
     Schedule::parse(fields)
@@ -270,7 +270,7 @@ mod tests {
         text.parse().expect("a time")
     }
 
-    fn following(schedule: &str, zone_name: &str, after: &str, count: usize) -> Vec<String> {
+    fn next_times(schedule: &str, zone_name: &str, after: &str, count: usize) -> Vec<String> {
         let (schedule, zone) = (Schedule::parse(schedule).expect("a schedule"), time_zone(zone_name).expect("a zone"));
         let mut times = Vec::new();
         let mut now = at(after);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn times_follow_from_the_fields() {
+    fn next_time_matches_the_schedule() {
         for (schedule, after, want) in [
             ("* * * * *", "2026-07-09T14:45:00Z", "2026-07-09T14:46:00Z"),
             ("* * * * *", "2026-07-09T14:59:59.9Z", "2026-07-09T15:00:00Z"),
@@ -301,26 +301,26 @@ mod tests {
             ("@every 1h30m", "2026-07-09T00:00:00.7Z", "2026-07-09T01:30:00Z"),
             ("@every 10ms", "2026-07-09T00:00:00Z", "2026-07-09T00:00:01Z"),
         ] {
-            assert_eq!(following(schedule, "", after, 1), [want], "{schedule}");
+            assert_eq!(next_times(schedule, "", after, 1), [want], "{schedule}");
         }
-        assert_eq!(following("59 23 31 2 *", "", "2026-01-01T00:00:00Z", 1), Vec::<String>::new());
+        assert_eq!(next_times("59 23 31 2 *", "", "2026-01-01T00:00:00Z", 1), Vec::<String>::new());
     }
 
     #[test]
-    fn zones_shift_the_times_and_clock_changes_skip_or_repeat_them() {
+    fn time_zones_and_daylight_saving_changes_are_honoured() {
         let zone = "America/New_York";
-        assert_eq!(following("0 9 * * *", zone, "2026-01-15T00:00:00Z", 1), ["2026-01-15T14:00:00Z"]);
-        let spring = following("30 2 * * *", zone, "2026-03-07T12:00:00Z", 1);
+        assert_eq!(next_times("0 9 * * *", zone, "2026-01-15T00:00:00Z", 1), ["2026-01-15T14:00:00Z"]);
+        let spring = next_times("30 2 * * *", zone, "2026-03-07T12:00:00Z", 1);
         assert_eq!(spring, ["2026-03-09T06:30:00Z"], "half past two does not exist on 8 March");
-        let autumn = following("30 1 * * *", zone, "2026-11-01T00:00:00Z", 2);
+        let autumn = next_times("30 1 * * *", zone, "2026-11-01T00:00:00Z", 2);
         assert_eq!(autumn, ["2026-11-01T05:30:00Z", "2026-11-01T06:30:00Z"], "half past one exists twice");
-        let half = following("0 * * * *", "Asia/Kolkata", "2026-01-01T00:00:00Z", 1);
+        let half = next_times("0 * * * *", "Asia/Kolkata", "2026-01-01T00:00:00Z", 1);
         assert_eq!(half, ["2026-01-01T00:30:00Z"]);
     }
 
     #[test]
-    fn invalid_schedules_are_refused_with_the_reason() {
-        for (text, why) in [
+    fn invalid_schedules_are_rejected_with_the_reason() {
+        for (text, reason) in [
             ("", "empty spec string"),
             ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),
             ("60 * * * *", "end of range (60) above maximum (59): 60"),
@@ -337,12 +337,12 @@ mod tests {
             ("@every soon", "failed to parse duration @every soon: time: invalid duration \"soon\""),
             ("@every 5", "failed to parse duration @every 5: time: missing unit in duration \"5\""),
         ] {
-            assert_eq!(Schedule::parse(text).err().as_deref(), Some(why), "{text}");
+            assert_eq!(Schedule::parse(text).err().as_deref(), Some(reason), "{text}");
         }
     }
 
     #[test]
-    fn zones_are_known_by_their_exact_names() {
+    fn time_zone_names_must_match_exactly() {
         assert!(time_zone("Etc/UTC").is_ok() && time_zone("Europe/Athens").is_ok());
         for name in ["europe/athens", "Local", "Mars/Olympus"] {
             assert_eq!(time_zone(name).err(), Some(format!("unknown time zone {name}")));

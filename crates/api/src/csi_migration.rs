@@ -79,7 +79,7 @@ fn csi_source(
         return Ok(Some(base(CINDER, &disk.volume_id, &disk.fs_type, disk.read_only)));
     }
     if let Some(disk) = &spec.gce_persistent_disk {
-        let handle = format!("projects/{UNSPECIFIED}/{}/disks/{}", gce_place(volume)?, disk.pd_name);
+        let handle = format!("projects/{UNSPECIFIED}/{}/disks/{}", gce_location(volume)?, disk.pd_name);
         let partition = disk.partition.filter(|number| *number != 0).map(|number| number.to_string());
         let source = base(GCE_DISK, &handle, &disk.fs_type, disk.read_only);
         let volume_attributes = attributes([("partition", partition.unwrap_or_default())]);
@@ -109,8 +109,8 @@ fn attributes<const N: usize>(pairs: [(&str, String); N]) -> Option<BTreeMap<Str
     Some(pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
-fn metadata<'a>(of: Option<&'a BTreeMap<String, String>>, key: &str) -> Option<&'a String> {
-    of?.get(key).filter(|value| !value.is_empty())
+fn non_empty_value<'a>(map: Option<&'a BTreeMap<String, String>>, key: &str) -> Option<&'a String> {
+    map?.get(key).filter(|value| !value.is_empty())
 }
 
 fn ebs_source(disk: &AWSElasticBlockStoreVolumeSource) -> Result<CSIPersistentVolumeSource, String> {
@@ -155,10 +155,10 @@ fn azure_file_source(
     spec: &PersistentVolumeSpec,
     share: &AzureFilePersistentVolumeSource,
 ) -> Result<CSIPersistentVolumeSource, String> {
-    let of_claim = || spec.claim_ref.as_ref().and_then(|claim| claim.namespace.clone());
-    let namespace = share.secret_namespace.clone().or_else(of_claim).filter(|namespace| !namespace.is_empty());
+    let claim_namespace = || spec.claim_ref.as_ref().and_then(|claim| claim.namespace.clone());
+    let namespace = share.secret_namespace.clone().or_else(claim_namespace).filter(|namespace| !namespace.is_empty());
     let namespace = namespace.ok_or("could not find a secret namespace in PersistentVolumeSource or ClaimRef")?;
-    let group = metadata(volume.metadata.annotations.as_ref(), RESOURCE_GROUP).map_or("", String::as_str);
+    let group = non_empty_value(volume.metadata.annotations.as_ref(), RESOURCE_GROUP).map_or("", String::as_str);
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let (account, share_name) = (storage_account(&share.secret_name), &share.share_name);
     Ok(CSIPersistentVolumeSource {
@@ -181,9 +181,9 @@ fn storage_account(secret: &str) -> &str {
 }
 
 /// Returns the zone or region of a disk, as its handle names it.
-fn gce_place(volume: &PersistentVolume) -> Result<String, String> {
+fn gce_location(volume: &PersistentVolume) -> Result<String, String> {
     let labels = volume.metadata.labels.as_ref();
-    let Some(zones) = ZONE_LABELS.iter().find_map(|label| metadata(labels, label)) else {
+    let Some(zones) = ZONE_LABELS.iter().find_map(|label| non_empty_value(labels, label)) else {
         return Ok(format!("zones/{UNSPECIFIED}"));
     };
     if !zones.contains(ZONE_SEPARATOR) {
@@ -202,13 +202,13 @@ fn gce_place(volume: &PersistentVolume) -> Result<String, String> {
 
 /// The removed plugin attached a disk to one node, whatever modes its volume had. The driver refuses other modes.
 fn gce_access_modes(modes: Vec<String>) -> Vec<String> {
-    let only_reads = !modes.is_empty() && modes.iter().all(|mode| mode == "ReadOnlyMany");
-    vec![if only_reads { "ReadOnlyMany" } else { "ReadWriteOnce" }.to_owned()]
+    let is_read_only = !modes.is_empty() && modes.iter().all(|mode| mode == "ReadOnlyMany");
+    vec![if is_read_only { "ReadOnlyMany" } else { "ReadWriteOnce" }.to_owned()]
 }
 
 fn portworx_secret(volume: &PersistentVolume) -> Option<SecretReference> {
     let annotations = volume.metadata.annotations.as_ref();
-    let [name, namespace] = PORTWORX_SECRET.map(|key| metadata(annotations, key).cloned());
+    let [name, namespace] = PORTWORX_SECRET.map(|key| non_empty_value(annotations, key).cloned());
     Some(SecretReference { name: Some(name?), namespace: Some(namespace?) })
 }
 
@@ -227,53 +227,53 @@ mod tests {
 
     #[test]
     fn drivers_get_the_handles_and_attributes_that_they_expect() {
-        let none = || json!({});
+        let empty = || json!({});
         let zone = |zone: &str| json!({"topology.kubernetes.io/zone": zone});
         let gce = || json!({"gcePersistentDisk": {"pdName": "d", "fsType": "ext4"}});
-        let gce_disk = |place: &str| {
-            let handle = format!("projects/UNSPECIFIED/{place}/disks/d");
+        let gce_disk = |location: &str| {
+            let handle = format!("projects/UNSPECIFIED/{location}/disks/d");
             json!({"driver": GCE_DISK, "volumeHandle": handle, "fsType": "ext4", "volumeAttributes": {"partition": ""}})
         };
         let secret = json!({"name": "px", "namespace": "ns"});
         for (labels, annotations, spec, expected) in [
-            (none(), none(), json!({"nfs": {"server": "s", "path": "/"}}), Value::Null),
-            (none(), none(), json!({"csi": {"driver": "d", "volumeHandle": "h"}}), Value::Null),
+            (empty(), empty(), json!({"nfs": {"server": "s", "path": "/"}}), Value::Null),
+            (empty(), empty(), json!({"csi": {"driver": "d", "volumeHandle": "h"}}), Value::Null),
             (
-                none(),
-                none(),
+                empty(),
+                empty(),
                 json!({"awsElasticBlockStore": {"volumeID": "aws://eu-1a/vol-1", "partition": 2, "readOnly": true}}),
                 json!({"driver": EBS, "volumeHandle": "vol-1", "readOnly": true,
                     "volumeAttributes": {"partition": "2"}}),
             ),
-            (none(), none(), gce(), gce_disk("zones/UNSPECIFIED")),
-            (zone("us-central1-a"), none(), gce(), gce_disk("zones/us-central1-a")),
-            (zone("us-central1-a__us-central1-b"), none(), gce(), gce_disk("regions/us-central1")),
+            (empty(), empty(), gce(), gce_disk("zones/UNSPECIFIED")),
+            (zone("us-central1-a"), empty(), gce(), gce_disk("zones/us-central1-a")),
+            (zone("us-central1-a__us-central1-b"), empty(), gce(), gce_disk("regions/us-central1")),
             (
-                none(),
-                none(),
+                empty(),
+                empty(),
                 json!({"azureDisk": {"diskName": "d", "diskURI": "/disks/d", "cachingMode": "None",
                     "kind": "managed"}}),
                 json!({"driver": AZURE_DISK, "volumeHandle": "/disks/d",
                     "volumeAttributes": {"kind": "Managed", "cachingmode": "None"}}),
             ),
             (
-                none(),
+                empty(),
                 json!({"kubernetes.io/azure-file-resource-group": "group"}),
                 json!({"azureFile": {"secretName": "azure-storage-account-a1-secret", "shareName": "s"},
                     "claimRef": {"namespace": "ns", "name": "c"}}),
                 json!({"driver": AZURE_FILE, "volumeHandle": "group#a1#s#v#ns", "volumeAttributes": {"sharename": "s"},
                     "nodeStageSecretRef": {"name": "azure-storage-account-a1-secret", "namespace": "ns"}}),
             ),
-            (none(), none(), json!({"cinder": {"volumeID": "c"}}), json!({"driver": CINDER, "volumeHandle": "c"})),
+            (empty(), empty(), json!({"cinder": {"volumeID": "c"}}), json!({"driver": CINDER, "volumeHandle": "c"})),
             (
-                none(),
-                none(),
+                empty(),
+                empty(),
                 json!({"vsphereVolume": {"volumePath": "[store] d.vmdk", "storagePolicyName": "gold"}}),
                 json!({"driver": VSPHERE, "volumeHandle": "[store] d.vmdk",
                     "volumeAttributes": {"storagepolicyname": "gold"}}),
             ),
             (
-                none(),
+                empty(),
                 json!({"openstorage.io/auth-secret-name": "px", "openstorage.io/auth-secret-namespace": "ns"}),
                 json!({"portworxVolume": {"volumeID": "p"}}),
                 json!({"driver": PORTWORX, "volumeHandle": "p", "controllerPublishSecretRef": secret,
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_that_no_driver_can_handle_are_refused() {
+    fn volumes_that_no_driver_can_handle_are_rejected() {
         let zones = json!({"topology.kubernetes.io/zone": "us-central1-a__europe-west1-b"});
         for (labels, spec, expected) in [
             (json!({}), json!({"awsElasticBlockStore": {"volumeID": "aws://a/b/vol-1"}}), "Invalid format"),
@@ -294,8 +294,8 @@ mod tests {
             (json!({}), json!({"azureFile": {"secretName": "s", "shareName": "s"}}), "secret namespace"),
             (zones, json!({"gcePersistentDisk": {"pdName": "d"}}), "several regions"),
         ] {
-            let refused = source(labels, json!({}), spec).expect_err("an error");
-            assert!(refused.contains(expected), "{refused}");
+            let error = source(labels, json!({}), spec).expect_err("an error");
+            assert!(error.contains(expected), "{error}");
         }
     }
 

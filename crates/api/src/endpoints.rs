@@ -86,8 +86,8 @@ pub struct Port {
 }
 
 /// Treats null as absent.
-fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
-    Option::deserialize(from).map(Option::unwrap_or_default)
+fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 impl Port {
@@ -137,7 +137,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn slices_are_read_with_and_without_what_may_be_absent() {
+    fn slices_are_parsed_with_and_without_optional_fields() {
         let slice: EndpointSlice = serde_json::from_value(json!({
             "addressType": "IPv4",
             "ports": [{"name": "a", "port": 1}, {"name": null, "protocol": "UDP", "port": 2}, {"name": "none", "port": null}],
@@ -154,10 +154,10 @@ mod tests {
             (Some(1), Some(2), None)
         );
         assert_eq!((slice.port("a", "UDP"), slice.port("b", "TCP")), (None, None));
-        let of = |e: &Endpoint| (e.address().map(|a| a.to_string()), e.is_ready(), e.is_serving_terminating());
-        let found: Vec<_> = slice.endpoints.iter().map(of).collect();
-        let wanted = [(Some("10.42.0.2"), true, false), (Some("10.42.0.3"), false, true), (None, true, false)];
-        assert_eq!(found, wanted.map(|(a, ready, serves)| (a.map(str::to_owned), ready, serves)));
+        let summarize = |e: &Endpoint| (e.address().map(|a| a.to_string()), e.is_ready(), e.is_serving_terminating());
+        let found: Vec<_> = slice.endpoints.iter().map(summarize).collect();
+        let expected = [(Some("10.42.0.2"), true, false), (Some("10.42.0.3"), false, true), (None, true, false)];
+        assert_eq!(found, expected.map(|(a, ready, serving)| (a.map(str::to_owned), ready, serving)));
         assert_eq!(
             serde_json::from_value::<EndpointSlice>(json!({"ports": null, "endpoints": null})).unwrap(),
             EndpointSlice::default()

@@ -43,11 +43,11 @@ impl FixedClock {
     pub fn new(at: jiff::Timestamp) -> Self {
         Self { start: Instant::now(), state: std::sync::Mutex::new((at, Duration::ZERO)) }
     }
-    /// Advances both clocks by `by`.
-    pub fn advance(&self, by: Duration) {
+    /// Advances both clocks by `duration`.
+    pub fn advance(&self, duration: Duration) {
         let mut s = self.state.lock().unwrap_or_else(|e| e.into_inner());
-        s.1 += by;
-        s.0 = s.0.saturating_add(jiff::SignedDuration::try_from(by).unwrap_or_default()).unwrap_or(s.0);
+        s.1 += duration;
+        s.0 = s.0.saturating_add(jiff::SignedDuration::try_from(duration).unwrap_or_default()).unwrap_or(s.0);
     }
 }
 

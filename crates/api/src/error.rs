@@ -159,26 +159,26 @@ impl Status {
         Self::for_object(Reason::AlreadyExists, group, resource, name, m)
     }
     /// Creates a 409 for a failed guard.
-    pub fn conflict(group: &str, resource: &str, name: &str, why: &str) -> Self {
-        let m = format!("Operation cannot be fulfilled on {} \"{name}\": {why}", group_resource(group, resource));
+    pub fn conflict(group: &str, resource: &str, name: &str, cause: &str) -> Self {
+        let m = format!("Operation cannot be fulfilled on {} \"{name}\": {cause}", group_resource(group, resource));
         Self::for_object(Reason::Conflict, group, resource, name, m)
     }
     /// Creates a 403 for an object.
-    pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
+    pub fn forbidden(group: &str, resource: &str, name: &str, cause: &str) -> Self {
         let m = if name.is_empty() {
-            format!("{} is forbidden: {why}", group_resource(group, resource))
+            format!("{} is forbidden: {cause}", group_resource(group, resource))
         } else {
-            format!("{} \"{name}\" is forbidden: {why}", group_resource(group, resource))
+            format!("{} \"{name}\" is forbidden: {cause}", group_resource(group, resource))
         };
         Self::for_object(Reason::Forbidden, group, resource, name, m)
     }
     /// Creates a 422 with causes. `kind` is the Kind, as in `Pod "x" is invalid: ...`. The message contains
     /// each cause once.
     pub fn invalid(group: &str, kind: &str, name: &str, causes: Vec<Cause>) -> Self {
-        let mut told = HashSet::new();
+        let mut seen = HashSet::new();
         let list: Vec<String> = causes
             .iter()
-            .filter(|cause| told.insert((&cause.field, &cause.message)))
+            .filter(|cause| seen.insert((&cause.field, &cause.message)))
             .map(|c| if c.field.is_empty() { c.message.clone() } else { format!("{}: {}", c.field, c.message) })
             .collect();
         let text = if list.len() == 1 { list[0].clone() } else { format!("[{}]", list.join(", ")) };
@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_tells_equal_causes_once() {
+    fn duplicate_causes_appear_once_in_the_message() {
         let cause = |field: &str| Cause { field: field.into(), message: "Required value".into(), ..Cause::default() };
         let status = Status::invalid("", "Pod", "x", vec![cause("a"), cause("b"), cause("a")]);
         assert_eq!(status.message, "Pod \"x\" is invalid: [a: Required value, b: Required value]");

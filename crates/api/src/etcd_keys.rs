@@ -52,8 +52,8 @@ pub fn parse(key: &str) -> Option<EtcdKey<'_>> {
     let path = key.strip_prefix(ROOT)?;
     let (first, rest) = path.split_once('/')?;
     let second = rest.split_once('/');
-    let two = second.and_then(|(second, object)| Some((path.get(..first.len() + 1 + second.len())?, object)));
-    for (path, object) in [Some((first, rest)), two].into_iter().flatten() {
+    let two_segments = second.and_then(|(second, object)| Some((path.get(..first.len() + 1 + second.len())?, object)));
+    for (path, object) in [Some((first, rest)), two_segments].into_iter().flatten() {
         if let Some(def) = BY_PATH.get(path) {
             return Some(EtcdKey { group: &def.group, plural: &def.plural, object });
         }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_those_of_kube_apiserver() {
+    fn keys_match_kube_apiserver() {
         // From Kubernetes' own test of its keys, test/integration/etcd/data.go.
         let cases = [
             ("", "pods", "default/a", "/registry/pods/default/a"),

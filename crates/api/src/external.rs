@@ -53,28 +53,28 @@ impl<T> std::fmt::Debug for ExpiringCache<T> {
 
 impl<T: Clone> ExpiringCache<T> {
     /// Returns the answer, if it is valid at `now` (seconds).
-    pub fn get(&self, question: &[u8], now: i64) -> Option<T> {
-        let kept = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        kept.get(&key_hash(question)).filter(|a| a.expires_at > now).map(|a| a.value.clone())
+    pub fn get(&self, key: &[u8], now: i64) -> Option<T> {
+        let entries = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        entries.get(&key_hash(key)).filter(|entry| entry.expires_at > now).map(|entry| entry.value.clone())
     }
 
     /// Caches an answer for this number of seconds, at least one: it has to be present when the decision is
     /// repeated.
-    pub fn insert(&self, question: &[u8], word: T, now: i64, seconds: i64) {
-        let until = now.saturating_add(seconds.max(1));
-        let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() >= MAX_ENTRIES {
-            kept.retain(|_, a| a.expires_at > now);
-            if kept.len() >= MAX_ENTRIES {
-                kept.clear();
+    pub fn insert(&self, key: &[u8], value: T, now: i64, seconds: i64) {
+        let expires_at = now.saturating_add(seconds.max(1));
+        let mut entries = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if entries.len() >= MAX_ENTRIES {
+            entries.retain(|_, entry| entry.expires_at > now);
+            if entries.len() >= MAX_ENTRIES {
+                entries.clear();
             }
         }
-        kept.insert(key_hash(question), CacheEntry { expires_at: until, value: word });
+        entries.insert(key_hash(key), CacheEntry { expires_at, value });
     }
 }
 
-fn key_hash(question: &[u8]) -> [u8; 32] {
-    Sha256::digest(question).into()
+fn key_hash(key: &[u8]) -> [u8; 32] {
+    Sha256::digest(key).into()
 }
 
 #[cfg(test)]
@@ -82,15 +82,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_hold_until_their_time_and_take_bounded_memory() {
-        let answers = ExpiringCache::default();
-        answers.insert(b"a", 1, 100, 30);
-        answers.insert(b"b", 2, 100, 0);
-        assert_eq!([answers.get(b"a", 129), answers.get(b"a", 130), answers.get(b"c", 100)], [Some(1), None, None]);
-        assert_eq!([answers.get(b"b", 100), answers.get(b"b", 101)], [Some(2), None], "long enough to be read");
+    fn entries_expire_and_their_number_is_bounded() {
+        let cache = ExpiringCache::default();
+        cache.insert(b"a", 1, 100, 30);
+        cache.insert(b"b", 2, 100, 0);
+        assert_eq!([cache.get(b"a", 129), cache.get(b"a", 130), cache.get(b"c", 100)], [Some(1), None, None]);
+        assert_eq!([cache.get(b"b", 100), cache.get(b"b", 101)], [Some(2), None], "long enough to be read");
         for i in 0..3 * MAX_ENTRIES {
-            answers.insert(&i.to_be_bytes(), 3, 100, 30);
+            cache.insert(&i.to_be_bytes(), 3, 100, 30);
         }
-        assert!(answers.0.read().expect("lock").len() <= MAX_ENTRIES);
+        assert!(cache.0.read().expect("lock").len() <= MAX_ENTRIES);
     }
 }

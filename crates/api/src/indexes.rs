@@ -37,11 +37,11 @@ impl Indexes {
             }
             let start = number(limits[0], completions)?;
             if let Some(previous) = last.filter(|l| *l >= start) {
-                return Err(disorder(previous, start));
+                return Err(order_error(previous, start));
             }
             let end = limits.get(1).map_or(Ok(start), |l| number(l, completions))?;
             if limits.len() == 2 && start >= end {
-                return Err(disorder(start, end));
+                return Err(order_error(start, end));
             }
             last = Some(end);
             set.push(u32::try_from(start).unwrap_or(u32::MAX), u32::try_from(end).unwrap_or(u32::MAX));
@@ -52,7 +52,7 @@ impl Indexes {
     /// Appends an interval that begins after all others, or merges it with the last one.
     fn push(&mut self, first: u32, last: u32) {
         match self.0.last_mut() {
-            Some(before) if first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
+            Some(previous) if first <= previous.1.saturating_add(1) => previous.1 = previous.1.max(last),
             _ => self.0.push((first, last)),
         }
     }
@@ -104,8 +104,8 @@ impl Indexes {
         let mut missing = Vec::new();
         let mut candidate = 0;
         for (first, last) in self.0.iter().copied().chain([(completions, completions)]) {
-            let room = count - missing.len();
-            missing.extend((candidate..first.min(completions)).take(room));
+            let remaining = count - missing.len();
+            missing.extend((candidate..first.min(completions)).take(remaining));
             candidate = candidate.max(last.saturating_add(1));
         }
         missing
@@ -142,7 +142,7 @@ fn number(text: &str, completions: i64) -> Result<i64, String> {
     if n >= completions { Err(format!("too large index: {text:?}")) } else { Ok(n) }
 }
 
-fn disorder(previous: i64, current: i64) -> String {
+fn order_error(previous: i64, current: i64) -> String {
     format!("non-increasing order, previous: {previous}, current: {current}")
 }
 
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_those_of_kubernetes_both_ways() {
+    fn text_round_trips_in_the_kubernetes_format() {
         for text in ["", "0", "1,3-5,7", "0,1", "3,4,6,7", "0-2,9"] {
             assert_eq!(Indexes::parse_stored(text, 10).to_string(), text);
             assert_eq!(Indexes::parse(text, 10).map(|i| i.to_string()).as_deref(), Ok(text));
@@ -161,8 +161,8 @@ mod tests {
     }
 
     #[test]
-    fn invalid_lists_are_refused_with_the_reason() {
-        for (text, why) in [
+    fn invalid_lists_are_rejected_with_the_reason() {
+        for (text, message) in [
             (
                 "1-2-3",
                 "the fragment \"1-2-3\" violates the requirement that an index interval can have at most two parts separated by '-'",
@@ -173,12 +173,12 @@ mod tests {
             ("3,2", "non-increasing order, previous: 3, current: 2"),
             ("3-3", "non-increasing order, previous: 3, current: 3"),
         ] {
-            assert_eq!(Indexes::parse(text, 5).err().as_deref(), Some(why));
+            assert_eq!(Indexes::parse(text, 5).err().as_deref(), Some(message));
         }
     }
 
     #[test]
-    fn sets_are_joined_cut_counted_and_searched() {
+    fn union_intersection_and_lookups() {
         let set: Indexes = [7, 1, 0, 4].into_iter().collect();
         let other = Indexes::parse_stored("2,3,7-9", 20);
         assert_eq!(set.union(&other).to_string(), "0-4,7-9");

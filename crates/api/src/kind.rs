@@ -167,19 +167,19 @@ pub enum Cell {
 
 impl Cell {
     /// Returns the cell of one object.
-    pub fn read(&self, view: &CellInput<'_>) -> CellValue {
+    pub fn read(&self, input: &CellInput<'_>) -> CellValue {
         let value = match self {
-            Self::Age => return CellValue::age(view.metadata.creation_timestamp),
-            Self::ComputedWithAge(compute) => return compute(view),
-            Self::Custom(compute) => return compute(view),
-            Self::Name => view.metadata.name.as_str().into(),
-            Self::Created => time::from_epoch_seconds(view.metadata.creation_timestamp).into(),
-            Self::Path { path, missing } => match tree::at(view.obj, path) {
+            Self::Age => return CellValue::age(input.metadata.creation_timestamp),
+            Self::ComputedWithAge(compute) => return compute(input),
+            Self::Custom(compute) => return compute(input),
+            Self::Name => input.metadata.name.as_str().into(),
+            Self::Created => time::from_epoch_seconds(input.metadata.creation_timestamp).into(),
+            Self::Path { path, missing } => match tree::at(input.obj, path) {
                 None | Some(Value::Null) => missing.clone(),
                 Some(Value::String(s)) if s.is_empty() => missing.clone(),
                 Some(found) => found.clone(),
             },
-            Self::Computed(compute) => compute(view),
+            Self::Computed(compute) => compute(input),
         };
         CellValue::Fixed(value)
     }
@@ -226,8 +226,8 @@ pub struct SelectableField {
 impl SelectableField {
     /// Reads the field from the stored object.
     pub fn value(&self, obj: &Value) -> SmolStr {
-        let at = |path: &SmolStr| tree::at(obj, path).filter(|v| !tree::is_unset(Some(v)));
-        match at(&self.source).or_else(|| self.fallback.as_ref().and_then(at)) {
+        let lookup = |path: &SmolStr| tree::at(obj, path).filter(|v| !tree::is_unset(Some(v)));
+        match lookup(&self.source).or_else(|| self.fallback.as_ref().and_then(lookup)) {
             None => self.missing.clone(),
             Some(Value::String(s)) => SmolStr::new(s),
             Some(other) => smol_str::format_smolstr!("{other}"),
@@ -431,9 +431,9 @@ pub trait Strategy: Send + Sync + 'static {
     /// but metadata and status.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new != old };
-        let desired = |key: &str| key != "metadata" && key != "status";
-        let count = |m: &serde_json::Map<String, Value>| m.keys().filter(|k| desired(k)).count();
-        count(new) != count(old) || new.iter().any(|(k, v)| desired(k) && old.get(k) != Some(v))
+        let is_desired_state = |key: &str| key != "metadata" && key != "status";
+        let count = |m: &serde_json::Map<String, Value>| m.keys().filter(|k| is_desired_state(k)).count();
+        count(new) != count(old) || new.iter().any(|(k, v)| is_desired_state(k) && old.get(k) != Some(v))
     }
     /// True when the kind has generations. By default these are the kinds with a status subresource (and a
     /// spec).
@@ -482,8 +482,8 @@ pub trait Strategy: Send + Sync + 'static {
     /// Returns the object's usage for its namespace's quotas, except for the count of all objects of the kind.
     fn usage(&self, def: &KindDef, _obj: &Value) -> ResourceList {
         // The legacy counts, with the plain name, exist only for the core group.
-        let plain = def.group.is_empty().then(|| (def.plural.clone(), Quantity::from_int(1)));
-        plain.into_iter().collect()
+        let legacy_count = def.group.is_empty().then(|| (def.plural.clone(), Quantity::from_int(1)));
+        legacy_count.into_iter().collect()
     }
     /// True when an object's usage depends on its content, not only on its existence.
     fn usage_varies(&self) -> bool {
@@ -502,8 +502,8 @@ pub trait Strategy: Send + Sync + 'static {
         None
     }
     /// Returns the cells of a Table row, one per column of the row's [`KindDef::columns`].
-    fn cells(&self, def: &KindDef, obj: &Value, head: &ObjectMeta) -> Vec<CellValue> {
-        crate::kind::column_cells(def, obj, head)
+    fn cells(&self, def: &KindDef, obj: &Value, metadata: &ObjectMeta) -> Vec<CellValue> {
+        crate::kind::column_cells(def, obj, metadata)
     }
     /// Checks a deletion immediately before the commit, on the newest object.
     ///
@@ -526,7 +526,7 @@ pub struct DefaultStrategy;
 impl Strategy for DefaultStrategy {}
 
 /// Returns the cells of a row, column by column.
-pub fn column_cells(def: &KindDef, obj: &Value, head: &ObjectMeta) -> Vec<CellValue> {
-    let view = CellInput { obj, metadata: head };
-    def.columns.iter().map(|c| c.cell.read(&view)).collect()
+pub fn column_cells(def: &KindDef, obj: &Value, metadata: &ObjectMeta) -> Vec<CellValue> {
+    let input = CellInput { obj, metadata };
+    def.columns.iter().map(|c| c.cell.read(&input)).collect()
 }

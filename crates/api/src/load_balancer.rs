@@ -35,20 +35,20 @@ impl AddressRange {
     /// # Errors
     /// A message of one line.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text}: must be like 192.168.1.240-192.168.1.250 or 192.168.1.240/28");
+        let invalid = || format!("{text}: must be like 192.168.1.240-192.168.1.250 or 192.168.1.240/28");
         let (first, last) = match (text.split_once('-'), text.parse::<IpNet>()) {
             (Some((first, last)), _) => {
-                (first.trim().parse().map_err(|_| wrong())?, last.trim().parse().map_err(|_| wrong())?)
+                (first.trim().parse().map_err(|_| invalid())?, last.trim().parse().map_err(|_| invalid())?)
             }
             (None, Ok(IpNet::V4(net))) if net.prefix_len() < 31 => {
-                let inner = |address: Ipv4Addr, by: i32| u32::from(address).saturating_add_signed(by);
-                let (first, last) = (inner(net.network(), 1), inner(net.broadcast(), -1));
+                let shift = |address: Ipv4Addr, offset: i32| u32::from(address).saturating_add_signed(offset);
+                let (first, last) = (shift(net.network(), 1), shift(net.broadcast(), -1));
                 (Ipv4Addr::from(first).into(), Ipv4Addr::from(last).into())
             }
             (None, Ok(net)) => (net.network(), net.broadcast()),
             (None, Err(_)) => {
-                let only: IpAddr = text.parse().map_err(|_| wrong())?;
-                (only, only)
+                let single: IpAddr = text.parse().map_err(|_| invalid())?;
+                (single, single)
             }
         };
         if first.is_ipv4() != last.is_ipv4() || first > last {
@@ -94,10 +94,10 @@ impl Pools {
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut pools, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, text) in data {
-            let words = text.split([',', '\n']).map(str::trim).filter(|w| !w.is_empty() && !w.starts_with('#'));
+            let entries = text.split([',', '\n']).map(str::trim).filter(|w| !w.is_empty() && !w.starts_with('#'));
             let mut ranges = Vec::new();
-            for word in words {
-                match AddressRange::parse(word) {
+            for entry in entries {
+                match AddressRange::parse(entry) {
                     Ok(range) => ranges.push(range),
                     Err(problem) => problems.push(format!("pool {name}: {problem}")),
                 }
@@ -131,26 +131,26 @@ impl Pools {
 mod tests {
     use super::*;
 
-    fn all(text: &str) -> Vec<String> {
+    fn first_addresses(text: &str) -> Vec<String> {
         AddressRange::parse(text).unwrap().addresses().take(20).map(|a| a.to_string()).collect()
     }
 
     #[test]
     fn ranges_networks_and_single_addresses_are_read() {
-        assert_eq!(all("192.168.1.9 - 192.168.1.11"), ["192.168.1.9", "192.168.1.10", "192.168.1.11"]);
-        assert_eq!(all("192.168.1.252/30"), ["192.168.1.253", "192.168.1.254"], "255 is the link's own");
-        assert_eq!(all("192.168.1.4/31").len(), 2);
-        assert_eq!(all("192.168.1.7"), ["192.168.1.7"]);
-        assert_eq!(all("fd00::fe-fd00::101"), ["fd00::fe", "fd00::ff", "fd00::100", "fd00::101"]);
-        assert_eq!(all("::1:0/127"), ["::1:0", "::1:1"], "a small number is an IPv6 address all the same");
-        assert_eq!(all("fd00::/64").len(), 20, "however many there are");
-        for wrong in ["", "192.168.1", "192.168.1.9-fd00::1", "10.0.0.9-10.0.0.8", "127.0.0.1", "224.0.0.0/24"] {
-            assert!(AddressRange::parse(wrong).is_err(), "{wrong}");
+        assert_eq!(first_addresses("192.168.1.9 - 192.168.1.11"), ["192.168.1.9", "192.168.1.10", "192.168.1.11"]);
+        assert_eq!(first_addresses("192.168.1.252/30"), ["192.168.1.253", "192.168.1.254"], "255 is the link's own");
+        assert_eq!(first_addresses("192.168.1.4/31").len(), 2);
+        assert_eq!(first_addresses("192.168.1.7"), ["192.168.1.7"]);
+        assert_eq!(first_addresses("fd00::fe-fd00::101"), ["fd00::fe", "fd00::ff", "fd00::100", "fd00::101"]);
+        assert_eq!(first_addresses("::1:0/127"), ["::1:0", "::1:1"], "a small number is an IPv6 address all the same");
+        assert_eq!(first_addresses("fd00::/64").len(), 20, "however many there are");
+        for invalid in ["", "192.168.1", "192.168.1.9-fd00::1", "10.0.0.9-10.0.0.8", "127.0.0.1", "224.0.0.0/24"] {
+            assert!(AddressRange::parse(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_pool_is_found_by_its_name_or_is_the_default_one() {
+    fn pool_is_found_by_name_or_falls_back_to_the_default() {
         let data = |keys: &[(&str, &str)]| keys.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
         let (pools, problems) = Pools::parse(&data(&[("dmz", "10.0.9.1, nonsense"), ("lan", "10.0.1.1\n10.0.2.0/30")]));
         assert_eq!(problems.len(), 1, "{problems:?}");

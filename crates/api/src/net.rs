@@ -50,8 +50,8 @@ impl IpFamily {
     }
 
     /// Returns the family with this name.
-    pub fn from_name(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|f| f.as_str() == word)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|f| f.as_str() == name)
     }
 
     /// Returns the other family.
@@ -79,8 +79,8 @@ impl ClusterCidrs {
     }
 
     /// Returns the address at this offset of each range, counted from the network address.
-    pub fn addresses_at(self, place: u32) -> impl Iterator<Item = IpAddr> {
-        self.ranges().map(move |range| address_at(range, place))
+    pub fn addresses_at(self, offset: u32) -> impl Iterator<Item = IpAddr> {
+        self.ranges().map(move |range| address_at(range, offset))
     }
 
     /// Returns the range of one family.
@@ -90,10 +90,10 @@ impl ClusterCidrs {
 }
 
 /// Returns the address at this offset of a range, counted from the network address.
-pub fn address_at(range: IpNet, place: u32) -> IpAddr {
+pub fn address_at(range: IpNet, offset: u32) -> IpAddr {
     match range {
-        IpNet::V4(net) => Ipv4Addr::from(u32::from(net.network()).saturating_add(place)).into(),
-        IpNet::V6(net) => Ipv6Addr::from(u128::from(net.network()).saturating_add(place.into())).into(),
+        IpNet::V4(net) => Ipv4Addr::from(u32::from(net.network()).saturating_add(offset)).into(),
+        IpNet::V6(net) => Ipv6Addr::from(u128::from(net.network()).saturating_add(offset.into())).into(),
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stack_is_one_range_or_one_of_each_family() {
+    fn cidrs_are_one_ipv4_range_and_an_optional_ipv6_range() {
         for text in ["10.42.0.0/16", "10.42.0.0/16,fd42::/56"] {
             assert_eq!(text.parse::<ClusterCidrs>().map(|s| s.to_string()).as_deref(), Ok(text));
         }

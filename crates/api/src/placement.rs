@@ -9,12 +9,12 @@ pub const NO_EXECUTE: &str = "NoExecute";
 
 /// True when the toleration matches the taint.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let effect = toleration.effect.as_deref().filter(|e| !e.is_empty()).is_none_or(|e| e == taint.effect);
+    let effect_matches = toleration.effect.as_deref().filter(|e| !e.is_empty()).is_none_or(|e| e == taint.effect);
     let key = toleration.key.as_deref().filter(|k| !k.is_empty());
     let exists = toleration.operator.as_deref() == Some("Exists");
-    let value =
+    let value_matches =
         || exists || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
-    effect && key.map_or(exists, |k| k == taint.key && value())
+    effect_matches && key.map_or(exists, |k| k == taint.key && value())
 }
 
 /// Returns the first taint with one of these effects that no toleration matches.
@@ -59,16 +59,16 @@ fn matches_requirement(requirement: &NodeSelectorRequirement, value: Option<&str
     let values = requirement.values.as_deref().unwrap_or_default();
     let listed = value.is_some_and(|v| values.iter().any(|w| w == v));
     let compare = |test: fn(i64, i64) -> bool| {
-        let want = values.first().and_then(|w| w.parse().ok());
-        matches!((value.and_then(|v| v.parse().ok()), want), (Some(have), Some(want)) if test(have, want))
+        let bound = values.first().and_then(|w| w.parse().ok());
+        matches!((value.and_then(|v| v.parse().ok()), bound), (Some(actual), Some(bound)) if test(actual, bound))
     };
     match requirement.operator.as_str() {
         "In" => listed,
         "NotIn" => !listed,
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
-        "Gt" => compare(|have, want| have > want),
-        "Lt" => compare(|have, want| have < want),
+        "Gt" => compare(|actual, bound| actual > bound),
+        "Lt" => compare(|actual, bound| actual < bound),
         _ => false,
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerations_cover_by_key_value_and_effect() {
+    fn tolerations_match_by_key_value_and_effect() {
         let taint = |effect: &str| Taint {
             key: "k".into(),
             value: Some("v".into()),
@@ -91,7 +91,7 @@ mod tests {
             ..Taint::default()
         };
         let taints = [taint(NO_SCHEDULE), taint(NO_EXECUTE)];
-        let left = |tolerations: serde_json::Value| {
+        let untolerated = |tolerations: serde_json::Value| {
             let spec = spec(json!({"containers": [], "tolerations": tolerations}));
             let found = find_untolerated_taint(
                 &taints,
@@ -100,14 +100,14 @@ mod tests {
             );
             found.map(|t| t.effect.clone())
         };
-        assert_eq!(left(json!([])).as_deref(), Some(NO_SCHEDULE));
-        assert_eq!(left(json!([{"operator": "Exists"}])), None);
-        assert_eq!(left(json!([{"key": "k", "value": "v"}])), None);
+        assert_eq!(untolerated(json!([])).as_deref(), Some(NO_SCHEDULE));
+        assert_eq!(untolerated(json!([{"operator": "Exists"}])), None);
+        assert_eq!(untolerated(json!([{"key": "k", "value": "v"}])), None);
         assert_eq!(
-            left(json!([{"key": "k", "operator": "Exists", "effect": "NoSchedule"}])).as_deref(),
+            untolerated(json!([{"key": "k", "operator": "Exists", "effect": "NoSchedule"}])).as_deref(),
             Some(NO_EXECUTE)
         );
-        assert_eq!(left(json!([{"key": "k", "value": "w"}])).as_deref(), Some(NO_SCHEDULE));
+        assert_eq!(untolerated(json!([{"key": "k", "value": "w"}])).as_deref(), Some(NO_SCHEDULE));
         assert_eq!(find_untolerated_taint(&taints, &[], &["PreferNoSchedule"]), None);
     }
 

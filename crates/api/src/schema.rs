@@ -283,8 +283,8 @@ pub fn all() -> &'static [Definition] {
 
 /// Returns the built-in definition of this kind.
 pub fn find_kind(group: &str, version: &str, kind: &str) -> Option<&'static Definition> {
-    let is = |gvk: &GroupVersionKind| gvk.kind == kind && gvk.version == version && gvk.group == group;
-    all().iter().find(|d| d.gvk.as_ref().is_some_and(is))
+    let matches_gvk = |gvk: &GroupVersionKind| gvk.kind == kind && gvk.version == version && gvk.group == group;
+    all().iter().find(|d| d.gvk.as_ref().is_some_and(matches_gvk))
 }
 
 /// Returns the type for a word in the notation of the built-in table.
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn atomic_values_are_known() {
+    fn atomicity_matches_kubernetes() {
         let selector = node("io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector").unwrap();
         assert!(selector.is_atomic());
         let meta = node("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").unwrap();
@@ -336,7 +336,7 @@ mod tests {
         assert!(!volume.member("claimRef").unwrap().is_atomic(), "whoever binds a volume completes the reference");
         let event = node("io.k8s.api.core.v1.Event").unwrap();
         assert!(event.member("involvedObject").unwrap().is_atomic());
-        let claims = node("io.k8s.api.core.v1.PodSpec").unwrap();
-        assert!(claims.member("volumes").unwrap().rules().patch.retain_keys);
+        let pod_spec = node("io.k8s.api.core.v1.PodSpec").unwrap();
+        assert!(pod_spec.member("volumes").unwrap().rules().patch.retain_keys);
     }
 }

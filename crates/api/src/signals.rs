@@ -81,7 +81,7 @@ mod tests {
     use super::runtime_number;
 
     #[test]
-    fn numbers_are_those_of_the_interface() {
+    fn numbers_match_the_cri() {
         for (signal, number) in
             [("SIGABRT", 1), ("SIGTERM", 23), ("SIGRTMIN", 35), ("SIGRTMAX-14", 51), ("SIGRTMAX", 65)]
         {

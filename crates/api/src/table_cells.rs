@@ -74,14 +74,14 @@ impl EncodedCells {
 
     /// Appends the list with the ages at a time.
     pub fn write(&self, now: Timestamp, out: &mut Vec<u8>) {
-        let mut from = 0;
-        for (at, since) in &self.ages {
-            out.extend_from_slice(&self.text.as_bytes()[from..*at]);
+        let mut start = 0;
+        for (offset, since) in &self.ages {
+            out.extend_from_slice(&self.text.as_bytes()[start..*offset]);
             // An age needs no escapes.
             out.extend_from_slice(time::age(now, *since).as_bytes());
-            from = *at;
+            start = *offset;
         }
-        out.extend_from_slice(&self.text.as_bytes()[from..]);
+        out.extend_from_slice(&self.text.as_bytes()[start..]);
     }
 }
 
@@ -126,7 +126,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_row_written_down_says_what_its_cells_say_at_any_time() {
+    fn encoded_row_equals_its_cells_at_any_time() {
         let row = [
             CellValue::Fixed(json!("a \"b\"")),
             CellValue::age(100),
@@ -139,12 +139,12 @@ mod tests {
             let now = Timestamp::from_second(second).expect("a time");
             let mut out = Vec::new();
             cells.write(now, &mut out);
-            let said: Value = serde_json::from_slice(&out).expect("JSON");
-            assert_eq!(said, json!(["a \"b\"", ages[0], format!("3 \"({} ago)", ages[1]), 7, "<unknown>"]));
-            assert_eq!(said, row.iter().map(|c| c.value_at(now)).collect::<Value>());
+            let decoded: Value = serde_json::from_slice(&out).expect("JSON");
+            assert_eq!(decoded, json!(["a \"b\"", ages[0], format!("3 \"({} ago)", ages[1]), 7, "<unknown>"]));
+            assert_eq!(decoded, row.iter().map(|c| c.value_at(now)).collect::<Value>());
         }
-        let mut none = Vec::new();
-        EncodedCells::new(&[]).write(Timestamp::UNIX_EPOCH, &mut none);
-        assert_eq!(none, b"[]");
+        let mut empty = Vec::new();
+        EncodedCells::new(&[]).write(Timestamp::UNIX_EPOCH, &mut empty);
+        assert_eq!(empty, b"[]");
     }
 }

@@ -24,7 +24,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_template_of_an_older_release_equals_the_one_stored_today() {
+    fn old_and_current_forms_of_a_template_normalize_to_the_same_value() {
         let container = json!({"name": "c", "image": "i:1", "env": [{"name": "E", "value": ""}], "tty": false});
         let mut old = json!({"spec": {"hostNetwork": false, "containers": [container]}});
         let mut new = json!({"metadata": {}, "spec": {"containers": [

@@ -131,8 +131,8 @@ pub fn copy(obj: &mut Value, from: &Value, key: &str) {
     };
     match map.get_mut(key) {
         // Comparing costs less than copying, and most copies restore what did not change.
-        Some(held) if *held == *value => {}
-        Some(held) => *held = value.clone(),
+        Some(current) if *current == *value => {}
+        Some(current) => *current = value.clone(),
         None => drop(map.insert(key.to_owned(), value.clone())),
     }
 }
@@ -162,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn pointers_lead_where_those_of_serde_json_do() {
+    fn pointer_agrees_with_serde_json() {
         let tree = json!({"a": {"b": [1, {"c": 2}], "": 3, "d/e": 4, "f~g": 5, "0": 6}, "": {"": 7}, "h": "text"});
         let pointers = ["", "/", "//", "a", "/a", "/a/", "/a/b", "/a/b/1/c", "/a/b/01/c", "/a/b/+1", "/a/b/2"];
         let more = ["/a/0", "/a/d~1e", "/a/f~0g", "/a/d/e", "/h/0", "/x/y", "/a/b/", "/a/b/x"];
-        for at in pointers.into_iter().chain(more) {
-            assert_eq!(pointer(&tree, at), tree.pointer(at), "{at:?}");
+        for path in pointers.into_iter().chain(more) {
+            assert_eq!(pointer(&tree, path), tree.pointer(path), "{path:?}");
         }
     }
 

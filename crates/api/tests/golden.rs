@@ -48,7 +48,7 @@ struct Case {
 const CREATED: &str = "2026-01-01T00:00:00Z";
 const NOW: &str = "2026-01-01T01:00:00Z";
 
-fn read<F: serde::de::DeserializeOwned>(directory: &str) -> Vec<F> {
+fn read_files<F: serde::de::DeserializeOwned>(directory: &str) -> Vec<F> {
     let directory = Path::new("tests").join(directory);
     let mut paths: Vec<_> =
         std::fs::read_dir(directory).expect("the directory").map(|entry| entry.expect("an entry").path()).collect();
@@ -101,11 +101,11 @@ fn create(def: &KindDef, version: &ServedVersion, media: BodyType, bytes: &[u8])
 
 /// Removes empty lists, since protobuf does not distinguish them from absent ones.
 fn without_empty_lists(tree: &Value) -> Value {
-    let full = |v: &Value| !v.as_array().is_some_and(Vec::is_empty);
+    let is_kept = |v: &Value| !v.as_array().is_some_and(Vec::is_empty);
     match tree {
         Value::Array(items) => items.iter().map(without_empty_lists).collect(),
         Value::Object(map) => {
-            map.iter().filter(|(_, v)| full(v)).map(|(k, v)| (k.clone(), without_empty_lists(v))).collect()
+            map.iter().filter(|(_, v)| is_kept(v)).map(|(k, v)| (k.clone(), without_empty_lists(v))).collect()
         }
         other => other.clone(),
     }
@@ -116,48 +116,48 @@ fn through_protobuf(def: &KindDef, version: &ServedVersion, tree: &Value) -> Res
     let complete = codec::served_tree(def, version, tree.clone());
     let bytes =
         codec::to_protobuf(complete.to_string().as_bytes()).map_err(|e| e.to_string())?.ok_or("there is no message")?;
-    let back = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict)
+    let decoded = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict)
         .map_err(|status| status.message)?;
-    if back.tree == without_empty_lists(tree) { Ok(()) } else { Err(format!("came back as {}", back.tree)) }
+    if decoded.tree == without_empty_lists(tree) { Ok(()) } else { Err(format!("came back as {}", decoded.tree)) }
 }
 
 #[test]
 fn every_served_kind_has_its_files() {
-    let golden: Vec<Golden> = read("golden");
-    let cases: Vec<Cases> = read("cases");
-    let facts = include_str!("data/resources.txt");
+    let golden: Vec<Golden> = read_files("golden");
+    let cases: Vec<Cases> = read_files("cases");
+    let discovery_rows = include_str!("data/resources.txt");
     let mut missing = Vec::new();
     for def in served() {
         let name = format!("{}.{}", def.plural, def.group);
         let mut files = golden.iter().filter(|g| g.group == def.group && g.plural == def.plural);
-        let (file, more) = (files.next(), files.next());
-        if more.is_some() {
+        let (file, duplicate) = (files.next(), files.next());
+        if duplicate.is_some() {
             missing.push(format!("{name} has two golden files"));
         }
-        let shown = file.is_some_and(|g| !g.rows.is_empty()) || !has_verb(def, "get");
+        let has_table_row = file.is_some_and(|g| !g.rows.is_empty()) || !has_verb(def, "get");
         let versions = file.map_or(0, |g| {
-            let spoken = |d: &Defaulted| d.version.clone().unwrap_or_else(|| def.served[0].version.to_string());
-            def.served.iter().filter(|s| g.defaulted.iter().any(|d| spoken(d) == s.version)).count()
+            let version_of = |d: &Defaulted| d.version.clone().unwrap_or_else(|| def.served[0].version.to_string());
+            def.served.iter().filter(|s| g.defaulted.iter().any(|d| version_of(d) == s.version)).count()
         });
-        let refused = cases
+        let has_invalid_case = cases
             .iter()
             .any(|c| c.group == def.group && c.plural == def.plural && c.cases.iter().any(|c| !c.expect.is_empty()));
-        let own_rules = !KINDS_WITHOUT_VALIDATION.contains(&def.kind.as_str());
-        for (there, what) in [
+        let has_validation = !KINDS_WITHOUT_VALIDATION.contains(&def.kind.as_str());
+        for (is_present, message) in [
             (file.is_some(), "no golden file"),
-            (shown, "no row of a table"),
+            (has_table_row, "no row of a table"),
             (versions == def.served.len() || !has_verb(def, "create"), "no defaulted object of a version"),
-            (refused || !own_rules, "no case that is refused"),
-            (facts.contains(&format!(" {} {} ", def.plural, def.kind)), "no row of discovery"),
+            (has_invalid_case || !has_validation, "no case that is refused"),
+            (discovery_rows.contains(&format!(" {} {} ", def.plural, def.kind)), "no row of discovery"),
         ] {
-            if !there {
-                missing.push(format!("{name}: {what}"));
+            if !is_present {
+                missing.push(format!("{name}: {message}"));
             }
         }
     }
     for g in &golden {
-        let known = served().any(|def| g.group == def.group && g.plural == def.plural);
-        assert!(known, "{} {} is no served kind", g.group, g.plural);
+        let is_served = served().any(|def| g.group == def.group && g.plural == def.plural);
+        assert!(is_served, "{} {} is no served kind", g.group, g.plural);
     }
     assert!(missing.is_empty(), "{}", missing.join("\n"));
 }
@@ -167,70 +167,71 @@ const KINDS_WITHOUT_VALIDATION: [&str; 4] =
     ["ComponentStatus", "SelfSubjectReview", "SelfSubjectRulesReview", "TokenReview"];
 
 #[test]
-fn objects_are_defaulted_as_the_facts_say() {
-    let mut wrong = BTreeMap::new();
+fn defaults_match_the_golden_files() {
+    let mut failures = BTreeMap::new();
     for golden in read::<Golden>("golden") {
         let def = kinds::find(&golden.group, &golden.plural).expect("a kind");
         for case in &golden.defaulted {
             let version = case.version.as_ref().map_or(&def.served[0], |v| def.version(v).expect("a version"));
-            let sent = with_metadata(def, &case.from);
-            let stored = create(def, version, BodyType::Json, sent.to_string().as_bytes());
-            let shown = without_type_meta(codec::served_tree(def, version, stored.clone()));
+            let body = with_metadata(def, &case.from);
+            let stored = create(def, version, BodyType::Json, body.to_string().as_bytes());
+            let actual = without_type_meta(codec::served_tree(def, version, stored.clone()));
             let mut want = with_metadata(def, &case.to);
             codec::normalize_zeros(&schema::node(&version.schema).expect("a schema"), &mut want);
-            if shown != want {
-                wrong.insert(format!("{} {}", golden.plural, version.version), format!("have {shown}\nwant {want}"));
+            if actual != want {
+                failures
+                    .insert(format!("{} {}", golden.plural, version.version), format!("have {actual}\nwant {want}"));
             }
             // YAML must give the same result, and defaulting must be idempotent.
-            let yaml = codec::to_yaml(&sent).expect("YAML");
+            let yaml = codec::to_yaml(&body).expect("YAML");
             assert_eq!(create(def, version, BodyType::Yaml, yaml.as_bytes()), stored, "{} as YAML", golden.plural);
             let mut again = stored.clone();
             def.strategy.set_defaults(&mut again);
             assert_eq!(again, stored, "{} defaulted twice", golden.plural);
-            if let Err(why) = through_protobuf(def, version, &stored) {
-                wrong.insert(format!("{} as protobuf", golden.plural), format!("{stored}\n{why}"));
+            if let Err(error) = through_protobuf(def, version, &stored) {
+                failures.insert(format!("{} as protobuf", golden.plural), format!("{stored}\n{error}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.iter().map(|(k, v)| format!("{k}:\n{v}\n")).collect::<String>());
+    assert!(failures.is_empty(), "{}", failures.iter().map(|(k, v)| format!("{k}:\n{v}\n")).collect::<String>());
 }
 
 #[test]
-fn rows_show_what_the_facts_say() {
+fn table_rows_match_the_golden_files() {
     for golden in read::<Golden>("golden") {
         let def = kinds::find(&golden.group, &golden.plural).expect("a kind");
         for (object, cells) in &golden.rows {
             let mut object = object.clone();
             object["metadata"]["name"] = "a".into();
             object["metadata"]["creationTimestamp"] = CREATED.into();
-            let head = codec::object_meta(def, &object);
+            let meta = codec::object_meta(def, &object);
             let now = NOW.parse().expect("a time");
-            let have: Vec<Value> =
-                def.strategy.cells(def, &object, &head).iter().map(|cell| cell.value_at(now)).collect();
-            assert_eq!(&have, cells, "{} {object}", golden.plural);
+            let actual: Vec<Value> =
+                def.strategy.cells(def, &object, &meta).iter().map(|cell| cell.value_at(now)).collect();
+            assert_eq!(&actual, cells, "{} {object}", golden.plural);
         }
     }
 }
 
 #[test]
-fn kinds_that_share_their_objects_show_them_alike() {
+fn kinds_that_share_storage_have_the_same_columns() {
     // Cells are cached with the object, whichever kind was requested.
-    for guest in kinds::table() {
-        let Some((group, plural)) = &guest.storage_resource else { continue };
+    for alias in kinds::table() {
+        let Some((group, plural)) = &alias.storage_resource else { continue };
         let owner = kinds::find(group, plural).expect("a kind");
         let headings = |def: &KindDef| def.columns.iter().map(|c| format!("{c:?}")).collect::<Vec<_>>();
-        assert_eq!(headings(guest), headings(owner), "{}", guest.group);
+        assert_eq!(headings(alias), headings(owner), "{}", alias.group);
     }
 }
 
 #[test]
-fn protobuf_carries_every_accepted_object() {
+fn every_valid_object_round_trips_through_protobuf() {
     let mut count = 0;
     for file in read::<Cases>("cases") {
         let def = kinds::find(&file.group, &file.plural).expect("a kind");
         let stored = create(def, &def.served[0], BodyType::Json, file.base.to_string().as_bytes());
-        if let Err(why) = through_protobuf(def, &def.served[0], &stored) {
-            panic!("{} {stored}: {why}", file.plural);
+        if let Err(error) = through_protobuf(def, &def.served[0], &stored) {
+            panic!("{} {stored}: {error}", file.plural);
         }
         count += 1;
     }

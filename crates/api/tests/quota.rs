@@ -21,16 +21,16 @@ fn cases() {
     let cases: Vec<Case> = serde_saphyr::from_str(include_str!("quota/cases.yaml")).expect("cases");
     for case in cases {
         let def = kinds::by_kind("", &case.kind).expect("a kind");
-        let bounds = case.quota.pointer("/spec/hard").cloned().unwrap_or_else(|| {
+        let hard = case.quota.pointer("/spec/hard").cloned().unwrap_or_else(|| {
             let all = quota::usage(def, &case.object).into_keys().map(|name| (name.to_string(), Value::from("1")));
             Value::Object(all.collect())
         });
         let mut spec = case.quota.clone();
-        spec["spec"]["hard"] = bounds;
+        spec["spec"]["hard"] = hard;
         let quota = quota::Quota::from_object(&spec);
         let counted = quota.limited_usage(def, &case.object);
-        let shown: BTreeMap<String, String> = counted.iter().map(|(n, a)| (n.to_string(), a.to_string())).collect();
-        assert_eq!(shown, case.counted, "{}", case.name);
+        let actual: BTreeMap<String, String> = counted.iter().map(|(n, a)| (n.to_string(), a.to_string())).collect();
+        assert_eq!(actual, case.counted, "{}", case.name);
         assert_eq!(def.strategy.missing_for_quota(&case.object, &quota), case.unsaid, "{}", case.name);
     }
 }

@@ -20,8 +20,8 @@ fn sorted<S: AsRef<str>>(words: &[S]) -> String {
 
 /// Returns `name=Kind[verbs]`, with the group and version of a body from another group.
 fn subresource(def: &KindDef, s: &Subresource) -> String {
-    let own = s.group == def.group && s.version == def.served[0].version;
-    let kind = if own { s.kind.to_string() } else { format!("{}/{}:{}", s.group, s.version, s.kind) };
+    let is_same_group_version = s.group == def.group && s.version == def.served[0].version;
+    let kind = if is_same_group_version { s.kind.to_string() } else { format!("{}/{}:{}", s.group, s.version, s.kind) };
     format!("{}={kind}[{}]", s.name, sorted(&s.verbs))
 }
 
@@ -44,7 +44,7 @@ fn resource_line(def: &KindDef, version: &str) -> String {
 }
 
 #[test]
-fn every_row_equals_its_fact_and_every_fact_has_a_row() {
+fn table_of_kinds_matches_the_reference_data() {
     let want: BTreeSet<String> = data_lines(RESOURCES).map(|l| l.trim_end().to_owned()).collect();
     let have: BTreeSet<String> = kinds::table()
         .iter()
@@ -56,9 +56,9 @@ fn every_row_equals_its_fact_and_every_fact_has_a_row() {
 }
 
 #[test]
-fn columns_equal_the_facts() {
-    for fact in data_lines(COLUMNS) {
-        let (resource, want) = fact.split_once(' ').expect("a resource and its columns");
+fn columns_match_the_reference_data() {
+    for line in data_lines(COLUMNS) {
+        let (resource, want) = line.split_once(' ').expect("a resource and its columns");
         let (plural, group) = resource.split_once('@').expect("plural@group");
         let def = kinds::find(group, plural).expect(resource);
         let have: Vec<String> =
@@ -86,11 +86,11 @@ fn lookups_find_every_row() {
         assert_eq!(kinds::by_kind(&def.group, &def.kind).map(|d| &d.plural), Some(&def.plural));
         assert!(def.storage_version < def.served.len());
         if let Some((group, plural)) = &def.storage_resource {
-            let store = kinds::find(group, plural).expect("the storing row exists");
-            assert_eq!(store.storage_resource, None, "{} is stored by a row that stores elsewhere", def.kind);
+            let storage = kinds::find(group, plural).expect("the storing row exists");
+            assert_eq!(storage.storage_resource, None, "{} is stored by a row that stores elsewhere", def.kind);
             let sources = |d: &KindDef| d.selectable_fields.iter().map(|s| s.source.clone()).collect::<Vec<_>>();
             assert!(
-                sources(store).starts_with(&sources(def)),
+                sources(storage).starts_with(&sources(def)),
                 "{}: heads hold the storing row's fields, in its order",
                 def.kind
             );

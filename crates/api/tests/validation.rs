@@ -49,7 +49,7 @@ fn set_pointer(tree: &mut Value, pointer: &str, value: &Value) {
 }
 
 /// Validates a body as the registry does, as far as this crate implements it.
-fn accept(def: &KindDef, body: &Value, old: Option<&Value>, subresource: &str) -> (Value, Vec<String>) {
+fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subresource: &str) -> (Value, Vec<String>) {
     let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
     let bytes = body.to_string();
     let decoded = codec::decode_body(BodyType::Json, bytes.as_bytes(), def, &def.served[0], FieldValidation::Strict);
@@ -68,21 +68,21 @@ fn accept(def: &KindDef, body: &Value, old: Option<&Value>, subresource: &str) -
 fn failure(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
     let mut body = base.clone();
     case.set.iter().for_each(|(pointer, value)| set_pointer(&mut body, pointer, value));
-    let (created, mut causes) = accept(def, &body, None, "");
+    let (created, mut causes) = decode_and_validate(def, &body, None, "");
     if let Some(changes) = &case.update {
         if !causes.is_empty() {
             return Some(format!("the object that is updated is bad: {causes:#?}"));
         }
         let mut changed = codec::served_tree(def, &def.served[0], created.clone());
         changes.iter().for_each(|(pointer, value)| set_pointer(&mut changed, pointer, value));
-        causes = accept(def, &changed, Some(&created), &case.subresource).1;
+        causes = decode_and_validate(def, &changed, Some(&created), &case.subresource).1;
     }
-    let same = |have: &String, want: &String| match want.strip_suffix("...") {
+    let cause_matches = |have: &String, want: &String| match want.strip_suffix("...") {
         Some(prefix) => have.starts_with(prefix),
         None => have == want,
     };
-    let fits = causes.len() == case.expect.len() && causes.iter().zip(&case.expect).all(|(h, w)| same(h, w));
-    (!fits).then(|| format!("have: {causes:#?}\nwant: {:#?}", case.expect))
+    let passed = causes.len() == case.expect.len() && causes.iter().zip(&case.expect).all(|(h, w)| cause_matches(h, w));
+    (!passed).then(|| format!("have: {causes:#?}\nwant: {:#?}", case.expect))
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn cases() {
 }
 
 #[test]
-fn defaults_of_every_kind_are_idempotent_and_take_any_shape() {
+fn defaulting_is_idempotent_and_strategies_tolerate_malformed_trees() {
     for def in kinds::table() {
         for sample in [
             serde_json::json!({"metadata": {"name": "a"}}),
@@ -125,17 +125,17 @@ fn defaults_of_every_kind_are_idempotent_and_take_any_shape() {
             def.strategy.validate(&ctx, &prepared, None, &mut Vec::new());
             def.strategy.prepare(&ctx, &mut prepared, Some(&once));
             def.strategy.validate(&ctx, &prepared, Some(&once), &mut Vec::new());
-            let head = codec::object_meta(def, &once);
-            assert_eq!(def.strategy.cells(def, &once, &head).len(), def.columns.len(), "{}", def.kind);
+            let meta = codec::object_meta(def, &once);
+            assert_eq!(def.strategy.cells(def, &once, &meta).len(), def.columns.len(), "{}", def.kind);
         }
     }
 }
 
 /// A list length at which validation with quadratic cost would not finish.
-const LONG: usize = 50_000;
+const LONG_LIST_LEN: usize = 50_000;
 
 fn long_list(item: impl Fn(usize) -> Value) -> Value {
-    (0..LONG).map(item).collect()
+    (0..LONG_LIST_LEN).map(item).collect()
 }
 
 /// Creates and updates an object, and computes its columns.
@@ -147,15 +147,15 @@ fn process(group: &str, plural: &str, subresource: &str, object: &Value) {
     for old in [None, Some(object)] {
         def.strategy.validate(&ctx, &prepared, old, &mut Vec::new());
     }
-    let head = codec::object_meta(def, object);
-    assert_eq!(def.strategy.cells(def, object, &head).len(), def.columns.len(), "{plural}");
+    let meta = codec::object_meta(def, object);
+    assert_eq!(def.strategy.cells(def, object, &meta).len(), def.columns.len(), "{plural}");
 }
 
 #[test]
 fn long_lists_do_not_take_quadratic_time_in_pods() {
     let pod = |spec: Value| process("", "pods", "", &json!({"metadata": {"name": "a"}, "spec": spec}));
     let variables = long_list(|i| {
-        let file = json!({"volumeName": format!("v{}", LONG - 1 - i), "path": "f", "key": "K"});
+        let file = json!({"volumeName": format!("v{}", LONG_LIST_LEN - 1 - i), "path": "f", "key": "K"});
         json!({"name": "K", "valueFrom": {"fileKeyRef": file}})
     });
     let volumes = long_list(|i| json!({"name": format!("v{i}"), "emptyDir": {}}));
@@ -178,7 +178,7 @@ fn long_lists_do_not_take_quadratic_time_in_pods() {
 #[test]
 fn long_lists_do_not_take_quadratic_time_in_other_kinds() {
     let amounts: serde_json::Map<String, Value> =
-        (0..LONG).map(|i| (format!("example.com/r{i}"), "1".into())).collect();
+        (0..LONG_LIST_LEN).map(|i| (format!("example.com/r{i}"), "1".into())).collect();
     let quota = json!({"spec": {"hard": amounts, "scopes": long_list(|_| "Terminating".into())}});
     process("", "resourcequotas", "", &quota);
 

@@ -51,7 +51,7 @@ struct Meta {
 }
 
 impl Meta {
-    fn into_head(self) -> ObjectMeta {
+    fn into_object_meta(self) -> ObjectMeta {
         ObjectMeta {
             name: self.name,
             namespace: self.namespace,
@@ -99,7 +99,7 @@ pub fn parse_object(json: &[u8]) -> Result<Object, Error> {
     bytes.push(b'}');
     // Many objects are kept for a long time.
     bytes.shrink_to_fit();
-    Ok(Object { metadata: Arc::new(meta.into_head()), revision, bytes: Bytes::from(bytes) })
+    Ok(Object { metadata: Arc::new(meta.into_object_meta()), revision, bytes: Bytes::from(bytes) })
 }
 
 fn push_members(bytes: &mut Vec<u8>, members: Members<'_>) -> Result<(), Error> {
@@ -198,7 +198,7 @@ mod tests {
     use kybern_api::error::Reason;
 
     #[test]
-    fn an_item_loses_its_type_and_begins_with_metadata() {
+    fn parsed_object_has_no_type_meta_and_begins_with_metadata() {
         let json = br#"{"kind":"ConfigMap","apiVersion":"v1","data":{"a":"1"},"metadata":{"name":"c","namespace":"n","resourceVersion":"7","labels":{"b":"2","a":"1"},"managedFields":[{"manager":"m"}]}}"#;
         let o = parse_object(json).expect("object");
         assert_eq!(o.revision, 7);
@@ -222,9 +222,9 @@ mod tests {
     fn frames_are_events_bookmarks_and_errors() {
         let added = parse_watch_event(br#"{"type":"ADDED","object":{"metadata":{"name":"x","resourceVersion":"3"}}}"#);
         assert!(matches!(added, Ok(Ok(WatchEvent::Object(EventType::Added, o))) if o.metadata.name == "x"));
-        let mark =
+        let bookmark =
             parse_watch_event(br#"{"type":"BOOKMARK","object":{"kind":"Pod","metadata":{"resourceVersion":"12"}}}"#);
-        assert!(matches!(mark, Ok(Ok(WatchEvent::Bookmark(12)))));
+        assert!(matches!(bookmark, Ok(Ok(WatchEvent::Bookmark(12)))));
         let gone = parse_watch_event(
             br#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"old"}}"#,
         );

@@ -143,7 +143,7 @@ impl HttpTransport {
         body: Bytes,
     ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
         let body = self.open(&Call { method: Method::POST, path, media_type: "application/json", body }).await?;
-        Ok(body.into_data_stream().map(|part| part.map_err(|e| connection_lost(&e))).boxed())
+        Ok(body.into_data_stream().map(|chunk| chunk.map_err(|e| connection_lost(&e))).boxed())
     }
 
     async fn read(&self, path: &str) -> Result<Bytes, Status> {
@@ -191,8 +191,8 @@ impl HttpTransport {
                 Err(e) => return Err(connection_lost(&e)),
             }
         }
-        let why = failure.map_or_else(String::new, |e| error_chain(&e));
-        Err(Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {why}")))
+        let cause = failure.map_or_else(String::new, |e| error_chain(&e));
+        Err(Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {cause}")))
     }
 
     fn request(&self, server: &Uri, call: &Call<'_>) -> Result<Request<Full<Bytes>>, Status> {
@@ -229,8 +229,9 @@ impl Transport for HttpTransport {
         selection: &Selection,
         revision: u64,
     ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
-        let from = revision.to_string();
-        let query = [("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", from.as_str())];
+        let resource_version = revision.to_string();
+        let query =
+            [("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", resource_version.as_str())];
         let path = collection_path(resource, selection, &query);
         let call = Call { method: Method::GET, path: &path, media_type: "", body: Bytes::new() };
         Ok(watch_events(self.open(&call).await?))
@@ -259,8 +260,8 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
     let state = State { body: BodyStream::new(body), buffer: BytesMut::new(), scanned: 0 };
     futures::stream::try_unfold(state, |mut s| async move {
         loop {
-            if let Some(at) = s.buffer[s.scanned..].iter().position(|b| *b == b'\n') {
-                let line = s.buffer.split_to(s.scanned + at + 1);
+            if let Some(newline) = s.buffer[s.scanned..].iter().position(|b| *b == b'\n') {
+                let line = s.buffer.split_to(s.scanned + newline + 1);
                 s.scanned = 0;
                 let event = codec::parse_watch_event(&line)??;
                 return Ok(Some((event, s)));
@@ -272,7 +273,7 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
             match s.body.next().await {
                 None => return Ok(None),
                 Some(Err(e)) => return Err(connection_lost(&e)),
-                Some(Ok(part)) => s.buffer.extend(part.into_data().ok()),
+                Some(Ok(frame)) => s.buffer.extend(frame.into_data().ok()),
             }
         }
     })
@@ -292,16 +293,16 @@ where
     F: Future<Output = Result<Bytes, Status>>,
 {
     let mut list = List { revision: 0, items: Vec::new() };
-    let mut next = String::new();
+    let mut continue_token = String::new();
     loop {
-        let path = collection_path(resource, selection, &[("limit", PAGE_SIZE), ("continue", &next)]);
+        let path = collection_path(resource, selection, &[("limit", PAGE_SIZE), ("continue", &continue_token)]);
         let page = codec::parse_page(&read(path).await?)?;
         list.revision = page.revision;
         list.items.extend(page.items);
         if page.next.is_empty() {
             return Ok(list);
         }
-        next = page.next;
+        continue_token = page.next;
     }
 }
 
@@ -377,15 +378,15 @@ mod tests {
             r#"{"metadata":{"resourceVersion":"7","continue":"more"},"items":[{"metadata":{"name":"a","resourceVersion":"3"}}]}"#,
             r#"{"metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"b","resourceVersion":"5"}}]}"#,
         ];
-        let (all, mut asked) = (Selection::default(), Vec::new());
+        let (all, mut requested_paths) = (Selection::default(), Vec::new());
         let list = list_pages(&pods, &all, |path| {
-            asked.push(path);
-            std::future::ready(Ok(Bytes::from_static(pages[asked.len() - 1].as_bytes())))
+            requested_paths.push(path);
+            std::future::ready(Ok(Bytes::from_static(pages[requested_paths.len() - 1].as_bytes())))
         });
         let list = list.await.expect("both pages");
         let names: Vec<&str> = list.items.iter().map(|o| o.metadata.name.as_str()).collect();
         assert_eq!((list.revision, names), (7, vec!["a", "b"]));
-        assert_eq!(asked, ["/api/v1/pods?limit=500", "/api/v1/pods?limit=500&continue=more"]);
+        assert_eq!(requested_paths, ["/api/v1/pods?limit=500", "/api/v1/pods?limit=500&continue=more"]);
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub type Handler = Box<dyn FnMut(Option<&Delta>) -> bool + Send>;
 /// A message to the task that calls the handlers.
 enum Message {
     /// A new handler, and the objects that it gets first.
-    Join(Handler, Store),
+    AddHandler(Handler, Store),
     Change(Delta),
 }
 
@@ -51,17 +51,17 @@ async fn call_handlers(mut messages: mpsc::UnboundedReceiver<Message>) {
     while let Some(message) = messages.recv().await {
         match message {
             Message::Change(delta) => handlers.retain_mut(|handler| handler(Some(&delta))),
-            Message::Join(mut handler, store) => {
+            Message::AddHandler(mut handler, store) => {
                 // A change removes them too, but there may be no changes while components come and go.
                 handlers.retain_mut(|handler| handler(None));
                 let existing: Vec<Item> = store.iter().cloned().collect();
-                let mut needs_more = true;
+                let mut is_active = true;
                 for item in existing {
-                    needs_more = needs_more && handler(Some(&Delta { old: None, new: Some(item) }));
+                    is_active = is_active && handler(Some(&Delta { old: None, new: Some(item) }));
                     // There may be many objects, and other tasks must run meanwhile.
                     tokio::task::coop::consume_budget().await;
                 }
-                if needs_more {
+                if is_active {
                     handlers.push(handler);
                 }
             }
@@ -75,13 +75,13 @@ impl Informer {
         transport: Arc<dyn Transport>,
         resource: Resource,
         selection: Selection,
-        row: Option<ExtractFn>,
+        extract: Option<ExtractFn>,
         cancel: CancellationToken,
     ) -> Arc<Self> {
         let (shared, changes) = (Mutex::default(), watch::Sender::new(0));
-        let informer = Arc::new(Self { resource, extract: row, shared, changes, cancel: cancel.clone() });
-        let feeder = Reflector { informer: Arc::clone(&informer), transport, selection };
-        tokio::spawn(async move { cancel.run_until_cancelled_owned(feeder.run()).await });
+        let informer = Arc::new(Self { resource, extract, shared, changes, cancel: cancel.clone() });
+        let reflector = Reflector { informer: Arc::clone(&informer), transport, selection };
+        tokio::spawn(async move { cancel.run_until_cancelled_owned(reflector.run()).await });
         informer
     }
     /// Returns the resource that it watches.
@@ -112,8 +112,8 @@ impl Informer {
     pub async fn wait_until(&self, condition: impl Fn(&Store) -> bool) {
         let mut changes = self.changes.subscribe();
         loop {
-            let seen = *changes.borrow_and_update();
-            if seen > 0 && condition(&self.shared.lock().store) {
+            let change_count = *changes.borrow_and_update();
+            if change_count > 0 && condition(&self.shared.lock().store) {
                 return;
             }
             // The sender is a field of self, so this cannot fail here.
@@ -147,29 +147,29 @@ impl Informer {
             sender
         });
         // Fails only after the informer was stopped.
-        _ = handlers.send(Message::Join(handler, store));
+        _ = handlers.send(Message::AddHandler(handler, store));
     }
 
     fn item(&self, object: Object) -> Item {
-        let row = self.extract.as_ref().map(|make| make(&object));
-        Item { object, extract: row }
+        let extract = self.extract.as_ref().map(|extract_fn| make(&object));
+        Item { object, extract }
     }
 
     /// Replaces the store's contents with a new list, and publishes the differences.
     fn replace(&self, list: List) {
         let mut shared = self.shared.lock();
-        let mut gone: std::collections::BTreeSet<NamespacedName> =
+        let mut deleted: std::collections::BTreeSet<NamespacedName> =
             shared.store.iter().map(|i| NamespacedName::of(&i.object)).collect();
         for object in list.items {
             let name = NamespacedName::of(&object);
-            gone.remove(&name);
+            deleted.remove(&name);
             if shared.store.get(&name).is_some_and(|i| i.object.revision == object.revision) {
                 continue;
             }
             let new = self.item(object);
             shared.put(new);
         }
-        for name in gone {
+        for name in deleted {
             shared.take(&name);
         }
         shared.store.advance(list.revision);
@@ -247,9 +247,9 @@ impl Reflector {
                 }
                 listed = true;
             }
-            let before = self.informer.shared.lock().store.revision();
-            let end = self.watch(before).await;
-            if self.informer.shared.lock().store.revision() > before {
+            let revision = self.informer.shared.lock().store.revision();
+            let end = self.watch(revision).await;
+            if self.informer.shared.lock().store.revision() > revision {
                 failures = 0;
             }
             match end {
@@ -345,11 +345,11 @@ mod tests {
                 Informer::start(transport, resource.clone(), Selection::default(), None, CancellationToken::new());
             Self { api, writer, informer, resource }
         }
-        fn at<'a>(&'a self, name: &'a str) -> ObjectPath<'a> {
+        fn path<'a>(&'a self, name: &'a str) -> ObjectPath<'a> {
             ObjectPath { resource: &self.resource, namespace: "n", name, subresource: "" }
         }
         async fn create(&self, name: &str) {
-            self.writer.create(self.at(""), &json!({"metadata": {"name": name}})).await.expect("create");
+            self.writer.create(self.path(""), &json!({"metadata": {"name": name}})).await.expect("create");
         }
         async fn wait_for_count(&self, count: usize) {
             self.informer.wait_until(|s| s.len() == count).await;
@@ -357,49 +357,51 @@ mod tests {
     }
 
     fn received_deltas(receiver: &mut mpsc::UnboundedReceiver<Delta>) -> Vec<String> {
-        let word = |i: Option<Item>| i.map_or("-".into(), |i| i.object.metadata.name.to_string());
-        std::iter::from_fn(|| receiver.try_recv().ok()).map(|d| format!("{}>{}", word(d.old), word(d.new))).collect()
+        let name_of = |i: Option<Item>| i.map_or("-".into(), |i| i.object.metadata.name.to_string());
+        std::iter::from_fn(|| receiver.try_recv().ok())
+            .map(|d| format!("{}>{}", name_of(d.old), name_of(d.new)))
+            .collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn subscribers_get_what_there_is_and_then_every_change() {
+    async fn subscribers_get_existing_objects_and_then_every_change() {
         let f = Fixture::new();
         f.create("a").await;
         f.wait_for_count(1).await;
         let mut deltas = f.informer.subscribe();
         f.create("b").await;
-        f.writer.delete(f.at("a"), &DeleteOptions::default()).await.expect("delete");
+        f.writer.delete(f.path("a"), &DeleteOptions::default()).await.expect("delete");
         f.informer.wait_until(|s| s.revision() == 3).await;
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "a>-"]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn handlers_get_what_there_is_and_then_every_change() {
+    async fn handlers_get_existing_objects_and_then_every_change() {
         let f = Fixture::new();
         f.create("a").await;
         f.wait_for_count(1).await;
-        let (all, mut every) = mpsc::unbounded_channel();
-        let (one, mut first) = mpsc::unbounded_channel();
-        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| one.send(delta.clone()).is_err())));
-        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| all.send(delta.clone()).is_ok())));
+        let (all_sender, mut all_receiver) = mpsc::unbounded_channel();
+        let (first_sender, mut first_receiver) = mpsc::unbounded_channel();
+        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| first_sender.send(delta.clone()).is_err())));
+        f.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| all_sender.send(delta.clone()).is_ok())));
         f.create("b").await;
-        f.writer.delete(f.at("a"), &DeleteOptions::default()).await.expect("delete");
+        f.writer.delete(f.path("a"), &DeleteOptions::default()).await.expect("delete");
         let mut changes = Vec::new();
         while changes.len() < 3 {
             tokio::task::yield_now().await;
-            changes.extend(received_deltas(&mut every));
+            changes.extend(received_deltas(&mut all_receiver));
         }
         assert_eq!(changes, ["->a", "->b", "a>-"]);
-        assert_eq!(received_deltas(&mut first), ["->a"], "it needed no more");
+        assert_eq!(received_deltas(&mut first_receiver), ["->a"], "it needed no more");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn handlers_of_ended_components_are_forgotten_without_a_change() {
+    async fn handlers_of_stopped_components_are_removed_even_without_changes() {
         let f = Fixture::new();
         f.informer.wait_for_sync().await;
         let (component, memory) = (Arc::new(()), Arc::new(()));
-        let (owner, held) = (Arc::downgrade(&component), Arc::clone(&memory));
-        f.informer.handle(Box::new(move |_| Arc::strong_count(&held) > 0 && owner.upgrade().is_some()));
+        let (owner, captured) = (Arc::downgrade(&component), Arc::clone(&memory));
+        f.informer.handle(Box::new(move |_| Arc::strong_count(&captured) > 0 && owner.upgrade().is_some()));
         drop(component);
         f.informer.handle(Box::new(|_| true));
         for _ in 0..100 {
@@ -409,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn subscribers_that_went_are_forgotten_without_a_change() {
+    async fn closed_subscribers_are_removed_even_without_changes() {
         let f = Fixture::new();
         for _ in 0..100 {
             f.informer.subscribe();
@@ -418,7 +420,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cut_watch_resumes_without_gap() {
+    async fn disconnected_watch_resumes_without_gaps() {
         let f = Fixture::new();
         f.create("a").await;
         f.wait_for_count(1).await;
@@ -430,14 +432,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_expired_watch_lists_again_and_tells_only_the_difference() {
+    async fn expired_watch_relists_and_publishes_only_the_differences() {
         let f = Fixture::new();
         f.create("a").await;
         f.create("b").await;
         f.wait_for_count(2).await;
         let mut deltas = f.informer.subscribe();
         f.api.disconnect_watches();
-        f.writer.delete(f.at("a"), &DeleteOptions::default()).await.expect("delete");
+        f.writer.delete(f.path("a"), &DeleteOptions::default()).await.expect("delete");
         f.create("c").await;
         f.api.compact();
         f.informer.wait_until(|s| s.revision() == 4).await;

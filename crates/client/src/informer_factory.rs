@@ -17,7 +17,7 @@ pub struct SharedInformerFactory {
 struct Inner {
     transport: Arc<dyn Transport>,
     cancel: CancellationToken,
-    rows: HashMap<Resource, ExtractFn>,
+    extractors: HashMap<Resource, ExtractFn>,
     informers: Mutex<HashMap<(Resource, Selection), Running>>,
 }
 
@@ -27,10 +27,14 @@ struct Running {
 }
 
 impl SharedInformerFactory {
-    /// Creates a factory that uses one transport. `rows` maps resources to the function that makes their
+    /// Creates a factory that uses one transport. `extractors` maps resources to the function that makes their
     /// extracts.
-    pub fn new(transport: Arc<dyn Transport>, rows: HashMap<Resource, ExtractFn>, cancel: CancellationToken) -> Self {
-        Self { inner: Arc::new(Inner { transport, cancel, rows, informers: Mutex::default() }) }
+    pub fn new(
+        transport: Arc<dyn Transport>,
+        extractors: HashMap<Resource, ExtractFn>,
+        cancel: CancellationToken,
+    ) -> Self {
+        Self { inner: Arc::new(Inner { transport, cancel, extractors, informers: Mutex::default() }) }
     }
 
     /// Returns the informer of a resource and selection, and starts it if necessary.
@@ -43,7 +47,7 @@ impl SharedInformerFactory {
                 Arc::clone(&self.inner.transport),
                 resource.clone(),
                 selection.clone(),
-                self.inner.rows.get(resource).cloned(),
+                self.inner.extractors.get(resource).cloned(),
                 cancel.clone(),
             );
             Running { informer, cancel }

@@ -163,10 +163,10 @@ impl Kubeconfig {
         let text = std::fs::read_to_string(path).map_err(|e| Error::Read(path.display().to_string(), e))?;
         let mut config = Self::parse(&text)?;
         let dir = path.parent().unwrap_or(Path::new(""));
-        let clusters = config.clusters.iter_mut().map(|c| &mut c.entry.cluster.certificate_authority);
+        let cluster_files = config.clusters.iter_mut().map(|c| &mut c.entry.cluster.certificate_authority);
         let users = config.users.iter_mut().map(|u| &mut u.entry.user);
-        let of_users = users.flat_map(|u| [&mut u.client_certificate, &mut u.client_key]);
-        for file in clusters.chain(of_users).flatten() {
+        let user_files = users.flat_map(|u| [&mut u.client_certificate, &mut u.client_key]);
+        for file in cluster_files.chain(user_files).flatten() {
             *file = dir.join(&*file).to_string_lossy().into_owned();
         }
         Ok(config)
@@ -174,10 +174,10 @@ impl Kubeconfig {
     /// Adds the entries of another kubeconfig that this one lacks, as kubectl merges the files in KUBECONFIG.
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
-        fn add<T>(known: &mut Vec<Named<T>>, more: Vec<Named<T>>) {
-            for entry in more {
-                if !known.iter().any(|k| k.name == entry.name) {
-                    known.push(entry);
+        fn add<T>(entries: &mut Vec<Named<T>>, additions: Vec<Named<T>>) {
+            for entry in additions {
+                if !entries.iter().any(|k| k.name == entry.name) {
+                    entries.push(entry);
                 }
             }
         }
@@ -218,14 +218,14 @@ impl Kubeconfig {
     }
 }
 
-fn find<'a, T>(what: &'static str, entries: &'a [Named<T>], name: &str) -> Result<&'a T, Error> {
-    entries.iter().find(|e| e.name == name).map(|e| &e.entry).ok_or_else(|| Error::Missing(what, name.to_owned()))
+fn find<'a, T>(entry_type: &'static str, entries: &'a [Named<T>], name: &str) -> Result<&'a T, Error> {
+    entries.iter().find(|e| e.name == name).map(|e| &e.entry).ok_or_else(|| Error::Missing(entry_type, name.to_owned()))
 }
 
 /// Returns PEM from inline base64 or from a file. Inline data takes precedence.
-fn read_pem(what: &'static str, data: &Option<String>, file: &Option<String>) -> Result<Option<Vec<u8>>, Error> {
+fn read_pem(field: &'static str, data: &Option<String>, file: &Option<String>) -> Result<Option<Vec<u8>>, Error> {
     match (data, file) {
-        (Some(data), _) => STANDARD.decode(data).map(Some).map_err(|e| Error::Base64(what, e)),
+        (Some(data), _) => STANDARD.decode(data).map(Some).map_err(|e| Error::Base64(field, e)),
         (None, Some(file)) => std::fs::read(file).map(Some).map_err(|e| Error::Read(file.clone(), e)),
         (None, None) => Ok(None),
     }
@@ -245,9 +245,9 @@ mod tests {
 
     #[test]
     fn the_first_file_wins_and_the_others_add_to_it() {
-        let of = |name: &str, server: &str| Kubeconfig::with_certificate(name, server, "", "", "");
-        let first = Kubeconfig { current_context: String::new(), ..of("a", "https://a:1") };
-        let merged = first.merge(of("b", "https://b:1")).merge(of("a", "https://other:1"));
+        let kubeconfig = |name: &str, server: &str| Kubeconfig::with_certificate(name, server, "", "", "");
+        let first = Kubeconfig { current_context: String::new(), ..kubeconfig("a", "https://a:1") };
+        let merged = first.merge(kubeconfig("b", "https://b:1")).merge(kubeconfig("a", "https://other:1"));
         let servers: Vec<&str> = merged.clusters.iter().map(|c| c.entry.cluster.server.as_str()).collect();
         assert_eq!((servers, merged.current_context.as_str()), (vec!["https://a:1", "https://b:1"], "b"));
     }
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_members_are_ignored_and_missing_names_are_reported() {
+    fn unknown_fields_are_ignored_and_missing_entries_are_reported() {
         let text = "apiVersion: v1\nkind: Config\npreferences: {}\ncurrent-context: x\nclusters:\n- name: c\n  cluster: {server: 'https://h:1'}\n";
         let k = Kubeconfig::parse(text).expect("parse");
         assert_eq!(k.clusters[0].entry.cluster.server, "https://h:1");

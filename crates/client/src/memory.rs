@@ -84,8 +84,8 @@ impl State {
         }
         self.log.push((self.revision, kind, key.clone(), object.clone()));
         self.watchers.retain(|(path, namespace, watcher)| {
-            let concerned = *path == key.0 && (namespace.is_empty() || *namespace == key.1);
-            !concerned || watcher.send(WatchEvent::Object(kind, object.clone())).is_ok()
+            let is_watched = *path == key.0 && (namespace.is_empty() || *namespace == key.1);
+            !is_watched || watcher.send(WatchEvent::Object(kind, object.clone())).is_ok()
         });
         Ok(tree)
     }
@@ -105,16 +105,19 @@ impl State {
         self.commit(key, EventType::Added, tree)
     }
 
-    fn change(&mut self, target: &Target, change: &Value, whole: bool) -> Result<Value, Status> {
+    fn change(&mut self, target: &Target, change: &Value, replace: bool) -> Result<Value, Status> {
         let key = key(&target.resource, &target.namespace, &target.name);
         let old = self.objects.get(&key).cloned().ok_or_else(|| not_found(&key))?;
-        for guard in ["resourceVersion", "uid"] {
-            if change["metadata"][guard].as_str().is_some_and(|v| Some(v) != old["metadata"][guard].as_str()) {
+        for precondition in ["resourceVersion", "uid"] {
+            if change["metadata"][precondition]
+                .as_str()
+                .is_some_and(|v| Some(v) != old["metadata"][precondition].as_str())
+            {
                 return Err(conflict(&key));
             }
         }
-        let mut new = if whole { change.clone() } else { old.clone() };
-        if !whole {
+        let mut new = if replace { change.clone() } else { old.clone() };
+        if !replace {
             merge(&mut new, change);
         }
         if new == old {
@@ -123,21 +126,24 @@ impl State {
         if target.subresource.is_empty() && new.get("spec") != old.get("spec") {
             new["metadata"]["generation"] = json!(old["metadata"]["generation"].as_i64().unwrap_or(0) + 1);
         }
-        let held = new["metadata"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
-        let ends = !new["metadata"]["deletionTimestamp"].is_null() && !held;
-        self.commit(key, if ends { EventType::Deleted } else { EventType::Modified }, new)
+        let has_finalizers = new["metadata"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
+        let is_deleted = !new["metadata"]["deletionTimestamp"].is_null() && !has_finalizers;
+        self.commit(key, if is_deleted { EventType::Deleted } else { EventType::Modified }, new)
     }
 
     fn delete(&mut self, target: &Target, options: &Value) -> Result<Value, Status> {
         let key = key(&target.resource, &target.namespace, &target.name);
         let mut old = self.objects.get(&key).cloned().ok_or_else(|| not_found(&key))?;
-        for guard in ["resourceVersion", "uid"] {
-            if options["preconditions"][guard].as_str().is_some_and(|v| Some(v) != old["metadata"][guard].as_str()) {
+        for precondition in ["resourceVersion", "uid"] {
+            if options["preconditions"][precondition]
+                .as_str()
+                .is_some_and(|v| Some(v) != old["metadata"][precondition].as_str())
+            {
                 return Err(conflict(&key));
             }
         }
-        let held = old["metadata"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
-        if held {
+        let has_finalizers = old["metadata"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
+        if has_finalizers {
             old["metadata"]["deletionTimestamp"] = json!("2030-01-01T00:00:00Z");
             return self.commit(key, EventType::Modified, old);
         }
@@ -151,19 +157,19 @@ impl State {
 }
 
 /// Applies a merge patch (RFC 7386).
-fn merge(to: &mut Value, patch: &Value) {
+fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(members) = patch else {
-        *to = patch.clone();
+        *target = patch.clone();
         return;
     };
-    if !to.is_object() {
-        *to = json!({});
+    if !target.is_object() {
+        *target = json!({});
     }
     for (name, value) in members {
         if value.is_null() {
-            to.as_object_mut().map(|m| m.remove(name));
+            target.as_object_mut().map(|m| m.remove(name));
         } else {
-            merge(&mut to[name.as_str()], value);
+            merge(&mut target[name.as_str()], value);
         }
     }
 }
@@ -178,8 +184,9 @@ impl Transport for MemoryApi {
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
         let state = self.state.lock();
         let path = resource.path("");
-        let fits = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
-        let items = state.objects.iter().filter(|(k, _)| fits(k)).map(|(_, v)| object(v)).collect::<Result<_, _>>()?;
+        let is_selected = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
+        let items =
+            state.objects.iter().filter(|(k, _)| is_selected(k)).map(|(_, v)| object(v)).collect::<Result<_, _>>()?;
         Ok(List { revision: state.revision, items })
     }
 
@@ -196,8 +203,8 @@ impl Transport for MemoryApi {
         }
         let (sender, receiver) = mpsc::unbounded_channel();
         let path = resource.path("");
-        let fits = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
-        for (_, kind, _, object) in state.log.iter().filter(|(r, _, k, _)| *r > revision && fits(k)) {
+        let is_selected = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
+        for (_, kind, _, object) in state.log.iter().filter(|(r, _, k, _)| *r > revision && is_selected(k)) {
             // The receiver exists, so this cannot fail.
             _ = sender.send(WatchEvent::Object(*kind, object.clone()));
         }
@@ -207,15 +214,16 @@ impl Transport for MemoryApi {
     }
 
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {
-        let read = |body: &Bytes| serde_json::from_slice::<Value>(body).map_err(|e| Status::bad_request(e.to_string()));
+        let parse =
+            |body: &Bytes| serde_json::from_slice::<Value>(body).map_err(|e| Status::bad_request(e.to_string()));
         let mut state = self.state.lock();
-        let answer = match &write {
-            Write::Create(body) if target.subresource == "binding" => state.bind(target, &read(body)?),
-            Write::Create(body) => state.create(target, read(body)?),
-            Write::Update(body) => state.change(target, &read(body)?, true),
-            Write::Patch(_, body) => state.change(target, &read(body)?, false),
-            Write::Delete(body) => state.delete(target, &read(body)?),
+        let result = match &write {
+            Write::Create(body) if target.subresource == "binding" => state.bind(target, &parse(body)?),
+            Write::Create(body) => state.create(target, parse(body)?),
+            Write::Update(body) => state.change(target, &parse(body)?, true),
+            Write::Patch(_, body) => state.change(target, &parse(body)?, false),
+            Write::Delete(body) => state.delete(target, &parse(body)?),
         };
-        answer.map(|tree| Bytes::from(tree.to_string()))
+        result.map(|tree| Bytes::from(tree.to_string()))
     }
 }

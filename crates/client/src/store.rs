@@ -102,19 +102,19 @@ impl Store {
     }
     /// Returns the objects of a namespace, ordered by name.
     pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Item> {
-        let from = NamespacedName::new(namespace, "");
-        self.items.range(from..).take_while(move |(n, _)| n.namespace == namespace).map(|(_, i)| i)
+        let start = NamespacedName::new(namespace, "");
+        self.items.range(start..).take_while(move |(n, _)| n.namespace == namespace).map(|(_, i)| i)
     }
     /// Returns the objects with this uid in their ownerReferences, ordered by namespace and name.
     pub fn owned<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Item> {
-        let from = (SmolStr::new(uid), NamespacedName::default());
-        self.owners.range(from..).take_while(move |(u, _)| u == uid).filter_map(|(_, n)| self.items.get(n))
+        let start = (SmolStr::new(uid), NamespacedName::default());
+        self.owners.range(start..).take_while(move |(u, _)| u == uid).filter_map(|(_, n)| self.items.get(n))
     }
     /// Returns the objects of a namespace that have no controller.
     pub fn orphans<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Item> {
-        let from = (SmolStr::default(), NamespacedName::new(namespace, ""));
+        let start = (SmolStr::default(), NamespacedName::new(namespace, ""));
         self.owners
-            .range(from..)
+            .range(start..)
             .take_while(move |(u, n)| u.is_empty() && n.namespace == namespace)
             .filter_map(|(_, n)| self.items.get(n))
     }
@@ -128,14 +128,14 @@ impl Store {
         }
         let old = self.items.insert(name.clone(), item);
         if let Some(old) = &old {
-            self.forget_owners(&name, old);
+            self.remove_stale_owner_entries(&name, old);
         }
         old
     }
     /// Removes an object.
     pub fn remove(&mut self, name: &NamespacedName) -> Option<Item> {
         let old = self.items.remove(name)?;
-        self.forget_owners(name, &old);
+        self.remove_stale_owner_entries(name, &old);
         Some(old)
     }
     /// Records that the store is complete up to `revision`.
@@ -144,10 +144,10 @@ impl Store {
     }
 
     /// Removes the index entries of `old` that the object now stored under `name` does not have.
-    fn forget_owners(&mut self, name: &NamespacedName, old: &Item) {
-        let kept = self.items.get(name).map(|i| index_uids(&i.object)).unwrap_or_default();
+    fn remove_stale_owner_entries(&mut self, name: &NamespacedName, old: &Item) {
+        let current_uids = self.items.get(name).map(|i| index_uids(&i.object)).unwrap_or_default();
         for uid in index_uids(&old.object) {
-            if !kept.contains(&uid) {
+            if !current_uids.contains(&uid) {
                 self.owners.remove(&(uid, name.clone()));
             }
         }
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_does_not_move_and_namespaces_do_not_bleed() {
+    fn snapshots_are_immutable_and_namespaces_match_exactly() {
         let mut s: Store = [item("a", "p", 1, None), item("ab", "p", 2, None)].into_iter().collect();
         let snapshot = s.clone();
         s.remove(&NamespacedName::new("a", "p"));

@@ -29,7 +29,7 @@ pub fn merge_diff(old: &Value, new: &Value) -> Option<Value> {
     let mut patch = serde_json::Map::new();
     for (name, value) in after {
         match before.get(name) {
-            Some(was) => patch.extend(merge_diff(was, value).map(|p| (name.clone(), p))),
+            Some(old_value) => patch.extend(merge_diff(old_value, value).map(|p| (name.clone(), p))),
             None => _ = patch.insert(name.clone(), value.clone()),
         }
     }
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn a_diff_names_only_what_changed() {
+    fn diff_contains_only_changed_fields() {
         let old = json!({"a": 1, "b": {"x": 1, "y": 2}, "l": [1], "gone": true});
         let new = json!({"a": 1, "b": {"x": 1, "y": 3}, "l": [1, 2]});
         assert_eq!(merge_diff(&old, &new), Some(json!({"b": {"y": 3}, "l": [1, 2], "gone": null})));

@@ -94,15 +94,15 @@ impl Writer {
     ///
     /// # Errors
     /// The server's Status.
-    pub async fn create(&self, at: ObjectPath<'_>, object: &Value) -> Result<WriteResponse, Status> {
-        self.send(at, Write::Create(encode(object))).await
+    pub async fn create(&self, path: ObjectPath<'_>, object: &Value) -> Result<WriteResponse, Status> {
+        self.send(path, Write::Create(encode(object))).await
     }
     /// Replaces an object. Its `metadata.resourceVersion` is the precondition.
     ///
     /// # Errors
     /// The server's Status.
-    pub async fn update(&self, at: ObjectPath<'_>, object: &Value) -> Result<WriteResponse, Status> {
-        self.send(at, Write::Update(encode(object))).await
+    pub async fn update(&self, path: ObjectPath<'_>, object: &Value) -> Result<WriteResponse, Status> {
+        self.send(path, Write::Update(encode(object))).await
     }
     /// Patches an object. A `metadata.resourceVersion` in a merge patch is the precondition.
     ///
@@ -110,26 +110,26 @@ impl Writer {
     /// The server's Status.
     pub async fn patch(
         &self,
-        at: ObjectPath<'_>,
+        path: ObjectPath<'_>,
         media_type: &'static str,
         patch: &Value,
     ) -> Result<WriteResponse, Status> {
-        self.send(at, Write::Patch(media_type, encode(patch))).await
+        self.send(path, Write::Patch(media_type, encode(patch))).await
     }
     /// Deletes an object.
     ///
     /// # Errors
     /// The server's Status.
-    pub async fn delete(&self, at: ObjectPath<'_>, options: &DeleteOptions) -> Result<WriteResponse, Status> {
-        self.send(at, Write::Delete(encode(&options.to_json()))).await
+    pub async fn delete(&self, path: ObjectPath<'_>, options: &DeleteOptions) -> Result<WriteResponse, Status> {
+        self.send(path, Write::Delete(encode(&options.to_json()))).await
     }
 
-    async fn send(&self, at: ObjectPath<'_>, write: Write) -> Result<WriteResponse, Status> {
+    async fn send(&self, path: ObjectPath<'_>, write: Write) -> Result<WriteResponse, Status> {
         let target = Target {
-            resource: at.resource.clone(),
-            namespace: at.namespace.to_owned(),
-            name: at.name.to_owned(),
-            subresource: at.subresource.to_owned(),
+            resource: path.resource.clone(),
+            namespace: path.namespace.to_owned(),
+            name: path.name.to_owned(),
+            subresource: path.subresource.to_owned(),
             query: self.query(&write),
             term: self.term,
         };
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delete_options_carry_only_what_is_asked() {
+    fn delete_options_contain_only_fields_that_are_set() {
         assert_eq!(DeleteOptions::default().to_json(), json!({"kind": "DeleteOptions", "apiVersion": "v1"}));
         let all = DeleteOptions {
             uid: Some("u".into()),

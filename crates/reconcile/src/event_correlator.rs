@@ -19,7 +19,7 @@ const BURST: u32 = 25;
 /// Time until one more event about the object can be written.
 const REFILL: Duration = Duration::from_secs(300);
 /// Prefix of the message of a combined event.
-const COMBINED: &str = "(combined from similar events): ";
+const COMBINED_PREFIX: &str = "(combined from similar events): ";
 /// Maximum number of cached entries of each kind.
 pub(crate) const MAX_ENTRIES: usize = 4096;
 
@@ -40,10 +40,10 @@ impl<K: Eq + Hash, V> LruCache<K, V> {
     pub(crate) fn get_or(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         self.uses += 1;
         if self.entries.len() >= MAX_ENTRIES && !self.entries.contains_key(&key) {
-            let mut uses: Vec<u64> = self.entries.values().map(|(used, _)| *used).collect();
-            let (_, middle, _) = uses.select_nth_unstable(MAX_ENTRIES / 2);
-            let middle = *middle;
-            self.entries.retain(|_, (used, _)| *used > middle);
+            let mut uses: Vec<u64> = self.entries.values().map(|(last_use, _)| *last_use).collect();
+            let (_, median, _) = uses.select_nth_unstable(MAX_ENTRIES / 2);
+            let median = *median;
+            self.entries.retain(|_, (last_use, _)| *last_use > median);
         }
         let entry = self.entries.entry(key).or_insert_with(|| (0, make()));
         entry.0 = self.uses;
@@ -61,9 +61,9 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    pub(crate) fn of(note: &EventRecord) -> Self {
-        let about = note.involved_object.clone();
-        Self { kind: about.kind, namespace: about.namespace, name: about.name, uid: about.uid }
+    pub(crate) fn of(event: &EventRecord) -> Self {
+        let object = event.involved_object.clone();
+        Self { kind: object.kind, namespace: object.namespace, name: object.name, uid: object.uid }
     }
 }
 
@@ -96,39 +96,39 @@ struct SimilarEvents {
 #[derive(Default)]
 pub(crate) struct EventCorrelator {
     similar: LruCache<SeriesKey, SimilarEvents>,
-    written: LruCache<Subject, TokenBucket>,
+    rate_limits: LruCache<Subject, TokenBucket>,
 }
 
 impl EventCorrelator {
     /// Returns the series that an event belongs to. Adds the prefix to the message of a combined event.
-    pub(crate) fn aggregate(&mut self, note: &mut EventRecord, now: Instant) -> SeriesKey {
-        let (subject, reason) = (Subject::of(note), note.reason.clone());
-        let mut key = SeriesKey { subject, reason, warning: note.warning, message: None, field: None };
+    pub(crate) fn aggregate(&mut self, event: &mut EventRecord, now: Instant) -> SeriesKey {
+        let (subject, reason) = (Subject::of(event), event.reason.clone());
+        let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field: None };
         let similar = self.similar.get_or(key.clone(), || SimilarEvents { messages: HashSet::new(), last: now });
         if now.saturating_duration_since(similar.last) > INTERVAL {
             similar.messages.clear();
         }
         similar.last = now;
         if similar.messages.len() + 1 < MAX_SIMILAR {
-            similar.messages.insert(note.message.clone());
+            similar.messages.insert(event.message.clone());
         }
-        if similar.messages.contains(&note.message) {
-            key.message = Some(note.message.clone());
-            key.field = note.involved_object.field_path.clone();
+        if similar.messages.contains(&event.message) {
+            key.message = Some(event.message.clone());
+            key.field = event.involved_object.field_path.clone();
         } else {
-            note.message.insert_str(0, COMBINED);
+            event.message.insert_str(0, COMBINED_PREFIX);
         }
         key
     }
 
     /// Returns true if an event about this object may be written now, and counts it.
     pub(crate) fn admit(&mut self, subject: Subject, now: Instant) -> bool {
-        let bucket = self.written.get_or(subject, || TokenBucket::new(BURST, REFILL));
-        let may = bucket.tokens(now) > 0;
-        if may {
+        let bucket = self.rate_limits.get_or(subject, || TokenBucket::new(BURST, REFILL));
+        let is_allowed = bucket.tokens(now) > 0;
+        if is_allowed {
             bucket.take(1, now);
         }
-        may
+        is_allowed
     }
 }
 
@@ -136,7 +136,7 @@ impl EventCorrelator {
 mod tests {
     use super::*;
 
-    fn note(message: &str) -> EventRecord {
+    fn event_record(message: &str) -> EventRecord {
         EventRecord {
             involved_object: Default::default(),
             warning: true,
@@ -146,10 +146,10 @@ mod tests {
     }
 
     /// Returns the message that is written for an event.
-    fn said(correlator: &mut EventCorrelator, message: &str) -> String {
-        let mut note = note(message);
-        correlator.aggregate(&mut note, Instant::now());
-        note.message
+    fn written_message(correlator: &mut EventCorrelator, message: &str) -> String {
+        let mut event = event_record(message);
+        correlator.aggregate(&mut event, Instant::now());
+        event.message
     }
 
     #[tokio::test(start_paused = true)]
@@ -157,48 +157,48 @@ mod tests {
         let mut correlator = EventCorrelator::default();
         for i in 1..10 {
             let message = format!("pod {i}");
-            assert_eq!(said(&mut correlator, &message), message);
-            assert_eq!(said(&mut correlator, &message), message, "a repeated message is not a new one");
+            assert_eq!(written_message(&mut correlator, &message), message);
+            assert_eq!(written_message(&mut correlator, &message), message, "a repeated message is not a new one");
         }
-        assert_eq!(said(&mut correlator, "pod 10"), "(combined from similar events): pod 10");
-        assert_eq!(said(&mut correlator, "pod 1"), "pod 1", "existing events are still counted");
+        assert_eq!(written_message(&mut correlator, "pod 10"), "(combined from similar events): pod 10");
+        assert_eq!(written_message(&mut correlator, "pod 1"), "pod 1", "existing events are still counted");
         tokio::time::advance(INTERVAL + Duration::from_secs(1)).await;
-        assert_eq!(said(&mut correlator, "pod 11"), "pod 11");
+        assert_eq!(written_message(&mut correlator, "pod 11"), "pod 11");
     }
 
     #[test]
-    fn the_same_message_about_two_containers_is_two_events() {
+    fn same_message_about_two_containers_makes_two_series() {
         let mut correlator = EventCorrelator::default();
         let mut series = |container: &str| {
-            let mut note = note("Container image \"web:1\" already present on machine");
-            note.involved_object.field_path = Some(format!("spec.containers{{{container}}}"));
-            correlator.aggregate(&mut note, Instant::now())
+            let mut event = event_record("Container image \"web:1\" already present on machine");
+            event.involved_object.field_path = Some(format!("spec.containers{{{container}}}"));
+            correlator.aggregate(&mut event, Instant::now())
         };
         assert_eq!(series("a"), series("a"));
         assert_ne!(series("a"), series("b"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_object_has_25_events_and_then_one_every_five_minutes() {
+    async fn events_per_object_are_limited_to_25_and_then_one_every_five_minutes() {
         let mut correlator = EventCorrelator::default();
-        let subject = |name: &str| Subject { name: Some(name.into()), ..Subject::of(&note("")) };
-        let written = |correlator: &mut EventCorrelator| {
+        let subject = |name: &str| Subject { name: Some(name.into()), ..Subject::of(&event_record("")) };
+        let rate_limits = |correlator: &mut EventCorrelator| {
             (0..100).filter(|_| correlator.admit(subject("a"), Instant::now())).count()
         };
-        assert_eq!(written(&mut correlator), 25);
+        assert_eq!(rate_limits(&mut correlator), 25);
         assert!(correlator.admit(subject("b"), Instant::now()));
         tokio::time::advance(REFILL * 2).await;
-        assert_eq!(written(&mut correlator), 2);
+        assert_eq!(rate_limits(&mut correlator), 2);
     }
 
     #[test]
     fn recently_used_entries_are_kept() {
-        let mut recent = LruCache::default();
+        let mut cache = LruCache::default();
         for i in 0..MAX_ENTRIES * 3 {
-            *recent.get_or(0, || 0) += 1;
-            recent.get_or(i, || 0);
+            *cache.get_or(0, || 0) += 1;
+            cache.get_or(i, || 0);
         }
-        assert!(recent.entries.len() <= MAX_ENTRIES);
-        assert!(*recent.get_or(0, || 0) >= MAX_ENTRIES * 3);
+        assert!(cache.entries.len() <= MAX_ENTRIES);
+        assert!(*cache.get_or(0, || 0) >= MAX_ENTRIES * 3);
     }
 }

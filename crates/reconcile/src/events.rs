@@ -55,7 +55,7 @@ impl EventRecorder {
         cancel: CancellationToken,
     ) -> Self {
         let (notes, receiver) = mpsc::channel(MAX_PENDING);
-        let scribe = EventSink {
+        let sink = EventSink {
             writer,
             source,
             clock,
@@ -63,12 +63,12 @@ impl EventRecorder {
             series: LruCache::default(),
             correlator: EventCorrelator::default(),
         };
-        tokio::spawn(cancel.run_until_cancelled_owned(scribe.run(receiver)));
+        tokio::spawn(cancel.run_until_cancelled_owned(sink.run(receiver)));
         Self { notes }
     }
     /// Records an event. Drops it if too many events are pending.
-    pub fn record(&self, note: EventRecord) {
-        if let Err(e) = self.notes.try_send(note) {
+    pub fn record(&self, record: EventRecord) {
+        if let Err(e) = self.notes.try_send(record) {
             tracing::debug!(error = %e, "dropped an event");
         }
     }
@@ -86,7 +86,7 @@ struct Series {
 /// The events of one series in a batch: the last one, and the series with the updated count.
 struct PendingEvent {
     key: SeriesKey,
-    note: EventRecord,
+    record: EventRecord,
     series: Series,
 }
 
@@ -117,43 +117,44 @@ impl EventSink {
     /// limit.
     fn aggregate(&mut self, batch: impl Iterator<Item = EventRecord>) -> Vec<PendingEvent> {
         let now = Instant::now();
-        let mut told: Vec<PendingEvent> = Vec::new();
-        let mut places: HashMap<SeriesKey, usize> = HashMap::new();
-        for mut note in batch {
-            let key = self.correlator.aggregate(&mut note, now);
+        let mut pending: Vec<PendingEvent> = Vec::new();
+        let mut indexes: HashMap<SeriesKey, usize> = HashMap::new();
+        for mut record in batch {
+            let key = self.correlator.aggregate(&mut record, now);
             let series = self.series.get_or(key.clone(), Series::default);
             series.count = series.count.saturating_add(1);
-            if let Some(&place) = places.get(&key) {
-                told[place].series.count = series.count;
-                told[place].note = note;
+            if let Some(&index) = indexes.get(&key) {
+                pending[index].series.count = series.count;
+                pending[index].record = record;
             } else {
-                places.insert(key.clone(), told.len());
-                told.push(PendingEvent { series: series.clone(), key, note });
+                indexes.insert(key.clone(), pending.len());
+                pending.push(PendingEvent { series: series.clone(), key, record });
             }
         }
-        told.retain(|told| self.correlator.admit(told.key.subject.clone(), now));
-        told
+        pending.retain(|pending| self.correlator.admit(pending.key.subject.clone(), now));
+        pending
     }
 
     /// Writes the event of a series. Returns the series in its new state.
-    async fn write(&self, told: PendingEvent) -> (SeriesKey, Series) {
-        let PendingEvent { key, note, series } = told;
-        if !series.name.is_empty() && self.update_count(&series, key.is_combined().then_some(&note.message)).await {
+    async fn write(&self, pending: PendingEvent) -> (SeriesKey, Series) {
+        let PendingEvent { key, record, series } = pending;
+        if !series.name.is_empty() && self.update_count(&series, key.is_combined().then_some(&record.message)).await {
             return (key, series);
         }
-        let series = self.create_event(note, series.count).await;
+        let series = self.create_event(record, series.count).await;
         (key, series)
     }
 
     /// Updates the count of an existing event. Returns false if the event has expired in the meantime.
     async fn update_count(&self, series: &Series, message: Option<&String>) -> bool {
         let resource = typed::resource::<Event>();
-        let at = ObjectPath { resource: &resource, namespace: &series.namespace, name: &series.name, subresource: "" };
+        let path =
+            ObjectPath { resource: &resource, namespace: &series.namespace, name: &series.name, subresource: "" };
         let mut patch = json!({"count": series.count, "lastTimestamp": Time(whole_seconds(self.clock.now()))});
         if let Some(message) = message {
             patch["message"] = json!(message);
         }
-        match self.writer.patch(at, MERGE_PATCH, &patch).await {
+        match self.writer.patch(path, MERGE_PATCH, &patch).await {
             Ok(_) => true,
             Err(status) => {
                 tracing::debug!(error = %status, "cannot update the count of an event");
@@ -162,21 +163,21 @@ impl EventSink {
         }
     }
 
-    async fn create_event(&self, note: EventRecord, count: i32) -> Series {
+    async fn create_event(&self, record: EventRecord, count: i32) -> Series {
         let now = self.clock.now();
         let namespace =
-            note.involved_object.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
-        let name = event_name(note.involved_object.name.as_deref().unwrap_or_default(), now, &self.ids.name_suffix());
+            record.involved_object.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
+        let name = event_name(record.involved_object.name.as_deref().unwrap_or_default(), now, &self.ids.name_suffix());
         let event = Event {
             metadata: ObjectMeta {
                 name: Some(name.clone()),
                 namespace: Some(namespace.clone()),
                 ..ObjectMeta::default()
             },
-            involved_object: note.involved_object,
-            reason: Some(note.reason.to_string()),
-            message: Some(note.message),
-            type_: Some(if note.warning { "Warning" } else { "Normal" }.to_owned()),
+            involved_object: record.involved_object,
+            reason: Some(record.reason.to_string()),
+            message: Some(record.message),
+            type_: Some(if record.warning { "Warning" } else { "Normal" }.to_owned()),
             count: Some(count),
             first_timestamp: Some(Time(whole_seconds(now))),
             last_timestamp: Some(Time(whole_seconds(now))),
@@ -187,9 +188,9 @@ impl EventSink {
             ..Event::default()
         };
         let resource = typed::resource::<Event>();
-        let at = ObjectPath { resource: &resource, namespace: &namespace, name: "", subresource: "" };
+        let path = ObjectPath { resource: &resource, namespace: &namespace, name: "", subresource: "" };
         let created = match typed::to_value(&event) {
-            Ok(tree) => self.writer.create(at, &tree).await.map_err(|s| s.to_string()),
+            Ok(tree) => self.writer.create(path, &tree).await.map_err(|s| s.to_string()),
             Err(e) => Err(e.to_string()),
         };
         match created {
@@ -204,9 +205,9 @@ impl EventSink {
 
 /// Returns the name of an event. Event times are whole seconds, and events of the same second are sorted by name.
 /// Therefore the name contains the nanoseconds, as in events of kubelets and other clients.
-fn event_name(about: &str, now: Timestamp, suffix: &str) -> String {
+fn event_name(object_name: &str, now: Timestamp, suffix: &str) -> String {
     // Leave enough characters for the time and the suffix.
-    let base: String = about.chars().take(231).collect();
+    let base: String = object_name.chars().take(231).collect();
     format!("{base}.{:x}{suffix}", now.as_nanosecond())
 }
 

@@ -35,7 +35,7 @@ impl Expectation {
             Self::Deletion(object, _) => &object.resource,
         }
     }
-    fn holds(&self, store: &Store) -> bool {
+    fn is_satisfied(&self, store: &Store) -> bool {
         match self {
             Self::Revision(_, revision) => store.revision() >= *revision,
             Self::Deletion(object, uid) => store
@@ -99,7 +99,7 @@ impl Executor {
                 PlanStep::Replace(_, groups) => {
                     self.batch(groups.iter().map(Vec::as_slice), &mut outcome.expectations).await
                 }
-                PlanStep::Require(guard) => self.check_precondition(guard).await,
+                PlanStep::Require(precondition) => self.check_precondition(precondition).await,
             };
             if let Err(failure) = result {
                 outcome.failure = Some(failure);
@@ -119,17 +119,17 @@ impl Executor {
         let mut rest = groups.as_slice();
         let mut size = 1;
         while !rest.is_empty() {
-            let (round, later) = rest.split_at(size.min(rest.len()));
+            let (round, remaining) = rest.split_at(size.min(rest.len()));
             let results = join_all(round.iter().map(|group| self.run_in_order(group))).await;
             let mut failure = None;
-            for (written, result) in results {
-                expectations.extend(written);
+            for (group_expectations, result) in results {
+                expectations.extend(group_expectations);
                 failure = failure.or(result.err());
             }
             if let Some(failure) = failure {
                 return Err(failure);
             }
-            rest = later;
+            rest = remaining;
             size *= 2;
         }
         Ok(())
@@ -149,16 +149,16 @@ impl Executor {
 
     async fn run_action(&self, action: &Action) -> Result<Option<Expectation>, PlanFailure> {
         match action {
-            Action::Create { to, object, events: announce } => self.create(to, object, announce.as_ref()).await,
+            Action::Create { to, object, events: events } => self.create(to, object, events.as_ref()).await,
             Action::Update { to, subresource, object } => {
-                revision_expectation(to, self.writer.update(at(to, subresource), object).await)
+                revision_expectation(to, self.writer.update(object_path(to, subresource), object).await)
             }
             Action::Patch { to, subresource, media_type, patch } => {
-                revision_expectation(to, self.writer.patch(at(to, subresource), media_type, patch).await)
+                revision_expectation(to, self.writer.patch(object_path(to, subresource), media_type, patch).await)
             }
-            Action::Delete { to, options, events: announce } => self.delete(to, options, announce.as_ref()).await,
-            Action::Event(note) => {
-                self.recorder.record(note.clone());
+            Action::Delete { to, options, events: events } => self.delete(to, options, events.as_ref()).await,
+            Action::Event(event) => {
+                self.recorder.record(event.clone());
                 Ok(None)
             }
         }
@@ -168,32 +168,32 @@ impl Executor {
         &self,
         to: &ObjectRef,
         object: &Value,
-        announce: Option<&OutcomeEvents>,
+        events: Option<&OutcomeEvents>,
     ) -> Result<Option<Expectation>, PlanFailure> {
         let Some(prefix) = generate_name(object) else {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let result = self.create_named(to, object, name).await;
-            return self.created(to, name, result, announce);
+            return self.finish_create(to, name, result, events);
         };
         let mut object = object.clone();
-        let mut last = None;
+        let mut last_collision = None;
         for _ in 0..NAME_ATTEMPTS {
             let name = format!("{prefix}{}", self.ids.name_suffix());
             object["metadata"]["name"] = Value::String(name.clone());
             match self.create_named(to, &object, &name).await {
-                Err(status) if status.reason == Reason::AlreadyExists => last = Some((name, status)),
-                result => return self.created(to, &name, result, announce),
+                Err(status) if status.reason == Reason::AlreadyExists => last_collision = Some((name, status)),
+                result => return self.finish_create(to, &name, result, events),
             }
         }
-        let (name, status) = last.unwrap_or_else(|| (prefix, Status::internal("no name was tried")));
-        self.created(to, &name, Err(status), announce)
+        let (name, status) = last_collision.unwrap_or_else(|| (prefix, Status::internal("no name was tried")));
+        self.finish_create(to, &name, Err(status), events)
     }
 
     /// Creates an object with a fixed name. If the outcome is unknown, asks the server whether the object exists, so
     /// that the next plan neither omits nor duplicates it.
     async fn create_named(&self, to: &ObjectRef, object: &Value, name: &str) -> Result<Option<u64>, Status> {
-        match self.writer.create(at(&ObjectRef { name: SmolStr::default(), ..to.clone() }, ""), object).await {
-            Ok(written) => Ok(written.revision),
+        match self.writer.create(object_path(&ObjectRef { name: SmolStr::default(), ..to.clone() }, ""), object).await {
+            Ok(response) => Ok(response.revision),
             Err(status) if status.reason == Reason::Timeout => {
                 let found = self.writer.transport().get(&to.resource, &to.namespace, name).await;
                 found.map(|o| Some(o.revision)).map_err(|_| status)
@@ -202,14 +202,14 @@ impl Executor {
         }
     }
 
-    fn created(
+    fn finish_create(
         &self,
         to: &ObjectRef,
         name: &str,
         result: Result<Option<u64>, Status>,
-        announce: Option<&OutcomeEvents>,
+        events: Option<&OutcomeEvents>,
     ) -> Result<Option<Expectation>, PlanFailure> {
-        self.record_outcome(announce, name, result.as_ref().err());
+        self.record_outcome(events, name, result.as_ref().err());
         match result {
             Ok(revision) => Ok(revision.map(|r| Expectation::Revision(to.resource.clone(), r))),
             Err(status) if status.reason == Reason::AlreadyExists => Err(PlanFailure::Stale(status.message)),
@@ -221,28 +221,28 @@ impl Executor {
         &self,
         to: &ObjectRef,
         options: &DeleteOptions,
-        announce: Option<&OutcomeEvents>,
+        events: Option<&OutcomeEvents>,
     ) -> Result<Option<Expectation>, PlanFailure> {
-        let result = self.writer.delete(at(to, ""), options).await;
-        let going = || options.uid.as_ref().map(|uid| Expectation::Deletion(to.clone(), uid.into()));
+        let result = self.writer.delete(object_path(to, ""), options).await;
+        let expectation = || options.uid.as_ref().map(|uid| Expectation::Deletion(to.clone(), uid.into()));
         match result {
             Ok(_) => {
-                self.record_outcome(announce, &to.name, None);
-                Ok(going())
+                self.record_outcome(events, &to.name, None);
+                Ok(expectation())
             }
             // Another client has deleted it. The informer will receive the change.
-            Err(status) if status.reason == Reason::NotFound => Ok(going()),
+            Err(status) if status.reason == Reason::NotFound => Ok(expectation()),
             Err(status) if status.reason == Reason::Conflict => Err(PlanFailure::Stale(status.message)),
             Err(status) => {
-                self.record_outcome(announce, &to.name, Some(&status));
+                self.record_outcome(events, &to.name, Some(&status));
                 Err(PlanFailure::Refused(status))
             }
         }
     }
 
-    fn record_outcome(&self, announce: Option<&OutcomeEvents>, name: &str, error: Option<&Status>) {
-        let Some(announce) = announce else { return };
-        let (reason, text) = if error.is_some() { &announce.failed } else { &announce.done };
+    fn record_outcome(&self, events: Option<&OutcomeEvents>, name: &str, error: Option<&Status>) {
+        let Some(events) = events else { return };
+        let (reason, text) = if error.is_some() { &events.failed } else { &events.done };
         if reason.is_empty() {
             return;
         }
@@ -250,17 +250,17 @@ impl Executor {
         if let Some(status) = error {
             message.push_str(&status.message);
         }
-        let note = EventRecord {
-            involved_object: announce.involved_object.clone(),
+        let event = EventRecord {
+            involved_object: events.involved_object.clone(),
             warning: error.is_some(),
             reason: (*reason).into(),
             message,
         };
-        self.recorder.record(note);
+        self.recorder.record(event);
     }
 
-    async fn check_precondition(&self, guard: &Precondition) -> Result<(), PlanFailure> {
-        match guard {
+    async fn check_precondition(&self, precondition: &Precondition) -> Result<(), PlanFailure> {
+        match precondition {
             Precondition::Absent { object, uid } => {
                 match self.writer.transport().get(&object.resource, &object.namespace, &object.name).await {
                     Err(status) if status.reason == Reason::NotFound => Ok(()),
@@ -308,7 +308,7 @@ impl Executor {
 pub async fn await_visible(expectations: &[Expectation], informers: &[Arc<Informer>]) {
     for expectation in expectations {
         let Some(informer) = informers.iter().find(|i| i.resource() == expectation.resource()) else { continue };
-        let visible = informer.wait_until(|store| expectation.holds(store));
+        let visible = informer.wait_until(|store| expectation.is_satisfied(store));
         tokio::pin!(visible);
         if tokio::time::timeout(SLOW_INFORMER, &mut visible).await.is_err() {
             tracing::warn!(?expectation, "an informer is slow");
@@ -317,14 +317,14 @@ pub async fn await_visible(expectations: &[Expectation], informers: &[Arc<Inform
     }
 }
 
-fn at<'a>(to: &'a ObjectRef, subresource: &'a str) -> ObjectPath<'a> {
+fn object_path<'a>(to: &'a ObjectRef, subresource: &'a str) -> ObjectPath<'a> {
     ObjectPath { resource: &to.resource, namespace: &to.namespace, name: &to.name, subresource }
 }
 
 fn generate_name(object: &Value) -> Option<String> {
     let meta = &object["metadata"];
-    let named = meta["name"].as_str().is_some_and(|n| !n.is_empty());
-    meta["generateName"].as_str().filter(|p| !p.is_empty() && !named).map(str::to_owned)
+    let has_name = meta["name"].as_str().is_some_and(|n| !n.is_empty());
+    meta["generateName"].as_str().filter(|p| !p.is_empty() && !has_name).map(str::to_owned)
 }
 
 fn revision_expectation(
@@ -332,7 +332,7 @@ fn revision_expectation(
     result: Result<WriteResponse, Status>,
 ) -> Result<Option<Expectation>, PlanFailure> {
     match result {
-        Ok(written) => Ok(written.revision.map(|r| Expectation::Revision(to.resource.clone(), r))),
+        Ok(response) => Ok(response.revision.map(|r| Expectation::Revision(to.resource.clone(), r))),
         Err(status) if matches!(status.reason, Reason::Conflict | Reason::NotFound) => {
             Err(PlanFailure::Stale(status.message))
         }
@@ -351,7 +351,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test]
-    async fn a_view_without_the_latest_changes_of_a_namespace_is_outdated() {
+    async fn unchanged_precondition_fails_if_the_namespace_has_newer_objects() {
         let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
         let clock: Arc<dyn Clock> = Arc::new(FixedClock::new("2030-01-01T00:00:00Z".parse().expect("a time")));
         let ids: Arc<dyn IdGenerator> = Arc::new(SystemIdGenerator);
@@ -359,8 +359,8 @@ mod tests {
         let executor = Executor::new(writer.clone(), recorder, ids);
         let resource = typed::resource::<ConfigMap>();
         let shop = ObjectPath { resource: &resource, namespace: "shop", name: "", subresource: "" };
-        let written = writer.create(shop, &json!({"metadata": {"name": "a"}})).await.expect("create");
-        let latest = written.revision.expect("a revision");
+        let response = writer.create(shop, &json!({"metadata": {"name": "a"}})).await.expect("create");
+        let latest = response.revision.expect("a revision");
         for (namespace, revision, is_current) in [("shop", latest, true), ("shop", latest - 1, false), ("x", 0, true)] {
             let mut plan = Plan::none();
             let (resource, namespace) = (resource.clone(), namespace.into());

@@ -39,18 +39,18 @@ async fn take_over(
 ) -> Result<(), Status> {
     let resource = typed::resource::<Lease>();
     let found = writer.transport().get(&resource, namespace, name).await;
-    let (held, exists) = match found {
+    let (current, exists) = match found {
         Ok(object) => (object.deserialize::<Lease>().map_err(|e| Status::internal(e.to_string()))?, true),
-        Err(status) if status.reason == Reason::NotFound => (empty(namespace, name), false),
+        Err(status) if status.reason == Reason::NotFound => (empty_lease(namespace, name), false),
         Err(status) => return Err(status),
     };
-    let lease = typed::to_value(&acquired_by(held, holder, now)).map_err(|e| Status::internal(e.to_string()))?;
-    let at = |name| ObjectPath { resource: &resource, namespace, name, subresource: "" };
-    let written = if exists { writer.update(at(name), &lease).await } else { writer.create(at(""), &lease).await };
-    written.map(|_| ())
+    let lease = typed::to_value(&acquired_by(current, holder, now)).map_err(|e| Status::internal(e.to_string()))?;
+    let path = |name| ObjectPath { resource: &resource, namespace, name, subresource: "" };
+    let result = if exists { writer.update(path(name), &lease).await } else { writer.create(path(""), &lease).await };
+    result.map(|_| ())
 }
 
-fn empty(namespace: &str, name: &str) -> Lease {
+fn empty_lease(namespace: &str, name: &str) -> Lease {
     let metadata = ObjectMeta { name: Some(name.into()), namespace: Some(namespace.into()), ..ObjectMeta::default() };
     Lease { metadata, spec: None }
 }
@@ -72,17 +72,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_holder_counts_as_a_transition_the_same_one_does_not() {
+    fn only_a_change_of_holder_counts_as_a_transition() {
         let t = |s| jiff::Timestamp::from_second(s).expect("time");
-        let first = acquired_by(empty("kube-system", "x"), "s1_3", t(10));
+        let first = acquired_by(empty_lease("kube-system", "x"), "s1_3", t(10));
         let again = acquired_by(first.clone(), "s1_3", t(20));
         let other = acquired_by(again.clone(), "s2_4", t(30));
-        let read = |l: &Lease| {
+        let summary = |l: &Lease| {
             let s = l.spec.clone().expect("spec");
             (s.lease_transitions, s.acquire_time.map(|t| t.0.as_second()), s.renew_time.map(|t| t.0.as_second()))
         };
-        assert_eq!(read(&first), (Some(0), Some(10), Some(10)));
-        assert_eq!(read(&again), (Some(0), Some(10), Some(20)));
-        assert_eq!(read(&other), (Some(1), Some(30), Some(30)));
+        assert_eq!(summary(&first), (Some(0), Some(10), Some(10)));
+        assert_eq!(summary(&again), (Some(0), Some(10), Some(20)));
+        assert_eq!(summary(&other), (Some(1), Some(30), Some(30)));
     }
 }

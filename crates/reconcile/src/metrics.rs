@@ -96,8 +96,8 @@ impl QueueMetrics {
     }
 
     /// Removes the keys that are left in a queue that ends.
-    pub(crate) fn end(&self, left: usize) {
-        self.depth.dec_by(i64::try_from(left).unwrap_or_default());
+    pub(crate) fn end(&self, remaining: usize) {
+        self.depth.dec_by(i64::try_from(remaining).unwrap_or_default());
     }
 }
 
@@ -108,24 +108,24 @@ mod tests {
     use prometheus_client::encoding::text;
 
     #[tokio::test]
-    async fn a_queue_that_ends_leaves_no_keys_in_its_depth() {
+    async fn dropping_a_queue_resets_its_depth() {
         let metrics = ControllerMetrics::default();
         let mut registry = Registry::default();
         metrics.register(&mut registry);
-        let show = || {
-            let mut shown = String::new();
-            text::encode(&mut shown, &registry).expect("text");
-            shown
+        let scrape = || {
+            let mut output = String::new();
+            text::encode(&mut output, &registry).expect("text");
+            output
         };
         let queue = WorkQueue::new(metrics.queue("jobs"));
         queue.add("a");
         queue.add("a");
         queue.add("b");
-        assert!(show().contains("workqueue_depth{name=\"jobs\"} 2"), "{}", show());
+        assert!(scrape().contains("workqueue_depth{name=\"jobs\"} 2"), "{}", scrape());
         queue.next().await;
-        assert!(show().contains("workqueue_queue_duration_seconds_count{name=\"jobs\"} 1"), "{}", show());
+        assert!(scrape().contains("workqueue_queue_duration_seconds_count{name=\"jobs\"} 1"), "{}", scrape());
         drop(queue);
-        assert!(show().contains("workqueue_depth{name=\"jobs\"} 0"), "{}", show());
-        assert!(show().contains("workqueue_adds_total{name=\"jobs\"} 2"), "{}", show());
+        assert!(scrape().contains("workqueue_depth{name=\"jobs\"} 0"), "{}", scrape());
+        assert!(scrape().contains("workqueue_adds_total{name=\"jobs\"} 2"), "{}", scrape());
     }
 }

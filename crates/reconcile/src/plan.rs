@@ -209,21 +209,21 @@ impl Plan {
         }
     }
     /// Appends a condition on the server's state.
-    pub fn require(&mut self, guard: Precondition) {
-        self.steps.push(PlanStep::Require(guard));
+    pub fn require(&mut self, precondition: Precondition) {
+        self.steps.push(PlanStep::Require(precondition));
     }
     /// Appends an event.
-    pub fn add_event(&mut self, note: EventRecord) {
-        self.add_action(Action::Event(note));
+    pub fn add_event(&mut self, event: EventRecord) {
+        self.add_action(Action::Event(event));
     }
     /// Plans the key again after `delay`. The shortest of several delays applies.
     pub fn requeue_after(&mut self, delay: Duration) {
         self.requeue = Some(self.requeue.map_or(delay, |d| d.min(delay)));
     }
-    /// Plans the key again at the time `then`.
-    pub fn requeue_at(&mut self, then: jiff::Timestamp, now: jiff::Timestamp) {
-        let left = then.duration_since(now);
-        self.requeue_after(Duration::try_from(left).unwrap_or(Duration::ZERO).max(Duration::from_millis(10)));
+    /// Plans the key again at the time `time`.
+    pub fn requeue_at(&mut self, time: jiff::Timestamp, now: jiff::Timestamp) {
+        let remaining = time.duration_since(now);
+        self.requeue_after(Duration::try_from(remaining).unwrap_or(Duration::ZERO).max(Duration::from_millis(10)));
     }
     /// Appends the steps of another plan.
     pub fn extend(&mut self, other: Self) {
@@ -257,13 +257,13 @@ impl Plan {
 ///
 /// # Errors
 /// Fails if the object cannot be converted to JSON.
-pub fn create<K>(object: &K, announce: Option<OutcomeEvents>) -> Result<Action, Error>
+pub fn create<K>(object: &K, events: Option<OutcomeEvents>) -> Result<Action, Error>
 where
     K: k8s_openapi::Metadata<Ty = k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta> + Serialize,
 {
     let namespace = object.metadata().namespace.clone().unwrap_or_default();
     let to = ObjectRef::typed::<K>(namespace, "");
-    Ok(Action::Create { to, object: typed::to_value(object).map_err(Error::Encode)?, events: announce })
+    Ok(Action::Create { to, object: typed::to_value(object).map_err(Error::Encode)?, events })
 }
 
 /// Returns a merge patch from `old` to `new`, with the revision of `old` as precondition. None if they are equal.
@@ -312,9 +312,9 @@ pub fn patch_status<K: k8s_openapi::Resource>(object: &Object, status: Value) ->
 }
 
 /// Returns an action that deletes exactly this object, by its uid.
-pub fn delete(resource: &Resource, object: &Object, announce: Option<OutcomeEvents>) -> Action {
+pub fn delete(resource: &Resource, object: &Object, events: Option<OutcomeEvents>) -> Action {
     let options = DeleteOptions { uid: Some(object.metadata.uid.to_string()), ..DeleteOptions::default() };
-    Action::Delete { to: ObjectRef::to(resource, object), options, events: announce }
+    Action::Delete { to: ObjectRef::to(resource, object), options, events }
 }
 
 /// Returns a reference to a typed object for events.
@@ -346,9 +346,9 @@ pub fn controller_reference<K: k8s_openapi::Resource>(
 }
 
 /// Returns `now` plus a duration in whole seconds, the precision of stored times.
-pub fn later(now: jiff::Timestamp, by: Duration) -> jiff::Timestamp {
-    let by = jiff::SignedDuration::try_from(by).unwrap_or(jiff::SignedDuration::MAX);
-    whole_seconds(now).saturating_add(by).unwrap_or(jiff::Timestamp::MAX)
+pub fn later(now: jiff::Timestamp, delay: Duration) -> jiff::Timestamp {
+    let delay = jiff::SignedDuration::try_from(delay).unwrap_or(jiff::SignedDuration::MAX);
+    whole_seconds(now).saturating_add(delay).unwrap_or(jiff::Timestamp::MAX)
 }
 
 /// Returns the plan as plain data, for test cases and trace logs.
@@ -385,38 +385,38 @@ pub fn describe(plan: &Plan) -> Value {
 }
 
 fn describe_action(action: &Action) -> Value {
-    let at = |to: &ObjectRef, subresource: &str| match subresource {
+    let target = |to: &ObjectRef, subresource: &str| match subresource {
         "" => to.to_string(),
         s => format!("{to} /{s}"),
     };
     match action {
-        Action::Create { to, object, .. } => json!({"create": at(to, ""), "object": object}),
-        Action::Update { to, subresource, object } => json!({"update": at(to, subresource), "object": object}),
+        Action::Create { to, object, .. } => json!({"create": target(to, ""), "object": object}),
+        Action::Update { to, subresource, object } => json!({"update": target(to, subresource), "object": object}),
         Action::Patch { to, subresource, media_type, patch } => {
-            let word = match *media_type {
+            let patch_type = match *media_type {
                 JSON_PATCH => "json-patch",
                 STRATEGIC_MERGE_PATCH => "strategic-patch",
                 MERGE_PATCH => "patch",
                 other => other,
             };
-            json!({word: at(to, subresource), "with": patch})
+            json!({patch_type: target(to, subresource), "with": patch})
         }
         Action::Delete { to, options, .. } => {
-            let mut text = json!({"delete": at(to, "")});
+            let mut description = json!({"delete": target(to, "")});
             if let Some(uid) = &options.uid {
-                text["uid"] = json!(uid);
+                description["uid"] = json!(uid);
             }
             if let Some(grace) = options.grace {
-                text["grace"] = json!(grace);
+                description["grace"] = json!(grace);
             }
             if let Some(Propagation::Orphan | Propagation::Foreground) = options.propagation {
-                text["propagation"] = json!(options.propagation);
+                description["propagation"] = json!(options.propagation);
             }
-            text
+            description
         }
-        Action::Event(note) => {
-            let level = if note.warning { "Warning" } else { "Normal" };
-            json!({"event": format!("{level} {}: {}", note.reason, note.message)})
+        Action::Event(event) => {
+            let level = if event.warning { "Warning" } else { "Normal" };
+            json!({"event": format!("{level} {}: {}", event.reason, event.message)})
         }
     }
 }

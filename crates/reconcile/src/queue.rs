@@ -36,7 +36,7 @@ const STALE_TRIES: u32 = 10;
 /// pods takes 100.
 const MAX_SELF_TRIGGERED: u32 = 100;
 /// Number of remembered revisions of a key's own writes, in addition to those of its last plan.
-const OWN_WRITES: usize = 1024;
+const MAX_OWN_REVISIONS: usize = 1024;
 /// Number of failures of all keys without a delay.
 const BURST: u32 = 100;
 /// Time until one more key may be retried, as in Kubernetes' controllers.
@@ -80,7 +80,7 @@ struct State<K> {
     working: HashMap<K, Vec<Cause>>,
     delayed: BTreeSet<(Instant, K)>,
     due: HashMap<K, Instant>,
-    records: HashMap<K, KeyHistory>,
+    histories: HashMap<K, KeyHistory>,
     bucket: TokenBucket,
     metrics: QueueMetrics,
 }
@@ -95,9 +95,9 @@ impl<K> Drop for State<K> {
 #[derive(Debug)]
 struct KeyHistory {
     /// Sorted revisions of the writes of the last plans. The event for a write may arrive during the next plan.
-    wrote: Vec<u64>,
-    last: Instant,
-    /// Backoff since `last`. Zero if the key has not failed.
+    revisions: Vec<u64>,
+    finished_at: Instant,
+    /// Backoff since `finished_at`. Zero if the key has not failed.
     wait: Duration,
     failures: u32,
     /// Number of tokens taken by its failures.
@@ -112,11 +112,11 @@ struct KeyHistory {
 impl KeyHistory {
     /// Returns true for a change that was not made by one of the last plans.
     fn is_foreign(&self, cause: Cause) -> bool {
-        matches!(cause, Cause::Change(revision) if self.wrote.binary_search(&revision).is_err())
+        matches!(cause, Cause::Change(revision) if self.revisions.binary_search(&revision).is_err())
     }
     /// Returns the time of the next attempt after a change by another client.
     fn urgent_retry_at(&self) -> Instant {
-        self.last + self.wait.min(URGENT_RETRY.max(self.wait / URGENT_RETRY_DIVISOR))
+        self.finished_at + self.wait.min(URGENT_RETRY.max(self.wait / URGENT_RETRY_DIVISOR))
     }
 }
 
@@ -136,7 +136,7 @@ impl<K> WorkQueue<K> {
             working: HashMap::new(),
             delayed: BTreeSet::new(),
             due: HashMap::new(),
-            records: HashMap::new(),
+            histories: HashMap::new(),
             bucket: TokenBucket::new(BURST, REFILL),
             metrics,
         };
@@ -155,11 +155,11 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
             self.changed.notify_one();
         }
     }
-    /// Queues the failed keys for which `concerned` returns true, because the reason for their failure may no longer
+    /// Queues the failed keys for which `is_affected` returns true, because the reason for their failure may no longer
     /// exist.
-    pub fn retry_failed(&self, concerned: impl Fn(&K) -> bool) {
+    pub fn retry_failed(&self, is_affected: impl Fn(&K) -> bool) {
         let mut state = self.state.lock();
-        let failed = state.records.iter().filter(|(key, record)| record.failures > 0 && concerned(key));
+        let failed = state.histories.iter().filter(|(key, history)| history.failures > 0 && is_affected(key));
         let failed: Vec<K> = failed.map(|(key, _)| key.clone()).collect();
         failed.into_iter().for_each(|key| _ = state.request(key, Cause::Change(0)));
         drop(state);
@@ -169,10 +169,10 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     pub async fn next(&self) -> K {
         loop {
             let changed = self.changed.notified();
-            let wake = {
+            let wake_at = {
                 let mut state = self.state.lock();
                 let now = Instant::now();
-                state.wake_due(now);
+                state.enqueue_due(now);
                 if let Some(key) = state.take(now) {
                     if !state.queued.is_empty() {
                         self.changed.notify_one();
@@ -181,7 +181,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
                 }
                 state.next_wake(now)
             };
-            match wake {
+            match wake_at {
                 Some(at) => {
                     _ = tokio::time::timeout_at(at, changed).await;
                 }
@@ -189,9 +189,9 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
             }
         }
     }
-    /// Ends the processing of a key. After a success, the key is queued again after `again`.
-    pub fn finish(&self, key: &K, how: WorkResult, again: Option<Duration>) {
-        self.state.lock().finish(key, how, again, Instant::now());
+    /// Ends the processing of a key. After a success, the key is queued again after `requeue_after`.
+    pub fn finish(&self, key: &K, result: WorkResult, requeue_after: Option<Duration>) {
+        self.state.lock().finish(key, result, requeue_after, Instant::now());
         self.changed.notify_one();
     }
     /// Returns the number of keys that wait for a worker, without delayed ones.
@@ -211,17 +211,17 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
             causes.push(cause);
             return false;
         }
-        let Some(record) = self.records.get_mut(&key) else { return self.enqueue(key) };
-        let is_foreign = record.is_foreign(cause);
+        let Some(history) = self.histories.get_mut(&key) else { return self.enqueue(key) };
+        let is_foreign = history.is_foreign(cause);
         if is_foreign {
-            (record.self_triggered, record.urgent) = (0, true);
+            (history.self_triggered, history.urgent) = (0, true);
         }
-        if record.wait.is_zero() {
+        if history.wait.is_zero() {
             return self.enqueue(key);
         }
         if is_foreign {
-            let soon = record.urgent_retry_at();
-            self.delay(key, soon);
+            let retry_at = history.urgent_retry_at();
+            self.delay(key, retry_at);
         }
         is_foreign
     }
@@ -231,9 +231,9 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         let Entry::Vacant(entry) = self.queued.entry(key.clone()) else { return false };
         entry.insert(Instant::now());
         self.metrics.add();
-        match self.records.get(&key) {
-            Some(record) if record.tokens > 0 && record.urgent => self.retries.push_front(key),
-            Some(record) if record.tokens > 0 => self.retries.push_back(key),
+        match self.histories.get(&key) {
+            Some(history) if history.tokens > 0 && history.urgent => self.retries.push_front(key),
+            Some(history) if history.tokens > 0 => self.retries.push_back(key),
             _ => self.ready.push_back(key),
         }
         true
@@ -241,12 +241,12 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
 
     fn take(&mut self, now: Instant) -> Option<K> {
         let retry = |state: &mut Self| {
-            let may = state.bucket.tokens(now) > 0;
-            if may { state.retries.pop_front() } else { None }
+            let has_token = state.bucket.tokens(now) > 0;
+            if has_token { state.retries.pop_front() } else { None }
         };
         let key = self.ready.pop_front().or_else(|| retry(self))?;
-        if let Some(added) = self.queued.remove(&key) {
-            self.metrics.take(now.saturating_duration_since(added));
+        if let Some(queued_at) = self.queued.remove(&key) {
+            self.metrics.take(now.saturating_duration_since(queued_at));
         }
         self.working.insert(key.clone(), Vec::new());
         Some(key)
@@ -258,73 +258,75 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         delayed.into_iter().chain(token).min()
     }
 
-    fn finish(&mut self, key: &K, how: WorkResult, again: Option<Duration>, now: Instant) {
+    fn finish(&mut self, key: &K, result: WorkResult, requeue_after: Option<Duration>, now: Instant) {
         let causes = self.working.remove(key).unwrap_or_default();
-        let before = self.records.remove(key);
-        let failed = matches!(how, WorkResult::Stale(_) | WorkResult::Failed(_));
+        let previous = self.histories.remove(key);
+        let failed = matches!(result, WorkResult::Stale(_) | WorkResult::Failed(_));
         if !failed {
-            self.bucket.give_back(before.as_ref().map_or(0, |r| r.tokens), now);
+            self.bucket.give_back(previous.as_ref().map_or(0, |r| r.tokens), now);
         }
-        if let Some(mut record) = self.record(before, how, now) {
-            if causes.iter().any(|cause| record.is_foreign(*cause)) {
-                (record.self_triggered, record.urgent) = (0, true);
-                record.wait = if failed { record.urgent_retry_at() - now } else { Duration::ZERO };
+        if let Some(mut history) = self.next_history(previous, result, now) {
+            if causes.iter().any(|cause| history.is_foreign(*cause)) {
+                (history.self_triggered, history.urgent) = (0, true);
+                history.wait = if failed { history.urgent_retry_at() - now } else { Duration::ZERO };
             }
-            let wait = record.wait;
-            self.records.insert(key.clone(), record);
+            let wait = history.wait;
+            self.histories.insert(key.clone(), history);
             if !wait.is_zero() {
-                self.forget_delay(key);
+                self.cancel_delay(key);
                 return self.delay(key.clone(), now + wait);
             }
         }
-        if !causes.is_empty() || again.is_some_and(|delay| delay.is_zero()) {
+        if !causes.is_empty() || requeue_after.is_some_and(|delay| delay.is_zero()) {
             self.enqueue(key.clone());
-        } else if let Some(delay) = again {
+        } else if let Some(delay) = requeue_after {
             self.delay(key.clone(), now + delay);
         }
     }
 
     /// Returns the new history of a processed key, including its backoff.
-    fn record(&mut self, before: Option<KeyHistory>, how: WorkResult, now: Instant) -> Option<KeyHistory> {
-        let (last, wait) = before.as_ref().map_or((now, Duration::ZERO), |r| (r.last, r.wait));
-        let (failures, tokens, alone) = before.as_ref().map_or((0, 0, 0), |r| (r.failures, r.tokens, r.self_triggered));
-        let earlier = before.map(|r| r.wrote).unwrap_or_default();
-        let new = |mut wrote: Vec<u64>, wait| {
-            wrote.extend_from_slice(&earlier[earlier.len().saturating_sub(OWN_WRITES)..]);
-            wrote.sort_unstable();
+    fn next_history(&mut self, previous: Option<KeyHistory>, result: WorkResult, now: Instant) -> Option<KeyHistory> {
+        let (finished_at, wait) = previous.as_ref().map_or((now, Duration::ZERO), |r| (r.finished_at, r.wait));
+        let (failures, tokens, self_triggered) =
+            previous.as_ref().map_or((0, 0, 0), |r| (r.failures, r.tokens, r.self_triggered));
+        let earlier_revisions = previous.map(|r| r.revisions).unwrap_or_default();
+        let new_history = |mut revisions: Vec<u64>, wait| {
+            revisions
+                .extend_from_slice(&earlier_revisions[earlier_revisions.len().saturating_sub(MAX_OWN_REVISIONS)..]);
+            revisions.sort_unstable();
             KeyHistory {
-                wrote,
-                last: now,
+                revisions,
+                finished_at: now,
                 wait,
                 failures: failures.saturating_add(1),
                 tokens,
-                self_triggered: alone,
+                self_triggered,
                 urgent: false,
             }
         };
-        match how {
+        match result {
             WorkResult::Idle => None,
-            WorkResult::Written(wrote) => {
+            WorkResult::Written(revisions) => {
                 // Do not count keys that are only processed occasionally.
-                let rested = now.saturating_duration_since(last + wait) >= URGENT_RETRY;
-                let alone = if rested { 0 } else { alone.saturating_add(1) };
-                let wait = match alone.saturating_sub(MAX_SELF_TRIGGERED) {
+                let was_quiet = now.saturating_duration_since(finished_at + wait) >= URGENT_RETRY;
+                let self_triggered = if was_quiet { 0 } else { self_triggered.saturating_add(1) };
+                let wait = match self_triggered.saturating_sub(MAX_SELF_TRIGGERED) {
                     0 => Duration::ZERO,
                     excess => backoff(excess, MIN_BACKOFF, MAX_BACKOFF),
                 };
-                Some(KeyHistory { failures: 0, tokens: 0, self_triggered: alone, ..new(wrote, wait) })
+                Some(KeyHistory { failures: 0, tokens: 0, self_triggered, ..new_history(revisions, wait) })
             }
-            WorkResult::Stale(wrote) => {
+            WorkResult::Stale(revisions) => {
                 let wait = match failures.saturating_sub(STALE_TRIES) {
                     0 => backoff(failures + 1, MIN_BACKOFF, STALE_BACKOFF),
                     excess => backoff(excess, STALE_BACKOFF, MAX_BACKOFF),
                 };
-                Some(new(wrote, wait))
+                Some(new_history(revisions, wait))
             }
-            WorkResult::Failed(wrote) => {
+            WorkResult::Failed(revisions) => {
                 self.bucket.take(1, now);
                 let wait = backoff(failures.saturating_add(1), MIN_BACKOFF, MAX_BACKOFF);
-                Some(KeyHistory { tokens: tokens.saturating_add(1), ..new(wrote, wait) })
+                Some(KeyHistory { tokens: tokens.saturating_add(1), ..new_history(revisions, wait) })
             }
         }
     }
@@ -334,18 +336,18 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         if self.due.get(&key).is_some_and(|earlier| *earlier <= at) {
             return;
         }
-        self.forget_delay(&key);
+        self.cancel_delay(&key);
         self.due.insert(key.clone(), at);
         self.delayed.insert((at, key));
     }
 
-    fn forget_delay(&mut self, key: &K) {
+    fn cancel_delay(&mut self, key: &K) {
         if let Some(at) = self.due.remove(key) {
             self.delayed.remove(&(at, key.clone()));
         }
     }
 
-    fn wake_due(&mut self, now: Instant) {
+    fn enqueue_due(&mut self, now: Instant) {
         while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, key)) = self.delayed.pop_first() else { return };
             self.due.remove(&key);

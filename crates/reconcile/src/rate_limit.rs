@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Returns the backoff after a number of failures: `first`, doubled with every further failure, at most `longest`.
-pub(crate) fn backoff(failures: u32, first: Duration, longest: Duration) -> Duration {
-    first.saturating_mul(1 << failures.saturating_sub(1).min(30)).min(longest)
+/// Returns the backoff after a number of failures: `initial`, doubled with every further failure, at most `max`.
+pub(crate) fn backoff(failures: u32, initial: Duration, max: Duration) -> Duration {
+    initial.saturating_mul(1 << failures.saturating_sub(1).min(30)).min(max)
 }
 
 /// A token bucket.
@@ -38,13 +38,14 @@ impl TokenBucket {
     }
     /// Returns the time at which a token is available, or `now`.
     pub(crate) fn next_token(&self, now: Instant) -> Instant {
-        let others = self.refill.saturating_mul(self.size.saturating_sub(1));
-        self.full_at.checked_sub(others).unwrap_or(now).max(now)
+        let refill_all_but_one = self.refill.saturating_mul(self.size.saturating_sub(1));
+        self.full_at.checked_sub(refill_all_but_one).unwrap_or(now).max(now)
     }
     /// Takes tokens, at most the available ones.
     pub(crate) fn take(&mut self, tokens: u32, now: Instant) {
-        let empty = now + self.refill.saturating_mul(self.size);
-        self.full_at = (self.full_at.max(now) + self.refill.saturating_mul(tokens.min(self.size))).min(empty);
+        let full_at_if_empty = now + self.refill.saturating_mul(self.size);
+        self.full_at =
+            (self.full_at.max(now) + self.refill.saturating_mul(tokens.min(self.size))).min(full_at_if_empty);
     }
     /// Returns tokens to the bucket.
     pub(crate) fn give_back(&mut self, tokens: u32, now: Instant) {
@@ -67,9 +68,9 @@ const REFILL: Duration = Duration::from_millis(100);
 ///
 /// A pod that its node rejects fails within milliseconds, and its controller creates the next one. No failed write
 /// would slow down this loop.
-pub(crate) struct ReplacementLimiter(Mutex<Recent>);
+pub(crate) struct ReplacementLimiter(Mutex<LimiterState>);
 
-struct Recent {
+struct LimiterState {
     bucket: TokenBucket,
     keys: HashMap<Key, Series>,
 }
@@ -93,7 +94,7 @@ impl Series {
 
 impl Default for ReplacementLimiter {
     fn default() -> Self {
-        Self(Mutex::new(Recent { bucket: TokenBucket::new(BURST, REFILL), keys: HashMap::new() }))
+        Self(Mutex::new(LimiterState { bucket: TokenBucket::new(BURST, REFILL), keys: HashMap::new() }))
     }
 }
 
@@ -104,39 +105,39 @@ impl ReplacementLimiter {
         if !plan.steps.iter().any(|step| matches!(step, PlanStep::Replace(..))) {
             return false;
         }
-        let mut recent = self.0.lock();
+        let mut state = self.0.lock();
         let now = Instant::now();
-        recent.keys.retain(|_, series| !series.is_over(now));
-        let (mut counted, mut look_again) = (0, None::<Instant>);
-        let (due, tokens) = (recent.keys.get(key).map(|s| s.next_allowed()), recent.bucket.tokens(now));
-        let mut left = tokens.min(MAX_PER_KEY);
+        state.keys.retain(|_, series| !series.is_over(now));
+        let (mut counted, mut requeue_at) = (0, None::<Instant>);
+        let (due, tokens) = (state.keys.get(key).map(|s| s.next_allowed()), state.bucket.tokens(now));
+        let mut remaining = tokens.min(MAX_PER_KEY);
         plan.steps.retain_mut(|step| {
             let PlanStep::Replace(spacing, groups) = step else { return true };
             let is_counted = *spacing == Spacing::ByKey;
             if let Some(due) = due.filter(|due| is_counted && *due > now) {
-                look_again = Some(look_again.map_or(due, |at| at.min(due)));
+                requeue_at = Some(requeue_at.map_or(due, |at| at.min(due)));
                 return false;
             }
-            let wanted = u32::try_from(groups.len()).unwrap_or(u32::MAX);
-            let allowed = wanted.min(left);
-            left -= allowed;
+            let requested = u32::try_from(groups.len()).unwrap_or(u32::MAX);
+            let allowed = requested.min(remaining);
+            remaining -= allowed;
             counted += if is_counted { allowed } else { 0 };
-            if allowed < wanted {
+            if allowed < requested {
                 groups.truncate(allowed as usize);
-                let soon = now + MIN_BACKOFF;
-                look_again = Some(look_again.map_or(soon, |at| at.min(soon)));
+                let retry_at = now + MIN_BACKOFF;
+                requeue_at = Some(requeue_at.map_or(retry_at, |at| at.min(retry_at)));
             }
             !groups.is_empty()
         });
-        recent.bucket.take(tokens.min(MAX_PER_KEY) - left, now);
+        state.bucket.take(tokens.min(MAX_PER_KEY) - remaining, now);
         if counted > 0 {
-            let count = recent.keys.get(key).map_or(1, |s| s.count.saturating_add(1));
-            recent.keys.insert(key.clone(), Series { count, last: now });
+            let count = state.keys.get(key).map_or(1, |s| s.count.saturating_add(1));
+            state.keys.insert(key.clone(), Series { count, last: now });
         }
-        if let Some(at) = look_again {
+        if let Some(at) = requeue_at {
             plan.requeue_after(at.saturating_duration_since(now));
         }
-        look_again.is_some()
+        requeue_at.is_some()
     }
 }
 
@@ -163,49 +164,51 @@ mod tests {
         assert_eq!(bucket.tokens(now), 3);
     }
 
-    fn replacing(many: usize, spacing: Spacing) -> Plan {
-        let note = EventRecord {
+    fn replacement_plan(count: usize, spacing: Spacing) -> Plan {
+        let event = EventRecord {
             involved_object: Default::default(),
             warning: false,
             reason: "r".into(),
             message: String::new(),
         };
         let mut plan = Plan::none();
-        plan.replace(spacing, vec![vec![Action::Event(note)]; many]);
+        plan.replace(spacing, vec![vec![Action::Event(event)]; count]);
         plan
     }
 
     /// Returns the number of replacements left in a plan, and the seconds until the next plan.
-    fn limited(limits: &ReplacementLimiter, key: &str, many: usize, spacing: Spacing) -> (usize, Option<u64>) {
-        let mut plan = replacing(many, spacing);
-        limits.limit(&Key::new("n", key), &mut plan);
-        let left = plan.steps.iter().map(|step| if let PlanStep::Replace(_, groups) = step { groups.len() } else { 0 });
-        (left.sum(), plan.requeue.map(|d| d.as_secs()))
+    fn apply_limit(limiter: &ReplacementLimiter, key: &str, count: usize, spacing: Spacing) -> (usize, Option<u64>) {
+        let mut plan = replacement_plan(count, spacing);
+        limiter.limit(&Key::new("n", key), &mut plan);
+        let counts =
+            plan.steps.iter().map(|step| if let PlanStep::Replace(_, groups) = step { groups.len() } else { 0 });
+        (counts.sum(), plan.requeue.map(|d| d.as_secs()))
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_delay_between_replacements_for_a_key_grows() {
-        let limits = ReplacementLimiter::default();
-        let mut passed = Vec::new();
+        let limiter = ReplacementLimiter::default();
+        let mut allowed_at = Vec::new();
         for second in 0..600 {
-            if limited(&limits, "a", 1, Spacing::ByKey).0 == 1 {
-                passed.push(second);
+            if apply_limit(&limiter, "a", 1, Spacing::ByKey).0 == 1 {
+                allowed_at.push(second);
             }
             tokio::time::advance(SECOND).await;
         }
-        assert_eq!(passed, [0, 1, 3, 7, 15, 31, 63, 127, 255, 511]);
-        assert_eq!(limited(&limits, "b", 1, Spacing::ByKey), (1, None), "another key does not wait");
+        assert_eq!(allowed_at, [0, 1, 3, 7, 15, 31, 63, 127, 255, 511]);
+        assert_eq!(apply_limit(&limiter, "b", 1, Spacing::ByKey), (1, None), "another key does not wait");
         tokio::time::advance(MAX_BACKOFF * 3).await;
-        assert_eq!(limited(&limits, "a", 1, Spacing::ByKey), (1, None));
-        assert_eq!(limited(&limits, "a", 1, Spacing::ByKey), (0, Some(1)), "the delays start again");
+        assert_eq!(apply_limit(&limiter, "a", 1, Spacing::ByKey), (1, None));
+        assert_eq!(apply_limit(&limiter, "a", 1, Spacing::ByKey), (0, Some(1)), "the delays start again");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_controller_replaces_no_more_than_its_bucket_holds() {
-        let limits = ReplacementLimiter::default();
-        let made: Vec<usize> = (0..6).map(|k| limited(&limits, &k.to_string(), 500, Spacing::InPlan).0).collect();
-        assert_eq!(made, [25, 25, 25, 25, 0, 0]);
+        let limiter = ReplacementLimiter::default();
+        let allowed: Vec<usize> =
+            (0..6).map(|k| apply_limit(&limiter, &k.to_string(), 500, Spacing::InPlan).0).collect();
+        assert_eq!(allowed, [25, 25, 25, 25, 0, 0]);
         tokio::time::advance(SECOND).await;
-        assert_eq!(limited(&limits, "0", 500, Spacing::InPlan), (10, Some(1)));
+        assert_eq!(apply_limit(&limiter, "0", 500, Spacing::InPlan), (10, Some(1)));
     }
 }

@@ -31,7 +31,7 @@ use tracing::Instrument;
 
 /// Maximum number of changed namespaces that a busy controller can have pending. If it misses some, it retries all
 /// failed keys.
-const PERMISSIONS: usize = 256;
+const MAX_PENDING_NAMESPACES: usize = 256;
 
 /// Creates the transport of a component, authenticated as the service account `kube-system/NAME` or, for the shared
 /// informers, as the controller manager itself.
@@ -44,7 +44,7 @@ pub struct PermissionChanges(broadcast::Sender<SmolStr>);
 
 impl Default for PermissionChanges {
     fn default() -> Self {
-        Self(broadcast::Sender::new(PERMISSIONS))
+        Self(broadcast::Sender::new(MAX_PENDING_NAMESPACES))
     }
 }
 
@@ -53,13 +53,13 @@ impl PermissionChanges {
     /// changed ones.
     pub async fn watch(self, informers: SharedInformerFactory, watches: Vec<Watch>) {
         let follow = |watch: Watch| {
-            let (informer, changed) = (informers.all(&watch.resource), self.0.clone());
+            let (informer, sender) = (informers.all(&watch.resource), self.0.clone());
             async move {
                 let mut deltas = informer.subscribe();
                 while let Some(delta) = deltas.recv().await {
                     for key in (watch.keys)(&delta, &View::new(Arc::new([]))) {
                         // Sending fails if no controller is running.
-                        _ = changed.send(key.namespace);
+                        _ = sender.send(key.namespace);
                     }
                 }
             }
@@ -133,8 +133,8 @@ impl Runtime {
                 true
             }));
         }
-        let permitted = Arc::clone(&controller).follow_permissions(self.permissions.0.subscribe());
-        tasks.spawn(cancel.clone().run_until_cancelled_owned(permitted));
+        let permissions_task = Arc::clone(&controller).follow_permissions(self.permissions.0.subscribe());
+        tasks.spawn(cancel.clone().run_until_cancelled_owned(permissions_task));
         controller.def.seeds.iter().cloned().for_each(|key| controller.queue.add(key));
         for _ in 0..controller.def.workers.max(1) {
             let span = tracing::info_span!("controller", name = controller.def.name);
@@ -185,12 +185,12 @@ impl Controller {
     async fn work(self: Arc<Self>) {
         loop {
             let key = self.queue.next().await;
-            let done = AssertUnwindSafe(self.reconcile(&key)).catch_unwind().await;
-            let (how, again) = done.unwrap_or_else(|panic| {
+            let outcome = AssertUnwindSafe(self.reconcile(&key)).catch_unwind().await;
+            let (result, requeue_after) = outcome.unwrap_or_else(|panic| {
                 self.report_panic(&key.to_string(), panic.as_ref());
                 (WorkResult::Failed(Vec::new()), None)
             });
-            self.queue.finish(&key, how, again);
+            self.queue.finish(&key, result, requeue_after);
         }
     }
 
@@ -240,15 +240,15 @@ impl Controller {
     }
 
     fn finish_plan(&self, key: &Key, outcome: PlanOutcome, postponed: bool) -> WorkResult {
-        let wrote = outcome.revisions();
+        let revisions = outcome.revisions();
         match outcome.failure {
             None => {
                 self.clear_failure(key, postponed);
-                WorkResult::Written(wrote)
+                WorkResult::Written(revisions)
             }
             Some(PlanFailure::Stale(why)) => {
                 tracing::debug!(%key, why, "the view was outdated; retrying");
-                WorkResult::Stale(wrote)
+                WorkResult::Stale(revisions)
             }
             Some(PlanFailure::Refused(status)) => {
                 if lacks_permission(&status) {
@@ -257,7 +257,7 @@ impl Controller {
                     tracing::debug!(%key, error = %status, "cannot execute the plan");
                 }
                 self.failures.lock().insert(key.clone(), status.message);
-                WorkResult::Failed(wrote)
+                WorkResult::Failed(revisions)
             }
         }
     }

@@ -21,10 +21,10 @@ impl SteadyClock {
     }
     /// Returns the steady time.
     pub fn now(&self) -> Timestamp {
-        let passed = self.clock.monotonic().saturating_duration_since(self.start.1);
+        let elapsed = self.clock.monotonic().saturating_duration_since(self.start.1);
         self.start
             .0
-            .saturating_add(SignedDuration::try_from(passed).unwrap_or(SignedDuration::MAX))
+            .saturating_add(SignedDuration::try_from(elapsed).unwrap_or(SignedDuration::MAX))
             .unwrap_or(Timestamp::MAX)
     }
 }

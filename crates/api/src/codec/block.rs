@@ -28,8 +28,8 @@ impl Block {
         self.matches(brace, |lanes| lanes | u8x16::splat(0x20))
     }
 
-    fn matches(&self, byte: u8, change: impl Fn(u8x16) -> u8x16) -> u64 {
-        let bits = |lanes: &u8x16| u64::from(change(*lanes).cmp_eq(u8x16::splat(byte)).move_mask() as u16);
+    fn matches(&self, byte: u8, transform: impl Fn(u8x16) -> u8x16) -> u64 {
+        let bits = |lanes: &u8x16| u64::from(transform(*lanes).cmp_eq(u8x16::splat(byte)).move_mask() as u16);
         self.0.iter().rev().fold(0, |all, lanes| all << LANES | bits(lanes))
     }
 }

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_have_one_form() {
+    fn quantities_are_canonicalised() {
         let cases = [
             ("1", "1"),
             ("0", "0"),
@@ -109,15 +109,15 @@ mod tests {
             ("2e3", "2e3"),
             ("007", "7"),
         ];
-        for (given, canonical) in cases {
-            assert_eq!(quantity(given).as_deref(), Some(canonical), "{given}");
+        for (input, canonical) in cases {
+            assert_eq!(quantity(input).as_deref(), Some(canonical), "{input}");
         }
         assert_eq!(quantity("1Q"), None);
         assert_eq!(quantity(""), None);
     }
 
     #[test]
-    fn times_have_one_form() {
+    fn times_are_canonicalised() {
         assert_eq!(seconds("2026-01-02T03:04:05Z").as_deref(), Some("2026-01-02T03:04:05Z"));
         assert_eq!(seconds("2026-01-02T03:04:05.9Z").as_deref(), Some("2026-01-02T03:04:05Z"));
         assert_eq!(seconds("2026-01-02T05:04:05+02:00").as_deref(), Some("2026-01-02T03:04:05Z"));
@@ -129,13 +129,13 @@ mod tests {
     }
 
     #[test]
-    fn base64_loses_its_line_breaks() {
+    fn line_breaks_are_removed_from_base64() {
         assert_eq!(base64("YWJj\nZA==").as_deref(), Some("YWJjZA=="));
         assert_eq!(base64("YWJ"), None);
     }
 
     #[test]
-    fn faults_of_base64_are_where_go_finds_them() {
+    fn base64_error_offsets_match_go() {
         let cases =
             [("abc!", 3), ("YWJj-", 4), ("YWJjYW", 4), ("YWJ", 0), ("=", 0), ("YQ=", 3), ("YQ=a", 2), ("YQ==YQ==", 4)];
         for (text, want) in cases {

@@ -29,12 +29,12 @@ pub(super) fn read_changed(
             findings.unknown_field(&key);
             continue;
         };
-        let from = findings.problems.len();
-        let read = match old.get(&key) {
+        let first_problem = findings.problems.len();
+        let result = match old.get(&key) {
             Some(old) => read_changed(&field.node, old, value, findings),
             None => Seed { node: &field.node, findings }.deserialize(value),
         };
-        let value = findings.located(from, definition, field, read)?;
+        let value = findings.located(first_problem, definition, field, result)?;
         if findings.keeps(definition, field, &value) {
             map.insert(key, value);
         }
@@ -72,19 +72,19 @@ impl Seed<'_> {
     }
 
     fn canonical<E: serde::de::Error>(self, text: Cow<'_, str>) -> Result<Value, E> {
-        let written = match self.node.ty {
+        let canonical_text = match self.node.ty {
             Type::Quantity => canonical::quantity(&text),
             Type::Time => canonical::seconds(&text),
             Type::MicroTime => canonical::micros(&text),
             _ => canonical::base64(&text),
         };
-        match written {
+        match canonical_text {
             // The text is unchanged, so the parser's own string is used.
             Some(Cow::Borrowed(_)) => Ok(Value::String(text.into_owned())),
             Some(Cow::Owned(changed)) => Ok(Value::String(changed)),
             None => {
-                let why = format_error(&self.node.ty, &text);
-                self.malformed(why)
+                let message = format_error(&self.node.ty, &text);
+                self.malformed(message)
             }
         }
     }
@@ -129,9 +129,9 @@ impl Seed<'_> {
             if seen.insert(index) {
                 self.findings.duplicate_field(&field.name);
             }
-            let from = self.findings.problems.len();
-            let read = access.next_value_seed(Seed { node: &field.node, findings: self.findings });
-            let value = self.findings.located(from, definition, field, read)?;
+            let first_problem = self.findings.problems.len();
+            let result = access.next_value_seed(Seed { node: &field.node, findings: self.findings });
+            let value = self.findings.located(first_problem, definition, field, result)?;
             if self.findings.keeps(definition, field, &value) {
                 map.insert(field.name.as_str().to_owned(), value);
             } else {
@@ -148,12 +148,12 @@ impl Seed<'_> {
             if map.contains_key(&key) {
                 self.findings.duplicate_field(&key);
             }
-            let from = self.findings.problems.len();
-            let read = access.next_value_seed(Seed { node, findings: self.findings });
-            if self.findings.problems.len() > from || read.is_err() {
-                self.findings.prefix(from, &key, false);
+            let first_problem = self.findings.problems.len();
+            let result = access.next_value_seed(Seed { node, findings: self.findings });
+            if self.findings.problems.len() > first_problem || result.is_err() {
+                self.findings.prefix(first_problem, &key, false);
             }
-            let value = read?;
+            let value = result?;
             map.insert(key, if value.is_null() { zero(node) } else { value });
         }
         Ok(Value::Object(map))
@@ -205,14 +205,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
         };
         let mut items = Vec::new();
         loop {
-            let from = self.findings.problems.len();
-            let read = access.next_element_seed(Seed { node: item, findings: self.findings });
-            if self.findings.problems.len() > from || read.is_err() {
-                let key = read.iter().flatten().find_map(|value| list_keys::element(self.node, value));
+            let first_problem = self.findings.problems.len();
+            let result = access.next_element_seed(Seed { node: item, findings: self.findings });
+            if self.findings.problems.len() > first_problem || result.is_err() {
+                let key = result.iter().flatten().find_map(|value| list_keys::element(self.node, value));
                 let element = key.filter(|_| self.findings.applied).unwrap_or_else(|| format!("[{}]", items.len()));
-                self.findings.prefix(from, &element, true);
+                self.findings.prefix(first_problem, &element, true);
             }
-            match read? {
+            match result? {
                 Some(Value::Null) => items.push(zero(item)),
                 Some(value) => items.push(value),
                 None => break,
@@ -240,9 +240,9 @@ struct SeenFields(u64);
 impl SeenFields {
     fn insert(&mut self, index: usize) -> bool {
         let bit = u32::try_from(index).ok().and_then(|i| 1u64.checked_shl(i)).unwrap_or(0);
-        let again = self.0 & bit != 0;
+        let is_duplicate = self.0 & bit != 0;
         self.0 |= bit;
-        again
+        is_duplicate
     }
 }
 
@@ -280,12 +280,12 @@ impl Definition {
         self.omit_empty
             && !field.required
             && is_empty_collection(&field.node, value)
-            && (self.short_name(), field.name.as_str()) != REFUSED_EMPTY
+            && (self.short_name(), field.name.as_str()) != REJECTED_IF_EMPTY
     }
 }
 
 /// The only list that gets a default when it is absent and is refused when it is empty.
-const REFUSED_EMPTY: (&str, &str) = ("HPAScalingRules", "policies");
+const REJECTED_IF_EMPTY: (&str, &str) = ("HPAScalingRules", "policies");
 
 fn is_empty_collection(node: &SchemaNode, value: &Value) -> bool {
     match (&node.ty, value) {

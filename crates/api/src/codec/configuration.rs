@@ -43,7 +43,7 @@ pub fn decode_config(
     let custom = served.custom.as_deref();
     let node = schema_node(&served.schema, custom)?;
     let mut tree = read_body(media, bytes, expected, &node, &mut findings)
-        .map_err(|refusal| wrong_types(bytes, &node, def, served).unwrap_or(refusal))?;
+        .map_err(|error| type_error(bytes, &node, def, served).unwrap_or(error))?;
     prune(custom, &mut tree, &mut findings);
     if let Some(custom) = custom {
         typed::check_custom(custom.node(), &tree, &mut findings);
@@ -52,7 +52,7 @@ pub fn decode_config(
         findings.problems.into_iter().partition(Problem::is_inapplicable);
     // Duplicate fields have their own error message, see below.
     let mut decoded =
-        finish(tree, duplicates, expected, validation.lenient(), |why| cannot_be_handled(expected, &why))?;
+        finish(tree, duplicates, expected, validation.lenient(), |message| cannot_be_handled(expected, &message))?;
     if !decoded.has_type_meta {
         return Err(Status::bad_request("error decoding YAML: the configuration has to say its kind and apiVersion"));
     }
@@ -60,15 +60,15 @@ pub fn decode_config(
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     if !inapplicable.is_empty() {
-        return Err(cannot_be_typed(&decoded.tree, def, served, &inapplicable));
+        return Err(typed_patch_error(&decoded.tree, def, served, &inapplicable));
     }
     let lines = if decoded.warnings.is_empty() { Vec::new() } else { duplicate_keys(bytes) };
     if !lines.is_empty() {
         decoded.warnings = lines;
     }
     if validation == FieldValidation::Strict && !decoded.warnings.is_empty() {
-        let why = "error strict decoding patch: error converting YAML to JSON: yaml: unmarshal errors:";
-        return Err(Status::bad_request(format!("{why}\n  {}", decoded.warnings.join("\n  "))));
+        let message = "error strict decoding patch: error converting YAML to JSON: yaml: unmarshal errors:";
+        return Err(Status::bad_request(format!("{message}\n  {}", decoded.warnings.join("\n  "))));
     }
     Ok(decoded)
 }
@@ -80,19 +80,19 @@ pub fn decode_config(
 pub fn check_config(config: Value, definition: &str, custom: Option<&dyn CustomVersion>) -> Result<Value, String> {
     let node = schema_node(definition, custom).map_err(|status| status.message)?;
     let mut findings = Findings { applied: true, ..Findings::default() };
-    let read = Seed { node: &node, findings: &mut findings }.deserialize(config);
-    let mut config = read.map_err(|e| findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text))?;
+    let result = Seed { node: &node, findings: &mut findings }.deserialize(config);
+    let mut config = result.map_err(|e| findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text))?;
     prune(custom, &mut config, &mut findings);
     let problems: Vec<Problem> = findings.problems.into_iter().filter(Problem::is_inapplicable).collect();
     if problems.is_empty() { Ok(config) } else { Err(describe(&problems)) }
 }
 
 /// Returns the error for a configuration that could not be read, if that is due to its types.
-fn wrong_types(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVersion) -> Option<Status> {
+fn type_error(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVersion) -> Option<Status> {
     let tree = serde_json::from_slice(bytes).ok().or_else(|| yaml_tree(bytes)).filter(Value::is_object)?;
     let mut findings = Findings { applied: true, ..Findings::default() };
     typed::check(node, &tree, &mut findings);
-    (!findings.problems.is_empty()).then(|| cannot_be_typed(&tree, def, served, &findings.problems))
+    (!findings.problems.is_empty()).then(|| typed_patch_error(&tree, def, served, &findings.problems))
 }
 
 /// Reads YAML without a schema. Returns None if it has aliases, since they can multiply.
@@ -111,12 +111,12 @@ fn describe(problems: &[Problem]) -> String {
     }
 }
 
-fn cannot_be_typed(tree: &Value, def: &KindDef, served: &ServedVersion, problems: &[Problem]) -> Status {
-    let why = describe(problems);
-    let of = |key: &str| tree["metadata"][key].as_str().unwrap_or_default();
-    let (namespace, name) = (of("namespace"), of("name"));
+fn typed_patch_error(tree: &Value, def: &KindDef, served: &ServedVersion, problems: &[Problem]) -> Status {
+    let details = describe(problems);
+    let metadata = |key: &str| tree["metadata"][key].as_str().unwrap_or_default();
+    let (namespace, name) = (metadata("namespace"), metadata("name"));
     let (group, version, kind) = (&def.group, &served.version, &def.kind);
     let text =
-        format!("failed to create typed patch object ({namespace}/{name}; {group}/{version}, Kind={kind}): {why}");
+        format!("failed to create typed patch object ({namespace}/{name}; {group}/{version}, Kind={kind}): {details}");
     Status::new(Reason::Unknown, text)
 }

@@ -23,13 +23,13 @@ pub const MAX_DEPTH: usize = 100;
 /// Returns the nesting depth of a value: its levels of lists and objects.
 pub fn depth(value: &Value) -> usize {
     // Does not recurse into scalars, which are most of a tree, because every body is measured.
-    let below = |deepest: usize, inner: &Value| match inner {
+    let max_depth = |deepest: usize, inner: &Value| match inner {
         Value::Array(_) | Value::Object(_) => deepest.max(depth(inner)),
         _ => deepest,
     };
     match value {
-        Value::Array(items) => 1 + items.iter().fold(0, below),
-        Value::Object(map) => 1 + map.values().fold(0, below),
+        Value::Array(items) => 1 + items.iter().fold(0, max_depth),
+        Value::Object(map) => 1 + map.values().fold(0, max_depth),
         _ => 0,
     }
 }
@@ -82,7 +82,7 @@ pub fn decode_body(
 ) -> Result<Decoded, Status> {
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
-    let mut decoded = decode_by(media, bytes, expected, served.custom.as_deref(), validation)?;
+    let mut decoded = decode_with_schema(media, bytes, expected, served.custom.as_deref(), validation)?;
     to_stored(def, served, &mut decoded);
     Ok(decoded)
 }
@@ -98,10 +98,10 @@ pub fn decode_definition(
     expected: ExpectedType<'_>,
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
-    decode_by(media, bytes, expected, None, validation)
+    decode_with_schema(media, bytes, expected, None, validation)
 }
 
-fn decode_by(
+fn decode_with_schema(
     media: BodyType,
     bytes: &[u8],
     expected: ExpectedType<'_>,
@@ -116,7 +116,7 @@ fn decode_by(
     let mut findings = Findings::default();
     let mut tree = read_body(media, bytes, expected, &node, &mut findings)?;
     prune(custom, &mut tree, &mut findings);
-    finish(tree, findings.problems, expected, validation, |why| cannot_be_handled(expected, &why))
+    finish(tree, findings.problems, expected, validation, |message| cannot_be_handled(expected, &message))
 }
 
 /// Parses a body and checks it against the schema.
@@ -130,16 +130,16 @@ pub(super) fn read_body(
     node: &SchemaNode,
     findings: &mut Findings,
 ) -> Result<Value, Status> {
-    let read = match media {
+    let result = match media {
         BodyType::Json => read_json(bytes, node, findings),
         BodyType::Yaml => read_yaml(bytes, node, findings),
         BodyType::Protobuf => read_protobuf(bytes, expected, node, findings),
     };
-    read.map_err(|syntax| match &findings.mismatch {
+    result.map_err(|parse_error| match &findings.mismatch {
         Some(mismatch) => cannot_be_handled(expected, &mismatch_text(mismatch)),
-        None if media == BodyType::Protobuf => cannot_be_handled(expected, &syntax),
+        None if media == BodyType::Protobuf => cannot_be_handled(expected, &parse_error),
         None => Status::bad_request(format!(
-            "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {syntax}",
+            "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {parse_error}",
             expected.kind
         )),
     })
@@ -163,15 +163,15 @@ pub fn decode_tree(
     let custom = served.custom.as_deref();
     let node = schema_node(&served.schema, custom)?;
     let mut findings = Findings::default();
-    let refused = |why: String| patch_refused(def, &name, &why);
-    let read = match before {
+    let reject = |message: String| invalid_patch(def, &name, &message);
+    let result = match before {
         Some(before) => read_changed(&node, before, tree, &mut findings),
         None => Seed { node: &node, findings: &mut findings }.deserialize(tree),
     };
     let mut tree =
-        read.map_err(|e| refused(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text)))?;
+        result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text)))?;
     prune(custom, &mut tree, &mut findings);
-    let mut decoded = finish(tree, findings.problems, expected, validation, refused)?;
+    let mut decoded = finish(tree, findings.problems, expected, validation, reject)?;
     to_stored(def, served, &mut decoded);
     Ok(decoded)
 }
@@ -207,12 +207,12 @@ pub fn keep_stored_template(def: &KindDef, tree: &mut Value, stored: &[u8]) {
     let Some(pointer) = def.pod_template else { return };
     let path = pointer.trim_start_matches('/').replace('/', ".");
     let Ok(stored) = Paths::new([path.as_str()]).read(stored) else { return };
-    let (Some(kept), Some(template)) = (stored.pointer(pointer), tree.pointer_mut(pointer)) else { return };
-    if kept != template {
-        let mut today = kept.clone();
-        template::normalize(&mut today);
-        if today == *template {
-            template.clone_from(kept);
+    let (Some(stored_template), Some(template)) = (stored.pointer(pointer), tree.pointer_mut(pointer)) else { return };
+    if stored_template != template {
+        let mut normalized = stored_template.clone();
+        template::normalize(&mut normalized);
+        if normalized == *template {
+            template.clone_from(stored_template);
         }
     }
 }
@@ -285,13 +285,13 @@ fn read_protobuf(
     findings: &mut Findings,
 ) -> Result<Value, String> {
     let envelope = protobuf::Envelope::open(bytes).map_err(|e| e.to_string())?;
-    let fits = |said: &str, wanted: &str| said.is_empty() || said == wanted;
-    let is_expected = fits(envelope.kind, expected.kind)
-        && expected.api_version.is_none_or(|wanted| fits(envelope.api_version, wanted));
+    let matches = |said: &str, wanted: &str| said.is_empty() || said == wanted;
+    let is_expected = matches(envelope.kind, expected.kind)
+        && expected.api_version.is_none_or(|wanted| matches(envelope.api_version, wanted));
     let mut tree = Value::Object(Map::new());
     if let Some(definition) = node.definition().filter(|_| is_expected) {
-        let read = protobuf::object(envelope.message, definition).map_err(|e| e.to_string())?;
-        tree = Seed { node, findings }.deserialize(read).map_err(|e| e.to_string())?;
+        let result = protobuf::object(envelope.message, definition).map_err(|e| e.to_string())?;
+        tree = Seed { node, findings }.deserialize(result).map_err(|e| e.to_string())?;
     }
     tree["kind"] = envelope.kind.into();
     tree["apiVersion"] = envelope.api_version.into();
@@ -304,10 +304,10 @@ pub(super) fn finish(
     problems: Vec<Problem>,
     expected: ExpectedType<'_>,
     validation: FieldValidation,
-    refuse: impl FnOnce(String) -> Status,
+    reject: impl FnOnce(String) -> Status,
 ) -> Result<Decoded, Status> {
     if depth(&tree) > MAX_DEPTH {
-        return Err(refuse(format!("it has more than {MAX_DEPTH} levels")));
+        return Err(reject(format!("it has more than {MAX_DEPTH} levels")));
     }
     let Some(object) = tree.as_object_mut() else {
         return Err(cannot_be_handled(expected, "it is no object"));
@@ -329,16 +329,16 @@ pub(super) fn finish(
         _ => texts(&problems),
     };
     if validation == FieldValidation::Strict && !warnings.is_empty() {
-        return Err(refuse(format!("strict decoding error: {}", warnings.join(", "))));
+        return Err(reject(format!("strict decoding error: {}", warnings.join(", "))));
     }
-    let says_kind = !kind.is_empty() && !api_version.is_empty();
-    Ok(Decoded { tree, warnings, has_type_meta: says_kind })
+    let has_type_meta = !kind.is_empty() && !api_version.is_empty();
+    Ok(Decoded { tree, warnings, has_type_meta })
 }
 
-pub(super) fn cannot_be_handled(expected: ExpectedType<'_>, why: &str) -> Status {
+pub(super) fn cannot_be_handled(expected: ExpectedType<'_>, message: &str) -> Status {
     let version = expected.api_version.unwrap_or("v1").rsplit('/').next().unwrap_or_default();
     let kind = expected.kind;
-    Status::bad_request(format!("{kind} in version \"{version}\" cannot be handled as a {kind}: {why}"))
+    Status::bad_request(format!("{kind} in version \"{version}\" cannot be handled as a {kind}: {message}"))
 }
 
 pub(super) fn mismatch_text(mismatch: &Mismatch) -> String {
@@ -353,10 +353,10 @@ pub(super) fn mismatch_text(mismatch: &Mismatch) -> String {
 }
 
 /// Returns a 422 error on field `patch`.
-fn patch_refused(def: &KindDef, name: &str, why: &str) -> Status {
+fn invalid_patch(def: &KindDef, name: &str, message: &str) -> Status {
     let cause = Cause {
         reason: "FieldValueInvalid".into(),
-        message: format!("Invalid value: \"\": {why}"),
+        message: format!("Invalid value: \"\": {message}"),
         field: "patch".into(),
     };
     Status::invalid(&def.group, &def.kind, name, vec![cause])

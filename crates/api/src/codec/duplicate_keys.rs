@@ -75,14 +75,14 @@ impl<'de> Visitor<'de> for MessagesVisitor {
         Ok(all)
     }
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Messages, A::Error> {
-        let (mut all, mut known) = (Messages::default(), HashSet::new());
+        let (mut all, mut seen) = (Messages::default(), HashSet::new());
         while let Some((key, value)) = access.next_entry::<String, Spanned<Messages>>()? {
             all.extend(value.value.0);
-            if known.contains(&key) {
+            if seen.contains(&key) {
                 // The line is that of the value, as in Go.
                 all.extend([format!("line {}: key {key:?} already set in map", value.referenced.line())]);
             } else {
-                known.insert(key);
+                seen.insert(key);
             }
         }
         Ok(all)
@@ -94,7 +94,7 @@ mod tests {
     use super::duplicate_keys;
 
     #[test]
-    fn duplicate_keys_are_named_with_their_lines() {
+    fn duplicate_keys_are_reported_with_line_numbers() {
         let yaml = "a: 1\nb:\n- c: x\n  d: [{e: 1, e: 2}]\n  c: y\nf: null\na: 2.5\nb:\n  g: true\n";
         let expected = [("e", 4), ("c", 5), ("a", 7), ("b", 9)];
         let expected = expected.map(|(key, line)| format!("line {line}: key {key:?} already set in map"));

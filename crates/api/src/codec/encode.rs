@@ -28,7 +28,7 @@ pub struct Encoded {
 /// Serialises a tree.
 pub fn encode(def: &KindDef, tree: &Value) -> Encoded {
     let head = object_meta(def, tree);
-    Encoded { bytes: stored(tree, ""), stamp: OPENING.len() as u32, head }
+    Encoded { bytes: stored_bytes(tree, ""), stamp: OPENING.len() as u32, head }
 }
 
 /// Returns the bytes with the revision inserted.
@@ -38,17 +38,17 @@ pub fn stamp(encoded: &Encoded, revision: u64) -> Bytes {
     Bytes::from([before, digits.as_bytes(), after].concat())
 }
 
-fn stored(tree: &Value, revision: &str) -> Bytes {
-    let none = Map::new();
-    let object = tree.as_object().unwrap_or(&none);
-    let metadata = object.get("metadata").and_then(Value::as_object).unwrap_or(&none);
+fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
+    let empty = Map::new();
+    let object = tree.as_object().unwrap_or(&empty);
+    let metadata = object.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
     // A pod with its managed fields takes about 4 KB.
     let mut out = Vec::with_capacity(4096);
     out.extend_from_slice(OPENING.as_bytes());
     out.extend_from_slice(revision.as_bytes());
     out.push(b'"');
     for (key, value) in metadata.iter().filter(|(k, _)| *k != "resourceVersion") {
-        name(&mut out, key);
+        write_key(&mut out, key);
         match packed_list(key, value) {
             Some(list) => out.extend_from_slice(list.as_bytes()),
             None => write::value(&mut out, value),
@@ -56,7 +56,7 @@ fn stored(tree: &Value, revision: &str) -> Bytes {
     }
     out.push(b'}');
     for (key, value) in object.iter().filter(|(k, _)| !matches!(k.as_str(), "metadata" | "kind" | "apiVersion")) {
-        name(&mut out, key);
+        write_key(&mut out, key);
         write::value(&mut out, value);
     }
     out.push(b'}');
@@ -64,7 +64,7 @@ fn stored(tree: &Value, revision: &str) -> Bytes {
 }
 
 /// Appends `,"key":`.
-fn name(out: &mut Vec<u8>, key: &str) {
+fn write_key(out: &mut Vec<u8>, key: &str) {
     out.push(b',');
     write::string(out, key);
     out.push(b':');
@@ -82,7 +82,7 @@ pub fn render(def: &KindDef, served: &ServedVersion, object: &Object) -> Result<
     } else {
         let mut tree = object.tree().map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
         convert_to(served, &mut tree);
-        converted = stored(&tree, &object.revision.to_string());
+        converted = stored_bytes(&tree, &object.revision.to_string());
         &converted
     };
     Ok(Bytes::from([served.prefix.as_bytes(), body.get(1..).unwrap_or_default()].concat()))
@@ -116,13 +116,13 @@ pub fn list_header(
     def: &KindDef,
     served: &ServedVersion,
     revision: u64,
-    next: Option<&str>,
+    continue_token: Option<&str>,
     remaining: Option<u64>,
 ) -> String {
     let mut metadata = Map::new();
     metadata.insert("resourceVersion".into(), revision.to_string().into());
-    if let Some(next) = next {
-        metadata.insert("continue".into(), next.into());
+    if let Some(continue_token) = continue_token {
+        metadata.insert("continue".into(), continue_token.into());
     }
     if let Some(remaining) = remaining {
         metadata.insert("remainingItemCount".into(), remaining.into());

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn values_in_etcd_have_the_bytes_of_kube_apiserver() {
+    fn etcd_values_match_kube_apiserver_byte_for_byte() {
         let golden = golden();
         assert!(golden.len() > 20);
         for (value, json, object) in golden {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn values_in_etcd_are_decoded_from_both_formats() {
+    fn etcd_values_are_decoded_from_json_and_protobuf() {
         let mut decoded = 0;
         for (value, json, object) in golden() {
             let group = object["apiVersion"].as_str().unwrap().rsplit_once('/').map_or("", |(group, _)| group);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn some_values_in_etcd_are_json() {
+    fn custom_resources_and_api_services_are_stored_as_json() {
         let stored = br#"{"metadata":{"resourceVersion":"17","name":"a"},"size":1,"apiVersion":"example.com/v2"}"#;
         for api_version in ["example.com/v2", "apiextensions.k8s.io/v1", "apiregistration.k8s.io/v1"] {
             let value = etcd_value(api_version, "APIService", stored).unwrap();

@@ -54,7 +54,7 @@ impl fmt::Display for Problem {
         match &self.kind {
             ProblemKind::UnknownField => write!(f, "unknown field \"{}\"", self.path),
             ProblemKind::DuplicateField => write!(f, "duplicate field \"{}\"", self.path),
-            ProblemKind::Inapplicable(why) => write!(f, ".{}: {why}", self.path),
+            ProblemKind::Inapplicable(message) => write!(f, ".{}: {message}", self.path),
         }
     }
 }
@@ -90,7 +90,7 @@ pub const MAX_PROBLEMS: usize = 100;
 const MAX_PATH: usize = 4096;
 
 /// Returns the reported part of a path.
-fn beginning(path: &str) -> &str {
+fn truncate_path(path: &str) -> &str {
     &path[..path.floor_char_boundary(MAX_PATH)]
 }
 
@@ -101,9 +101,9 @@ pub(super) fn texts(problems: &[Problem]) -> Vec<String> {
 }
 
 impl Findings {
-    fn note(&mut self, kind: ProblemKind, path: &str) {
+    fn record(&mut self, kind: ProblemKind, path: &str) {
         if self.problems.len() < MAX_PROBLEMS {
-            self.problems.push(Problem { kind, path: beginning(path).to_owned() });
+            self.problems.push(Problem { kind, path: truncate_path(path).to_owned() });
         }
     }
 
@@ -113,16 +113,16 @@ impl Findings {
         } else {
             ProblemKind::UnknownField
         };
-        self.note(kind, name);
+        self.record(kind, name);
     }
 
     pub(super) fn duplicate_field(&mut self, name: &str) {
-        self.note(ProblemKind::DuplicateField, name);
+        self.record(ProblemKind::DuplicateField, name);
     }
 
     /// Records a problem of the current value that prevents an apply.
-    pub(super) fn inapplicable(&mut self, why: String) {
-        self.note(ProblemKind::Inapplicable(why.into()), "");
+    pub(super) fn inapplicable(&mut self, message: String) {
+        self.record(ProblemKind::Inapplicable(message.into()), "");
     }
 
     /// True when a field's value is kept. A null means that the field is absent.
@@ -133,10 +133,10 @@ impl Findings {
     /// Prepends a segment to the paths of the problems since `from`. Paths are built from the inside out and
     /// only for problems, so a valid body has no cost.
     pub(super) fn prefix(&mut self, from: usize, segment: &str, is_index: bool) {
-        let segment = beginning(segment);
+        let segment = truncate_path(segment);
         for problem in &mut self.problems[from..] {
             let dot = if problem.path.is_empty() || problem.path.starts_with('[') { "" } else { "." };
-            problem.path = beginning(&format!("{segment}{dot}{}", problem.path)).to_owned();
+            problem.path = truncate_path(&format!("{segment}{dot}{}", problem.path)).to_owned();
         }
         if let Some(m) = self.mismatch.as_mut().filter(|_| !is_index) {
             m.path = if m.path.is_empty() { segment.to_owned() } else { format!("{segment}.{}", m.path) };
@@ -149,16 +149,16 @@ impl Findings {
     pub(super) fn located<T, E>(
         &mut self,
         from: usize,
-        of: &Definition,
+        definition: &Definition,
         field: &Field,
-        read: Result<T, E>,
+        result: Result<T, E>,
     ) -> Result<T, E> {
-        if self.problems.len() > from || read.is_err() {
+        if self.problems.len() > from || result.is_err() {
             if let Some(m) = self.mismatch.as_mut().filter(|m| m.owner.is_empty()) {
-                of.short_name().clone_into(&mut m.owner);
+                definition.short_name().clone_into(&mut m.owner);
             }
             self.prefix(from, &field.name, false);
         }
-        read
+        result
     }
 }

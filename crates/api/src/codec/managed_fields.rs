@@ -67,7 +67,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_object_is_stored_with_the_same_bytes_whatever_form_its_managed_fields_have() {
+    fn packed_and_expanded_managed_fields_encode_to_the_same_bytes() {
         let def = kinds::find("", "configmaps").expect("a kind");
         let fields = json!({"f:data": {".": {}, "f:a\"b\n": {}}, "f:metadata": {"f:labels": {}}});
         let entry = json!({"manager": "m \"1\"", "operation": "Update", "apiVersion": "v1", "fieldsV1": fields});
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_string_is_stored_as_a_string() {
+    fn string_that_is_not_a_packed_list_is_stored_as_a_string() {
         let def = kinds::find("", "configmaps").expect("a kind");
         let object = json!({"metadata": {"managedFields": "],\"a\":[", "name": "[{"}});
         let bytes = stamp(&encode(def, &object), 7);

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 /// Returns the parsed metadata of a tree.
 pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
-    let none = Map::new();
-    let meta = tree.get("metadata").and_then(Value::as_object).unwrap_or(&none);
+    let empty = Map::new();
+    let meta = tree.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
     ObjectMeta {
         name: text(meta.get("name")),
         namespace: text(meta.get("namespace")),
@@ -56,12 +56,12 @@ impl ObjectMetaReader {
     /// # Errors
     /// 500 when the bytes are not JSON, which is a defect of the store.
     pub fn read(&self, bytes: &[u8]) -> Result<ObjectMeta, Status> {
-        let read = JsonReader::new(bytes).and_then(|mut text| self.parse(&mut text));
-        read.map_err(|e| Status::internal(format!("stored {}: {e}", self.def.kind)))
+        let result = JsonReader::new(bytes).and_then(|mut text| self.parse(&mut text));
+        result.map_err(|e| Status::internal(format!("stored {}: {e}", self.def.kind)))
     }
 
     fn parse(&self, text: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
-        let (mut head, mut selected) = (ObjectMeta::default(), Map::new());
+        let (mut meta, mut selected) = (ObjectMeta::default(), Map::new());
         text.object()?;
         while let Some(name) = text.member()? {
             let is_metadata = name == "metadata";
@@ -72,12 +72,12 @@ impl ObjectMetaReader {
                 None => drop(text.raw()?),
             }
             if is_metadata {
-                head = read_metadata(text)?;
+                meta = read_metadata(text)?;
             }
         }
         let selected = Value::Object(selected);
-        head.selectable_fields = self.def.selectable_fields.iter().map(|s| s.value(&selected)).collect();
-        Ok(head)
+        meta.selectable_fields = self.def.selectable_fields.iter().map(|s| s.value(&selected)).collect();
+        Ok(meta)
     }
 }
 
@@ -129,9 +129,9 @@ fn read_labels(text: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, Par
 }
 
 /// Reads the items of a list. Any other value counts as an empty list.
-fn read_items<T>(text: &mut JsonReader<'_>, read: impl Fn(&Value) -> T) -> Result<Vec<T>, ParseError> {
+fn read_items<T>(text: &mut JsonReader<'_>, parse_item: impl Fn(&Value) -> T) -> Result<Vec<T>, ParseError> {
     let list: Value = serde_json::from_str(text.raw()?).map_err(|_| text.error("a list"))?;
-    Ok(items(Some(&list)).iter().map(read).collect())
+    Ok(items(Some(&list)).iter().map(parse_item).collect())
 }
 
 fn text(value: Option<&Value>) -> SmolStr {
@@ -189,14 +189,14 @@ mod tests {
         let reader = ObjectMetaReader::new(Arc::new(def.clone()));
         for first in 0..values.len() {
             // Every field gets every value.
-            let value = |at: usize| values[(first + at) % values.len()].clone();
+            let value = |index: usize| values[(first + index) % values.len()].clone();
             let mut metadata: Map<String, Value> =
-                names.iter().enumerate().map(|(at, name)| ((*name).to_owned(), value(at))).collect();
+                names.iter().enumerate().map(|(index, name)| ((*name).to_owned(), value(index))).collect();
             metadata.insert("finalizers".to_owned(), value(names.len()));
             metadata.insert("managedFields".to_owned(), json!([{"name": "other"}]));
             let tree = json!({"metadata": metadata, "spec": {"nodeName": "n", "name": "x"}, "status": value(0)});
-            let read = reader.read(&encode(&def, &tree).bytes).expect("metadata");
-            assert_eq!(read, object_meta(&def, &tree), "{tree}");
+            let parsed = reader.read(&encode(&def, &tree).bytes).expect("metadata");
+            assert_eq!(parsed, object_meta(&def, &tree), "{tree}");
         }
         let other = json!({"metadata": 1});
         assert_eq!(reader.read(other.to_string().as_bytes()).expect("metadata"), object_meta(&def, &other));

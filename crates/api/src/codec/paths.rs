@@ -10,7 +10,7 @@ pub(super) struct Paths {
     /// True when the whole value is wanted.
     whole: bool,
     /// The wanted members, with their own selections.
-    below: Vec<(Box<str>, Paths)>,
+    children: Vec<(Box<str>, Paths)>,
 }
 
 impl Paths {
@@ -24,11 +24,11 @@ impl Paths {
     }
 
     fn member(&mut self, name: &str) -> &mut Self {
-        let at = self.below.iter().position(|(n, _)| **n == *name).unwrap_or_else(|| {
-            self.below.push((name.into(), Self::default()));
-            self.below.len() - 1
+        let index = self.children.iter().position(|(n, _)| **n == *name).unwrap_or_else(|| {
+            self.children.push((name.into(), Self::default()));
+            self.children.len() - 1
         });
-        &mut self.below[at].1
+        &mut self.children[index].1
     }
 
     /// Returns a tree that contains only the values at these paths. Lists and scalars are read whole when a
@@ -39,7 +39,7 @@ impl Paths {
 
     /// Returns the selection within a member, or None if nothing of it is wanted.
     pub(super) fn within(&self, name: &str) -> Option<&Self> {
-        self.below.iter().find(|(wanted, _)| **wanted == *name).map(|(_, paths)| paths)
+        self.children.iter().find(|(key, _)| **key == *name).map(|(_, paths)| paths)
     }
 
     /// Reads the next value like [`Self::read`].
@@ -50,8 +50,8 @@ impl Paths {
         let mut map = Map::new();
         text.object()?;
         while let Some(name) = text.member()? {
-            match self.below.iter().find(|(wanted, _)| **wanted == *name) {
-                Some((wanted, paths)) => drop(map.insert(wanted.to_string(), paths.value(text)?)),
+            match self.children.iter().find(|(key, _)| **key == *name) {
+                Some((key, paths)) => drop(map.insert(key.to_string(), paths.value(text)?)),
                 None => drop(text.raw()?),
             }
         }
@@ -65,7 +65,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_the_paths_are_read() {
+    fn only_selected_paths_are_read() {
         let text = br#"{"a":{"b":[1],"c":{"d":2,"e":3}},"ab":{"b":4},"f":5,"g":{}}"#;
         let cases = [
             (vec!["a.b", "f"], json!({"a": {"b": [1]}, "f": 5})),

@@ -62,14 +62,14 @@ fn deployment() -> KindDef {
     }
 }
 
-fn body(validation: FieldValidation, text: &str) -> Result<Decoded, String> {
+fn decode_json(validation: FieldValidation, text: &str) -> Result<Decoded, String> {
     let def = deployment();
     decode_body(BodyType::Json, text.as_bytes(), &def, &def.served[0], validation).map_err(|s| s.message)
 }
 
 #[test]
-fn prunes_defaults_and_makes_canonical() {
-    let decoded = body(
+fn body_is_pruned_defaulted_and_canonicalised() {
+    let decoded = decode_json(
         FieldValidation::Warn,
         r#"{"kind":"Deployment","apiVersion":"apps/v1","metadata":{"name":"a","labels":{},"creationTimestamp":null},
             "spec":{"bogus":1,"paused":null,"template":{"spec":{"volumes":[],"containers":[
@@ -88,7 +88,7 @@ fn prunes_defaults_and_makes_canonical() {
     let template = json!({"metadata": {}, "spec": {"containers": []}});
     let spec = json!({"replicas": 1, "strategy": {}, "template": template});
     assert_eq!(decoded.tree, json!({"metadata": {"name": "a"}, "spec": spec, "status": {}}));
-    let decoded = body(
+    let decoded = decode_json(
         FieldValidation::Ignore,
         r#"{"spec":{"template":{"spec":{"containers":[{"resources":{"limits":{"cpu":"1000m","memory":1024}}},null]}}}}"#,
     )
@@ -101,7 +101,7 @@ fn prunes_defaults_and_makes_canonical() {
 }
 
 #[test]
-fn says_what_is_wrong_as_kubernetes_does() {
+fn decode_errors_match_kubernetes() {
     let prefix = r#"Deployment in version "v1" cannot be handled as a Deployment: "#;
     let cases = [
         (
@@ -125,36 +125,38 @@ fn says_what_is_wrong_as_kubernetes_does() {
             r#"strict decoding error: unknown field "spec.x", duplicate field "spec.template.spec.containers[0].name""#,
         ),
     ];
-    for (text, why) in cases {
-        assert_eq!(body(FieldValidation::Strict, text).unwrap_err(), format!("{prefix}{why}"));
+    for (text, message) in cases {
+        assert_eq!(decode_json(FieldValidation::Strict, text).unwrap_err(), format!("{prefix}{message}"));
     }
     assert_eq!(
-        body(FieldValidation::Warn, r#"{"kind":"Pod","apiVersion":"v1"}"#).unwrap_err(),
+        decode_json(FieldValidation::Warn, r#"{"kind":"Pod","apiVersion":"v1"}"#).unwrap_err(),
         r#"Pod in version "v1" cannot be handled as a Deployment"#
     );
     assert_eq!(
-        body(FieldValidation::Warn, r#"{"kind":"Deployment","apiVersion":"apps/v1beta1"}"#).unwrap_err(),
+        decode_json(FieldValidation::Warn, r#"{"kind":"Deployment","apiVersion":"apps/v1beta1"}"#).unwrap_err(),
         "the API version in the data (apps/v1beta1) does not match the expected API version (apps/v1)"
     );
-    assert!(body(FieldValidation::Warn, "{").unwrap_err().contains("json parse error"));
-    assert!(body(FieldValidation::Warn, &"[".repeat(100_000)).is_err());
+    assert!(decode_json(FieldValidation::Warn, "{").unwrap_err().contains("json parse error"));
+    assert!(decode_json(FieldValidation::Warn, &"[".repeat(100_000)).is_err());
 }
 
 #[test]
-fn reads_yaml_with_the_habits_of_manifests() {
+fn yaml_supports_octal_numbers_and_reports_duplicate_keys() {
     let def = deployment();
     let read = |text: &str, v| decode_body(BodyType::Yaml, text.as_bytes(), &def, &def.served[0], v);
     let text = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: a}\nspec:\n  replicas: 2\n  template:\n    spec:\n      volumes:\n      - name: v\n        configMap: {defaultMode: 0644}\n";
     let tree = read(text, FieldValidation::Strict).unwrap().tree;
     assert_eq!(tree["spec"]["template"]["spec"]["volumes"][0]["configMap"]["defaultMode"], 420);
-    let twice = "spec:\n  replicas: 2\n  replicas: 3\n";
-    assert!(read(twice, FieldValidation::Strict).unwrap_err().message.contains("duplicate field \"spec.replicas\""));
-    let warned = read(twice, FieldValidation::Warn).unwrap();
-    assert_eq!((warned.tree["spec"]["replicas"].as_i64(), warned.warnings.len()), (Some(3), 1));
+    let duplicated = "spec:\n  replicas: 2\n  replicas: 3\n";
+    assert!(
+        read(duplicated, FieldValidation::Strict).unwrap_err().message.contains("duplicate field \"spec.replicas\"")
+    );
+    let decoded = read(duplicated, FieldValidation::Warn).unwrap();
+    assert_eq!((decoded.tree["spec"]["replicas"].as_i64(), decoded.warnings.len()), (Some(3), 1));
 }
 
 #[test]
-fn a_patched_tree_is_refused_on_field_patch() {
+fn invalid_patch_result_is_rejected_on_the_patch_field() {
     let def = deployment();
     let bad = json!({"metadata": {"name": "a"}, "spec": {"replicas": "x"}});
     let status = decode_tree(bad, None, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
@@ -172,27 +174,27 @@ fn only_changed_parts_of_a_patched_tree_are_checked() {
     let template = json!({"spec": {"containers": [{"name": "c", "image": "i", "env": [{"name": "A", "value": "1"}]}]}});
     let before =
         json!({"metadata": {"name": "a", "labels": {"x": "1"}}, "spec": {"replicas": 2, "template": template}});
-    let at = |pointer: &str, value: Value| {
+    let with_value = |pointer: &str, value: Value| {
         let mut tree = before.clone();
         let (parent, last) = pointer.rsplit_once('/').unwrap();
         tree.pointer_mut(parent).unwrap()[last] = value;
         tree
     };
-    let container = |extra: Value| at("/spec/template/spec/containers", json!([extra]));
+    let with_container = |container_json: Value| with_value("/spec/template/spec/containers", json!([container_json]));
     let cases = [
         before.clone(),
-        at("/kind", "Deployment".into()),
-        at("/kind", "Pod".into()),
-        at("/metadata/labels", json!({"x": "2", "y": null})),
-        at("/metadata/labels", json!({})),
-        at("/metadata", "no object".into()),
-        at("/spec", Value::Null),
-        at("/spec/replicas", "x".into()),
-        at("/spec/replicas", Value::Null),
-        at("/spec/unheard-of", json!({"a": 1})),
-        at("/spec/template/spec/what", 1.into()),
-        container(json!({"name": "c", "image": 5})),
-        container(json!({"name": "c", "resources": {"limits": {"cpu": "1000m"}}, "who": 1})),
+        with_value("/kind", "Deployment".into()),
+        with_value("/kind", "Pod".into()),
+        with_value("/metadata/labels", json!({"x": "2", "y": null})),
+        with_value("/metadata/labels", json!({})),
+        with_value("/metadata", "no object".into()),
+        with_value("/spec", Value::Null),
+        with_value("/spec/replicas", "x".into()),
+        with_value("/spec/replicas", Value::Null),
+        with_value("/spec/unheard-of", json!({"a": 1})),
+        with_value("/spec/template/spec/what", 1.into()),
+        with_container(json!({"name": "c", "image": 5})),
+        with_container(json!({"name": "c", "resources": {"limits": {"cpu": "1000m"}}, "who": 1})),
         json!([]),
     ];
     for tree in cases {
@@ -207,7 +209,7 @@ fn only_changed_parts_of_a_patched_tree_are_checked() {
 }
 
 #[test]
-fn stored_bytes_take_a_revision_and_a_prefix() {
+fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
     let def = deployment();
     let tree = json!({
         "metadata": {"name": "a", "namespace": "n", "uid": "u", "generation": 2, "labels": {"b": "2", "a": "1"},
@@ -223,18 +225,18 @@ fn stored_bytes_take_a_revision_and_a_prefix() {
     let bytes = stamp(&encoded, 17);
     assert!(bytes.starts_with(br#"{"metadata":{"resourceVersion":"17",""#));
     let object = Object { metadata: Arc::new(encoded.head), revision: 17, bytes };
-    let answer = render(&def, &def.served[0], &object).unwrap();
-    let seen: Value = serde_json::from_slice(&answer).unwrap();
-    let mut whole = tree;
-    whole["kind"] = "Deployment".into();
-    whole["apiVersion"] = "apps/v1".into();
-    whole["metadata"]["resourceVersion"] = "17".into();
-    assert_eq!(seen, whole);
+    let response = render(&def, &def.served[0], &object).unwrap();
+    let rendered: Value = serde_json::from_slice(&response).unwrap();
+    let mut expected = tree;
+    expected["kind"] = "Deployment".into();
+    expected["apiVersion"] = "apps/v1".into();
+    expected["metadata"]["resourceVersion"] = "17".into();
+    assert_eq!(rendered, expected);
     assert_eq!(decode_stored(&object.bytes, &def).unwrap()["spec"]["replicas"], 1);
 }
 
 #[test]
-fn a_template_that_an_older_release_stored_stays_until_it_changes() {
+fn template_stored_by_an_older_release_is_kept_until_it_changes() {
     let def = KindDef { pod_template: Some("/spec/template"), ..deployment() };
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"hostNetwork": false, "containers": [{"name": "c", "image": "i:1"}]}});
     let old = json!({"metadata": {"name": "a"}, "spec": {"replicas": 1, "template": template}});
@@ -252,16 +254,16 @@ fn a_template_that_an_older_release_stored_stays_until_it_changes() {
 }
 
 #[test]
-fn a_head_without_selectable_fields_reads_metadata_alone() {
+fn metadata_is_read_for_a_kind_without_selectable_fields() {
     let def = KindDef { selectable_fields: vec![], ..deployment() };
-    let head = ObjectMetaReader::new(Arc::new(def.clone()))
+    let meta = ObjectMetaReader::new(Arc::new(def.clone()))
         .read(br#"{"metadata":{"name":"a","finalizers":["f"],"managedFields":[{}]},"data":{}}"#)
         .unwrap();
-    assert_eq!((head.name.as_str(), head.finalizers.len()), ("a", 1));
+    assert_eq!((meta.name.as_str(), meta.finalizers.len()), ("a", 1));
 }
 
 #[test]
-fn a_configuration_is_canonical_and_says_what_it_is() {
+fn apply_configuration_is_canonicalised_and_requires_kind_and_api_version() {
     let def = deployment();
     let read = |text: &str| decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn);
     let spec = "{template: {spec: {containers: [{name: c, resources: {limits: {cpu: 1000m}}}]}}}";
@@ -272,7 +274,7 @@ fn a_configuration_is_canonical_and_says_what_it_is() {
 }
 
 #[test]
-fn a_configuration_keeps_what_it_claims() {
+fn apply_configuration_keeps_empty_and_zero_values() {
     let def = deployment();
     let text = r#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a","labels":{},"annotations":null},
         "spec":{"paused":false,"template":{"spec":{"volumes":[],"containers":[{"name":"c","env":[{"name":"A","value":""}]}]}}}}"#;
@@ -283,7 +285,7 @@ fn a_configuration_keeps_what_it_claims() {
 }
 
 #[test]
-fn a_configuration_that_cannot_be_applied_is_refused_as_kubernetes_does() {
+fn invalid_apply_configuration_is_rejected_as_in_kubernetes() {
     let def = deployment();
     let read = |spec: &str, validation| {
         let meta = r#""apiVersion":"apps/v1","kind":"Deployment","metadata":{"namespace":"n","name":"a"}"#;
@@ -293,28 +295,28 @@ fn a_configuration_that_cannot_be_applied_is_refused_as_kubernetes_does() {
             .map_err(|s| (s.code, s.message))
     };
     let containers = |list: &str| format!(r#"{{"template":{{"spec":{{"containers":{list}}}}}}}"#);
-    let at = ".spec.template.spec.containers";
+    let path = ".spec.template.spec.containers";
     let cases = [
         (r#"{"replcas":1}"#.to_owned(), ".spec.replcas: field not declared in schema".to_owned()),
         (
             containers(r#"[{"name":"c","env":[{"name":"A"},{"name":"B"},{"name":"A"}]}]"#),
-            format!(r#"{at}[name="c"].env: duplicate entries for key [name="A"]"#),
+            format!(r#"{path}[name="c"].env: duplicate entries for key [name="A"]"#),
         ),
         (
             containers(r#"[{"name":"c","ports":[{"containerPort":1},{"containerPort":1,"protocol":"TCP"}]}]"#),
-            format!(r#"{at}[name="c"].ports: duplicate entries for key [containerPort=1,protocol="TCP"]"#),
+            format!(r#"{path}[name="c"].ports: duplicate entries for key [containerPort=1,protocol="TCP"]"#),
         ),
         (
             containers(r#"[{"image":"i"}]"#),
             format!(
-                r#"{at}: element 0: associative list with keys has an element that omits all key fields ["name"] (and doesn't have default values for any key fields)"#
+                r#"{path}: element 0: associative list with keys has an element that omits all key fields ["name"] (and doesn't have default values for any key fields)"#
             ),
         ),
         (r#"{"replicas":"3"}"#.to_owned(), ".spec.replicas: expected numeric (int or float), got string".to_owned()),
-        (containers(r#"{"name":"c"}"#), format!("{at}: expected list, got &{{map[name:c]}}")),
+        (containers(r#"{"name":"c"}"#), format!("{path}: expected list, got &{{map[name:c]}}")),
         (
             containers(r#"[{"name":"c","image":7}]"#),
-            format!(r#"{at}[name="c"].image: expected string, got &value.valueUnstructured{{Value:7}}"#),
+            format!(r#"{path}[name="c"].image: expected string, got &value.valueUnstructured{{Value:7}}"#),
         ),
         (
             r#"{"a":1,"paused":"yes"}"#.to_owned(),
@@ -325,37 +327,37 @@ fn a_configuration_that_cannot_be_applied_is_refused_as_kubernetes_does() {
             "errors:\n  .spec.a: field not declared in schema\n  .spec.template.spec.tolerations[0].k: field not declared in schema".to_owned(),
         ),
     ];
-    for (spec, why) in cases {
+    for (spec, details) in cases {
         for validation in [FieldValidation::Ignore, FieldValidation::Warn, FieldValidation::Strict] {
-            let text = format!("failed to create typed patch object (n/a; apps/v1, Kind=Deployment): {why}");
+            let text = format!("failed to create typed patch object (n/a; apps/v1, Kind=Deployment): {details}");
             assert_eq!(read(&spec, validation), Err((500, text)), "{spec}");
         }
     }
-    let twice = r#"{"replicas":1,"replicas":2}"#;
+    let duplicated = r#"{"replicas":1,"replicas":2}"#;
     let line = r#"line 1: key "replicas" already set in map"#;
-    assert_eq!(read(twice, FieldValidation::Warn), Ok(vec![line.to_owned()]));
-    let (code, message) = read(twice, FieldValidation::Strict).unwrap_err();
+    assert_eq!(read(duplicated, FieldValidation::Warn), Ok(vec![line.to_owned()]));
+    let (code, message) = read(duplicated, FieldValidation::Strict).unwrap_err();
     assert!(code == 400 && message.ends_with(&format!("yaml: unmarshal errors:\n  {line}")), "{message}");
 }
 
 #[test]
-fn wrong_types_in_yaml_are_refused_like_those_in_json() {
+fn wrong_types_in_yaml_are_rejected_as_in_json() {
     let def = deployment();
     let read = |spec: &str| {
         let meta = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {namespace: ns, name: a}\n";
         let text = format!("{meta}spec:\n  {spec}\n");
-        let refused = decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn).unwrap_err();
-        (refused.code, refused.message)
+        let error = decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn).unwrap_err();
+        (error.code, error.message)
     };
-    let why = "failed to create typed patch object (ns/a; apps/v1, Kind=Deployment): errors:\n  \
+    let message = "failed to create typed patch object (ns/a; apps/v1, Kind=Deployment): errors:\n  \
                .spec.a: field not declared in schema\n  .spec.replicas: expected numeric (int or float), got string";
-    assert_eq!(read("a: 1\n  replicas: '3'"), (500, why.to_owned()));
+    assert_eq!(read("a: 1\n  replicas: '3'"), (500, message.to_owned()));
     // Aliases are not expanded only for the text of an error.
     assert_eq!(read("selector: &s {}\n  template: *s\n  replicas: '3'").0, 400);
 }
 
 #[test]
-fn a_configuration_has_no_managed_fields() {
+fn apply_configuration_with_managed_fields_is_rejected() {
     let def = deployment();
     let text = br#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"managedFields":[]}}"#;
     let status = decode_config(text, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
@@ -383,6 +385,6 @@ fn free_form_values_of_built_in_kinds_may_be_anything() {
         kind: "JSONSchemaProps",
     };
     let text = r#"{"additionalProperties":true,"default":5,"enum":["a",1],"items":[{"type":"string"}]}"#;
-    let read = decode_definition(BodyType::Json, text.as_bytes(), expected, FieldValidation::Strict).unwrap();
-    assert_eq!(read.tree.to_string(), text);
+    let decoded = decode_definition(BodyType::Json, text.as_bytes(), expected, FieldValidation::Strict).unwrap();
+    assert_eq!(decoded.tree.to_string(), text);
 }

@@ -17,10 +17,10 @@ pub(crate) struct JsonReader<'a>(&'a str);
 
 /// The text contains something other than expected.
 #[derive(Debug, Error, PartialEq, Eq)]
-#[error("{expected} was expected {left} bytes before the end")]
+#[error("{expected} was expected {remaining} bytes before the end")]
 pub(crate) struct ParseError {
     expected: &'static str,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> JsonReader<'a> {
@@ -31,7 +31,7 @@ impl<'a> JsonReader<'a> {
     pub(super) fn new(json: &'a [u8]) -> Result<Self, ParseError> {
         std::str::from_utf8(json)
             .map(Self)
-            .map_err(|e| ParseError { expected: "UTF-8", left: json.len() - e.valid_up_to() })
+            .map_err(|e| ParseError { expected: "UTF-8", remaining: json.len() - e.valid_up_to() })
     }
 
     /// Creates a reader for a value that [`Self::raw`] returned.
@@ -41,18 +41,18 @@ impl<'a> JsonReader<'a> {
 
     /// Returns the error that `expected` does not come next.
     pub(super) fn error(&self, expected: &'static str) -> ParseError {
-        ParseError { expected, left: self.0.len() }
+        ParseError { expected, remaining: self.0.len() }
     }
 
     /// Returns the next byte without consuming it.
     pub(super) fn peek(&mut self) -> Option<u8> {
         let first = self.0.as_bytes().first().copied();
-        if first.is_some_and(|b| b <= b' ') { self.after_spaces() } else { first }
+        if first.is_some_and(|b| b <= b' ') { self.skip_whitespace() } else { first }
     }
 
     /// Skips white space. Text that this server has written has none.
     #[cold]
-    fn after_spaces(&mut self) -> Option<u8> {
+    fn skip_whitespace(&mut self) -> Option<u8> {
         self.0 = self.0.trim_ascii_start();
         self.0.as_bytes().first().copied()
     }
@@ -93,9 +93,9 @@ impl<'a> JsonReader<'a> {
 
     /// True when there is another item, which must be read next.
     pub(super) fn item(&mut self) -> bool {
-        let is_over = self.take(b']');
+        let at_end = self.take(b']');
         self.take(b',');
-        !is_over
+        !at_end
     }
 
     /// Consumes a null, if there is one.
@@ -106,16 +106,16 @@ impl<'a> JsonReader<'a> {
 
     /// Reads a string without its quotes and escapes.
     pub(super) fn string(&mut self) -> Result<Cow<'a, str>, ParseError> {
-        const WHAT: &str = "a string";
+        const EXPECTED: &str = "a string";
         if self.peek() != Some(b'"') {
-            return Err(self.error(WHAT));
+            return Err(self.error(EXPECTED));
         }
-        let (length, is_plain) = string(self.0.as_bytes()).ok_or_else(|| self.error(WHAT))?;
-        let quoted = self.split(Some(length), WHAT)?;
+        let (length, is_plain) = string(self.0.as_bytes()).ok_or_else(|| self.error(EXPECTED))?;
+        let quoted = self.split(Some(length), EXPECTED)?;
         if is_plain {
             return Ok(quoted.get(1..length - 1).unwrap_or_default().into());
         }
-        serde_json::from_str(quoted).map(Cow::Owned).map_err(|_| self.error(WHAT))
+        serde_json::from_str(quoted).map(Cow::Owned).map_err(|_| self.error(EXPECTED))
     }
 
     /// Reads a number or a boolean.
@@ -127,10 +127,10 @@ impl<'a> JsonReader<'a> {
     pub(super) fn raw(&mut self) -> Result<&'a str, ParseError> {
         let length = match self.peek() {
             Some(b'"') => string(self.0.as_bytes()).map(|(length, _)| length),
-            Some(b'{' | b'[') => nested(self.0.as_bytes()),
+            Some(b'{' | b'[') => container_length(self.0.as_bytes()),
             _ => {
-                let is_over = |b: &u8| matches!(b, b',' | b'}' | b']') || b.is_ascii_whitespace();
-                Some(self.0.as_bytes().iter().position(is_over).unwrap_or(self.0.len())).filter(|n| *n > 0)
+                let is_delimiter = |b: &u8| matches!(b, b',' | b'}' | b']') || b.is_ascii_whitespace();
+                Some(self.0.as_bytes().iter().position(is_delimiter).unwrap_or(self.0.len())).filter(|n| *n > 0)
             }
         };
         self.split(length, "a value")
@@ -216,13 +216,13 @@ fn string(text: &[u8]) -> Option<(usize, bool)> {
 }
 
 /// Returns the length of the object or list at the start of `text`.
-fn nested(text: &[u8]) -> Option<usize> {
+fn container_length(text: &[u8]) -> Option<usize> {
     let (mut depth, mut strings) = (0, StringTracker::default());
     block::find(text, |block| {
         let outside = !strings.string_mask(block);
         let (opened, closed) =
             (block.positions_of_brace_or_bracket(b'{') & outside, block.positions_of_brace_or_bracket(b'}') & outside);
-        let end = if depth > closed.count_ones() { 0 } else { last(depth, opened, closed) };
+        let end = if depth > closed.count_ones() { 0 } else { outermost_close(depth, opened, closed) };
         depth = (depth + opened.count_ones()).saturating_sub(closed.count_ones());
         end
     })
@@ -230,7 +230,7 @@ fn nested(text: &[u8]) -> Option<usize> {
 }
 
 /// Returns the bit of `closed` that closes the outermost value; `depth` is the nesting before this block.
-fn last(depth: u32, opened: u64, mut closed: u64) -> u64 {
+fn outermost_close(depth: u32, opened: u64, mut closed: u64) -> u64 {
     let mut count = 0;
     while closed != 0 {
         let bit = closed & closed.wrapping_neg();
@@ -290,7 +290,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn json_is_read_and_passed_over_as_serde_json_does(value in value(), after in "[\\]},]{0,3}") {
+        fn reading_and_skipping_agree_with_serde_json(value in value(), after in "[\\]},]{0,3}") {
             for json in [value.to_string(), serde_json::to_string_pretty(&value).expect("JSON")] {
                 let text = format!("{json}{after}");
                 prop_assert_eq!(read(&mut JsonReader(&text)), Ok(value.clone()));
@@ -299,14 +299,14 @@ mod tests {
         }
 
         #[test]
-        fn invalid_json_is_refused_or_skipped(text in "[\\[\\]{}\",:\\\\a1é ]{0,200}") {
+        fn invalid_json_does_not_panic(text in "[\\[\\]{}\",:\\\\a1é ]{0,200}") {
             drop(read(&mut JsonReader(&text)));
             drop(JsonReader(&text).raw());
         }
     }
 
     #[test]
-    fn only_the_managed_fields_of_an_object_are_left_out() {
+    fn only_metadata_managed_fields_are_removed() {
         let entries = r#"[{"manager":"a \"b\"]","fieldsV1":{"f:metadata":{}}}]"#;
         let name = r#""annotations":{"a":"\"managedFields\":[1]"},"managedFields":"#;
         let metadata = format!(r#"{{"resourceVersion":"7",{name}{entries},"name":"n"}}"#);
@@ -315,15 +315,15 @@ mod tests {
         let mut expected: Value = serde_json::from_str(&object).expect("JSON");
         expected["metadata"].as_object_mut().expect("metadata").remove("managedFields");
         assert_eq!(serde_json::from_slice::<Value>(&rest).expect("JSON"), expected);
-        for without in [r#"{"metadata":{"name":"n"},"managedFields":[]}"#, r#"{"data":{},"metadata":{}}"#, "{}", ""] {
-            assert_eq!(without_managed_fields(without.as_bytes()), None, "{without}");
+        for json in [r#"{"metadata":{"name":"n"},"managedFields":[]}"#, r#"{"data":{},"metadata":{}}"#, "{}", ""] {
+            assert_eq!(without_managed_fields(json.as_bytes()), None, "{json}");
         }
         let last = r#"{"metadata":{"name":"n","managedFields":[]}}"#;
         assert_eq!(without_managed_fields(last.as_bytes()).as_deref(), Some(&br#"{"metadata":{"name":"n"}}"#[..]));
     }
 
     #[test]
-    fn members_and_items_are_returned_as_they_are_written() {
+    fn members_and_items_are_returned_verbatim() {
         let object = r#"{"a":[1,"]",{"b":2}],"c \"d\"":{},"":null}"#;
         let found: Vec<_> = members(object).map(|m| (m.name.into_owned(), m.value, m.text)).collect();
         let list = r#"[1,"]",{"b":2}]"#;
@@ -341,12 +341,12 @@ mod tests {
     }
 
     #[test]
-    fn truncated_json_is_refused() {
+    fn truncated_json_is_rejected() {
         let whole = json!({"a": [1, "\"", {"b": "c"}], "d": "e".repeat(200)}).to_string();
         for end in 0..whole.len() {
             assert!(JsonReader(&whole[..end]).raw().is_err(), "{end}");
             assert!(read(&mut JsonReader(&whole[..end])).is_err(), "{end}");
         }
-        assert_eq!(JsonReader::new(b"\"\xff\"").map(|_| ()), Err(ParseError { expected: "UTF-8", left: 2 }));
+        assert_eq!(JsonReader::new(b"\"\xff\"").map(|_| ()), Err(ParseError { expected: "UTF-8", remaining: 2 }));
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
             let definition = link.definition();
             for (name, value) in fields {
                 match definition.field(name) {
-                    Some(field) => check_part(&field.node, value, name, false, findings),
+                    Some(field) => check_child(&field.node, value, name, false, findings),
                     None if definition.free_form => {}
                     None => findings.unknown_field(name),
                 }
@@ -27,19 +27,19 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
         }
         (Type::Map(values), Value::Object(fields)) => {
             for (key, value) in fields {
-                check_part(values, value, key, false, findings);
+                check_child(values, value, key, false, findings);
             }
         }
         (Type::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
                 let element = list_keys::element(node, value).unwrap_or_else(|| format!("[{index}]"));
-                check_part(item, value, &element, true, findings);
+                check_child(item, value, &element, true, findings);
             }
             list_keys::check(node, items, findings);
         }
         (ty, value) => {
-            if let Some(why) = mismatch(ty, value) {
-                findings.inapplicable(why);
+            if let Some(message) = mismatch(ty, value) {
+                findings.inapplicable(message);
             }
         }
     }
@@ -50,23 +50,23 @@ pub(super) fn check_custom(node: &SchemaNode, object: &Value, findings: &mut Fin
     let fields = object.as_object().into_iter().flatten();
     for (name, value) in fields.filter(|(name, _)| !METADATA.contains(&name.as_str())) {
         if let Some(field) = node.member(name) {
-            check_part(field, value, name, false, findings);
+            check_child(field, value, name, false, findings);
         }
     }
 }
 
 /// Checks a field or an item, and adds its place to the problems.
-fn check_part(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, findings: &mut Findings) {
-    let from = findings.problems.len();
+fn check_child(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, findings: &mut Findings) {
+    let first_problem = findings.problems.len();
     check(node, value, findings);
-    if findings.problems.len() > from {
-        findings.prefix(from, segment, is_index);
+    if findings.problems.len() > first_problem {
+        findings.prefix(first_problem, segment, is_index);
     }
 }
 
 /// Returns the error for a value that does not have the type; None if it has.
 fn mismatch(ty: &Type, value: &Value) -> Option<String> {
-    let (fits, wanted) = match ty {
+    let (fits, expected) = match ty {
         Type::Any => (true, "any value"),
         Type::Object(_) | Type::Map(_) => (value.is_object(), "map"),
         Type::List(_) => (value.is_array(), "list"),
@@ -85,7 +85,7 @@ fn mismatch(ty: &Type, value: &Value) -> Option<String> {
         Type::Int32 | Type::Int64 | Type::Number => go_type(value).to_owned(),
         _ => format!("&{{{}}}", GoValue(value)),
     };
-    Some(format!("expected {wanted}, got {found}"))
+    Some(format!("expected {expected}, got {found}"))
 }
 
 /// Formats a value like Go's `%v`; with `{:#}` like `%#v`.
@@ -93,16 +93,16 @@ struct GoValue<'v>(&'v Value);
 
 impl fmt::Display for GoValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_source = f.alternate();
-        let (separator, end) = if is_source { (", ", "}") } else { (" ", "]") };
+        let is_go_syntax = f.alternate();
+        let (separator, end) = if is_go_syntax { (", ", "}") } else { (" ", "]") };
         match self.0 {
-            Value::Null => f.write_str(if is_source { "interface {}(nil)" } else { "<nil>" }),
+            Value::Null => f.write_str(if is_go_syntax { "interface {}(nil)" } else { "<nil>" }),
             Value::Bool(value) => write!(f, "{value}"),
             Value::Number(number) => f.write_str(&go_number(number)),
-            Value::String(text) if is_source => write!(f, "{text:?}"),
+            Value::String(text) if is_go_syntax => write!(f, "{text:?}"),
             Value::String(text) => f.write_str(text),
             Value::Array(items) => {
-                f.write_str(if is_source { "[]interface {}{" } else { "[" })?;
+                f.write_str(if is_go_syntax { "[]interface {}{" } else { "[" })?;
                 for (index, item) in items.iter().enumerate() {
                     f.write_str(if index == 0 { "" } else { separator })?;
                     fmt::Display::fmt(&GoValue(item), f)?;
@@ -110,10 +110,10 @@ impl fmt::Display for GoValue<'_> {
                 f.write_str(end)
             }
             Value::Object(fields) => {
-                f.write_str(if is_source { "map[string]interface {}{" } else { "map[" })?;
+                f.write_str(if is_go_syntax { "map[string]interface {}{" } else { "map[" })?;
                 for (index, (key, value)) in fields.iter().enumerate() {
                     f.write_str(if index == 0 { "" } else { separator })?;
-                    if is_source {
+                    if is_go_syntax {
                         write!(f, "{key:?}:")?;
                     } else {
                         write!(f, "{key}:")?;

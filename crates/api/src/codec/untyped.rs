@@ -72,10 +72,10 @@ impl<'de> Visitor<'de> for Untyped<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let (findings, mut items) = (self.0, Vec::new());
         loop {
-            let from = findings.problems.len();
+            let first_problem = findings.problems.len();
             let item = access.next_element_seed(Untyped(findings))?;
-            if findings.problems.len() > from {
-                findings.prefix(from, &format!("[{}]", items.len()), true);
+            if findings.problems.len() > first_problem {
+                findings.prefix(first_problem, &format!("[{}]", items.len()), true);
             }
             match item {
                 Some(item) => items.push(item),
@@ -102,10 +102,10 @@ pub(super) fn member<'de, A: MapAccess<'de>>(
     if map.contains_key(&key) {
         findings.duplicate_field(&key);
     }
-    let from = findings.problems.len();
+    let first_problem = findings.problems.len();
     let value = access.next_value_seed(Untyped(findings))?;
-    if findings.problems.len() > from {
-        findings.prefix(from, &key, false);
+    if findings.problems.len() > first_problem {
+        findings.prefix(first_problem, &key, false);
     }
     map.insert(key, value);
     Ok(())
@@ -116,7 +116,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn duplicates_are_named_by_path_and_the_last_one_counts() {
+    fn duplicates_are_reported_by_path_and_the_last_value_wins() {
         let cases = [
             (r#"{"data":{"a":"1","a":"2"}}"#, r#"{"data":{"a":"2"}}"#, vec!["data.a"]),
             (r#"{"a":{"b":1},"a":{"c":[{"d":1,"d":2,"d":3}]}}"#, r#"{"a":{"c":[{"d":3}]}}"#, vec!["a", "a.c[0].d"]),
@@ -126,8 +126,8 @@ mod tests {
         for (text, value, duplicates) in cases {
             let parsed = parse(text.as_bytes()).expect("JSON");
             assert_eq!(parsed.value.to_string(), value);
-            let named: Vec<String> = duplicates.iter().map(|path| format!("duplicate field \"{path}\"")).collect();
-            assert_eq!(parsed.duplicates, named, "{text}");
+            let expected: Vec<String> = duplicates.iter().map(|path| format!("duplicate field \"{path}\"")).collect();
+            assert_eq!(parsed.duplicates, expected, "{text}");
         }
         assert!(parse(b"{} {}").is_err() && parse(b"{").is_err());
     }

@@ -35,14 +35,14 @@ pub(super) fn value(out: &mut Vec<u8>, value: &Value) {
         Value::Bool(true) => out.extend_from_slice(b"true"),
         Value::Bool(false) => out.extend_from_slice(b"false"),
         Value::Null => out.extend_from_slice(b"null"),
-        Value::Number(_) => general(out, value),
+        Value::Number(_) => write_with_serde(out, value),
     }
 }
 
 /// Appends a quoted string.
 pub(super) fn string(out: &mut Vec<u8>, text: &str) {
     if !is_plain(text.as_bytes()) {
-        return general(out, text);
+        return write_with_serde(out, text);
     }
     out.reserve(text.len() + 2);
     out.push(b'"');
@@ -57,9 +57,9 @@ fn is_plain(text: &[u8]) -> bool {
 }
 
 /// Appends a value with serde_json. Neither writing into memory nor a JSON tree can fail.
-fn general(out: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized)) {
-    let written = serde_json::to_writer(out, value);
-    debug_assert!(written.is_ok());
+fn write_with_serde(out: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized)) {
+    let result = serde_json::to_writer(out, value);
+    debug_assert!(result.is_ok());
 }
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn writes_what_serde_json_writes() {
+    fn output_matches_serde_json() {
         let escapes: String = (0..=0x7f_u8).map(char::from).chain("äöü€🦀\u{7f}\u{2028}".chars()).collect();
         let tree = json!({
             "texts": ["", "plain", "a text that is longer than sixteen bytes, by far", "tab\there", "\"", "\\", escapes],

@@ -16,17 +16,17 @@ pub fn normalize(node: &SchemaNode, value: &mut Value) {
                 object(members, map);
             }
         }
-        (Type::List(item), Value::Array(items)) if has_parts(item) => {
+        (Type::List(item), Value::Array(items)) if is_composite(item) => {
             items.iter_mut().for_each(|value| normalize(item, value));
         }
-        (Type::Map(item), Value::Object(map)) if has_parts(item) => {
+        (Type::Map(item), Value::Object(map)) if is_composite(item) => {
             map.values_mut().for_each(|value| normalize(item, value));
         }
         _ => {}
     }
 }
 
-fn has_parts(node: &SchemaNode) -> bool {
+fn is_composite(node: &SchemaNode) -> bool {
     matches!(node.ty, Type::Object(_) | Type::List(_) | Type::Map(_))
 }
 
@@ -147,16 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn generated_objects_get_the_same_form_as_by_searching_for_each_name() {
+    fn normalize_matches_the_reference_implementation() {
         let mut random = Random(1);
         for definition in schema::all() {
             let node = schema::node(&definition.name).expect("a definition");
             for _ in 0..20 {
-                let sent = random.value(&node, 4);
-                let (mut found, mut expected) = (sent.clone(), sent.clone());
-                normalize(&node, &mut found);
+                let input = random.value(&node, 4);
+                let (mut actual, mut expected) = (input.clone(), input.clone());
+                normalize(&node, &mut actual);
                 normalize_by_search(&node, &mut expected);
-                assert_eq!(found, expected, "{}: {sent}", definition.name);
+                assert_eq!(actual, expected, "{}: {input}", definition.name);
             }
         }
     }
@@ -198,12 +198,12 @@ mod tests {
                     "jobTemplate": {"metadata": {}, "spec": {"template": {"metadata": {}, "spec": {}}}}}),
             ),
         ];
-        for (definition, mut sent, stored) in cases {
+        for (definition, mut input, stored) in cases {
             let node = schema::node(&format!("io.k8s.api.{definition}")).expect("a definition");
-            normalize(&node, &mut sent);
-            assert_eq!(sent, stored, "{definition}");
-            normalize(&node, &mut sent);
-            assert_eq!(sent, stored, "{definition} twice");
+            normalize(&node, &mut input);
+            assert_eq!(input, stored, "{definition}");
+            normalize(&node, &mut input);
+            assert_eq!(input, stored, "{definition} twice");
         }
     }
 }

@@ -60,13 +60,13 @@ impl ServedClass {
 
 /// Returns the valid classes that Kybern serves.
 pub fn classes<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<ServedClass> {
-    let ours = |object: &Object| {
-        ServedClass::from_object(object).unwrap_or_else(|why| {
-            tracing::warn!(class = %object.metadata.name, "this IngressClass is served nowhere: {why}");
+    let parse_class = |object: &Object| {
+        ServedClass::from_object(object).unwrap_or_else(|error| {
+            tracing::warn!(class = %object.metadata.name, "this IngressClass is served nowhere: {error}");
             None
         })
     };
-    objects.filter_map(ours).collect()
+    objects.filter_map(parse_class).collect()
 }
 
 #[derive(Deserialize)]
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_is_served_where_its_selector_and_the_nodes_switch_say() {
+    fn node_selector_and_node_label_determine_where_a_class_is_served() {
         assert_eq!(ServedClass::from_object(&object("null", "k8s.io/ingress-nginx")), Ok(None));
         let all = ServedClass::from_object(&object("null", CONTROLLER)).unwrap().unwrap();
         assert!(all.is_served_by(&node(&[])) && all.is_served_by(&node(&[(NODE_LABEL, "true")])));

@@ -45,55 +45,60 @@ pub fn compare_age(a: &Ingress, b: &Ingress) -> Ordering {
 impl HostOwnership {
     /// Assigns an Ingress the hosts and paths that are free.
     pub fn assign<'a>(&mut self, ingress: &'a Ingress) -> AcceptedRules<'a> {
-        let mut taken = AcceptedRules::default();
-        let me = Owner { namespace: ingress.namespace.clone(), key: ingress.key() };
+        let mut accepted = AcceptedRules::default();
+        let claimant = Owner { namespace: ingress.namespace.clone(), key: ingress.key() };
         for rule in &ingress.rules {
-            if !self.claim_host(&rule.host, &me, &mut taken.conflicts) {
+            if !self.claim_host(&rule.host, &claimant, &mut accepted.conflicts) {
                 continue;
             }
-            let paths =
-                rule.paths.iter().filter(|p| self.claim_path(&rule.host, p, &me, &mut taken.conflicts)).collect();
-            taken.rules.push((&rule.host, paths));
+            let paths = rule
+                .paths
+                .iter()
+                .filter(|p| self.claim_path(&rule.host, p, &claimant, &mut accepted.conflicts))
+                .collect();
+            accepted.rules.push((&rule.host, paths));
         }
         for tls in ingress.tls.iter().filter(|t| !t.secret.is_empty()) {
             for host in ingress.certificate_hosts(tls) {
-                if self.claim_host(host, &me, &mut taken.conflicts) {
-                    taken.certificates.push((host, &tls.secret));
+                if self.claim_host(host, &claimant, &mut accepted.conflicts) {
+                    accepted.certificates.push((host, &tls.secret));
                 }
             }
         }
         if ingress.default.is_some() && ingress.rules.is_empty() {
             match &self.default {
-                Some(holder) => taken.conflicts.push(format!("the default backend is that of Ingress {}", holder.key)),
-                None => (self.default, taken.is_default) = (Some(me), true),
+                Some(holder) => {
+                    accepted.conflicts.push(format!("the default backend is that of Ingress {}", holder.key))
+                }
+                None => (self.default, accepted.is_default) = (Some(claimant), true),
             }
         }
-        taken.conflicts.sort();
-        taken.conflicts.dedup();
-        taken
+        accepted.conflicts.sort();
+        accepted.conflicts.dedup();
+        accepted
     }
 
-    fn claim_host(&mut self, host: &SmolStr, me: &Owner, refused: &mut Vec<String>) -> bool {
+    fn claim_host(&mut self, host: &SmolStr, claimant: &Owner, conflicts: &mut Vec<String>) -> bool {
         if host.is_empty() {
             return true;
         }
-        let holder = self.hosts.entry(host.clone()).or_insert_with(|| me.clone());
-        if holder.namespace != me.namespace {
-            refused.push(format!("host {host:?} belongs to Ingress {}, which is older", holder.key));
+        let holder = self.hosts.entry(host.clone()).or_insert_with(|| claimant.clone());
+        if holder.namespace != claimant.namespace {
+            conflicts.push(format!("host {host:?} belongs to Ingress {}, which is older", holder.key));
         }
-        holder.namespace == me.namespace
+        holder.namespace == claimant.namespace
     }
 
-    fn claim_path(&mut self, host: &SmolStr, path: &Path, me: &Owner, refused: &mut Vec<String>) -> bool {
+    fn claim_path(&mut self, host: &SmolStr, path: &Path, claimant: &Owner, conflicts: &mut Vec<String>) -> bool {
         match self.paths.entry((host.clone(), path.kind, path.path.clone())) {
             Entry::Vacant(free) => {
-                free.insert(me.clone());
+                free.insert(claimant.clone());
                 true
             }
-            Entry::Occupied(held) => {
-                let of = if host.is_empty() { String::new() } else { format!(" of host {host:?}") };
-                let (path, holder) = (&path.path, &held.get().key);
-                refused.push(format!("path {path:?}{of} belongs to Ingress {holder}, which is older"));
+            Entry::Occupied(entry) => {
+                let host_suffix = if host.is_empty() { String::new() } else { format!(" of host {host:?}") };
+                let (path, holder) = (&path.path, &entry.get().key);
+                conflicts.push(format!("path {path:?}{host_suffix} belongs to Ingress {holder}, which is older"));
                 false
             }
         }

@@ -68,13 +68,13 @@ impl Settings {
     pub fn read(annotations: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut settings, mut problems) = (Self::default(), Vec::new());
         // When both spellings of a name are present, Kybern's takes precedence.
-        let ours = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
+        let native = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
         let aliases = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(NGINX_PREFIX)?, v)));
         let aliases = aliases
             .filter(|(_, name, _)| ALIASED.contains(name) && !annotations.contains_key(&format!("{PREFIX}{name}")));
-        for (key, name, value) in ours.chain(aliases) {
-            if let Err(why) = settings.set(name, value) {
-                problems.push(format!("annotation {key}={value:?}: {why}"));
+        for (key, name, value) in native.chain(aliases) {
+            if let Err(reason) = settings.set(name, value) {
+                problems.push(format!("annotation {key}={value:?}: {reason}"));
             }
         }
         (settings, problems)
@@ -120,18 +120,18 @@ fn seconds(text: &str) -> Result<Duration, String> {
 /// Parses a size in the notation of ingress-nginx (`8m`, powers of two) or of Kubernetes (`8Mi`); 0 means no
 /// limit.
 fn size(text: &str) -> Result<Option<u64>, String> {
-    let wrong = || "must be a size such as 8m or 8Mi, or 0 for no limit".to_owned();
+    let invalid = || "must be a size such as 8m or 8Mi, or 0 for no limit".to_owned();
     let (number, shift) = match text.char_indices().next_back() {
-        Some((at, 'k' | 'K')) => (&text[..at], 10),
-        Some((at, 'm' | 'M')) => (&text[..at], 20),
-        Some((at, 'g' | 'G')) => (&text[..at], 30),
+        Some((index, 'k' | 'K')) => (&text[..index], 10),
+        Some((index, 'm' | 'M')) => (&text[..index], 20),
+        Some((index, 'g' | 'G')) => (&text[..index], 30),
         _ => (text, 0),
     };
     let bytes = match number.parse::<u64>() {
-        Ok(n) => n.checked_mul(1 << shift).ok_or_else(wrong)?,
+        Ok(n) => n.checked_mul(1 << shift).ok_or_else(invalid)?,
         Err(_) => {
-            let quantity: Quantity = text.parse().map_err(|_| wrong())?;
-            u64::try_from(quantity.value()).map_err(|_| wrong())?
+            let quantity: Quantity = text.parse().map_err(|_| invalid())?;
+            u64::try_from(quantity.value()).map_err(|_| invalid())?
         }
     };
     Ok((bytes > 0).then_some(bytes))
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn both_spellings_are_understood_and_ours_counts() {
+    fn both_prefixes_are_accepted_and_the_kybern_prefix_wins() {
         let (s, problems) = read(&[
             ("nginx.ingress.kubernetes.io/proxy-body-size", "8m"),
             ("nginx.ingress.kubernetes.io/ssl-redirect", "false"),
@@ -170,7 +170,7 @@ mod tests {
     /// CVE-2021-25742, CVE-2025-1974: annotations were copied into the proxy's configuration, which could run
     /// programs.
     #[test]
-    fn no_annotation_is_configuration_as_it_stands() {
+    fn annotations_cannot_inject_raw_configuration() {
         for name in ["configuration-snippet", "server-snippet", "auth-snippet", "auth-url", "mirror-target"] {
             let (settings, _) = read(&[(&format!("nginx.ingress.kubernetes.io/{name}"), "x;\nload_module /tmp/x.so;")]);
             assert_eq!(settings, Settings::default(), "{name}");

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The deprecated annotation that names the class.
 const LEGACY_CLASS: &str = "kubernetes.io/ingress.class";
 /// Characters that make a path a regular expression.
-const SPECIAL: &[char] = &['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
+const REGEX_CHARACTERS: &[char] = &['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
 /// Maximum size of a compiled expression, in bytes.
 const EXPRESSION_LIMIT: usize = 64 << 10;
 
@@ -61,11 +61,11 @@ impl Path {
     /// # Errors
     /// When it is malformed or too large.
     pub fn expression(&self, rewrites: bool) -> Result<Option<Regex>, regex::Error> {
-        if !rewrites || self.kind != PathType::ImplementationSpecific || !self.path.contains(SPECIAL) {
+        if !rewrites || self.kind != PathType::ImplementationSpecific || !self.path.contains(REGEX_CHARACTERS) {
             return Ok(None);
         }
-        let whole = format!("^(?:{})", self.path);
-        RegexBuilder::new(&whole).case_insensitive(true).size_limit(EXPRESSION_LIMIT).build().map(Some)
+        let pattern = format!("^(?:{})", self.path);
+        RegexBuilder::new(&pattern).case_insensitive(true).size_limit(EXPRESSION_LIMIT).build().map(Some)
     }
 }
 
@@ -148,8 +148,8 @@ impl Ingress {
     }
     /// Returns the hosts of a certificate.
     pub fn certificate_hosts<'a>(&'a self, tls: &'a Tls) -> impl Iterator<Item = &'a SmolStr> {
-        let of_rules = tls.hosts.is_empty().then(|| self.rules.iter().map(|r| &r.host));
-        tls.hosts.iter().chain(of_rules.into_iter().flatten()).filter(|h| !h.is_empty())
+        let rule_hosts = tls.hosts.is_empty().then(|| self.rules.iter().map(|r| &r.host));
+        tls.hosts.iter().chain(rule_hosts.into_iter().flatten()).filter(|h| !h.is_empty())
     }
 }
 

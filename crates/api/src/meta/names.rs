@@ -85,8 +85,8 @@ pub fn wildcard_subdomain(text: &str) -> Problems {
 
 /// Validates a DNS-1035 label.
 pub fn label_1035(text: &str) -> Problems {
-    let starts = text.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
-    problems(text, LABEL_MAX, starts && is_label(text), LABEL_1035_TEXT)
+    let starts_with_letter = text.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
+    problems(text, LABEL_MAX, starts_with_letter && is_label(text), LABEL_1035_TEXT)
 }
 
 /// Validates a segment of a URL path.
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_accept_and_refuse() {
+    fn formats_accept_valid_and_reject_invalid_names() {
         type Check = fn(&str) -> Problems;
         let long = "a".repeat(64);
         let cases: &[(&str, Check, &[&str], &[&str])] = &[

@@ -11,8 +11,9 @@ pub(super) fn validate(owners: &Field<'_, '_>, out: &mut Causes) {
     let mut controller = None;
     for owner in owners.items() {
         let text = |key: &str| tree::text(owner.value, key);
-        let refuse =
-            |key: &str, why: &str, out: &mut Causes| owners.field(key).invalid_value(&text(key).into(), why, out);
+        let reject = |key: &str, message: &str, out: &mut Causes| {
+            owners.field(key).invalid_value(&text(key).into(), message, out)
+        };
         let (group, version) = group_version(text("apiVersion"));
         if version.is_empty() {
             refuse("apiVersion", "version must not be empty", out);
@@ -79,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_reference_names_an_object_of_a_version() {
+    fn reference_requires_a_valid_api_version_and_kind() {
         let owner =
             |api_version: &str, kind: &str| json!({"apiVersion": api_version, "kind": kind, "name": "a", "uid": "1"});
         let cases = [
@@ -100,23 +101,23 @@ mod tests {
     }
 
     #[test]
-    fn one_reference_may_be_the_controller() {
-        let refused = |count: usize| {
+    fn at_most_one_reference_may_be_the_controller() {
+        let causes = |count: usize| {
             let owner =
                 |i| json!({"apiVersion": "v1", "kind": "Pod", "name": format!("p{i}"), "uid": "1", "controller": true});
             let (owners, mut out) = ((0..count).map(owner).collect(), Causes::new());
             validate(&Field::root(&owners), &mut out);
             out
         };
-        assert_eq!((refused(1).len(), refused(3).len()), (0, 2));
+        assert_eq!((causes(1).len(), causes(3).len()), (0, 2));
         let text =
             "Only one reference can have Controller set to true. Found \"true\" in references for Pod/p0 and Pod/p2";
-        assert!(refused(3)[1].message.ends_with(text));
-        assert_eq!(refused(30_000).len(), 1, "each cause quotes all references");
+        assert!(causes(3)[1].message.ends_with(text));
+        assert_eq!(causes(30_000).len(), 1, "each cause quotes all references");
     }
 
     #[test]
-    fn equal_references_are_one() {
+    fn duplicate_references_are_removed() {
         let owner = |uid: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": uid});
         let mut obj = json!({"metadata": {"ownerReferences": [owner("1"), owner("2"), owner("1")]}});
         assert!(dedup_owner_references(&mut obj).is_some_and(|text| text.ends_with("observed: 1")));

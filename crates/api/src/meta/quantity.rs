@@ -78,8 +78,8 @@ impl Quantity {
     }
     fn scaled(self, unit: i128) -> i64 {
         let floor = self.nano.div_euclid(unit);
-        let up = if self.nano.rem_euclid(unit) == 0 { floor } else { floor + 1 };
-        i64::try_from(up).unwrap_or(if up < 0 { i64::MIN } else { i64::MAX })
+        let ceiling = if self.nano.rem_euclid(unit) == 0 { floor } else { floor + 1 };
+        i64::try_from(ceiling).unwrap_or(if ceiling < 0 { i64::MIN } else { i64::MAX })
     }
     /// Returns the quantity rounded up to thousandths, the precision of resources.
     pub fn rounded_to_milli(self) -> Self {
@@ -108,7 +108,7 @@ impl Quantity {
     pub fn to_f64(self) -> f64 {
         self.nano as f64 / NANO as f64
     }
-    fn with(self, nano: i128) -> Self {
+    fn with_nano(self, nano: i128) -> Self {
         Self { nano: nano.clamp(-MAX, MAX), format: self.format }
     }
 }
@@ -134,13 +134,13 @@ impl std::ops::Add for Quantity {
     /// Adds and saturates. A zero adopts the other's format, so a sum has the format of its parts.
     fn add(self, other: Self) -> Self {
         let format = if self.nano == 0 { other.format } else { self.format };
-        Self { format, ..self }.with(self.nano + other.nano)
+        Self { format, ..self }.with_nano(self.nano + other.nano)
     }
 }
 impl std::ops::Sub for Quantity {
     type Output = Self;
     fn sub(self, other: Self) -> Self {
-        self.with(self.nano - other.nano)
+        self.with_nano(self.nano - other.nano)
     }
 }
 impl std::iter::Sum for Quantity {
@@ -204,11 +204,13 @@ impl FromStr for Quantity {
         };
         // 18 fraction digits keep the mantissa in range and exceed the stored precision.
         let fraction = &fraction[..fraction.len().min(18)];
-        let point = i32::try_from(fraction.len()).unwrap_or(0);
-        let mantissa = times_power_of_ten(number(whole).min(MAX), point).saturating_add(number(fraction));
+        let fraction_digits = i32::try_from(fraction.len()).unwrap_or(0);
+        let mantissa = times_power_of_ten(number(whole).min(MAX), fraction_digits).saturating_add(number(fraction));
         let nano = match scale {
-            Scale::Ten(power) => times_power_of_ten(mantissa, power.saturating_add(9 - point)),
-            Scale::Two(power) => times_power_of_ten(mantissa.checked_mul(1 << power).unwrap_or(i128::MAX), 9 - point),
+            Scale::Ten(power) => times_power_of_ten(mantissa, power.saturating_add(9 - fraction_digits)),
+            Scale::Two(power) => {
+                times_power_of_ten(mantissa.checked_mul(1 << power).unwrap_or(i128::MAX), 9 - fraction_digits)
+            }
         };
         let nano = nano.min(MAX);
         Ok(Self { nano: if negative { -nano } else { nano }, format })
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_quantity() {
+    fn invalid_quantities_are_rejected() {
         for text in ["", "x", "-", ".", "Mi"] {
             assert_eq!(text.parse::<Quantity>().unwrap_err(), ParseError::Form, "{text:?}");
         }

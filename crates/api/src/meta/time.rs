@@ -44,9 +44,9 @@ pub fn human_duration(seconds: i64) -> String {
     const HOUR: i64 = 60 * MINUTE;
     const DAY: i64 = 24 * HOUR;
     const YEAR: i64 = 365 * DAY;
-    let pair = |large: i64, l: &str, small: i64, s: &str| {
+    let pair = |large: i64, large_suffix: &str, small: i64, small_suffix: &str| {
         let (a, b) = (seconds / large, seconds % large / small);
-        if b == 0 { format!("{a}{l}") } else { format!("{a}{l}{b}{s}") }
+        if b == 0 { format!("{a}{large_suffix}") } else { format!("{a}{large_suffix}{b}{small_suffix}") }
     };
     match seconds {
         ..=-2 => "<invalid>".to_owned(),

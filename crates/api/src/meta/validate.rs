@@ -128,7 +128,7 @@ mod tests {
     use crate::kinds;
     use serde_json::json;
 
-    fn fields(plural: &str, meta: Value, old: Option<Value>) -> Vec<String> {
+    fn invalid_fields(plural: &str, meta: Value, old: Option<Value>) -> Vec<String> {
         let def = kinds::find("", plural).expect("a kind");
         let mut out = Causes::new();
         let old = old.map(|m| json!({ "metadata": m }));
@@ -141,12 +141,12 @@ mod tests {
         let meta = json!({"name": "a", "namespace": "default", "labels": {"app.io/x": "y"}, "annotations": {"X.io/A": "*"},
             "finalizers": ["orphan", "x.io/y"],
             "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "1", "controller": true}]});
-        assert_eq!(fields("pods", meta.clone(), Some(meta)), [""; 0]);
+        assert_eq!(invalid_fields("pods", meta.clone(), Some(meta)), [""; 0]);
     }
 
     #[test]
-    fn each_broken_rule_is_named() {
-        let named = |extra: Value| {
+    fn each_violation_is_reported_with_its_field_and_reason() {
+        let meta_with = |extra: Value| {
             let mut meta = json!({"name": "a", "namespace": "default"});
             meta.as_object_mut().expect("a map").extend(extra.as_object().expect("a map").clone());
             meta
@@ -154,59 +154,59 @@ mod tests {
         let cases = [
             ("pods", json!({"namespace": "default"}), "metadata.name FieldValueRequired"),
             ("pods", json!({"name": "a"}), "metadata.namespace FieldValueRequired"),
-            ("nodes", named(json!({})), "metadata.namespace FieldValueForbidden"),
-            ("pods", named(json!({"name": "A"})), "metadata.name FieldValueInvalid"),
-            ("pods", named(json!({"generateName": "A-"})), "metadata.generateName FieldValueInvalid"),
-            ("pods", named(json!({"labels": {"-": "a"}})), "metadata.labels FieldValueInvalid"),
-            ("pods", named(json!({"labels": {"a": "-"}})), "metadata.labels FieldValueInvalid"),
+            ("nodes", meta_with(json!({})), "metadata.namespace FieldValueForbidden"),
+            ("pods", meta_with(json!({"name": "A"})), "metadata.name FieldValueInvalid"),
+            ("pods", meta_with(json!({"generateName": "A-"})), "metadata.generateName FieldValueInvalid"),
+            ("pods", meta_with(json!({"labels": {"-": "a"}})), "metadata.labels FieldValueInvalid"),
+            ("pods", meta_with(json!({"labels": {"a": "-"}})), "metadata.labels FieldValueInvalid"),
             (
                 "pods",
-                named(json!({"annotations": {"a": "x".repeat(ANNOTATIONS_MAX)}})),
+                meta_with(json!({"annotations": {"a": "x".repeat(ANNOTATIONS_MAX)}})),
                 "metadata.annotations FieldValueTooLong",
             ),
-            ("pods", named(json!({"finalizers": ["mine"]})), "metadata.finalizers[0] FieldValueInvalid"),
+            ("pods", meta_with(json!({"finalizers": ["mine"]})), "metadata.finalizers[0] FieldValueInvalid"),
             (
                 "pods",
-                named(json!({"finalizers": ["orphan", "foregroundDeletion"]})),
+                meta_with(json!({"finalizers": ["orphan", "foregroundDeletion"]})),
                 "metadata.finalizers FieldValueInvalid",
             ),
             (
                 "pods",
-                named(json!({"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}]})),
+                meta_with(json!({"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p"}]})),
                 "metadata.ownerReferences.uid FieldValueInvalid",
             ),
-            ("configmaps", named(json!({"generation": -1})), "metadata.generation FieldValueInvalid"),
+            ("configmaps", meta_with(json!({"generation": -1})), "metadata.generation FieldValueInvalid"),
         ];
         for (plural, meta, want) in cases {
-            assert_eq!(fields(plural, meta, None), [want]);
+            assert_eq!(invalid_fields(plural, meta, None), [want]);
         }
     }
 
     #[test]
     fn finalizers_have_a_domain() {
-        let refused = |finalizer: &str| {
+        let errors = |finalizer: &str| {
             let (meta, mut out) = (json!({"name": "a", "namespace": "b", "finalizers": [finalizer]}), Causes::new());
             validate(kinds::find("", "pods").expect("a kind"), &json!({ "metadata": meta }), None, &mut out);
             out.into_iter().map(|c| format!("{}: {}", c.field, c.message)).collect::<Vec<_>>()
         };
         let no_domain = "name is neither a standard finalizer name nor is it fully qualified";
-        assert_eq!(refused("mine"), [format!("metadata.finalizers[0]: Invalid value: \"mine\": {no_domain}")]);
-        let malformed = refused("-");
+        assert_eq!(errors("mine"), [format!("metadata.finalizers[0]: Invalid value: \"mine\": {no_domain}")]);
+        let malformed = errors("-");
         assert!(malformed[0].starts_with("metadata.finalizers: Invalid value: \"-\": name part"), "{malformed:?}");
         assert!(malformed[1].ends_with(no_domain), "{malformed:?}");
     }
 
     #[test]
-    fn an_object_that_is_being_deleted_gets_no_finalizers() {
+    fn object_that_is_being_deleted_cannot_get_new_finalizers() {
         let meta = |finalizers: Value| json!({"metadata": {"name": "a", "namespace": "b", "uid": "1", "finalizers": finalizers, "deletionTimestamp": "2026-01-01T00:00:00Z"}});
-        let refused = |finalizers: Value| {
+        let errors = |finalizers: Value| {
             let (old, mut out) = (meta(json!(["x.io/a", "x.io/b"])), Causes::new());
             validate(kinds::find("", "pods").expect("a kind"), &meta(finalizers), Some(&old), &mut out);
             out.into_iter().map(|c| c.message).collect::<Vec<_>>()
         };
-        assert_eq!(refused(json!(["x.io/b"])), [""; 0]);
+        assert_eq!(errors(json!(["x.io/b"])), [""; 0]);
         let text = r#"Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers []string{"x.io/c", "x.io/d"}"#;
-        assert_eq!(refused(json!(["x.io/a", "x.io/d", "x.io/c"])), [text]);
+        assert_eq!(errors(json!(["x.io/a", "x.io/d", "x.io/c"])), [text]);
     }
 
     #[test]
@@ -216,7 +216,10 @@ mod tests {
         for key in ["uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {
             let mut changed = meta.clone();
             changed[key] = "other".into();
-            assert_eq!(fields("pods", changed, Some(meta.clone())), [format!("metadata.{key} FieldValueInvalid")]);
+            assert_eq!(
+                invalid_fields("pods", changed, Some(meta.clone())),
+                [format!("metadata.{key} FieldValueInvalid")]
+            );
         }
     }
 }

@@ -20,10 +20,10 @@ use std::collections::BTreeMap;
 pub type ResourceList = BTreeMap<SmolStr, Quantity>;
 
 /// Adds amounts to others.
-pub fn add(to: &mut ResourceList, more: &ResourceList) {
-    for (name, amount) in more {
-        let sum = to.get(name).map_or(*amount, |have| *have + *amount);
-        to.insert(name.clone(), sum);
+pub fn add(total: &mut ResourceList, amounts: &ResourceList) {
+    for (name, amount) in amounts {
+        let sum = total.get(name).map_or(*amount, |current| *current + *amount);
+        total.insert(name.clone(), sum);
     }
 }
 
@@ -67,10 +67,10 @@ pub fn to_counter(name: &str, amount: Quantity) -> i64 {
     if is_cpu(name) { amount.milli() } else { amount.value() }
 }
 
-/// Converts a counter's value to an amount in the format of `like`.
-pub fn from_counter(name: &str, count: i64, like: Quantity) -> Quantity {
+/// Converts a counter's value to an amount in the format of `example`.
+pub fn from_counter(name: &str, count: i64, example: Quantity) -> Quantity {
     let amount = if is_cpu(name) { Quantity::from_milli(count) } else { Quantity::from_int(count) };
-    amount.formatted_like(like)
+    amount.formatted_like(example)
 }
 
 fn is_cpu(name: &str) -> bool {
@@ -116,8 +116,8 @@ impl Quota {
         used
     }
     /// Returns the hard limits with the amount zero: the usage of an empty namespace.
-    pub fn zero_usage(&self, known: impl Fn(&str) -> bool) -> ResourceList {
-        let bounds = self.hard.iter().filter(|(name, _)| known(name));
+    pub fn zero_usage(&self, is_tracked: impl Fn(&str) -> bool) -> ResourceList {
+        let bounds = self.hard.iter().filter(|(name, _)| is_tracked(name));
         bounds.map(|(name, hard)| (name.clone(), Quantity::ZERO.formatted_like(*hard))).collect()
     }
 }

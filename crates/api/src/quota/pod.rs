@@ -28,11 +28,11 @@ pub fn usage(pod: &Value) -> ResourceList {
 fn quota_names(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     let mut used = ResourceList::new();
     for (name, amount) in requests {
-        let short = COMPUTE_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-");
-        if short {
+        let has_plain_name = COMPUTE_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-");
+        if has_plain_name {
             used.insert(name.clone(), *amount);
         }
-        if short || is_extended(name) {
+        if has_plain_name || is_extended(name) {
             used.insert(format_smolstr!("requests.{name}"), *amount);
         }
     }
@@ -61,25 +61,25 @@ pub fn pod_resources(spec: &Value, list: &str) -> ResourceList {
 }
 
 /// Returns the amounts of a container, or those at pod level.
-fn declared_resources(of: &Value, list: &str) -> ResourceList {
-    resource_list(of.get("resources").and_then(|r| r.get(list)))
+fn declared_resources(container_or_pod: &Value, list: &str) -> ResourceList {
+    resource_list(container_or_pod.get("resources").and_then(|r| r.get(list)))
 }
 
 /// Returns the peak usage of a pod's containers: all containers and sidecars together, or an init container
 /// with the sidecars started before it.
 pub fn containers_resources(spec: &Value, list: &str) -> ResourceList {
-    let own = |c: &Value| declared_resources(c, list);
+    let resources_of = |c: &Value| declared_resources(c, list);
     let mut sum = ResourceList::new();
-    tree::list(spec, "containers").iter().for_each(|c| add(&mut sum, &own(c)));
+    tree::list(spec, "containers").iter().for_each(|c| add(&mut sum, &resources_of(c)));
     let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
     for init in tree::list(spec, "initContainers") {
         if tree::text(init, "restartPolicy") == "Always" {
-            add(&mut sidecars, &own(init));
+            add(&mut sidecars, &resources_of(init));
             max_resource_list(&mut peak, &sidecars);
         } else {
-            let mut beside = sidecars.clone();
-            add(&mut beside, &own(init));
-            max_resource_list(&mut peak, &beside);
+            let mut with_sidecars = sidecars.clone();
+            add(&mut with_sidecars, &resources_of(init));
+            max_resource_list(&mut peak, &with_sidecars);
         }
     }
     add(&mut sum, &sidecars);
@@ -87,21 +87,21 @@ pub fn containers_resources(spec: &Value, list: &str) -> ResourceList {
     sum
 }
 
-fn max_resource_list(to: &mut ResourceList, at_least: &ResourceList) {
+fn max_resource_list(target: &mut ResourceList, at_least: &ResourceList) {
     for (name, amount) in at_least {
-        let most = to.get(name).map_or(*amount, |have| (*have).max(*amount));
-        to.insert(name.clone(), most);
+        let larger = target.get(name).map_or(*amount, |current| (*current).max(*amount));
+        target.insert(name.clone(), larger);
     }
 }
 
-/// True when the pod matches a scope that exists only for pods. `class` is its quality of service.
-pub fn in_scope(pod: &Value, class: &str, scope: &Scope) -> bool {
-    let ends = || tree::int(pod, "spec.activeDeadlineSeconds").is_some_and(|s| s >= 0);
+/// True when the pod matches a scope that exists only for pods. `qos_class` is its quality of service.
+pub fn in_scope(pod: &Value, qos_class: &str, scope: &Scope) -> bool {
+    let has_deadline = || tree::int(pod, "spec.activeDeadlineSeconds").is_some_and(|s| s >= 0);
     match scope.name.as_str() {
-        "Terminating" => ends(),
-        "NotTerminating" => !ends(),
-        "BestEffort" => class == "BestEffort",
-        "NotBestEffort" => class != "BestEffort",
+        "Terminating" => has_deadline(),
+        "NotTerminating" => !has_deadline(),
+        "BestEffort" => qos_class == "BestEffort",
+        "NotBestEffort" => qos_class != "BestEffort",
         "PriorityClass" => scope.matches(tree::text(pod, "spec.priorityClassName")),
         "CrossNamespacePodAffinity" => uses_cross_namespace_affinity(pod),
         _ => false,
@@ -110,35 +110,38 @@ pub fn in_scope(pod: &Value, class: &str, scope: &Scope) -> bool {
 
 /// True when a term of the pod's (anti-)affinity names other namespaces.
 fn uses_cross_namespace_affinity(pod: &Value) -> bool {
-    let across = |term: &Value| {
+    let is_cross_namespace = |term: &Value| {
         !tree::list(term, "namespaces").is_empty() || term.get("namespaceSelector").is_some_and(|s| !s.is_null())
     };
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
         let path = |list: &str| format!("spec.affinity.{kind}.{list}DuringSchedulingIgnoredDuringExecution");
         let preferred = tree::list(pod, &path("preferred")).iter().filter_map(|p| p.get("podAffinityTerm"));
-        tree::list(pod, &path("required")).iter().chain(preferred).any(across)
+        tree::list(pod, &path("required")).iter().chain(preferred).any(is_cross_namespace)
     })
 }
 
 /// Returns the message about values that the containers do not set although a quota limits them: `must specify
 /// limits.cpu for: c`.
-pub fn missing_for_quota<'a>(pod: &Value, bounded: impl Iterator<Item = &'a SmolStr>) -> Option<String> {
+pub fn missing_for_quota<'a>(pod: &Value, limited_resources: impl Iterator<Item = &'a SmolStr>) -> Option<String> {
     // Amounts at pod level replace those of the containers.
-    let whole = quota_names(
+    let pod_level = quota_names(
         &resource_list(tree::at(pod, "spec.resources.requests")),
         &resource_list(tree::at(pod, "spec.resources.limits")),
     );
     let containers = || tree::list(pod, "spec.containers").iter().chain(tree::list(pod, "spec.initContainers"));
     let mut missing = Vec::new();
-    for name in bounded.filter(|n| REQUIRED_IN_CONTAINERS.contains(&n.as_str()) && !whole.contains_key(*n)) {
-        let says = |c: &Value| {
+    for name in
+        limited_resources.filter(|n| REQUIRED_IN_CONTAINERS.contains(&n.as_str()) && !pod_level.contains_key(*n))
+    {
+        let is_declared_by = |c: &Value| {
             quota_names(&declared_resources(c, "requests"), &declared_resources(c, "limits")).contains_key(name)
         };
-        let mut silent: Vec<&str> = containers().filter(|c| !says(c)).map(|c| tree::text(c, "name")).collect();
-        silent.sort_unstable();
-        silent.dedup();
-        if !silent.is_empty() {
-            missing.push(format!("{name} for: {}", silent.join(",")));
+        let mut container_names: Vec<&str> =
+            containers().filter(|c| !is_declared_by(c)).map(|c| tree::text(c, "name")).collect();
+        container_names.sort_unstable();
+        container_names.dedup();
+        if !container_names.is_empty() {
+            missing.push(format!("{name} for: {}", container_names.join(",")));
         }
     }
     (!missing.is_empty()).then(|| format!("must specify {}", missing.join("; ")))

@@ -26,9 +26,9 @@ fn parse(text: &'static str) -> Builtin {
     let mut definitions: Vec<Definition> = Vec::with_capacity(names.len());
     let mut fields: Vec<Field> = Vec::new();
     for line in text.lines() {
-        if let Some(head) = line.strip_prefix('=') {
+        if let Some(header) = line.strip_prefix('=') {
             finish_definition(&mut definitions, &mut fields);
-            definitions.push(definition(head));
+            definitions.push(definition(header));
         } else if let Some(body) = line.strip_prefix(' ') {
             fields.push(field(body, &names));
         }
@@ -43,8 +43,8 @@ fn finish_definition(definitions: &mut [Definition], fields: &mut Vec<Field>) {
     }
 }
 
-fn definition(head: &'static str) -> Definition {
-    let mut words = head.split(' ');
+fn definition(header: &'static str) -> Definition {
+    let mut words = header.split(' ');
     let mut d = Definition {
         name: SmolStr::new_static(words.next().unwrap_or_default()),
         fields: Box::default(),
@@ -72,8 +72,8 @@ fn definition(head: &'static str) -> Definition {
 fn field(body: &'static str, names: &[&str]) -> Field {
     let mut words = body.split(' ');
     let name = SmolStr::new_static(words.next().unwrap_or_default());
-    let link = |name: &str| names.binary_search(&name).ok().and_then(|i| u16::try_from(i).ok());
-    let ty = type_of(words.next().unwrap_or_default(), &link);
+    let find_definition = |name: &str| names.binary_search(&name).ok().and_then(|i| u16::try_from(i).ok());
+    let ty = type_of(words.next().unwrap_or_default(), &find_definition);
     let mut rules = Rules::default();
     let mut required = false;
     for word in words {
@@ -102,9 +102,9 @@ fn field(body: &'static str, names: &[&str]) -> Field {
     Field { name, node: SchemaNode::new(ty, rules), required }
 }
 
-/// Returns the type for a word; `link` finds definitions.
-pub(super) fn type_of(word: &str, link: &dyn Fn(&str) -> Option<u16>) -> Type {
-    let element = |rest: &str| Box::new(SchemaNode::from_type(type_of(rest, link)));
+/// Returns the type for a word; `find_definition` finds definitions.
+pub(super) fn type_of(word: &str, find_definition: &dyn Fn(&str) -> Option<u16>) -> Type {
+    let element = |rest: &str| Box::new(SchemaNode::from_type(type_of(rest, find_definition)));
     match word.split_at_checked(1) {
         Some(("s", _)) => Type::String,
         Some(("i", _)) => Type::Int32,
@@ -118,7 +118,9 @@ pub(super) fn type_of(word: &str, link: &dyn Fn(&str) -> Option<u16>) -> Type {
         Some(("u", _)) => Type::MicroTime,
         Some(("[", rest)) => Type::List(element(rest)),
         Some(("{", rest)) => Type::Map(element(rest)),
-        Some(("@", name)) => link(name).map_or(Type::Any, |index| Type::Object(DefinitionRef::Builtin(index))),
+        Some(("@", name)) => {
+            find_definition(name).map_or(Type::Any, |index| Type::Object(DefinitionRef::Builtin(index)))
+        }
         _ => Type::Any,
     }
 }

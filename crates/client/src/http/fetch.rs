@@ -29,7 +29,7 @@ pub struct Fetcher {
 
 /// The error of a failed request, and whether a retry may succeed.
 struct Failure {
-    why: String,
+    message: String,
     retryable: bool,
 }
 
@@ -64,19 +64,19 @@ impl Fetcher {
         let mut pause = self.pause;
         for _ in 1..MAX_ATTEMPTS {
             match (self.send_once(method.clone(), url, token, body.clone()).await, pause) {
-                (Err(Failure { retryable: true, .. }), Some(time)) => {
-                    tokio::time::sleep(time).await;
-                    pause = Some(time + time / 2);
+                (Err(Failure { retryable: true, .. }), Some(delay)) => {
+                    tokio::time::sleep(delay).await;
+                    pause = Some(delay + delay / 2);
                 }
-                (done, _) => return done.map(Into::into).map_err(|f| f.why),
+                (result, _) => return result.map(Into::into).map_err(|f| f.message),
             }
         }
-        self.send_once(method, url, token, body).await.map(Into::into).map_err(|f| f.why)
+        self.send_once(method, url, token, body).await.map(Into::into).map_err(|f| f.message)
     }
 
     async fn send_once(&self, method: Method, url: &str, token: Option<&str>, body: Bytes) -> Result<Bytes, Failure> {
-        let lasting = |why: String| Failure { why: format!("{url}: {why}"), retryable: false };
-        let passing = |why: String| Failure { why: format!("{url}: {why}"), retryable: true };
+        let permanent = |message: String| Failure { message: format!("{url}: {message}"), retryable: false };
+        let transient = |message: String| Failure { message: format!("{url}: {message}"), retryable: true };
         // Some issuers serve tokens as application/jwt, not as JSON.
         let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, "application/json, */*");
         if !body.is_empty() {
@@ -85,20 +85,20 @@ impl Fetcher {
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Full::new(body)).map_err(|e| lasting(e.to_string()))?;
+        let request = request.body(Full::new(body)).map_err(|e| permanent(e.to_string()))?;
         let exchange = async {
-            let response = self.client.request(request).await.map_err(|e| passing(super::error_chain(&e)))?;
+            let response = self.client.request(request).await.map_err(|e| transient(super::error_chain(&e)))?;
             let status = response.status();
             if !status.is_success() {
-                let busy = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-                return Err(Failure { retryable: busy, ..lasting(format!("HTTP {status}")) });
+                let retryable = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+                return Err(Failure { retryable, ..permanent(format!("HTTP {status}")) });
             }
             let body =
-                Limited::new(response.into_body(), MAX_BODY).collect().await.map_err(|e| lasting(e.to_string()))?;
+                Limited::new(response.into_body(), MAX_BODY).collect().await.map_err(|e| permanent(e.to_string()))?;
             Ok(body.to_bytes())
         };
-        let answer = tokio::time::timeout(self.timeout, exchange).await;
-        answer.unwrap_or_else(|_| Err(passing(format!("no response within {:?}", self.timeout))))
+        let result = tokio::time::timeout(self.timeout, exchange).await;
+        result.unwrap_or_else(|_| Err(transient(format!("no response within {:?}", self.timeout))))
     }
 }
 

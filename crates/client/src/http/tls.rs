@@ -51,8 +51,8 @@ pub fn tls_config(ca_pem: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<Arc
 /// for clients that connect to an address, not to a name. `protocols` are the offered ALPN protocols.
 pub fn insecure_tls_config(protocols: &[&[u8]]) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder();
-    let anyone = InsecureVerifier(builder.crypto_provider().signature_verification_algorithms);
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(anyone));
+    let verifier = InsecureVerifier(builder.crypto_provider().signature_verification_algorithms);
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = builder.with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|p| p.to_vec()).collect();
     Arc::new(config)

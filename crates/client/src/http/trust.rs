@@ -28,7 +28,7 @@ pub enum TrustSource<'a> {
 /// # Errors
 /// If there is no trusted certificate, or TLS rejects it.
 pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
-    let known = match trust {
+    let trusted = match trust {
         TrustSource::Pem(pem) => certificates(pem)?,
         TrustSource::System => {
             let bundle = SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok());
@@ -36,30 +36,30 @@ pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Res
         }
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(known.iter().cloned());
+    roots.add_parsable_certificates(trusted.iter().cloned());
     if roots.is_empty() {
         return Err(Error::Pem("CA certificate"));
     }
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
-    let chains = chains.build().map_err(|e| rustls::Error::General(e.to_string()))?;
+    let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+    let webpki = webpki.build().map_err(|e| rustls::Error::General(e.to_string()))?;
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(Verifier { chains, known });
+    let verifier = Arc::new(Verifier { webpki, trusted });
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))
 }
 
 /// Rejects a certificate that has expired or is not valid yet.
-fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), rustls::Error> {
-    let bad = |why| rustls::Error::InvalidCertificate(why);
+fn check_validity_period(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), rustls::Error> {
+    let invalid = |error| rustls::Error::InvalidCertificate(error);
     let (_, parsed) =
-        x509_parser::parse_x509_certificate(certificate).map_err(|_| bad(CertificateError::BadEncoding))?;
+        x509_parser::parse_x509_certificate(certificate).map_err(|_| invalid(CertificateError::BadEncoding))?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let validity = parsed.validity();
     match now {
-        now if now < validity.not_before.timestamp() => Err(bad(CertificateError::NotValidYet)),
-        now if now > validity.not_after.timestamp() => Err(bad(CertificateError::Expired)),
+        now if now < validity.not_before.timestamp() => Err(invalid(CertificateError::NotValidYet)),
+        now if now > validity.not_after.timestamp() => Err(invalid(CertificateError::Expired)),
         _ => Ok(()),
     }
 }
@@ -68,8 +68,8 @@ fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), rus
 /// self-signed certificate, which webpki rejects as a CA's certificate.
 #[derive(Debug)]
 struct Verifier {
-    chains: Arc<WebPkiServerVerifier>,
-    known: Vec<CertificateDer<'static>>,
+    webpki: Arc<WebPkiServerVerifier>,
+    trusted: Vec<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -81,11 +81,11 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.known.iter().any(|known| known == end_entity) {
+        if self.trusted.iter().any(|trusted| trusted == end_entity) {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-            return check_time(end_entity, now).map(|()| ServerCertVerified::assertion());
+            return check_validity_period(end_entity, now).map(|()| ServerCertVerified::assertion());
         }
-        self.chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        self.webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
     fn verify_tls12_signature(
         &self,
@@ -93,7 +93,7 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls12_signature(message, cert, dss)
+        self.webpki.verify_tls12_signature(message, cert, dss)
     }
     fn verify_tls13_signature(
         &self,
@@ -101,9 +101,9 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.chains.verify_tls13_signature(message, cert, dss)
+        self.webpki.verify_tls13_signature(message, cert, dss)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.webpki.supported_verify_schemes()
     }
 }

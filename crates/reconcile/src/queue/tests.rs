@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 type Q = WorkQueue<&'static str>;
 
-fn waiting(q: &Q) -> Option<&'static str> {
+fn try_next(q: &Q) -> Option<&'static str> {
     q.next().now_or_never()
 }
 
 /// Processes the next key. Returns the milliseconds until it was available.
-async fn work(q: &Q, key: &'static str, how: WorkResult) -> u128 {
+async fn work(q: &Q, key: &'static str, result: WorkResult) -> u128 {
     let start = Instant::now();
     assert_eq!(q.next().await, key);
-    q.finish(&key, how, None);
+    q.finish(&key, result, None);
     start.elapsed().as_millis()
 }
 
@@ -27,10 +27,10 @@ async fn a_key_in_progress_is_not_processed_twice() {
     q.add("a");
     assert_eq!(q.next().await, "a");
     q.add("a");
-    assert!(waiting(&q).is_none());
+    assert!(try_next(&q).is_none());
     q.finish(&"a", WorkResult::Idle, None);
     assert_eq!(work(&q, "a", WorkResult::Idle).await, 0);
-    assert!(waiting(&q).is_none());
+    assert!(try_next(&q).is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,7 +117,7 @@ async fn a_key_that_only_triggers_itself_slows_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failing_keys_share_a_limit_that_ends_with_the_outage() {
+async fn retries_share_a_rate_limit_and_recover_after_an_outage() {
     let q: WorkQueue<u32> = WorkQueue::default();
     (0..2000).for_each(|key| q.add(key));
     let (start, mut tries) = (Instant::now(), 0);
@@ -126,12 +126,12 @@ async fn failing_keys_share_a_limit_that_ends_with_the_outage() {
         q.finish(&key, WorkResult::Failed(Vec::new()), None);
     }
     assert!((2000..2000 + 800).contains(&tries), "{tries} tries in a minute");
-    let healed = Instant::now();
+    let outage_end = Instant::now();
     for _ in 0..2000 {
         let key = q.next().await;
         q.finish(&key, WorkResult::Idle, None);
     }
-    assert!(healed.elapsed() <= MAX_BACKOFF, "all keys were tried again in {:?}", healed.elapsed());
+    assert!(outage_end.elapsed() <= MAX_BACKOFF, "all keys were tried again in {:?}", outage_end.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -145,10 +145,10 @@ async fn several_workers_share_the_keys() {
         .collect();
     tokio::task::yield_now().await;
     (0..3).for_each(|n| q.add(n));
-    let mut got = Vec::new();
+    let mut keys = Vec::new();
     for w in workers {
-        got.push(w.await.expect("worker"));
+        keys.push(w.await.expect("worker"));
     }
-    got.sort_unstable();
-    assert_eq!(got, [0, 1, 2]);
+    keys.sort_unstable();
+    assert_eq!(keys, [0, 1, 2]);
 }

@@ -10,8 +10,8 @@ use serde_json::json;
 
 async fn create(writer: &Writer, name: &str) {
     let resource = typed::resource::<ConfigMap>();
-    let at = ObjectPath { resource: &resource, namespace: "shop", name: "", subresource: "" };
-    writer.create(at, &json!({"metadata": {"name": name}})).await.expect("create");
+    let path = ObjectPath { resource: &resource, namespace: "shop", name: "", subresource: "" };
+    writer.create(path, &json!({"metadata": {"name": name}})).await.expect("create");
 }
 
 fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtime {
@@ -30,7 +30,7 @@ fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtim
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_ends_no_worker_and_its_object_is_retried() {
+async fn worker_survives_a_panic_and_retries_the_object() {
     let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
     let writer = Writer::new(Arc::clone(&transport), "test", 0);
     let cancel = CancellationToken::new();
@@ -74,38 +74,38 @@ async fn a_panic_ends_no_worker_and_its_object_is_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn informers_keep_nothing_of_a_controller_that_has_ended() {
+async fn informers_do_not_keep_a_stopped_controller_alive() {
     let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
     let cancel = CancellationToken::new();
     let runtime = runtime(&transport, &cancel);
     let plan: PlanFn = Arc::new(|_, _| Ok(Plan::none()));
-    let left = Arc::downgrade(&plan);
+    let weak_plan = Arc::downgrade(&plan);
     let watches = vec![Watch::primary::<ConfigMap>()];
     let def = ControllerDef { name: "test", watches, writes: Vec::new(), seeds: Vec::new(), workers: 1, plan };
-    let ended = cancel.child_token();
+    let stop = cancel.child_token();
     let running = {
-        let (runtime, ended) = (runtime.clone(), ended.clone());
-        tokio::spawn(async move { runtime.run(def, ended).await })
+        let (runtime, stop) = (runtime.clone(), stop.clone());
+        tokio::spawn(async move { runtime.run(def, stop).await })
     };
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(left.upgrade().is_some(), "it is running");
-    ended.cancel();
+    assert!(weak_plan.upgrade().is_some(), "it is running");
+    stop.cancel();
     running.await.expect("no panic");
-    assert!(left.upgrade().is_none(), "its informer goes on without a change");
+    assert!(weak_plan.upgrade().is_none(), "its informer goes on without a change");
 }
 
 #[test]
-fn only_refusals_of_the_authorizer_are_about_permissions() {
-    let refused = |why: &str| lacks_permission(&Status::forbidden("", "pods", "p", why));
+fn only_authorizer_denials_count_as_missing_permissions() {
+    let is_denial = |message: &str| lacks_permission(&Status::forbidden("", "pods", "p", message));
     let user = "system:serviceaccount:kube-system:job-controller";
-    assert!(refused(&format!(
+    assert!(is_denial(&format!(
         "User \"{user}\" cannot create resource \"pods\" in API group \"\" in the namespace \"shop\""
     )));
-    for why in [
+    for message in [
         "error looking up service account shop/web: serviceaccount \"web\" not found",
         "exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2",
         "unable to create new content in namespace shop because it is being terminated",
     ] {
-        assert!(!refused(why), "{why}");
+        assert!(!is_denial(message), "{message}");
     }
 }

@@ -94,9 +94,9 @@ impl DepthLimit {
                         self.deeper()?.fields(bytes, inner, definition, object)?;
                     }
                 }
-                Some(FieldKind::Field(named)) => {
-                    if let Some(field) = definition.field(named.name) {
-                        self.field(raw, named, &field.node, object)?;
+                Some(FieldKind::Field(json_field)) => {
+                    if let Some(field) = definition.field(json_field.name) {
+                        self.field(raw, json_field, &field.node, object)?;
                     }
                 }
                 Some(FieldKind::Value(_)) | None => {}
@@ -108,28 +108,28 @@ impl DepthLimit {
     fn field(
         self,
         raw: Raw<'_>,
-        named: &JsonField,
+        json_field: &JsonField,
         node: &SchemaNode,
         object: &mut Map<String, Value>,
     ) -> Result<(), ProtobufError> {
-        let wrong = || ProtobufError::Form(named.name.to_owned());
+        let wrong_type = || ProtobufError::Form(json_field.name.to_owned());
         match &node.ty {
-            Type::List(item) if !named.wrapped => {
-                let slot = object.entry(named.name).or_insert_with(|| Value::Array(Vec::new()));
-                self.item(raw, item, slot.as_array_mut().ok_or_else(wrong)?).map_err(|e| e.of(named))
+            Type::List(item) if !json_field.wrapped => {
+                let slot = object.entry(json_field.name).or_insert_with(|| Value::Array(Vec::new()));
+                self.item(raw, item, slot.as_array_mut().ok_or_else(wrong_type)?).map_err(|e| e.in_field(json_field))
             }
             Type::Map(value) => {
-                let slot = object.entry(named.name).or_insert_with(|| Value::Object(Map::new()));
-                let (key, value) = self.entry(raw, value).map_err(|e| e.of(named))?;
-                slot.as_object_mut().ok_or_else(wrong)?.insert(key, value);
+                let slot = object.entry(json_field.name).or_insert_with(|| Value::Object(Map::new()));
+                let (key, value) = self.entry(raw, value).map_err(|e| e.in_field(json_field))?;
+                slot.as_object_mut().ok_or_else(wrong_type)?.insert(key, value);
                 Ok(())
             }
             _ => {
-                let value = self.value(raw, node).map_err(|e| e.of(named))?;
-                if value.is_null() || (named.omit_empty && is_zero(&value)) {
-                    object.remove(named.name);
+                let value = self.value(raw, node).map_err(|e| e.in_field(json_field))?;
+                if value.is_null() || (json_field.omit_empty && is_zero(&value)) {
+                    object.remove(json_field.name);
                 } else {
-                    object.insert(named.name.to_owned(), value);
+                    object.insert(json_field.name.to_owned(), value);
                 }
                 Ok(())
             }
@@ -175,7 +175,7 @@ impl DepthLimit {
             Type::Bytes => base64::engine::general_purpose::STANDARD.encode(bytes(raw)?).into(),
             Type::Quantity => quantity(bytes(raw)?)?,
             Type::IntOrString => int_or_string(bytes(raw)?)?,
-            Type::Time | Type::MicroTime => point_in_time(bytes(raw)?, &node.ty)?,
+            Type::Time | Type::MicroTime => timestamp(bytes(raw)?, &node.ty)?,
             Type::Object(link) => self.object(bytes(raw)?, link.definition())?,
             Type::List(item) => self.wrapped(bytes(raw)?, item)?,
             Type::Any => serde_json::from_slice(bytes(raw)?).map_err(|_| ProtobufError::Json)?,
@@ -221,8 +221,8 @@ impl DepthLimit {
 
 impl ProtobufError {
     /// Adds the name of the malformed field, unless it is known already.
-    fn of(self, named: &JsonField) -> Self {
-        if self == Self::Tag { Self::Form(named.name.to_owned()) } else { self }
+    fn in_field(self, json_field: &JsonField) -> Self {
+        if self == Self::Tag { Self::Form(json_field.name.to_owned()) } else { self }
     }
 }
 
@@ -268,7 +268,7 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, ProtobufError> {
 }
 
 /// Decodes a time; an empty message stands for no time and becomes null.
-fn point_in_time(bytes: &[u8], ty: &Type) -> Result<Value, ProtobufError> {
+fn timestamp(bytes: &[u8], ty: &Type) -> Result<Value, ProtobufError> {
     let (mut seconds, mut nanos) = (0, 0);
     for field in Reader(bytes) {
         match field? {
@@ -280,6 +280,6 @@ fn point_in_time(bytes: &[u8], ty: &Type) -> Result<Value, ProtobufError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    let at = Timestamp::new(seconds, nanos).map_err(|_| ProtobufError::Time)?;
-    Ok(if *ty == Type::Time { time::rfc3339(at) } else { time::rfc3339_micro(at) }.into())
+    let instant = Timestamp::new(seconds, nanos).map_err(|_| ProtobufError::Time)?;
+    Ok(if *ty == Type::Time { time::rfc3339(instant) } else { time::rfc3339_micro(instant) }.into())
 }

@@ -25,7 +25,7 @@ pub fn has_protobuf(definition: &str) -> bool {
 /// 500 when the object does not match its schema, which is a defect of the caller.
 pub fn to_protobuf(json: &[u8]) -> Result<Option<Vec<u8>>, Status> {
     let TypeMeta { kind, api_version } = TypeMeta::of(json).map_err(|e| Status::internal(format!("an object: {e}")))?;
-    ChunkedMessage::new(&api_version, &kind).map(|parted| parted.message(json)).transpose()
+    ChunkedMessage::new(&api_version, &kind).map(|encoder| encoder.message(json)).transpose()
 }
 
 /// The apiVersion and kind of an object.
@@ -38,17 +38,17 @@ struct TypeMeta<'a> {
 impl<'a> TypeMeta<'a> {
     /// Reads them from the start of the object, where they usually are, and stops there.
     fn of(json: &'a [u8]) -> Result<Self, ParseError> {
-        let (mut said, mut text) = (Self::default(), JsonReader::new(json)?);
+        let (mut meta, mut text) = (Self::default(), JsonReader::new(json)?);
         text.object()?;
-        while said.kind.is_empty() || said.api_version.is_empty() {
+        while meta.kind.is_empty() || meta.api_version.is_empty() {
             match text.member()?.as_deref() {
-                Some("kind") => said.kind = text.string()?,
-                Some("apiVersion") => said.api_version = text.string()?,
+                Some("kind") => meta.kind = text.string()?,
+                Some("apiVersion") => meta.api_version = text.string()?,
                 Some(_) => drop(text.raw()?),
                 None => break,
             }
         }
-        Ok(said)
+        Ok(meta)
     }
 }
 
@@ -81,7 +81,7 @@ impl ChunkedMessage {
     /// 500 when it does not match the kind's schema, which is a defect of the caller.
     pub fn chunk(&self, json: &[u8]) -> Result<Vec<u8>, Status> {
         let layout = table::layout_of(&self.definition.name);
-        self.written(json.len(), |out| object(out, layout, &mut JsonReader::new(json)?))
+        self.encode_with(json.len(), |out| object(out, layout, &mut JsonReader::new(json)?))
     }
 
     /// Encodes some of a list's items, each of them JSON.
@@ -92,12 +92,12 @@ impl ChunkedMessage {
         let layout = table::layout_of(&self.definition.name);
         let list = layout.member("items").and_then(|m| Some((m.number, m.node.element()?)));
         let (number, node) = list.ok_or_else(|| Status::internal(format!("{} is no list", self.kind)))?;
-        self.written(items.iter().map(Bytes::len).sum(), |out| {
+        self.encode_with(items.iter().map(Bytes::len).sum(), |out| {
             items.iter().try_for_each(|json| value(out, number, node, &mut JsonReader::new(json)?))
         })
     }
 
-    fn written(
+    fn encode_with(
         &self,
         capacity: usize,
         write: impl FnOnce(&mut Writer) -> Result<(), ParseError>,
@@ -138,54 +138,54 @@ pub fn watch_frame(event: &str, body: &[u8]) -> Vec<u8> {
 }
 
 /// Writes a message that cannot fail.
-fn infallible_message(out: &mut Writer, at: u32, write: impl FnOnce(&mut Writer)) {
-    let Ok(()) = out.message::<Infallible>(at, |out| {
+fn infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&mut Writer)) {
+    let Ok(()) = out.message::<Infallible>(field_number, |out| {
         write(out);
         Ok(())
     });
 }
 
 /// Writes the fields of an object's message.
-pub(super) fn object(out: &mut Writer, layout: &Layout, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
+pub(super) fn object(out: &mut Writer, layout: &Layout, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match layout {
-        Layout::Nothing => from.raw().map(drop),
-        Layout::Fields(members) => fields(out, members, from),
-        Layout::OneOf(ways) => one_of(out, ways, from),
+        Layout::Nothing => reader.raw().map(drop),
+        Layout::Fields(members) => fields(out, members, reader),
+        Layout::OneOf(alternatives) => one_of(out, alternatives, reader),
     }
 }
 
-fn fields(out: &mut Writer, members: &[Member], from: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     let mut next = 0;
-    from.object()?;
-    while let Some(name) = from.member()? {
-        match named(members, &mut next, &name) {
-            Some(member) => nested_message(out, &member.path, |out| field(out, member, from))?,
-            None => drop(from.raw()?),
+    reader.object()?;
+    while let Some(name) = reader.member()? {
+        match find_member(members, &mut next, &name) {
+            Some(member) => nested_message(out, &member.path, |out| field(out, member, reader))?,
+            None => drop(reader.raw()?),
         }
     }
     Ok(())
 }
 
 /// Returns the member with this name. Keys and members are usually sorted, so the search starts at `next`.
-fn named<'a>(members: &'a [Member], next: &mut usize, name: &str) -> Option<&'a Member> {
-    let is = |m: &Member| m.name == name;
-    let ahead = members.get(*next..).unwrap_or_default().iter().position(is).map(|i| *next + i);
-    let found = ahead.or_else(|| members.iter().position(is))?;
+fn find_member<'a>(members: &'a [Member], next: &mut usize, name: &str) -> Option<&'a Member> {
+    let has_name = |m: &Member| m.name == name;
+    let ahead = members.get(*next..).unwrap_or_default().iter().position(has_name).map(|i| *next + i);
+    let found = ahead.or_else(|| members.iter().position(has_name))?;
     *next = found + 1;
     members.get(found)
 }
 
 /// Writes the first alternative form that matches the value.
-fn one_of(out: &mut Writer, ways: &[Member], from: &mut JsonReader<'_>) -> Result<(), ParseError> {
-    let first = from.peek().unwrap_or_default();
-    let fits = |way: &&Member| match &way.node.ty {
+fn one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+    let first = reader.peek().unwrap_or_default();
+    let fits = |alternative: &&Member| match &alternative.node.ty {
         Type::Any => true,
         Type::Boolean => matches!(first, b't' | b'f'),
         Type::List(_) => first == b'[',
         _ => first == b'{',
     };
-    let way = ways.iter().find(fits).ok_or_else(|| from.error("another value"))?;
-    field(out, way, from)
+    let alternative = alternatives.iter().find(fits).ok_or_else(|| reader.error("another value"))?;
+    field(out, alternative, reader)
 }
 
 /// Writes into nested messages. Decoders merge repeated occurrences of a message.
@@ -201,67 +201,82 @@ fn nested_message<E>(
 }
 
 /// Writes a field of an object; null is omitted.
-fn field(out: &mut Writer, member: &Member, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn field(out: &mut Writer, member: &Member, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match &member.node.ty {
-        _ if from.null() => Ok(()),
-        Type::List(node) if !member.wrapped => items(out, member.number, node, from),
-        _ => value(out, member.number, member.node, from),
+        _ if reader.null() => Ok(()),
+        Type::List(node) if !member.wrapped => items(out, member.number, node, reader),
+        _ => value(out, member.number, member.node, reader),
     }
 }
 
-/// Writes the items of a list, each as its own field `at`.
-fn items(out: &mut Writer, at: u32, node: &SchemaNode, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
-    from.list()?;
-    while from.item() {
-        value(out, at, node, from)?;
+/// Writes the items of a list, each as its own field `field_number`.
+fn items(
+    out: &mut Writer,
+    field_number: u32,
+    node: &SchemaNode,
+    reader: &mut JsonReader<'_>,
+) -> Result<(), ParseError> {
+    reader.list()?;
+    while reader.item() {
+        value(out, field_number, node, reader)?;
     }
     Ok(())
 }
 
 /// Writes the entries of a map, each as a message with key and value.
-fn entries(out: &mut Writer, at: u32, node: &SchemaNode, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
-    from.object()?;
-    while let Some(key) = from.member()? {
-        out.message(at, |entry| {
+fn entries(
+    out: &mut Writer,
+    field_number: u32,
+    node: &SchemaNode,
+    reader: &mut JsonReader<'_>,
+) -> Result<(), ParseError> {
+    reader.object()?;
+    while let Some(key) = reader.member()? {
+        out.message(field_number, |entry| {
             entry.bytes(number::KEY, key.as_bytes());
-            value(entry, number::VALUE, node, from)
+            value(entry, number::VALUE, node, reader)
         })?;
     }
     Ok(())
 }
 
-/// Writes one value of a known type as field `at`.
-pub(super) fn value(out: &mut Writer, at: u32, node: &SchemaNode, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
+/// Writes one value of a known type as field `field_number`.
+pub(super) fn value(
+    out: &mut Writer,
+    field_number: u32,
+    node: &SchemaNode,
+    reader: &mut JsonReader<'_>,
+) -> Result<(), ParseError> {
     match &node.ty {
-        Type::Any => out.bytes(at, from.raw()?.as_bytes()),
-        Type::Object(link) => return out.message(at, |out| object(out, table::layout(link), from)),
-        Type::List(node) => return out.message(at, |out| items(out, number::ONLY, node, from)),
-        Type::Map(node) => return entries(out, at, node, from),
-        Type::String => out.bytes(at, from.string()?.as_bytes()),
-        Type::Int32 | Type::Int64 => out.integer(at, from.scalar("an integer")?),
-        Type::Number => out.double(at, from.scalar("a number")?),
-        Type::Boolean => out.varint(at, from.scalar::<bool>("a boolean")?.into()),
+        Type::Any => out.bytes(field_number, reader.raw()?.as_bytes()),
+        Type::Object(link) => return out.message(field_number, |out| object(out, table::layout(link), reader)),
+        Type::List(node) => return out.message(field_number, |out| items(out, number::ONLY, node, reader)),
+        Type::Map(node) => return entries(out, field_number, node, reader),
+        Type::String => out.bytes(field_number, reader.string()?.as_bytes()),
+        Type::Int32 | Type::Int64 => out.integer(field_number, reader.scalar("an integer")?),
+        Type::Number => out.double(field_number, reader.scalar("a number")?),
+        Type::Boolean => out.varint(field_number, reader.scalar::<bool>("a boolean")?.into()),
         Type::Bytes => {
-            let bytes = base64::engine::general_purpose::STANDARD.decode(from.string()?.as_bytes());
-            out.bytes(at, &bytes.map_err(|_| from.error("base64"))?);
+            let bytes = base64::engine::general_purpose::STANDARD.decode(reader.string()?.as_bytes());
+            out.bytes(field_number, &bytes.map_err(|_| reader.error("base64"))?);
         }
         Type::Quantity => {
-            let text = from.string()?;
-            infallible_message(out, at, |quantity| quantity.bytes(number::ONLY, text.as_bytes()));
+            let text = reader.string()?;
+            infallible_message(out, field_number, |quantity| quantity.bytes(number::ONLY, text.as_bytes()));
         }
         Type::IntOrString => {
-            let is_string = from.peek() == Some(b'"');
-            let string = if is_string { from.string()? } else { Cow::default() };
-            let integer = if is_string { 0 } else { from.scalar("an integer or a string")? };
-            infallible_message(out, at, |either| {
+            let is_string = reader.peek() == Some(b'"');
+            let string = if is_string { reader.string()? } else { Cow::default() };
+            let integer = if is_string { 0 } else { reader.scalar("an integer or a string")? };
+            infallible_message(out, field_number, |either| {
                 either.varint(number::INT_OR_STRING_TYPE, is_string.into());
                 either.integer(number::INTEGER, integer);
                 either.bytes(number::STRING, string.as_bytes());
             });
         }
         Type::Time | Type::MicroTime => {
-            let time = time::parse(&from.string()?).ok_or_else(|| from.error("a time"))?;
-            infallible_message(out, at, |out| {
+            let time = time::parse(&reader.string()?).ok_or_else(|| reader.error("a time"))?;
+            infallible_message(out, field_number, |out| {
                 out.integer(number::SECONDS, time.as_second());
                 out.integer(number::NANOS, time.subsec_nanosecond().into());
             });

@@ -32,37 +32,42 @@ pub(in crate::codec) fn etcd_message(api_version: &str, kind: &str, json: &[u8])
     Ok(Some([before, out.0, after].concat()))
 }
 
-fn object(out: &mut Writer, definition: &Definition, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
-    let Some(message) = table::find(&definition.name) else { return from.raw().map(drop) };
+fn object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+    let Some(message) = table::find(&definition.name) else { return reader.raw().map(drop) };
     if definition.free_form {
-        return encode::object(out, table::layout_of(&definition.name), from);
+        return encode::object(out, table::layout_of(&definition.name), reader);
     }
-    fields(out, message, definition, &members(from)?)
+    fields(out, message, definition, &members(reader)?)
 }
 
 /// Reads the members of an object that are not null.
-fn members<'a>(from: &mut JsonReader<'a>) -> Result<Vec<Member<'a>>, ParseError> {
+fn members<'a>(reader: &mut JsonReader<'a>) -> Result<Vec<Member<'a>>, ParseError> {
     let mut members = Vec::new();
-    from.object()?;
-    while let Some(name) = from.member()? {
-        if !from.null() {
-            members.push((name, from.raw()?));
+    reader.object()?;
+    while let Some(name) = reader.member()? {
+        if !reader.null() {
+            members.push((name, reader.raw()?));
         }
     }
     Ok(members)
 }
 
-fn fields(out: &mut Writer, message: &Message, of: &Definition, members: &[Member<'_>]) -> Result<(), ParseError> {
+fn fields(
+    out: &mut Writer,
+    message: &Message,
+    definition: &Definition,
+    members: &[Member<'_>],
+) -> Result<(), ParseError> {
     for slot in &message.fields {
         match &slot.kind {
             FieldKind::Inline(inner) => {
                 if let Some(inner) = table::find(inner) {
-                    out.message(slot.number, |out| fields(out, inner, of, members))?;
+                    out.message(slot.number, |out| fields(out, inner, definition, members))?;
                 }
             }
-            FieldKind::Field(named) => {
-                if let Some(declared) = of.field(named.name) {
-                    field(out, slot.number, named, &declared.node, members)?;
+            FieldKind::Field(json_field) => {
+                if let Some(declared) = definition.field(json_field.name) {
+                    field(out, slot.number, json_field, &declared.node, members)?;
                 }
             }
             FieldKind::Value(_) => {}
@@ -73,25 +78,25 @@ fn fields(out: &mut Writer, message: &Message, of: &Definition, members: &[Membe
 
 fn field(
     out: &mut Writer,
-    at: u32,
-    named: &JsonField,
+    field_number: u32,
+    json_field: &JsonField,
     node: &SchemaNode,
     members: &[Member<'_>],
 ) -> Result<(), ParseError> {
-    let present = members.iter().find(|(name, _)| name == named.name);
-    let Some(json) = present.map_or_else(|| zero(named, &node.ty), |(_, json)| Some(*json)) else { return Ok(()) };
-    let mut from = JsonReader::from_raw(json);
+    let present = members.iter().find(|(name, _)| name == json_field.name);
+    let Some(json) = present.map_or_else(|| zero(json_field, &node.ty), |(_, json)| Some(*json)) else { return Ok(()) };
+    let mut reader = JsonReader::from_raw(json);
     match &node.ty {
-        _ if json.is_empty() => out.bytes(at, b""),
-        Type::List(item) if !named.wrapped => items(out, at, item, &mut from)?,
-        _ => value(out, at, node, &mut from)?,
+        _ if json.is_empty() => out.bytes(field_number, b""),
+        Type::List(item) if !json_field.wrapped => items(out, field_number, item, &mut reader)?,
+        _ => value(out, field_number, node, &mut reader)?,
     }
     Ok(())
 }
 
 /// Returns the JSON of a field that only the message contains, or nothing for an empty message. None for pointers.
-fn zero(named: &JsonField, ty: &Type) -> Option<&'static str> {
-    let is_pointer = !named.always && !named.omit_empty && named.name != OMITTED_STRUCT;
+fn zero(json_field: &JsonField, ty: &Type) -> Option<&'static str> {
+    let is_pointer = !json_field.always && !json_field.omit_empty && json_field.name != OMITTED_STRUCT;
     match ty {
         _ if is_pointer => None,
         Type::Any | Type::Bytes | Type::List(_) | Type::Map(_) => None,
@@ -105,28 +110,38 @@ fn zero(named: &JsonField, ty: &Type) -> Option<&'static str> {
     }
 }
 
-fn items(out: &mut Writer, at: u32, node: &SchemaNode, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
-    from.list()?;
-    while from.item() {
-        value(out, at, node, from)?;
+fn items(
+    out: &mut Writer,
+    field_number: u32,
+    node: &SchemaNode,
+    reader: &mut JsonReader<'_>,
+) -> Result<(), ParseError> {
+    reader.list()?;
+    while reader.item() {
+        value(out, field_number, node, reader)?;
     }
     Ok(())
 }
 
-fn value(out: &mut Writer, at: u32, node: &SchemaNode, from: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn value(
+    out: &mut Writer,
+    field_number: u32,
+    node: &SchemaNode,
+    reader: &mut JsonReader<'_>,
+) -> Result<(), ParseError> {
     match &node.ty {
-        Type::Object(link) => out.message(at, |out| object(out, link.definition(), from)),
-        Type::List(item) => out.message(at, |out| items(out, number::ONLY, item, from)),
+        Type::Object(link) => out.message(field_number, |out| object(out, link.definition(), reader)),
+        Type::List(item) => out.message(field_number, |out| items(out, number::ONLY, item, reader)),
         Type::Map(node) => {
-            let mut entries = members(from)?;
+            let mut entries = members(reader)?;
             entries.sort_unstable();
             entries.iter().try_for_each(|(key, json)| {
-                out.message(at, |entry| {
+                out.message(field_number, |entry| {
                     entry.bytes(number::KEY, key.as_bytes());
                     value(entry, number::VALUE, node, &mut JsonReader::from_raw(json))
                 })
             })
         }
-        _ => encode::value(out, at, node, from),
+        _ => encode::value(out, field_number, node, reader),
     }
 }

@@ -117,7 +117,7 @@ impl Layout {
     fn new(definition: &'static Definition) -> Self {
         let Some(message) = find(&definition.name) else { return Self::Nothing };
         if definition.free_form {
-            let way = |slot: &'static MessageField| match &slot.kind {
+            let alternative = |slot: &'static MessageField| match &slot.kind {
                 FieldKind::Value(node) => Some(Member {
                     name: message.name,
                     path: Vec::new(),
@@ -129,7 +129,7 @@ impl Layout {
                 }),
                 _ => None,
             };
-            return Self::OneOf(message.fields.iter().filter_map(way).collect());
+            return Self::OneOf(message.fields.iter().filter_map(alternative).collect());
         }
         let mut members = Vec::new();
         Self::add(&mut members, &[], message, definition);
@@ -137,28 +137,20 @@ impl Layout {
         Self::Fields(members)
     }
 
-    fn add(members: &mut Vec<Member>, within: &[u32], message: &'static Message, definition: &'static Definition) {
+    fn add(members: &mut Vec<Member>, path: &[u32], message: &'static Message, definition: &'static Definition) {
         for slot in &message.fields {
             let number = slot.number;
             match &slot.kind {
                 FieldKind::Inline(name) => {
                     if let Some(inner) = find(name) {
-                        Self::add(members, &[within, &[number]].concat(), inner, definition);
+                        Self::add(members, &[path, &[number]].concat(), inner, definition);
                     }
                 }
-                FieldKind::Field(JsonField { name, omit_empty: zero_is_none, always, wrapped }) => {
+                FieldKind::Field(JsonField { name, omit_empty: omit_empty, always, wrapped }) => {
                     if let Some(field) = definition.field(name) {
-                        let (zero_is_none, always, wrapped) = (*zero_is_none, *always, *wrapped);
-                        let (within, node) = (within.to_vec(), &field.node);
-                        members.push(Member {
-                            name,
-                            path: within,
-                            number,
-                            node,
-                            wrapped,
-                            omit_empty: zero_is_none,
-                            always,
-                        });
+                        let (omit_empty, always, wrapped) = (*omit_empty, *always, *wrapped);
+                        let (path, node) = (path.to_vec(), &field.node);
+                        members.push(Member { name, path, number, node, wrapped, omit_empty, always });
                     }
                 }
                 FieldKind::Value(_) => {}
@@ -194,19 +186,19 @@ fn parse(text: &'static str) -> Vec<Message> {
 fn slot(line: &'static str) -> Option<MessageField> {
     let mut words = line.split(' ');
     let number = words.next()?.parse().ok()?;
-    let what = words.next()?;
-    let place = match what.split_at_checked(1) {
+    let token = words.next()?;
+    let kind = match token.split_at_checked(1) {
         Some((">", message)) => FieldKind::Inline(message),
         Some(("=", ty)) => FieldKind::Value(SchemaNode::from_type(schema::type_of(ty))),
         _ => {
-            let mut named = JsonField { name: what, omit_empty: false, always: false, wrapped: false };
+            let mut json_field = JsonField { name: token, omit_empty: false, always: false, wrapped: false };
             for word in words {
-                named.omit_empty |= word == "z";
-                named.always |= word == "a";
-                named.wrapped |= word == "w";
+                json_field.omit_empty |= word == "z";
+                json_field.always |= word == "a";
+                json_field.wrapped |= word == "w";
             }
-            FieldKind::Field(named)
+            FieldKind::Field(json_field)
         }
     };
-    Some(MessageField { number, kind: place })
+    Some(MessageField { number, kind })
 }

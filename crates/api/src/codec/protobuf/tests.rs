@@ -9,10 +9,10 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 /// Bodies of kubectl 1.33 in hexadecimal, each followed by the same object in JSON.
-const SENT: &str = include_str!("sent.txt");
+const KUBECTL_BODIES: &str = include_str!("sent.txt");
 
-fn sent() -> impl Iterator<Item = (Vec<u8>, Value)> {
-    let lines: Vec<&str> = SENT.lines().filter(|l| !l.starts_with('#')).collect();
+fn kubectl_bodies() -> impl Iterator<Item = (Vec<u8>, Value)> {
+    let lines: Vec<&str> = KUBECTL_BODIES.lines().filter(|l| !l.starts_with('#')).collect();
     let cases: Vec<_> = lines
         .chunks(2)
         .map(|case| (hex::decode(case[0]).expect("hexadecimal digits"), serde_json::from_str(case[1]).expect("JSON")))
@@ -30,12 +30,12 @@ fn kind_of(tree: &Value) -> &'static Definition {
     schema::find_kind(group, version, text("kind")).expect("a kind")
 }
 
-/// Decodes a body as the kind and version of `like`.
-fn read(bytes: &[u8], like: &Value) -> Result<Value, Status> {
+/// Decodes a body as the kind and version of `example`.
+fn read(bytes: &[u8], example: &Value) -> Result<Value, Status> {
     let expected = ExpectedType {
-        definition: &kind_of(like).name,
-        api_version: like["apiVersion"].as_str(),
-        kind: like["kind"].as_str().unwrap_or_default(),
+        definition: &kind_of(example).name,
+        api_version: example["apiVersion"].as_str(),
+        kind: example["kind"].as_str().unwrap_or_default(),
     };
     decode_definition(BodyType::Protobuf, bytes, expected, FieldValidation::Strict).map(|d| d.tree)
 }
@@ -50,7 +50,7 @@ fn without_type(tree: &Value) -> Value {
 
 /// Returns the JSON names of a message's fields.
 fn names(message: &table::Message) -> BTreeSet<&str> {
-    let of_slot = |slot: &'static table::MessageField| match &slot.kind {
+    let slot_names = |slot: &'static table::MessageField| match &slot.kind {
         FieldKind::Field(named) => BTreeSet::from([named.name]),
         FieldKind::Inline(inner) => names(table::find(inner).expect("an inner message")),
         FieldKind::Value(node) => {
@@ -58,7 +58,7 @@ fn names(message: &table::Message) -> BTreeSet<&str> {
             BTreeSet::new()
         }
     };
-    table::find(message.name).into_iter().flat_map(|m| &m.fields).flat_map(of_slot).collect()
+    table::find(message.name).into_iter().flat_map(|m| &m.fields).flat_map(slot_names).collect()
 }
 
 #[test]
@@ -69,8 +69,8 @@ fn every_field_of_the_schema_has_a_number() {
             continue;
         }
         let message = table::find(&definition.name).unwrap_or_else(|| panic!("no message {}", definition.name));
-        let have = names(message);
-        let missing: Vec<_> = definition.fields.iter().filter(|f| !have.contains(f.name.as_str())).collect();
+        let numbered_fields = names(message);
+        let missing: Vec<_> = definition.fields.iter().filter(|f| !numbered_fields.contains(f.name.as_str())).collect();
         // They are in the envelope.
         assert!(missing.iter().all(|f| matches!(f.name.as_str(), "kind" | "apiVersion")), "{}", definition.name);
     }
@@ -92,7 +92,7 @@ fn the_table_is_sorted_and_every_line_is_read() {
 }
 
 /// Returns a value with all fields set, `depth` objects deep.
-fn rich(node: &SchemaNode, depth: usize) -> Option<Value> {
+fn populated(node: &SchemaNode, depth: usize) -> Option<Value> {
     Some(match &node.ty {
         Type::Any => json!({"a": [1, "b"]}),
         Type::String => "text with ü".into(),
@@ -111,19 +111,19 @@ fn rich(node: &SchemaNode, depth: usize) -> Option<Value> {
         Type::Quantity => "1500m".into(),
         Type::Time => "2026-01-02T03:04:05Z".into(),
         Type::MicroTime => "1969-12-31T23:59:58.000001Z".into(),
-        Type::List(item) => Value::Array(vec![rich(item, depth)?, rich(item, depth)?]),
-        Type::Map(value) => json!({"": rich(value, depth)?, "key": rich(value, depth)?}),
-        Type::Object(link) => return rich_object(link.definition(), depth.checked_sub(1)?),
+        Type::List(item) => Value::Array(vec![populated(item, depth)?, populated(item, depth)?]),
+        Type::Map(value) => json!({"": populated(value, depth)?, "key": populated(value, depth)?}),
+        Type::Object(link) => return populated_object(link.definition(), depth.checked_sub(1)?),
     })
 }
 
-fn rich_object(definition: &Definition, depth: usize) -> Option<Value> {
+fn populated_object(definition: &Definition, depth: usize) -> Option<Value> {
     if definition.free_form {
         return Some(json!({"type": "x"}));
     }
-    let known = table::find(&definition.name).map(names).unwrap_or_default();
-    let fields = definition.fields.iter().filter(|f| known.contains(f.name.as_str()));
-    let members = fields.filter_map(|f| Some((f.name.to_string(), rich(&f.node, depth)?)));
+    let numbered_fields = table::find(&definition.name).map(names).unwrap_or_default();
+    let fields = definition.fields.iter().filter(|f| numbered_fields.contains(f.name.as_str()));
+    let members = fields.filter_map(|f| Some((f.name.to_string(), populated(&f.node, depth)?)));
     Some(Value::Object(members.collect::<Map<_, _>>()))
 }
 
@@ -134,9 +134,9 @@ fn body(definition: &'static Definition, tree: &Value) -> Vec<u8> {
 }
 
 #[test]
-fn every_definition_comes_back_as_it_went() {
+fn every_definition_round_trips() {
     for definition in schema::all().iter().filter(|d| table::find(&d.name).is_some()) {
-        for tree in (0..3).filter_map(|depth| rich_object(definition, depth)) {
+        for tree in (0..3).filter_map(|depth| populated_object(definition, depth)) {
             let bytes = body(definition, &tree);
             let envelope = super::Envelope::open(&bytes).expect("an envelope");
             assert_eq!((envelope.api_version, envelope.kind), ("v1", "K"));
@@ -147,22 +147,22 @@ fn every_definition_comes_back_as_it_went() {
 
 #[test]
 fn kubectl_bodies_equal_their_json() {
-    assert!(sent().count() > 8);
-    for (bytes, tree) in sent() {
+    assert!(kubectl_bodies().count() > 8);
+    for (bytes, tree) in kubectl_bodies() {
         assert_eq!(read(&bytes, &tree), Ok(without_type(&tree)));
         // The encoder needs fewer bytes than Go, which also writes empty values.
-        let written = to_protobuf(tree.to_string().as_bytes()).expect("it fits").expect("a message");
-        assert!(written.len() <= bytes.len());
-        assert_eq!(read(&written, &tree), Ok(without_type(&tree)));
+        let encoded = to_protobuf(tree.to_string().as_bytes()).expect("it fits").expect("a message");
+        assert!(encoded.len() <= bytes.len());
+        assert_eq!(read(&encoded, &tree), Ok(without_type(&tree)));
     }
 }
 
 #[test]
-fn truncated_and_changed_messages_are_refused_or_read() {
-    for (bytes, tree) in sent() {
+fn truncated_and_corrupted_messages_decode_or_fail_with_400() {
+    for (bytes, tree) in kubectl_bodies() {
         for end in 0..bytes.len() {
-            let cut = read(&bytes[..end], &tree);
-            assert!(cut.is_ok() || cut.is_err_and(|s| s.code == 400), "{end}");
+            let truncated = read(&bytes[..end], &tree);
+            assert!(truncated.is_ok() || truncated.is_err_and(|s| s.code == 400), "{end}");
             for byte in [0, 0x7f, 0xff] {
                 let mut changed = bytes.clone();
                 changed[end] = byte;
@@ -173,7 +173,7 @@ fn truncated_and_changed_messages_are_refused_or_read() {
 }
 
 #[test]
-fn absent_and_empty_are_told_apart_as_in_go() {
+fn absent_and_empty_are_distinguished_as_in_go() {
     let claim = definition("io.k8s.api.core.v1.PersistentVolumeClaimSpec");
     // storageClassName (5) is a pointer, volumeName (3) is not.
     assert_eq!(object(&[0x2a, 0, 0x1a, 0], claim), Ok(json!({"storageClassName": ""})));
@@ -186,7 +186,7 @@ fn absent_and_empty_are_told_apart_as_in_go() {
 }
 
 #[test]
-fn free_form_values_take_every_shape() {
+fn free_form_values_round_trip_in_every_form() {
     let schema = definition("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps");
     let trees = [
         json!({"additionalProperties": true, "items": [{"type": "string"}], "default": 5}),
@@ -214,7 +214,7 @@ fn unknown_fields_are_skipped_and_packed_numbers_read() {
 }
 
 #[test]
-fn faults_are_named() {
+fn malformed_messages_return_specific_errors() {
     let container = definition("io.k8s.api.core.v1.Container");
     let cases: [(&[u8], ProtobufError); 6] = [
         (&[0x0a, 2, b'a'], ProtobufError::Truncated),
@@ -224,8 +224,8 @@ fn faults_are_named() {
         (&[0xff; 11], ProtobufError::Overflow),
         (&[0x00, 0x01], ProtobufError::Tag),
     ];
-    for (bytes, fault) in cases {
-        assert_eq!(object(bytes, container), Err(fault));
+    for (bytes, error) in cases {
+        assert_eq!(object(bytes, container), Err(error));
     }
     let status = read(b"{}", &json!({"kind": "Pod", "apiVersion": "v1"})).expect_err("no prefix");
     assert!(status.message.contains("expected prefix [107 56 115 0]"), "{}", status.message);
@@ -247,8 +247,8 @@ fn nesting_is_bounded() {
 }
 
 #[test]
-fn another_kind_or_version_is_refused_by_name() {
-    let (bytes, _) = sent().next().expect("a body");
+fn wrong_kind_is_rejected_and_named_in_the_error() {
+    let (bytes, _) = kubectl_bodies().next().expect("a body");
     let status = read(&bytes, &json!({"kind": "Pod", "apiVersion": "v1"})).expect_err("another kind");
     assert_eq!(
         (status.code, status.message.as_str()),
@@ -263,17 +263,17 @@ fn events_are_framed_with_their_length() {
 }
 
 #[test]
-fn a_list_in_parts_is_the_list() {
+fn chunked_list_decodes_to_the_whole_list() {
     let named = |name: &str| json!({"metadata": {"name": name}});
-    let parted = ChunkedMessage::new("v1", "PodList").expect("a kind with a message");
+    let encoder = ChunkedMessage::new("v1", "PodList").expect("a kind with a message");
     let items = |names: &[&str]| {
         let items: Vec<_> = names.iter().map(|name| named(name).to_string().into()).collect();
-        parted.items(&items).expect("a part")
+        encoder.items(&items).expect("a part")
     };
     let opening = json!({"metadata": {"resourceVersion": "7"}, "items": []}).to_string();
-    let opening = parted.chunk(opening.as_bytes()).expect("a part");
+    let opening = encoder.chunk(opening.as_bytes()).expect("a part");
     let message = [opening, items(&["a", "b"]), items(&[]), items(&["c"])].concat();
-    let [before, after] = parted.envelope(message.len());
+    let [before, after] = encoder.envelope(message.len());
     let whole = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"},
         "items": [named("a"), named("b"), named("c")]});
     assert_eq!(read(&[before, message, after].concat(), &whole), Ok(without_type(&whole)));
@@ -289,6 +289,6 @@ fn kinds_without_messages_have_no_body() {
         assert_eq!(to_protobuf(tree.to_string().as_bytes()), Ok(None));
     }
     let info = ExpectedType { definition: "io.k8s.apimachinery.pkg.version.Info", api_version: None, kind: "Info" };
-    let refused = decode_definition(BodyType::Protobuf, b"k8s\0", info, FieldValidation::Warn).expect_err("no message");
-    assert_eq!(refused.code, 415);
+    let error = decode_definition(BodyType::Protobuf, b"k8s\0", info, FieldValidation::Warn).expect_err("no message");
+    assert_eq!(error.code, 415);
 }

@@ -123,13 +123,13 @@ impl Writer {
         // The length is inserted before the payload: most lengths take one or two bytes.
         let end = self.0.len();
         self.push((end - start) as u64);
-        let digits = self.0.len() - end;
-        self.0[start..].rotate_right(digits);
+        let length_bytes = self.0.len() - end;
+        self.0[start..].rotate_right(length_bytes);
         Ok(())
     }
 
-    fn tag(&mut self, number: u32, wire: u64) {
-        self.push(u64::from(number) << 3 | wire);
+    fn tag(&mut self, number: u32, wire_type: u64) {
+        self.push(u64::from(number) << 3 | wire_type);
     }
 
     fn push(&mut self, mut value: u64) {

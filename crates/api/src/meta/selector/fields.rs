@@ -35,8 +35,8 @@ impl FieldSelector {
     /// # Errors
     /// The message for a 400 response: invalid syntax, or a field that the kind does not support.
     pub fn parse(def: &KindDef, text: &str) -> Result<Self, String> {
-        let bound = |(field, equal, value)| Ok(Term { source: bind(def, field)?, equal, value });
-        Ok(Self { terms: Self::terms(text)?.into_iter().map(bound).collect::<Result<_, String>>()? })
+        let to_term = |(field, equal, value)| Ok(Term { source: resolve_field(def, field)?, equal, value });
+        Ok(Self { terms: Self::terms(text)?.into_iter().map(to_term).collect::<Result<_, String>>()? })
     }
     /// Returns the terms of any kind's field selector: field, whether it has to be equal, and value.
     ///
@@ -69,11 +69,11 @@ impl FieldSelector {
     /// Returns the value of `field` that a selector requires, as sent; None for an invalid selector.
     pub fn required_value(text: &str, field: &str) -> Option<SmolStr> {
         let terms = Self::terms(text).ok()?;
-        terms.into_iter().find(|(of, equal, _)| *equal && *of == field).map(|(_, _, value)| value)
+        terms.into_iter().find(|(name, equal, _)| *equal && *name == field).map(|(_, _, value)| value)
     }
     /// True when the object matches.
-    pub fn matches(&self, head: &ObjectMeta) -> bool {
-        self.terms.iter().all(|t| (read(head, t.source) == t.value) == t.equal)
+    pub fn matches(&self, meta: &ObjectMeta) -> bool {
+        self.terms.iter().all(|t| (field_value(meta, t.source) == t.value) == t.equal)
     }
     /// True when everything matches.
     pub fn is_everything(&self) -> bool {
@@ -96,22 +96,22 @@ impl FieldSelector {
     }
 }
 
-fn read(head: &ObjectMeta, source: Source) -> &str {
+fn field_value(meta: &ObjectMeta, source: Source) -> &str {
     match source {
-        Source::Name => &head.name,
-        Source::Namespace => &head.namespace,
-        Source::Field(i) => head.selectable_fields.get(i).map(SmolStr::as_str).unwrap_or_default(),
+        Source::Name => &meta.name,
+        Source::Namespace => &meta.namespace,
+        Source::Field(i) => meta.selectable_fields.get(i).map(SmolStr::as_str).unwrap_or_default(),
     }
 }
 
-fn bind(def: &KindDef, field: &str) -> Result<Source, String> {
+fn resolve_field(def: &KindDef, field: &str) -> Result<Source, String> {
     match field {
         NAME => return Ok(Source::Name),
         "metadata.namespace" if def.namespaced() => return Ok(Source::Namespace),
         _ => {}
     }
-    let offers = |s: &crate::kind::SelectableField| s.path == field || s.alias.as_deref() == Some(field);
-    def.selectable_fields.iter().position(offers).map(Source::Field).ok_or_else(|| {
+    let is_field = |s: &crate::kind::SelectableField| s.path == field || s.alias.as_deref() == Some(field);
+    def.selectable_fields.iter().position(is_field).map(Source::Field).ok_or_else(|| {
         if def.selectable_fields.is_empty() && !def.is_custom() {
             format!("\"{field}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
         } else {
@@ -176,14 +176,14 @@ mod tests {
     use super::*;
     use crate::kinds;
 
-    fn head() -> ObjectMeta {
+    fn object_meta() -> ObjectMeta {
         let mut fields = vec![SmolStr::default(); 9];
         fields[0] = "n1".into();
         ObjectMeta { name: "a".into(), namespace: "ns".into(), selectable_fields: fields, ..ObjectMeta::default() }
     }
 
     #[test]
-    fn terms_match_heads() {
+    fn terms_are_matched_against_metadata() {
         let pods = kinds::find("", "pods").expect("pods");
         let cases = [
             ("", true),
@@ -196,13 +196,13 @@ mod tests {
             ("status.phase=Running", false),
         ];
         for (text, want) in cases {
-            assert_eq!(FieldSelector::parse(pods, text).expect(text).matches(&head()), want, "{text}");
+            assert_eq!(FieldSelector::parse(pods, text).expect(text).matches(&object_meta()), want, "{text}");
         }
         assert_eq!(FieldSelector::parse(pods, "metadata.name=a").expect("parses").name(), Some("a"));
     }
 
     #[test]
-    fn a_name_is_pinned_by_a_term_of_its_own_alone() {
+    fn only_an_equality_term_on_the_name_requires_a_name() {
         for name in ["a", r"a,b=c\d", "system:node"] {
             assert_eq!(FieldSelector::required_name(&FieldSelector::name_selector(name)).as_deref(), Some(name));
         }

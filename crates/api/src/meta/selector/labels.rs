@@ -73,16 +73,16 @@ impl Requirement {
             Operator::DoesNotExist => value.is_none(),
             Operator::In => value.is_some_and(|v| self.has_value(v)),
             Operator::NotIn => value.is_none_or(|v| !self.has_value(v)),
-            Operator::GreaterThan => self.compares_integers(value, |have, want| have > want),
-            Operator::LessThan => self.compares_integers(value, |have, want| have < want),
+            Operator::GreaterThan => self.compares_integers(value, |actual, bound| actual > bound),
+            Operator::LessThan => self.compares_integers(value, |actual, bound| actual < bound),
         }
     }
     fn has_value(&self, value: &str) -> bool {
-        self.values.binary_search_by(|known| known.as_str().cmp(value)).is_ok()
+        self.values.binary_search_by(|candidate| candidate.as_str().cmp(value)).is_ok()
     }
     fn compares_integers(&self, value: Option<&str>, test: fn(i64, i64) -> bool) -> bool {
-        let want = self.values.first().and_then(|v| v.parse().ok());
-        matches!((value.and_then(|v| v.parse().ok()), want), (Some(have), Some(want)) if test(have, want))
+        let bound = self.values.first().and_then(|v| v.parse().ok());
+        matches!((value.and_then(|v| v.parse().ok()), bound), (Some(actual), Some(bound)) if test(actual, bound))
     }
 }
 
@@ -225,9 +225,9 @@ mod tests {
             ("empty=", true),
             ("app=", false),
         ];
-        for (text, want) in cases {
+        for (text, bound) in cases {
             let selector = Selector::parse(text).expect(text);
-            assert_eq!(selector.matches(&labels), want, "{text}");
+            assert_eq!(selector.matches(&labels), bound, "{text}");
             assert_eq!(Selector::parse(&selector.to_string()).as_ref(), Ok(&selector), "{text} printed and read");
         }
     }

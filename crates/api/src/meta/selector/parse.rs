@@ -33,14 +33,14 @@ impl<'a> Parser<'a> {
     fn lookahead(&self) -> (Token<'a>, &'a str) {
         let text = self.rest.trim_start_matches([' ', '\t', '\r', '\n']);
         let Some(first) = text.chars().next() else { return (Token::End, "") };
-        let symbol = |c: char| "=!<>(),".contains(c);
-        let length = if symbol(first) {
+        let is_symbol = |c: char| "=!<>(),".contains(c);
+        let length = if is_symbol(first) {
             if text.starts_with("==") || text.starts_with("!=") { 2 } else { 1 }
         } else {
-            text.find(|c: char| symbol(c) || c.is_ascii_whitespace()).unwrap_or(text.len())
+            text.find(|c: char| is_symbol(c) || c.is_ascii_whitespace()).unwrap_or(text.len())
         };
         let (token, rest) = text.split_at(length);
-        (if symbol(first) { Token::Symbol(token) } else { Token::Word(token) }, rest)
+        (if is_symbol(first) { Token::Symbol(token) } else { Token::Word(token) }, rest)
     }
     fn peek(&self) -> Token<'a> {
         self.lookahead().0
@@ -50,24 +50,24 @@ impl<'a> Parser<'a> {
         self.rest = rest;
         token
     }
-    fn expect(&mut self, symbol: &str, wanted: &str) -> Parsed<()> {
+    fn expect(&mut self, symbol: &str, message_suffix: &str) -> Parsed<()> {
         match self.next() {
             Token::Symbol(s) if s == symbol => Ok(()),
-            other => Err(unexpected_token(other, wanted)),
+            other => Err(unexpected_token(other, message_suffix)),
         }
     }
 
     fn requirement(&mut self) -> Parsed<Requirement> {
-        let absent = self.peek() == Token::Symbol("!");
-        if absent {
+        let negated = self.peek() == Token::Symbol("!");
+        if negated {
             self.next();
         }
         let Token::Word(key) = self.peek() else { return Err(unexpected_token(self.peek(), ", expected: identifier")) };
         self.next();
         check_key(key)?;
-        let ends = matches!(self.peek(), Token::End | Token::Symbol(","));
-        if absent || ends {
-            let operator = if absent { Operator::DoesNotExist } else { Operator::Exists };
+        let at_end = matches!(self.peek(), Token::End | Token::Symbol(","));
+        if negated || at_end {
+            let operator = if negated { Operator::DoesNotExist } else { Operator::Exists };
             return Ok(Requirement { key: key.into(), operator, values: Vec::new() });
         }
         let token = self.next();
@@ -123,8 +123,8 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn unexpected_token(token: Token<'_>, rest: &str) -> String {
-    format!("found '{}'{rest}", token.text())
+fn unexpected_token(token: Token<'_>, message_suffix: &str) -> String {
+    format!("found '{}'{message_suffix}", token.text())
 }
 
 fn check_problems(field: &str, value: &str, problems: &[String]) -> Parsed<()> {
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_with_the_known_texts() {
+    fn syntax_errors_match_kubernetes() {
         let cases = [
             ("=", "found '=', expected: !, identifier, or 'end of string'"),
             ("a,", "found '', expected: identifier after ','"),
