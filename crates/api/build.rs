@@ -1,12 +1,12 @@
-//! Checks that this machine has what the C and C++ dependencies of Kybern need: their own errors do not name the package.
-//! The check is in this crate because most others depend on it, and cargo prefers what many crates wait for. So it runs
-//! before the build scripts of those dependencies.
+//! Checks that the packages needed to build Kybern's C and C++ dependencies are installed, because the errors of those
+//! dependencies do not name the missing package. The check is in this crate because most other crates depend on it, so
+//! cargo schedules it early, before the build scripts of those dependencies.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The variables with further directories that bindgen searches for libclang.
+/// Environment variables that list additional directories in which bindgen searches for libclang.
 const LIBRARY_PATHS: [&str; 2] = ["LD_LIBRARY_PATH", "LIBRARY_PATH"];
 /// The depth at which distributions install libclang, as in /usr/lib/llvm-14/lib.
 const MAX_DEPTH: usize = 2;
@@ -55,7 +55,7 @@ fn has_libclang() -> bool {
 fn contains_libclang(directory: &Path, depth: usize) -> bool {
     entries(directory).into_iter().any(|path| {
         let name = path.file_name().map(OsStr::to_string_lossy).unwrap_or_default();
-        // libclang-cpp is another library.
+        // libclang-cpp is a different library.
         let is_library = name.starts_with("libclang") && name.contains(".so") && !name.contains("-cpp.");
         is_library || (depth > 0 && path.is_dir() && contains_libclang(&path, depth - 1))
     })

@@ -1,5 +1,4 @@
-//! The facts that authentication determines and that authorisation and admission use: the user and the
-//! attributes of a request.
+//! The user and the attributes of a request: the input of authorisation and admission.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,7 +10,7 @@ pub struct UserInfo {
     /// User name, for example `system:node:n1`.
     #[serde(rename = "username", default)]
     pub name: String,
-    /// Unique id; may be empty.
+    /// Unique ID; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// Group names; `system:authenticated` is added by the authenticator.
@@ -50,14 +49,14 @@ impl UserInfo {
 pub struct Attributes {
     /// The user.
     pub user: UserInfo,
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or the
-    /// lower-cased HTTP method for a path request.
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or the lower-cased HTTP
+    /// method for a non-resource request.
     pub verb: String,
     /// API group, empty for core.
     pub group: String,
     /// API version.
     pub version: String,
-    /// Plural resource name; empty for a path request.
+    /// Plural resource name; empty for a non-resource request.
     pub resource: String,
     /// Subresource, or empty.
     pub subresource: String,
@@ -74,7 +73,7 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// True for a resource request, false for a path request.
+    /// True for a resource request, false for a non-resource request.
     pub fn is_resource(&self) -> bool {
         self.path.is_empty()
     }

@@ -1,17 +1,16 @@
 //! CronJob schedules: parses a schedule and computes its times.
 //!
-//! The syntax is that of Kubernetes: five fields (minute, hour, day of month, month, day of week) with lists,
-//! ranges, steps and names, the words `@hourly` to `@yearly`, and `@every DURATION`. Time zones come from the
-//! tz database in the program, so that all servers use the same ones.
+//! The syntax is the same as in Kubernetes: five fields (minute, hour, day of month, month, day of week) with lists,
+//! ranges, steps and names, the descriptors `@hourly` to `@yearly`, and `@every DURATION`. Time zones come from the tz
+//! database that is compiled into the binary, so all servers use the same rules.
 
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// Years after which the search for a time ends, for schedules that never match (31 February).
+/// How many years ahead to search. This bounds the search for schedules that never match (31 February).
 const MAX_YEARS: i16 = 5;
-/// Marks a field written as `*`. When one of the two day fields has the mark, both must match, else either is
-/// enough.
+/// Marks a field written as `*`. If either day field has this bit, both must match; otherwise one match is enough.
 const STAR_BIT: u64 = 1 << 63;
 
 /// A parsed schedule.
@@ -75,9 +74,9 @@ impl Schedule {
         }))
     }
 
-    /// Returns the first time after `after`; None when there is none for years.
+    /// Returns the first scheduled time after `after`, or None if there is none within `MAX_YEARS` years.
     ///
-    /// Times that a clock change skips do not occur; those that it repeats occur twice.
+    /// Times that a daylight saving change skips do not occur, and times that it repeats occur twice.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match self {
             Self::Every(seconds) => Timestamp::from_second(after.as_second().checked_add(*seconds)?).ok(),
@@ -124,7 +123,7 @@ fn add_seconds(time: Timestamp, seconds: i64) -> Option<Timestamp> {
     time.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-/// Returns `time`, or the next full minute of the zone.
+/// Rounds `time` up to a full minute in the time zone.
 fn ceil_to_minute(time: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     match zone.to_datetime(time).second() {
         0 => Some(time),
@@ -132,7 +131,7 @@ fn ceil_to_minute(time: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
     }
 }
 
-/// Returns the start of a day: its first minute when a clock change skips midnight.
+/// Returns the start of a day: midnight, or the day's first minute if a daylight saving change skips midnight.
 fn start_of_day(date: Date, zone: &TimeZone) -> Option<Timestamp> {
     zone.to_timestamp(DateTime::from_parts(date, jiff::civil::Time::midnight())).ok()
 }
@@ -185,7 +184,7 @@ fn parse_duration(text: &str) -> Result<i64, String> {
         total += number * size.ok_or_else(|| format!("time: unknown unit {unit:?} in duration {text:?}"))?;
         rest = &rest[end..];
     }
-    // Go's durations end at 2^63 nanoseconds, some 292 years.
+    // Go's durations are limited to 2^63 nanoseconds, about 292 years.
     if total >= 9.223e9 {
         return Err(invalid());
     }
@@ -209,7 +208,7 @@ fn parse_range(text: &str, bounds: &Bounds) -> Result<u64, String> {
     let step = match parts[..] {
         [_] => 1,
         [_, step] => {
-            // `5/10` begins at 5 and has no upper limit.
+            // `5/10` runs from 5 to the field's maximum.
             if limits.len() == 1 {
                 end = bounds.max;
             }

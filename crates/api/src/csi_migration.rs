@@ -1,5 +1,5 @@
-//! PersistentVolumes of the cloud plugins that Kubernetes has removed. The CSI drivers that replace them handle these
-//! volumes, also new ones of old StorageClasses.
+//! Translates PersistentVolumes of the in-tree cloud plugins that Kubernetes has removed. The CSI drivers that replace
+//! the plugins handle these volumes, including new volumes of old StorageClasses.
 //!
 //! Each driver expects the handle and the attributes that Kubernetes derives from the old fields.
 
@@ -17,7 +17,7 @@ const GCE_DISK: &str = "pd.csi.storage.gke.io";
 const PORTWORX: &str = "pxd.portworx.com";
 const VSPHERE: &str = "csi.vsphere.vmware.com";
 
-/// The removed provisioners, and the drivers to which Kubernetes passes their claims.
+/// The removed in-tree provisioners, each with the CSI driver that replaces it.
 const PROVISIONERS: [(&str, &str); 7] = [
     ("kubernetes.io/aws-ebs", EBS),
     ("kubernetes.io/azure-disk", AZURE_DISK),
@@ -31,23 +31,24 @@ const PROVISIONERS: [(&str, &str); 7] = [
 /// Labels with the zones of a disk. Several zones are separated by [`ZONE_SEPARATOR`].
 const ZONE_LABELS: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"];
 const ZONE_SEPARATOR: &str = "__";
-/// Stands for a part of a Google disk's handle that the driver finds out itself.
+/// Placeholder for a part of a GCE disk's handle that the driver determines itself.
 const UNSPECIFIED: &str = "UNSPECIFIED";
 
-/// Annotation of an Azure file share with its resource group.
+/// Annotation that holds the resource group of an Azure file share.
 const RESOURCE_GROUP: &str = "kubernetes.io/azure-file-resource-group";
-/// Annotations of a Portworx volume with the name and namespace of its Secret.
+/// Annotations that hold the name and namespace of a Portworx volume's Secret.
 const PORTWORX_SECRET: [&str; 2] = ["openstorage.io/auth-secret-name", "openstorage.io/auth-secret-namespace"];
 
-/// Returns the driver to which Kubernetes passes the volumes of a removed provisioner.
+/// Returns the CSI driver that replaces a removed provisioner.
 pub fn migrated_driver(provisioner: &str) -> Option<&'static str> {
     PROVISIONERS.iter().find(|(name, _)| *name == provisioner).map(|(_, driver)| *driver)
 }
 
-/// Returns a volume of a removed plugin with the source for its driver. None for all other volumes.
+/// Returns a copy of a removed plugin's volume with the equivalent CSI source added. Returns None for all other
+/// volumes.
 ///
 /// # Errors
-/// The reason why the driver cannot handle it.
+/// The reason why the driver cannot handle the volume.
 pub fn translate(volume: &PersistentVolume) -> Result<Option<PersistentVolume>, String> {
     let Some(spec) = volume.spec.as_ref().filter(|spec| spec.csi.is_none()) else { return Ok(None) };
     let Some(source) = csi_source(volume, spec)? else { return Ok(None) };
@@ -124,7 +125,7 @@ fn ebs_source(disk: &AWSElasticBlockStoreVolumeSource) -> Result<CSIPersistentVo
     })
 }
 
-/// Returns the id in a text such as `vol-1` or `aws://ZONE/vol-1`.
+/// Extracts the volume ID from a string such as `vol-1` or `aws://ZONE/vol-1`.
 fn ebs_volume_id(id: &str) -> Result<&str, String> {
     let Some(rest) = id.strip_prefix("aws://") else { return Ok(id) };
     let name = rest.split_once('/').map_or("", |(_, path)| path.trim_matches('/'));
@@ -180,7 +181,7 @@ fn storage_account(secret: &str) -> &str {
     account.map(|(account, _)| account).filter(|account| !account.is_empty()).unwrap_or(secret)
 }
 
-/// Returns the zone or region of a disk, as its handle names it.
+/// Returns the location part of a disk's handle: `zones/ZONE` or `regions/REGION`.
 fn gce_location(volume: &PersistentVolume) -> Result<String, String> {
     let labels = volume.metadata.labels.as_ref();
     let Some(zones) = ZONE_LABELS.iter().find_map(|label| non_empty_value(labels, label)) else {
@@ -200,7 +201,8 @@ fn gce_location(volume: &PersistentVolume) -> Result<String, String> {
     }
 }
 
-/// The removed plugin attached a disk to one node, whatever modes its volume had. The driver refuses other modes.
+/// Returns the access modes for the GCE driver, which rejects ReadWriteMany and combinations of modes. The removed
+/// plugin attached a writable disk to one node regardless of the volume's modes.
 fn gce_access_modes(modes: Vec<String>) -> Vec<String> {
     let is_read_only = !modes.is_empty() && modes.iter().all(|mode| mode == "ReadOnlyMany");
     vec![if is_read_only { "ReadOnlyMany" } else { "ReadWriteOnce" }.to_owned()]

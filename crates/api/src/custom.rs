@@ -1,4 +1,4 @@
-//! Custom resources: the interface that replaces an entry in the built-in schema table.
+//! The interface through which a custom resource provides what the schema table provides for built-in kinds.
 
 use crate::schema::{self, Definition, DefinitionRef, Field, SchemaNode, Type};
 use serde_json::Value;
@@ -27,10 +27,10 @@ pub trait CustomVersion: fmt::Debug + Send + Sync {
     fn openapi(&self, v3: bool) -> Value;
 }
 
-/// Returns the schema with which a body is decoded before its kind's schema is applied: metadata is typed, the
-/// rest is kept.
+/// Returns the schema with which a body is decoded before its kind's schema is applied: metadata is type-checked, and
+/// everything else is kept as it is.
 ///
-/// A custom resource with a wrong type therefore gets a 422 that names the field, and not a decoding error.
+/// A field of the wrong type in a custom resource therefore causes a 422 that names the field, not a decoding error.
 pub(crate) fn body_schema() -> &'static SchemaNode {
     static BODY: LazyLock<SchemaNode> = LazyLock::new(|| {
         let metadata = schema::node("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");

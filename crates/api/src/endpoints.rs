@@ -1,5 +1,5 @@
-//! EndpointSlices for the components that route traffic to pods: the service proxy, DNS, Ingress, and the proxy
-//! of the API.
+//! EndpointSlices for the components that route traffic to pods: the service proxy, DNS, Ingress, and the API server's
+//! proxy.
 
 use serde::{Deserialize, Deserializer};
 use std::net::IpAddr;
@@ -25,18 +25,18 @@ pub struct EndpointSlice {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Endpoint {
-    /// Its addresses; only the first one is used.
+    /// The endpoint's addresses; only the first one is used.
     #[serde(deserialize_with = "or_default")]
     pub addresses: Vec<String>,
     /// The endpoint's node; empty when it has none.
     #[serde(deserialize_with = "or_default")]
     pub node_name: String,
-    /// Its DNS name; empty means its address with dashes.
+    /// The endpoint's DNS name. If it is empty, the address is used, written with dashes.
     #[serde(deserialize_with = "or_default")]
     pub hostname: String,
-    /// Its conditions.
+    /// The endpoint's conditions.
     pub conditions: Conditions,
-    /// Its topology hints.
+    /// The endpoint's topology hints.
     #[serde(deserialize_with = "or_default")]
     pub hints: Hints,
 }
@@ -66,7 +66,7 @@ pub struct Hints {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct HintTarget {
-    /// Its name.
+    /// The name of the zone or node.
     pub name: String,
 }
 
@@ -120,8 +120,8 @@ impl Endpoint {
     }
 }
 
-/// True when traffic may be sent to the address. Users write slices too, so these must not lead to services of
-/// the reader's own machine, nor to its link-local neighbours.
+/// True when traffic may be sent to the address. Users can write slices too, so an endpoint must not point to the local
+/// machine or to a link-local address.
 pub fn is_valid_endpoint_ip(ip: &IpAddr) -> bool {
     let ip = ip.to_canonical();
     let link_local = match &ip {

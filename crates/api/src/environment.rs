@@ -1,10 +1,10 @@
-//! The environment of pure code, which must not read clocks, draw random numbers, generate ids or read other
-//! objects itself.
+//! Interfaces that are injected into pure code, which must not read clocks, generate random numbers or IDs, or read
+//! other objects directly.
 
 use crate::object::Object;
 use std::time::{Duration, Instant};
 
-/// The time. It is injected so that tests and clock skew scenarios can control it.
+/// A source of time. It is injected so that tests and clock skew scenarios can control it.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the wall-clock time, UTC.
     fn now(&self) -> jiff::Timestamp;
@@ -38,7 +38,7 @@ pub struct FixedClock {
 }
 
 impl FixedClock {
-    /// Creates a clock that shows `at`.
+    /// Creates a clock that is set to `at`.
     #[expect(clippy::disallowed_methods, reason = "an arbitrary monotonic origin")]
     pub fn new(at: jiff::Timestamp) -> Self {
         Self { start: Instant::now(), state: std::sync::Mutex::new((at, Duration::ZERO)) }
@@ -60,7 +60,7 @@ impl Clock for FixedClock {
     }
 }
 
-/// Generates unique ids and name suffixes.
+/// Generates unique IDs and name suffixes.
 pub trait IdGenerator: Send + Sync + 'static {
     /// Returns a random UUID (version 4), lower case.
     fn uid(&self) -> String;
@@ -68,7 +68,7 @@ pub trait IdGenerator: Send + Sync + 'static {
     fn name_suffix(&self) -> String;
 }
 
-/// Ids from the operating system's random source.
+/// Generates IDs from the operating system's random source.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SystemIdGenerator;
 
@@ -76,11 +76,11 @@ pub struct SystemIdGenerator;
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 impl IdGenerator for SystemIdGenerator {
-    #[expect(clippy::disallowed_methods, reason = "the one place that makes uids")]
+    #[expect(clippy::disallowed_methods, reason = "the one place that generates UIDs")]
     fn uid(&self) -> String {
         uuid::Uuid::new_v4().to_string()
     }
-    #[expect(clippy::disallowed_methods, reason = "the one place that draws name suffixes")]
+    #[expect(clippy::disallowed_methods, reason = "the one place that generates name suffixes")]
     fn name_suffix(&self) -> String {
         use rand::Rng;
         let mut rng = rand::rng();
@@ -90,14 +90,14 @@ impl IdGenerator for SystemIdGenerator {
 
 /// Reads other objects from the local watch cache. Synchronous: a lookup is a memory read.
 ///
-/// `resource` and `group` name a resource (`"pods"`, `""`). An unknown kind has no objects. When a decision
-/// would refuse a request because an object is missing, the caller (the request pipeline) repeats it once after
-/// a read barrier, so implementations never block.
+/// `resource` and `group` name a resource (`"pods"`, `""`). An unknown kind has no objects. Implementations never
+/// block: when a request would be rejected because an object is missing, the caller (the request pipeline) repeats the
+/// decision once after a read barrier.
 pub trait Lister: Send + Sync {
     /// Returns one object; `namespace` is empty for cluster-scoped kinds.
     fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Object>;
     /// Returns all objects of a resource, in one namespace or (None) in all.
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object>;
-    /// Returns the revision of the last change to this resource, which tells derived indexes when to rebuild.
+    /// Returns the revision of the last change to this resource. Derived indexes use it to detect when to rebuild.
     fn last_revision(&self, group: &str, resource: &str) -> u64;
 }

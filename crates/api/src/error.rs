@@ -97,7 +97,7 @@ pub struct Details {
     /// Resource (or kind, for Invalid).
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    /// Uid of the object.
+    /// UID of the object.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// Causes.
@@ -125,7 +125,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// Creates a status with the reason's own code.
+    /// Creates a status with the HTTP code that corresponds to `reason`.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self { reason, code: reason.code(), message: message.into(), details: None, continue_token: None }
     }
@@ -158,7 +158,7 @@ impl Status {
         let m = format!("{} \"{name}\" already exists", group_resource(group, resource));
         Self::for_object(Reason::AlreadyExists, group, resource, name, m)
     }
-    /// Creates a 409 for a failed guard.
+    /// Creates a 409 for a failed precondition.
     pub fn conflict(group: &str, resource: &str, name: &str, cause: &str) -> Self {
         let m = format!("Operation cannot be fulfilled on {} \"{name}\": {cause}", group_resource(group, resource));
         Self::for_object(Reason::Conflict, group, resource, name, m)
@@ -239,7 +239,7 @@ impl Status {
 
 const KIND: &str = "Status";
 
-/// The wire form of a Status. The fields have Kubernetes' order, since some clients compare the text.
+/// The wire form of a Status. The fields are in the same order as in Kubernetes, since some clients compare the text.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Document {
@@ -263,7 +263,8 @@ struct ListMeta {
     next: String,
 }
 
-/// Returns the text of a Status in a tree, such as that of a deletion; None for another kind.
+/// Serialises a Status tree, such as the response to a deletion, in Kubernetes' field order. Returns None for other
+/// kinds.
 pub fn status_text(tree: &serde_json::Value) -> Option<Vec<u8>> {
     let document = Document::deserialize(tree).ok().filter(|document| document.kind == KIND)?;
     serde_json::to_vec(&document).ok()

@@ -1,4 +1,4 @@
-//! The names that kube-apiserver gives to objects in etcd: `/registry/RESOURCE/[NAMESPACE/]NAME`.
+//! The keys under which kube-apiserver stores objects in etcd: `/registry/RESOURCE/[NAMESPACE/]NAME`.
 //!
 //! Built-in resources have no group in their keys, and a few have older names. Custom resources, their definitions and
 //! APIServices have their group before the resource.
@@ -26,7 +26,7 @@ const SPECIAL: &[(&str, &str, &str)] = &[
 static BY_PATH: LazyLock<HashMap<&'static str, &'static KindDef>> =
     LazyLock::new(|| stored_kinds().map(|def| (path(def), def)).collect());
 
-/// An object's key, or the prefix of a resource's keys, divided into its parts.
+/// An object's key, or the prefix of a resource's keys, split into its parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EtcdKey<'a> {
     /// API group; empty for core.
@@ -37,8 +37,8 @@ pub struct EtcdKey<'a> {
     pub object: &'a str,
 }
 
-/// Returns the prefix of a resource's keys, with a slash at its end. The resource is that under which the objects are
-/// stored: `events` of core also for those of `events.k8s.io`.
+/// Returns the prefix of a resource's keys, with a trailing slash. Pass the resource under which the objects are
+/// stored: for example, the events of `events.k8s.io` are stored under the core group.
 pub fn prefix(group: &str, plural: &str) -> String {
     match kinds::find(group, plural) {
         Some(def) => format!("{ROOT}{}/", path(def)),
@@ -46,8 +46,8 @@ pub fn prefix(group: &str, plural: &str) -> String {
     }
 }
 
-/// Divides a key. Returns None for keys of no resource, such as `/registry/ranges/serviceips`, and of built-in
-/// resources that this version does not know.
+/// Splits a key into its parts. Returns None for keys that belong to no resource, such as
+/// `/registry/ranges/serviceips`, and for built-in resources that this release does not support.
 pub fn parse(key: &str) -> Option<EtcdKey<'_>> {
     let path = key.strip_prefix(ROOT)?;
     let (first, rest) = path.split_once('/')?;
@@ -58,11 +58,11 @@ pub fn parse(key: &str) -> Option<EtcdKey<'_>> {
             return Some(EtcdKey { group: &def.group, plural: &def.plural, object });
         }
     }
-    // The group of a custom resource has a dot, a built-in resource has none.
+    // The group of a custom resource contains a dot; the path of a built-in resource does not.
     second.filter(|_| first.contains('.')).map(|(plural, object)| EtcdKey { group: first, plural, object })
 }
 
-/// Returns the built-in kinds whose objects are stored under their own name.
+/// Returns the built-in kinds that are stored, except those that are stored under another resource.
 fn stored_kinds() -> impl Iterator<Item = &'static KindDef> {
     let is_stored = |def: &&KindDef| def.storage_resource.is_none() && def.verbs.iter().any(|verb| verb == "watch");
     kinds::table().iter().filter(is_stored)

@@ -1,14 +1,14 @@
-//! Access to external services that take part in decisions, and a cache of their answers.
+//! Access to external services that take part in decisions, and a cache of their responses.
 //!
-//! Decisions are synchronous. One that lacks an answer returns an [`ExternalCall`]; the caller runs it, which
-//! fills the [`ExpiringCache`], and then repeats the decision.
+//! Decisions are synchronous. A decision that needs a response that is not cached returns an [`ExternalCall`]. The
+//! caller runs that call, which fills the [`ExpiringCache`], and then repeats the decision.
 
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::{PoisonError, RwLock};
 
-/// The pending response; the error states why there is none.
+/// A pending HTTP response body, or the reason why the request failed.
 pub type HttpFuture<'a> = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send + 'a>>;
 
 /// A call to an external service. Its result takes effect when the decision is repeated.
@@ -16,22 +16,22 @@ pub type ExternalCall<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// Fetches documents over HTTPS. Implementations limit time and size and follow no redirects.
 pub trait HttpClient: Send + Sync {
-    /// GET.
+    /// Sends a GET request.
     fn get<'a>(&'a self, url: &'a str) -> HttpFuture<'a>;
-    /// GET with a bearer token, unless that is empty. Implementations without token support send the request
-    /// without it.
+    /// Sends a GET request with a bearer token, unless the token is empty. Implementations that do not support tokens
+    /// send the request without it.
     fn get_with_token<'a>(&'a self, url: &'a str, token: &'a str) -> HttpFuture<'a> {
         let _ = token;
         self.get(url)
     }
-    /// POST of a JSON document.
+    /// Sends a POST request with a JSON body.
     fn post<'a>(&'a self, url: &'a str, body: Vec<u8>) -> HttpFuture<'a>;
 }
 
-/// Maximum number of cached answers.
+/// Maximum number of cached responses.
 const MAX_ENTRIES: usize = 4096;
 
-/// Caches answers until they expire. The keys are SHA-256 hashes, since questions may be long or secret.
+/// Caches responses until they expire. Keys are stored as SHA-256 hashes, since they may be long or secret.
 pub struct ExpiringCache<T>(RwLock<HashMap<[u8; 32], CacheEntry<T>>>);
 
 struct CacheEntry<T> {
@@ -47,18 +47,18 @@ impl<T> Default for ExpiringCache<T> {
 
 impl<T> std::fmt::Debug for ExpiringCache<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Answers { .. }")
+        f.write_str("ExpiringCache { .. }")
     }
 }
 
 impl<T: Clone> ExpiringCache<T> {
-    /// Returns the answer, if it is valid at `now` (seconds).
+    /// Returns the cached value, unless it has expired at `now` (seconds).
     pub fn get(&self, key: &[u8], now: i64) -> Option<T> {
         let entries = self.0.read().unwrap_or_else(PoisonError::into_inner);
         entries.get(&key_hash(key)).filter(|entry| entry.expires_at > now).map(|entry| entry.value.clone())
     }
 
-    /// Caches an answer for this number of seconds, at least one: it has to be present when the decision is
+    /// Caches a value for `seconds`, but for at least one second, because it must still be there when the decision is
     /// repeated.
     pub fn insert(&self, key: &[u8], value: T, now: i64, seconds: i64) {
         let expires_at = now.saturating_add(seconds.max(1));
@@ -87,7 +87,11 @@ mod tests {
         cache.insert(b"a", 1, 100, 30);
         cache.insert(b"b", 2, 100, 0);
         assert_eq!([cache.get(b"a", 129), cache.get(b"a", 130), cache.get(b"c", 100)], [Some(1), None, None]);
-        assert_eq!([cache.get(b"b", 100), cache.get(b"b", 101)], [Some(2), None], "long enough to be read");
+        assert_eq!(
+            [cache.get(b"b", 100), cache.get(b"b", 101)],
+            [Some(2), None],
+            "an entry lives for at least one second"
+        );
         for i in 0..3 * MAX_ENTRIES {
             cache.insert(&i.to_be_bytes(), 3, 100, 30);
         }

@@ -7,8 +7,8 @@ use std::fmt;
 pub struct Indexes(Vec<(u32, u32)>);
 
 impl Indexes {
-    /// Parses a text that a controller wrote. Invalid fragments are skipped, and so are indexes of
-    /// `completions` and above, which are left from before a job was scaled down.
+    /// Parses a list that a controller wrote. Invalid fragments are skipped, and so are indexes of `completions` and
+    /// above, which remain after a Job has been scaled down.
     pub fn parse_stored(text: &str, completions: u32) -> Self {
         let mut set = Self::default();
         for fragment in text.split(',') {
@@ -21,7 +21,7 @@ impl Indexes {
         set
     }
 
-    /// Parses a text that a user wrote.
+    /// Parses a list that a user wrote.
     ///
     /// # Errors
     /// When it is not a strictly increasing list of indexes below `completions`.
@@ -123,7 +123,7 @@ impl FromIterator<u32> for Indexes {
 }
 
 impl fmt::Display for Indexes {
-    /// Writes two neighbours separately (`3,4`), three and more as a range.
+    /// Writes two consecutive indexes separately (`3,4`), and three or more as a range.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, (first, last)) in self.0.iter().enumerate() {
             let comma = if i > 0 { "," } else { "" };

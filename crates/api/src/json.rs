@@ -1,6 +1,6 @@
 //! Read-only access to JSON documents, independent of the type that holds them.
 //!
-//! Schema validation, pruning and CEL read objects through [`Json`], so the document type can change without them.
+//! Schema validation, pruning and CEL read objects through [`Json`], so they do not depend on the document type.
 
 /// A view of one JSON value. Copying it copies no data.
 #[derive(Clone, Copy)]
@@ -62,21 +62,21 @@ impl<'a> Json<'a> {
             Self::Object(_) => "object",
         }
     }
-    /// Returns a field of an object; none for other values.
+    /// Returns a field of an object; None for other values.
     pub fn get(self, name: &str) -> Option<Json<'a>> {
         match self {
             Self::Object(object) => object.field(name),
             _ => None,
         }
     }
-    /// Returns an item of an array; none for other values.
+    /// Returns an item of an array; None for other values.
     pub fn item(self, index: usize) -> Option<Json<'a>> {
         match self {
             Self::List(list) => list.item(index),
             _ => None,
         }
     }
-    /// Compares content; numbers by value.
+    /// Compares two values deeply. Numbers are compared by value, regardless of their type.
     pub fn equals(self, other: Json<'_>) -> bool {
         match (self, other) {
             (Self::Null, Json::Null) => true,
@@ -94,8 +94,8 @@ impl<'a> Json<'a> {
             (a, b) => a.as_f64().zip(b.as_f64()).is_some_and(|(a, b)| a == b),
         }
     }
-    /// Returns the nearest double of a number.
-    #[expect(clippy::cast_precision_loss, reason = "the nearest value is what is wanted")]
+    /// Returns a number as the nearest `f64`; None for other values.
+    #[expect(clippy::cast_precision_loss, reason = "rounding to the nearest value is intended")]
     pub fn as_f64(self) -> Option<f64> {
         match self {
             Self::Int(int) => Some(int as f64),

@@ -1,5 +1,5 @@
-//! Each kind is declared once, as data, from which routing, discovery, columns, selectors, garbage collection
-//! and roles are derived.
+//! Each kind is declared once, as data. Routing, discovery, columns, selectors, garbage collection and roles are all
+//! derived from that declaration.
 
 use crate::attributes::UserInfo;
 use crate::custom::CustomVersion;
@@ -77,9 +77,9 @@ pub enum Scope {
 /// The rule for names of a kind.
 #[derive(Debug, Clone, Copy)]
 pub enum NameRule {
-    /// DNS-1123 subdomain, up to 253.
+    /// DNS-1123 subdomain, up to 253 bytes.
     Subdomain,
-    /// DNS-1123 label, up to 63.
+    /// DNS-1123 label, up to 63 bytes.
     Label,
     /// DNS-1035 label.
     Label1035,
@@ -89,12 +89,12 @@ pub enum NameRule {
     Custom(fn(&str) -> Result<(), String>),
 }
 
-/// The support for the kind in this build.
+/// How far this build supports a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
     /// Served, with a controller if it needs one.
     Full,
-    /// Served with a Warning header, since it has no effect yet.
+    /// Served with a Warning header, because no controller acts on its objects yet.
     StoredOnly,
     /// Not served, since ignoring its objects would be unsafe.
     NotServed,
@@ -135,7 +135,7 @@ pub struct Column {
 /// The description of a column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ColumnHelp {
-    /// This text.
+    /// A literal description.
     Text(SmolStr),
     /// The documentation of the field at a dotted path of the stored object.
     Field(SmolStr),
@@ -146,7 +146,7 @@ pub enum ColumnHelp {
 pub enum Cell {
     /// metadata.name
     Name,
-    /// The age of the object for people; depends on the clock.
+    /// The age of the object in human-readable form; depends on the clock.
     Age,
     /// metadata.creationTimestamp
     Created,
@@ -157,9 +157,9 @@ pub enum Cell {
         /// Replaces an absent, null or empty value.
         missing: Value,
     },
-    /// Computed.
+    /// Computed from the object.
     Computed(fn(&CellInput<'_>) -> Value),
-    /// Computed, and depends on the clock.
+    /// Computed from the object; depends on the clock.
     ComputedWithAge(fn(&CellInput<'_>) -> CellValue),
     /// A column of a custom resource.
     Custom(Arc<dyn Fn(&CellInput<'_>) -> CellValue + Send + Sync>),
@@ -192,8 +192,8 @@ impl std::fmt::Debug for Cell {
             Self::Age => f.write_str("Age"),
             Self::Created => f.write_str("Created"),
             Self::Path { path, .. } => write!(f, "Path({path})"),
-            Self::Computed(_) => f.write_str("With"),
-            Self::ComputedWithAge(_) => f.write_str("Aged"),
+            Self::Computed(_) => f.write_str("Computed"),
+            Self::ComputedWithAge(_) => f.write_str("ComputedWithAge"),
             Self::Custom(_) => f.write_str("Custom"),
         }
     }
@@ -204,7 +204,7 @@ impl std::fmt::Debug for Cell {
 pub struct CellInput<'a> {
     /// The stored object.
     pub obj: &'a Value,
-    /// Its parsed metadata.
+    /// The object's parsed metadata.
     pub metadata: &'a ObjectMeta,
 }
 
@@ -263,18 +263,18 @@ pub struct KindDef {
     pub served: Vec<ServedVersion>,
     /// Index into `served` of the stored version.
     pub storage_version: usize,
-    /// Another group that serves the same stored objects (events: core and events.k8s.io): the `(group,
-    /// plural)` whose storage this row uses. None means its own.
+    /// The `(group, plural)` of the resource whose storage this kind shares, as events.k8s.io does with core events.
+    /// None if the kind has its own storage.
     pub storage_resource: Option<(SmolStr, SmolStr)>,
     /// Selectable fields besides metadata.name and metadata.namespace.
     pub selectable_fields: Vec<SelectableField>,
-    /// Index into `selectable_fields` of the field that is selected most often, for kinds with many objects.
+    /// Index into `selectable_fields` of the field that selectors use most often. Set for kinds with many objects.
     pub indexed_field: Option<usize>,
     /// Columns of `kubectl get`.
     pub columns: Vec<Column>,
     /// Name rule.
     pub name_rule: NameRule,
-    /// The support in this build.
+    /// How far this build supports the kind.
     pub support: Support,
     /// Seconds after which objects expire (events: 3600).
     pub ttl: Option<u64>,
@@ -286,13 +286,13 @@ pub struct KindDef {
     pub requires_resource_version: bool,
     /// JSON pointer to the pod template in the kind's objects.
     pub pod_template: Option<&'static str>,
-    /// The deprecation warning for every request.
+    /// The deprecation warning that is returned with every response.
     pub deprecated: Option<SmolStr>,
     /// True while the definition of this custom resource is being deleted: no object can be created.
     pub terminating: bool,
-    /// Paths for the `scale` subresource; None means those of built-in kinds.
+    /// Paths for the `scale` subresource. If None, the paths of the built-in kinds are used.
     pub scale: Option<ScalePaths>,
-    /// The behaviour.
+    /// The kind-specific behaviour, such as defaulting and validation.
     pub strategy: StrategyRef,
 }
 
@@ -307,7 +307,7 @@ pub struct ScalePaths {
     pub selector: SmolStr,
 }
 
-/// A kind's behaviour: that of a built-in kind, or one made for a custom resource.
+/// A reference to a kind's strategy, which is static for a built-in kind and created at run time for a custom resource.
 #[derive(Debug, Clone)]
 pub enum StrategyRef {
     /// The strategy of a built-in kind.
@@ -327,8 +327,8 @@ impl Deref for StrategyRef {
 }
 
 impl KindDef {
-    /// True when the kind has a `status` subresource: a write then changes either the status or the rest, and
-    /// the generation is counted.
+    /// True when the kind has a `status` subresource. A write then changes either the status or the rest of the object,
+    /// and `metadata.generation` is tracked.
     pub fn has_status(&self) -> bool {
         self.subresources.iter().any(|s| s.name == "status")
     }
@@ -352,7 +352,7 @@ impl KindDef {
     pub fn is_custom(&self) -> bool {
         self.served.iter().any(|served| served.custom.is_some())
     }
-    /// True when its objects belong to a namespace.
+    /// True when the kind's objects belong to a namespace.
     pub fn namespaced(&self) -> bool {
         self.scope == Scope::Namespaced
     }
@@ -364,7 +364,7 @@ pub type Causes = Vec<crate::error::Cause>;
 /// The context of a validation.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
-    /// The row.
+    /// The definition of the kind.
     pub def: &'a KindDef,
     /// The subresource being written, or empty.
     pub subresource: &'a str,
@@ -374,12 +374,12 @@ pub struct Context<'a> {
     pub dual_stack: bool,
 }
 
-/// A range from which objects allocate values. Each value is unique in the cluster.
+/// A range from which values are allocated to objects. Each value is unique in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Pool {
-    /// Addresses of services.
+    /// Cluster IPs of Services.
     ServiceAddress,
-    /// Ports on every node, per protocol.
+    /// Node ports, allocated per protocol.
     NodePort,
 }
 
@@ -388,21 +388,20 @@ pub enum Pool {
 pub struct AllocationRequest {
     /// The range.
     pub pool: Pool,
-    /// The protocol of a port (equal numbers of different protocols do not conflict), or the family of an
-    /// address.
+    /// The protocol of a port, or the IP family of an address. The same port number can be allocated once per protocol.
     pub class: SmolStr,
-    /// The value; None means any free one.
+    /// The requested value; None requests any free value.
     pub value: Option<SmolStr>,
     /// JSON pointers (RFC 6901) to the fields that get the value; a pointer's parent must exist.
     pub pointers: Vec<String>,
 }
 
-/// The fields of the metadata that clients write.
+/// The metadata fields that clients write.
 pub const WRITTEN_METADATA: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
 
 /// A kind's behaviour. The defaults of all methods suit a plain kind.
 ///
-/// Trees are in the stored version. `old` is the stored object, on update.
+/// Trees are in the stored version. On update, `old` is the stored object.
 pub trait Strategy: Send + Sync + 'static {
     /// Sets Kubernetes' defaults; idempotent. Runs only in the codec, for request bodies and stored bytes
     /// alike.
@@ -412,7 +411,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn prepare(&self, _ctx: &Context<'_>, _obj: &mut Value, _old: Option<&Value>) {}
     /// Validates the object, and on update its immutable fields.
     fn validate(&self, _ctx: &Context<'_>, _obj: &Value, _old: Option<&Value>, _causes: &mut Causes) {}
-    /// Validates the object like [`Strategy::validate`], and returns the warnings that the same work produces.
+    /// Validates the object like [`Strategy::validate`], and returns the warnings found along the way.
     fn validate_and_warn(
         &self,
         ctx: &Context<'_>,
@@ -423,7 +422,7 @@ pub trait Strategy: Send + Sync + 'static {
         self.validate(ctx, obj, old, causes);
         Vec::new()
     }
-    /// Returns texts for the Warning header.
+    /// Returns messages for the Warning header.
     fn warnings(&self, _ctx: &Context<'_>, _obj: &Value, _old: Option<&Value>) -> Vec<String> {
         Vec::new()
     }
@@ -435,13 +434,13 @@ pub trait Strategy: Send + Sync + 'static {
         let count = |m: &serde_json::Map<String, Value>| m.keys().filter(|k| is_desired_state(k)).count();
         count(new) != count(old) || new.iter().any(|(k, v)| is_desired_state(k) && old.get(k) != Some(v))
     }
-    /// True when the kind has generations. By default these are the kinds with a status subresource (and a
-    /// spec).
+    /// True when `metadata.generation` is maintained for the kind. By default, this applies to kinds with a status
+    /// subresource (and a spec).
     fn tracks_generation(&self, def: &KindDef) -> bool {
         def.has_status()
     }
-    /// Returns the grace period of a deletion in seconds; None for kinds without one. `requested` is the value
-    /// of DeleteOptions.
+    /// Returns the grace period of a deletion in seconds; None for kinds without graceful deletion. `requested` is the
+    /// value from DeleteOptions.
     fn grace_period(&self, _obj: &Value, _requested: Option<i64>) -> Option<i64> {
         None
     }
@@ -451,18 +450,18 @@ pub trait Strategy: Send + Sync + 'static {
     fn keeps_status_on_create(&self) -> bool {
         false
     }
-    /// Returns the fields of the metadata that a write of the status does not change.
+    /// Returns the metadata fields that a write to the status subresource cannot change.
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
         &[]
     }
-    /// Marks an object whose deletion has begun and has to wait (a namespace becomes Terminating).
+    /// Marks an object whose deletion has begun but cannot complete yet (a namespace becomes Terminating).
     fn mark_terminating(&self, _obj: &mut Value) {}
     /// True when a deletion must wait for more than metadata.finalizers (spec.finalizers of a namespace).
     fn blocks_deletion(&self, _obj: &Value) -> bool {
         false
     }
-    /// Returns the propagation policy of a delete that names none, for an object whose finalizers do not
-    /// determine it; None is Background.
+    /// Returns the propagation policy to use when neither the delete request nor the object's finalizers specify one.
+    /// None means Background.
     fn default_propagation(&self) -> Option<&'static str> {
         None
     }
@@ -479,9 +478,10 @@ pub trait Strategy: Send + Sync + 'static {
     fn allocation_requests(&self, _obj: &Value) -> Vec<AllocationRequest> {
         Vec::new()
     }
-    /// Returns the object's usage for its namespace's quotas, except for the count of all objects of the kind.
+    /// Returns how much of its namespace's quotas the object uses, apart from the generic object count
+    /// (`count/RESOURCE`).
     fn usage(&self, def: &KindDef, _obj: &Value) -> ResourceList {
-        // The legacy counts, with the plain name, exist only for the core group.
+        // The legacy counts, which are named after the resource alone, exist only for the core group.
         let legacy_count = def.group.is_empty().then(|| (def.plural.clone(), Quantity::from_int(1)));
         legacy_count.into_iter().collect()
     }
@@ -493,7 +493,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn in_scope(&self, _obj: &Value, _scope: &QuotaScope) -> bool {
         false
     }
-    /// Returns the message about a field that the object must set because a quota limits it.
+    /// Returns an error message if the object omits a field that it must set because the quota limits it.
     fn missing_for_quota(&self, _obj: &Value, _quota: &Quota) -> Option<String> {
         None
     }
@@ -501,14 +501,14 @@ pub trait Strategy: Send + Sync + 'static {
     fn quota(&self, _obj: &Value) -> Option<Quota> {
         None
     }
-    /// Returns the cells of a Table row, one per column of the row's [`KindDef::columns`].
+    /// Returns the cells of a Table row, one for each entry of [`KindDef::columns`].
     fn cells(&self, def: &KindDef, obj: &Value, metadata: &ObjectMeta) -> Vec<CellValue> {
         crate::kind::column_cells(def, obj, metadata)
     }
-    /// Checks a deletion immediately before the commit, on the newest object.
+    /// Checks a deletion against the latest version of the object, immediately before the commit.
     ///
     /// # Errors
-    /// The status of the refusal.
+    /// The status with which the deletion is rejected.
     fn check_delete(&self, _obj: &Value) -> Result<(), Status> {
         Ok(())
     }

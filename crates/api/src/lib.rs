@@ -1,11 +1,14 @@
 //! Kubernetes' API model: kinds as data, the codec, metadata rules, statuses.
 //!
-//! This crate has no tokio, no IO and no clock: code that needs one gets it through [`environment`]. It depends
-//! on no other crate of the project. Entry points: [`kinds::table`] (every built-in kind), [`codec`] (decode =
-//! parse + prune + default; encode), [`object::Object`] (bytes plus parsed metadata), [`error::Status`].
-//! [`external`] gives access to services outside the cluster; [`kinds::find`] returns the row for a path;
-//! [`meta`] contains selectors, names, quantities and times. Invariants: a parsed object is never kept; a kind
-//! is declared once, as one [`kind::KindDef`].
+//! This crate uses no tokio, no IO and no clock; code that needs the time or other objects gets them through
+//! [`environment`]. It depends on no other crate of the project.
+//!
+//! Entry points: [`kinds::table`] lists every built-in kind, and [`kinds::find`] returns the definition of a resource.
+//! [`codec`] decodes (parses, prunes and defaults) and encodes objects. [`object::Object`] holds an object's bytes and
+//! its parsed metadata, and [`error::Status`] is the error type. [`external`] gives access to services outside the
+//! cluster, and [`meta`] contains selectors, names, quantities and times.
+//!
+//! Invariants: parsed objects are never cached, and each kind is declared once, as one [`kind::KindDef`].
 
 pub mod attributes;
 pub mod certificates;

@@ -1,17 +1,18 @@
-//! Load balancer addresses, shared by the controller that assigns them and the nodes that announce them:
-//! user-defined pools, and the condition of a Service with a pool address.
+//! Definitions shared by the controller that assigns load balancer addresses and the nodes that announce them:
+//! user-defined address pools, and the condition of a Service whose address comes from a pool.
 
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Namespace and name of the config map with the pools: one key per pool, with its addresses as the value.
+/// Namespace and name of the ConfigMap that defines the pools: one key per pool, with its addresses as the value.
 pub const POOLS_CONFIG_MAP: (&str, &str) = ("kube-system", "kybern-load-balancer");
-/// The pool of Services that name none. Without it they get the nodes' own addresses.
+/// The pool for Services that do not name a pool. If it does not exist, they get the nodes' own addresses.
 const DEFAULT_POOL: &str = "default";
-/// Class of Services that get the nodes' own addresses, even if there are pools.
+/// The `loadBalancerClass` of Services that get the nodes' own addresses, even if there are pools.
 pub const NODE_CLASS: &str = "kybern.io/node";
-/// Class of Services that get an address only from a pool: the default pool, or any when there is none.
+/// The `loadBalancerClass` of Services that only get pool addresses: from the default pool, or from any pool if there
+/// is no default pool.
 pub const POOL_CLASS: &str = "kybern.io/pool";
 /// Condition of a Service: `True` means that its addresses come from a pool, and that one node at a time
 /// announces them.
@@ -33,7 +34,7 @@ impl AddressRange {
     /// are excluded, since they may be the link's network and broadcast addresses.
     ///
     /// # Errors
-    /// A message of one line.
+    /// A one-line message if the text is not a valid range.
     pub fn parse(text: &str) -> Result<Self, String> {
         let invalid = || format!("{text}: must be like 192.168.1.240-192.168.1.250 or 192.168.1.240/28");
         let (first, last) = match (text.split_once('-'), text.parse::<IpNet>()) {
@@ -56,7 +57,7 @@ impl AddressRange {
         }
         let ends = [first, last];
         if ends.iter().any(|a| a.is_loopback() || a.is_multicast() || a.is_unspecified()) {
-            return Err(format!("{text}: no machine can answer for such addresses"));
+            return Err(format!("{text}: loopback, multicast and unspecified addresses are not allowed"));
         }
         Ok(Self { first, last })
     }
@@ -90,7 +91,7 @@ fn to_u128(address: IpAddr) -> u128 {
 }
 
 impl Pools {
-    /// Parses the config map's data. Invalid entries are skipped and reported.
+    /// Parses the ConfigMap's data. Invalid entries are skipped and reported.
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut pools, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, text) in data {
@@ -138,12 +139,16 @@ mod tests {
     #[test]
     fn ranges_networks_and_single_addresses_are_read() {
         assert_eq!(first_addresses("192.168.1.9 - 192.168.1.11"), ["192.168.1.9", "192.168.1.10", "192.168.1.11"]);
-        assert_eq!(first_addresses("192.168.1.252/30"), ["192.168.1.253", "192.168.1.254"], "255 is the link's own");
+        assert_eq!(
+            first_addresses("192.168.1.252/30"),
+            ["192.168.1.253", "192.168.1.254"],
+            "255 is the broadcast address"
+        );
         assert_eq!(first_addresses("192.168.1.4/31").len(), 2);
         assert_eq!(first_addresses("192.168.1.7"), ["192.168.1.7"]);
         assert_eq!(first_addresses("fd00::fe-fd00::101"), ["fd00::fe", "fd00::ff", "fd00::100", "fd00::101"]);
-        assert_eq!(first_addresses("::1:0/127"), ["::1:0", "::1:1"], "a small number is an IPv6 address all the same");
-        assert_eq!(first_addresses("fd00::/64").len(), 20, "however many there are");
+        assert_eq!(first_addresses("::1:0/127"), ["::1:0", "::1:1"], "a low IPv6 address is not taken for IPv4");
+        assert_eq!(first_addresses("fd00::/64").len(), 20, "large ranges are enumerated lazily");
         for invalid in ["", "192.168.1", "192.168.1.9-fd00::1", "10.0.0.9-10.0.0.8", "127.0.0.1", "224.0.0.0/24"] {
             assert!(AddressRange::parse(invalid).is_err(), "{invalid}");
         }

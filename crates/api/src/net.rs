@@ -1,5 +1,4 @@
-//! Address families, address ranges of one or both families, and the names of the objects for service
-//! addresses.
+//! IP families, single-stack and dual-stack CIDRs, and the names used by ServiceCIDR and IPAddress objects.
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::fmt;
@@ -8,19 +7,19 @@ use std::str::FromStr;
 
 /// The group of ServiceCIDRs and IPAddresses.
 pub const GROUP: &str = "networking.k8s.io";
-/// The resource with the ranges of service addresses.
+/// The resource whose objects define the ranges of service addresses.
 pub const SERVICE_CIDRS: &str = "servicecidrs";
-/// The resource with the allocated addresses.
+/// The resource whose objects record the allocated addresses.
 pub const IP_ADDRESSES: &str = "ipaddresses";
-/// The range that is created from the configuration.
+/// The name of the ServiceCIDR that is created from the configuration.
 pub const DEFAULT_SERVICE_CIDR: &str = "kubernetes";
-/// Protects a range while addresses in it are allocated.
+/// The finalizer that protects a ServiceCIDR while addresses in it are allocated.
 pub const SERVICE_CIDR_FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// The label of an IPAddress with its family.
+/// The label that holds the family of an IPAddress.
 pub const IP_FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
-/// The label of an IPAddress with the component that manages it.
+/// The label that names the component that manages an IPAddress.
 pub const MANAGED_BY_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
-/// The manager of service addresses.
+/// The value of that label for service addresses.
 pub const IP_ALLOCATOR: &str = "ipallocator.k8s.io";
 
 /// An address family, named `IPv4` or `IPv6` as in Kubernetes.

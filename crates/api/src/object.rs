@@ -1,4 +1,4 @@
-//! An object is its bytes plus a small part that is parsed. No other parsed form is ever kept.
+//! The in-memory form of an object: its bytes plus a little parsed metadata. No other parsed form is ever cached.
 
 use crate::codec;
 use crate::table_cells::CachedRow;
@@ -17,7 +17,7 @@ pub struct OwnerRef {
     pub kind: SmolStr,
     /// Name of the owner.
     pub name: SmolStr,
-    /// Uid of the owner.
+    /// UID of the owner.
     pub uid: SmolStr,
     /// True for the managing controller.
     #[serde(default)]
@@ -87,8 +87,9 @@ pub struct Object {
 }
 
 impl Object {
-    /// Decodes the object into a typed or partial view; the caller drops it after use. The view has no managed fields:
-    /// no component reads them, an update without them keeps them, and they are up to half of an object.
+    /// Decodes the object into a typed or partial view, which the caller should drop after use. Managed fields are left
+    /// out: no component reads them, an update that omits them preserves them, and they make up as much as half of an
+    /// object.
     ///
     /// # Errors
     /// When the view's types do not match the stored JSON.
@@ -96,10 +97,10 @@ impl Object {
         let rest = codec::without_managed_fields(&self.bytes);
         serde_json::from_slice(rest.as_deref().unwrap_or(&self.bytes))
     }
-    /// Decodes the object into a JSON tree, to change it or for generic code.
+    /// Decodes the object into a JSON tree, for code that modifies it or handles any kind.
     ///
     /// # Errors
-    /// When the bytes are not JSON, which is a defect of the store.
+    /// When the bytes are not JSON, which indicates a bug in the store.
     pub fn tree(&self) -> Result<serde_json::Value, serde_json::Error> {
         serde_json::from_slice(&self.bytes)
     }

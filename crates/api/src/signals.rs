@@ -1,6 +1,6 @@
 //! Signals that can stop a container.
 
-/// All signals, in the numbering of the container runtime interface, which starts at 1.
+/// All signals, in the order of their numbers in the CRI, which start at 1.
 pub const STOP_SIGNALS: [&str; 65] = [
     "SIGABRT",
     "SIGALRM",
@@ -69,8 +69,7 @@ pub const STOP_SIGNALS: [&str; 65] = [
     "SIGRTMAX",
 ];
 
-/// Returns the runtime interface's number of a signal. An unknown signal returns 0, which leaves the choice to
-/// the runtime.
+/// Returns the CRI number of a signal. Returns 0 for an unknown signal, which leaves the choice to the runtime.
 pub fn runtime_number(signal: &str) -> i32 {
     let position = STOP_SIGNALS.iter().position(|s| *s == signal);
     position.and_then(|p| i32::try_from(p + 1).ok()).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Table rows of objects. Only ages change while the object stays the same, so everything else is encoded once.
+//! Table rows of objects. For a given version of an object only the ages change, so everything else is encoded once.
 
 use crate::meta::time;
 use jiff::Timestamp;
@@ -27,7 +27,7 @@ impl CellValue {
         Self::WithAge { before: String::new(), since, after: "" }
     }
 
-    /// Returns the cell's value at a time.
+    /// Returns the cell's value at the time `now`.
     pub fn value_at(&self, now: Timestamp) -> Value {
         match self {
             Self::Fixed(value) => value.clone(),
@@ -72,7 +72,7 @@ impl EncodedCells {
         Self { text: text.into(), ages: ages.into() }
     }
 
-    /// Appends the list with the ages at a time.
+    /// Appends the list, with the ages computed for the time `now`.
     pub fn write(&self, now: Timestamp, out: &mut Vec<u8>) {
         let mut start = 0;
         for (offset, since) in &self.ages {
@@ -103,7 +103,7 @@ impl CachedRow {
     /// Returns the row; creates it on first use.
     ///
     /// # Errors
-    /// Those of `make`.
+    /// Any error that `make` returns.
     pub fn get_or_try_init<E>(&self, make: impl FnOnce() -> Result<TableRow, E>) -> Result<&TableRow, E> {
         match self.0.get() {
             Some(row) => Ok(row),

@@ -15,7 +15,8 @@ pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(tree, |v, key| v.as_object()?.get(key))
 }
 
-/// Returns the value at a JSON pointer like [`Value::pointer`], which allocates memory for each part of the pointer.
+/// Returns the value at a JSON pointer. Unlike [`Value::pointer`], it avoids an allocation for each part of the
+/// pointer.
 pub fn pointer<'a>(tree: &'a Value, pointer: &str) -> Option<&'a Value> {
     if pointer.contains('~') {
         return tree.pointer(pointer);
@@ -48,7 +49,7 @@ pub fn list<'a>(tree: &'a Value, path: &str) -> &'a [Value] {
     at(tree, path).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Returns the items of a list by their string at a path. Of those with the same string, the first one counts.
+/// Indexes the items of a list by the string at `path`. If several items have the same string, the first one wins.
 pub fn index_by<'a>(items: &'a [Value], path: &str) -> HashMap<&'a str, &'a Value> {
     let mut found = HashMap::with_capacity(items.len());
     for item in items {
@@ -83,8 +84,8 @@ pub fn is_unset(value: Option<&Value>) -> bool {
     }
 }
 
-/// Sets `key` of an object when it is absent, null or the empty string. Not for fields that are pointers in
-/// Kubernetes' types: there an empty string is a value, and usually an invalid one.
+/// Sets `key` of an object when it is absent, null or the empty string. Do not use this for fields that are pointers in
+/// Kubernetes' Go types, where an empty string is a value, and usually an invalid one.
 pub fn set_default(obj: &mut Value, key: &str, value: impl Into<Value>) {
     if let Some(map) = obj.as_object_mut()
         && is_unset(map.get(key))
@@ -122,7 +123,7 @@ pub fn remove(obj: &mut Value, key: &str) -> Option<Value> {
     obj.as_object_mut()?.remove(key)
 }
 
-/// Copies `key` from `from` to `obj`; removes it when it is absent there.
+/// Copies `key` from `from` to `obj`. If `from` does not have the key, removes it from `obj`.
 pub fn copy(obj: &mut Value, from: &Value, key: &str) {
     let Some(map) = obj.as_object_mut() else { return };
     let Some(value) = from.get(key) else {
@@ -130,7 +131,7 @@ pub fn copy(obj: &mut Value, from: &Value, key: &str) {
         return;
     };
     match map.get_mut(key) {
-        // Comparing costs less than copying, and most copies restore what did not change.
+        // Comparing is cheaper than cloning, and in most calls the value has not changed.
         Some(current) if *current == *value => {}
         Some(current) => *current = value.clone(),
         None => drop(map.insert(key.to_owned(), value.clone())),

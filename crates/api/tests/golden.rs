@@ -1,6 +1,6 @@
-//! Tests every served kind with its golden file, `golden/*.yaml`: the stored form of created objects, their
-//! `kubectl get` columns, and the protobuf round trip. The kind's discovery row is in `data/resources.txt`, its
-//! validation cases are in `cases/*.yaml`; a kind without one of them fails the test.
+//! Tests every served kind against its golden file, `golden/*.yaml`: the stored form of created objects, their `kubectl
+//! get` columns, and the protobuf round trip. The kind's discovery row is in `data/resources.txt`, and its validation
+//! cases are in `cases/*.yaml`. The test fails if any of these is missing for a kind.
 
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef, ServedVersion, Support};
@@ -114,11 +114,12 @@ fn without_empty_lists(tree: &Value) -> Value {
 /// Encodes a stored tree as protobuf and decodes it again.
 fn through_protobuf(def: &KindDef, version: &ServedVersion, tree: &Value) -> Result<(), String> {
     let complete = codec::served_tree(def, version, tree.clone());
-    let bytes =
-        codec::to_protobuf(complete.to_string().as_bytes()).map_err(|e| e.to_string())?.ok_or("there is no message")?;
+    let bytes = codec::to_protobuf(complete.to_string().as_bytes())
+        .map_err(|e| e.to_string())?
+        .ok_or("the kind has no protobuf message")?;
     let decoded = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict)
         .map_err(|status| status.message)?;
-    if decoded.tree == without_empty_lists(tree) { Ok(()) } else { Err(format!("came back as {}", decoded.tree)) }
+    if decoded.tree == without_empty_lists(tree) { Ok(()) } else { Err(format!("decoded as {}", decoded.tree)) }
 }
 
 #[test]
@@ -145,10 +146,10 @@ fn every_served_kind_has_its_files() {
         let has_validation = !KINDS_WITHOUT_VALIDATION.contains(&def.kind.as_str());
         for (is_present, message) in [
             (file.is_some(), "no golden file"),
-            (has_table_row, "no row of a table"),
-            (versions == def.served.len() || !has_verb(def, "create"), "no defaulted object of a version"),
-            (has_invalid_case || !has_validation, "no case that is refused"),
-            (discovery_rows.contains(&format!(" {} {} ", def.plural, def.kind)), "no row of discovery"),
+            (has_table_row, "no table row"),
+            (versions == def.served.len() || !has_verb(def, "create"), "a version has no defaulting case"),
+            (has_invalid_case || !has_validation, "no invalid case"),
+            (discovery_rows.contains(&format!(" {} {} ", def.plural, def.kind)), "no discovery row"),
         ] {
             if !is_present {
                 missing.push(format!("{name}: {message}"));
@@ -157,7 +158,7 @@ fn every_served_kind_has_its_files() {
     }
     for g in &golden {
         let is_served = served().any(|def| g.group == def.group && g.plural == def.plural);
-        assert!(is_served, "{} {} is no served kind", g.group, g.plural);
+        assert!(is_served, "{} {} is not a served kind", g.group, g.plural);
     }
     assert!(missing.is_empty(), "{}", missing.join("\n"));
 }

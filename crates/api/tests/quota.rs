@@ -9,7 +9,7 @@ struct Case {
     name: String,
     kind: String,
     object: Value,
-    /// The quota; by default its hard limits are all names in `counted`.
+    /// The quota. By default, it has a hard limit for every resource that the object uses.
     #[serde(default)]
     quota: Value,
     counted: BTreeMap<String, String>,

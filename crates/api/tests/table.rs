@@ -74,7 +74,7 @@ fn names_are_unique() {
         let names = [&def.plural, &def.singular].into_iter().chain(&def.short_names);
         for name in names.collect::<BTreeSet<_>>() {
             let other = seen.insert((def.group.clone(), name.clone()), def.kind.clone());
-            assert_eq!(other, None, "{name} in group {:?} is {} too", def.group, def.kind);
+            assert_eq!(other, None, "{name} in group {:?} is also used by {}", def.group, def.kind);
         }
     }
 }
@@ -86,12 +86,16 @@ fn lookups_find_every_row() {
         assert_eq!(kinds::by_kind(&def.group, &def.kind).map(|d| &d.plural), Some(&def.plural));
         assert!(def.storage_version < def.served.len());
         if let Some((group, plural)) = &def.storage_resource {
-            let storage = kinds::find(group, plural).expect("the storing row exists");
-            assert_eq!(storage.storage_resource, None, "{} is stored by a row that stores elsewhere", def.kind);
+            let storage = kinds::find(group, plural).expect("the storage resource exists");
+            assert_eq!(
+                storage.storage_resource, None,
+                "the storage resource of {} has a storage resource itself",
+                def.kind
+            );
             let sources = |d: &KindDef| d.selectable_fields.iter().map(|s| s.source.clone()).collect::<Vec<_>>();
             assert!(
                 sources(storage).starts_with(&sources(def)),
-                "{}: heads hold the storing row's fields, in its order",
+                "{}: selectable fields must be a prefix of the storage resource's selectable fields",
                 def.kind
             );
         }

@@ -1,8 +1,9 @@
-//! Validation tests: `cases/*.yaml` contain a valid object of a kind, and changes of it with the causes that
-//! Kubernetes returns.
+//! Validation tests. Each file in `cases/*.yaml` contains a valid object of one kind, and modifications of that object
+//! with the causes that Kubernetes returns for them.
 //!
-//! `set` changes the created object, `update` changes it after its creation, `expect` lists the causes as
-//! `field: message` (a message that ends in `...` is a prefix). Pointers are RFC 6901; null removes.
+//! `set` modifies the object before it is created, `update` modifies it afterwards, and `expect` lists the causes as
+//! `field: message` (a message that ends in `...` is a prefix). Pointers follow RFC 6901; a null value removes the
+//! field.
 
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef};
@@ -71,7 +72,7 @@ fn failure(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
     let (created, mut causes) = decode_and_validate(def, &body, None, "");
     if let Some(changes) = &case.update {
         if !causes.is_empty() {
-            return Some(format!("the object that is updated is bad: {causes:#?}"));
+            return Some(format!("the object is already invalid before the update: {causes:#?}"));
         }
         let mut changed = codec::served_tree(def, &def.served[0], created.clone());
         changes.iter().for_each(|(pointer, value)| set_pointer(&mut changed, pointer, value));

@@ -97,7 +97,7 @@ pub fn parse_object(json: &[u8]) -> Result<Object, Error> {
     }
     push_members(&mut bytes, members)?;
     bytes.push(b'}');
-    // Many objects are kept for a long time.
+    // Informers cache many objects for a long time.
     bytes.shrink_to_fit();
     Ok(Object { metadata: Arc::new(meta.into_object_meta()), revision, bytes: Bytes::from(bytes) })
 }

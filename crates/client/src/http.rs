@@ -1,4 +1,4 @@
-//! HTTPS requests to the first of several servers that responds.
+//! The HTTPS transport, which sends each request to the first of several servers that responds.
 
 use crate::codec;
 use crate::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
@@ -23,14 +23,14 @@ pub use fetch::Fetcher;
 pub use tls::{Connector, Stream, insecure_tls_config, tls_config};
 pub use trust::{TrustSource, tls_config_with_trust};
 
-/// Objects in one page of a list. Bounds the size of a response.
+/// The number of objects per page of a list. It bounds the size of a response.
 const PAGE_SIZE: &str = "500";
 /// Maximum size of a watch event in bytes. The server limits objects to 1.5 MiB.
 const MAX_FRAME: usize = 8 << 20;
 /// Characters that are escaped in a path segment.
 const SEGMENT: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'/').add(b'<').add(b'>').add(b'?');
 
-/// Errors of a client's configuration.
+/// Errors in a client's configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The PEM data lacks the expected item.
@@ -58,7 +58,7 @@ pub struct HttpConfig {
     pub token: Option<TokenSource>,
     /// User-Agent header.
     pub user_agent: String,
-    /// Timeout of a request, and of the time until a watch begins. Default: 30 s.
+    /// Timeout of a request. For a watch, it only applies until the stream starts. Default: 30 s.
     pub timeout: Duration,
 }
 
@@ -132,8 +132,8 @@ impl HttpTransport {
         self.execute(Call { method: Method::POST, path, media_type: "application/json", body }).await
     }
 
-    /// Like [`Self::post_raw`], but returns the response's body while it arrives, for any size. A stream that ends
-    /// without an error may still be incomplete if the server has failed.
+    /// Like [`Self::post_raw`], but streams the response body, which may have any size. If the server fails, the stream
+    /// may end early without an error.
     ///
     /// # Errors
     /// The server's Status.
@@ -161,7 +161,8 @@ impl HttpTransport {
         tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(timed_out()))
     }
 
-    /// Sends the request and returns the response's body. The timeout ends when a successful response begins.
+    /// Sends the request and returns the response body as a stream. The timeout stops applying once a successful
+    /// response starts.
     async fn open(&self, call: &Call<'_>) -> Result<Incoming, Status> {
         let exchange = async {
             let response = self.send(call).await?;
@@ -175,7 +176,7 @@ impl HttpTransport {
         tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(timed_out()))
     }
 
-    /// Tries the servers in turn. A write is only sent to the next server if it certainly did not reach this
+    /// Tries the servers in turn. A write is only retried on the next server if it certainly did not reach the previous
     /// one.
     async fn send(&self, call: &Call<'_>) -> Result<Response<Incoming>, Status> {
         let first = self.current.load(Ordering::Relaxed);
@@ -283,7 +284,8 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
 /// Lists a collection page by page. `read` sends a GET request for a path.
 ///
 /// # Errors
-/// The errors of `read`. Expired if the continue token expires before the last page: list again.
+/// Any error that `read` returns. This is Expired if the continue token expires before the last page; the caller must
+/// then list again.
 pub async fn list_pages<F>(
     resource: &Resource,
     selection: &Selection,
@@ -338,15 +340,15 @@ pub fn push_query<'a>(path: &mut String, pairs: impl Iterator<Item = (&'a str, &
 fn status_error(code: http::StatusCode, body: &[u8]) -> Status {
     Status::from_json(code.as_u16(), body).unwrap_or_else(|| {
         let text: String = String::from_utf8_lossy(body).chars().take(200).collect();
-        // Flow control answers with text.
+        // API Priority and Fairness rejects requests with a plain-text body.
         let reason =
             if code == http::StatusCode::TOO_MANY_REQUESTS { Reason::TooManyRequests } else { Reason::Unknown };
         Status { code: code.as_u16(), ..Status::new(reason, format!("the server responded with {code}: {text}")) }
     })
 }
 
-/// Returns the error for a connection that failed after the request may have arrived, so the outcome of a write
-/// is unknown.
+/// Returns the error for a connection that failed after the request may have reached the server. The outcome of a write
+/// is then unknown.
 fn connection_lost(error: &(dyn std::error::Error + 'static)) -> Status {
     Status::new(Reason::Timeout, format!("the connection was lost: {}", error_chain(error)))
 }
@@ -355,7 +357,7 @@ fn timed_out() -> Status {
     Status::new(Reason::Timeout, "the server did not respond in time")
 }
 
-/// Returns an error with its sources in one line.
+/// Formats an error and its sources on one line.
 pub(crate) fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -31,17 +31,17 @@ pub struct Informer {
 struct Shared {
     store: Store,
     subscribers: Vec<mpsc::UnboundedSender<Delta>>,
-    /// Leads to the task that calls the handlers. It starts with the first handler.
+    /// The channel to the task that calls the handlers. That task is started when the first handler is added.
     handlers: Option<mpsc::UnboundedSender<Message>>,
 }
 
-/// Receives the changes of an informer, and returns false when it needs no further ones. A call with `None` only checks
-/// whether it does.
+/// Receives the changes of an informer, and returns false to unregister itself. A call with `None` carries no change
+/// and only checks whether the handler should stay registered.
 pub type Handler = Box<dyn FnMut(Option<&Delta>) -> bool + Send>;
 
 /// A message to the task that calls the handlers.
 enum Message {
-    /// A new handler, and the objects that it gets first.
+    /// A new handler, with the existing objects, which it receives first.
     AddHandler(Handler, Store),
     Change(Delta),
 }
@@ -52,7 +52,8 @@ async fn call_handlers(mut messages: mpsc::UnboundedReceiver<Message>) {
         match message {
             Message::Change(delta) => handlers.retain_mut(|handler| handler(Some(&delta))),
             Message::AddHandler(mut handler, store) => {
-                // A change removes them too, but there may be no changes while components come and go.
+                // Removes finished handlers. Each change does so too, but components may come and go without any
+                // change.
                 handlers.retain_mut(|handler| handler(None));
                 let existing: Vec<Item> = store.iter().cloned().collect();
                 let mut is_active = true;
@@ -84,7 +85,7 @@ impl Informer {
         tokio::spawn(async move { cancel.run_until_cancelled_owned(reflector.run()).await });
         informer
     }
-    /// Returns the resource that it watches.
+    /// Returns the resource that the informer watches.
     pub fn resource(&self) -> &Resource {
         &self.resource
     }
@@ -266,13 +267,13 @@ impl Reflector {
     async fn watch(&self, revision: u64) -> WatchEnd {
         let mut stream = match self.transport.watch(&self.informer.resource, &self.selection, revision).await {
             Ok(stream) => stream,
-            Err(status) => return WatchEnd::of(status),
+            Err(status) => return WatchEnd::from_status(status),
         };
         let mut delivered = false;
         while let Some(item) = stream.next().await {
             match item {
                 Ok(event) => self.informer.apply(event),
-                Err(status) => return WatchEnd::of(status),
+                Err(status) => return WatchEnd::from_status(status),
             }
             delivered = true;
         }
@@ -294,7 +295,7 @@ impl Reflector {
 }
 
 impl WatchEnd {
-    fn of(status: Status) -> Self {
+    fn from_status(status: Status) -> Self {
         match status.reason {
             Reason::Expired | Reason::Gone => Self::Relist,
             _ => Self::Failed(status),
@@ -302,8 +303,8 @@ impl WatchEnd {
     }
 }
 
-/// Returns the exponential backoff with up to 25 % of jitter. The jitter is derived from the resource's hash,
-/// because it only has to spread the informers of one process.
+/// Returns the exponential backoff with up to 25 % jitter. The jitter is derived from a hash of the resource, because
+/// it only has to spread out the retries of the informers in one process.
 fn backoff(failures: u32, resource: &Resource) -> Duration {
     let base = MIN_BACKOFF.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(MAX_BACKOFF);
     let mut hasher = DefaultHasher::new();
@@ -392,7 +393,7 @@ mod tests {
             changes.extend(received_deltas(&mut all_receiver));
         }
         assert_eq!(changes, ["->a", "->b", "a>-"]);
-        assert_eq!(received_deltas(&mut first_receiver), ["->a"], "it needed no more");
+        assert_eq!(received_deltas(&mut first_receiver), ["->a"], "the handler unregistered after the first change");
     }
 
     #[tokio::test(start_paused = true)]

@@ -27,8 +27,8 @@ struct Running {
 }
 
 impl SharedInformerFactory {
-    /// Creates a factory that uses one transport. `extractors` maps resources to the function that makes their
-    /// extracts.
+    /// Creates a factory that uses one transport. `extractors` maps each resource to the function that computes the
+    /// extracts of its objects.
     pub fn new(
         transport: Arc<dyn Transport>,
         extractors: HashMap<Resource, ExtractFn>,

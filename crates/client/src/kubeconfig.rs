@@ -171,7 +171,8 @@ impl Kubeconfig {
         }
         Ok(config)
     }
-    /// Adds the entries of another kubeconfig that this one lacks, as kubectl merges the files in KUBECONFIG.
+    /// Adds the entries of `other` that this kubeconfig lacks, in the same way as kubectl merges the files in
+    /// KUBECONFIG.
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
         fn add<T>(entries: &mut Vec<Named<T>>, additions: Vec<Named<T>>) {
@@ -192,7 +193,7 @@ impl Kubeconfig {
     /// Returns the kubeconfig as JSON, which is also valid YAML.
     ///
     /// # Errors
-    /// Never for a value of this type.
+    /// Serialisation cannot fail for this type, so no error occurs in practice.
     pub fn to_text(&self) -> Result<String, Error> {
         serde_json::to_string_pretty(self).map_err(|e| Error::Parse(e.to_string()))
     }

@@ -1,6 +1,6 @@
 //! The API client that every component uses: requests, watches and informers, over HTTPS or in-process.
 //!
-//! This crate does not know how the server works, nor the meaning of a kind.
+//! This crate is independent of the server's implementation and of the semantics of individual kinds.
 //!
 //! Entry points:
 //! - [`transport::Transport`]: the interface to an API server.
@@ -15,9 +15,9 @@
 //! [`kybern_api::object::Object`]s instead of a JSON stream, and its requests are authenticated and authorized
 //! like all others.
 //!
-//! Invariants: an informer keeps encoded objects and their metadata, never parsed ones. It shows the server's
-//! state at one revision, and never goes back to an older one. A write whose outcome is unknown is reported as
-//! such, and this crate never sends it again.
+//! Invariants: an informer caches encoded objects and their metadata, never parsed objects. It shows the server's state
+//! at one revision, and never goes back to an older revision. A write whose outcome is unknown is reported as such, and
+//! this crate never retries it.
 
 pub mod codec;
 pub mod http;

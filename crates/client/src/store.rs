@@ -26,7 +26,7 @@ impl NamespacedName {
     }
 }
 
-/// A small extract of an object, computed once for each event.
+/// A small value that is derived from an object once per event, so that readers need not decode the object.
 pub type Extract = Arc<dyn Any + Send + Sync>;
 
 /// Computes the extract of an object.
@@ -74,7 +74,8 @@ impl Delta {
 #[derive(Clone, Default)]
 pub struct Store {
     items: OrdMap<NamespacedName, Item>,
-    /// `(uid of an owner, or empty for objects without a managing controller, name)`.
+    /// Pairs of an owner's UID and an object's name. Objects without a managing controller also have an entry with an
+    /// empty UID.
     owners: OrdSet<(SmolStr, NamespacedName)>,
     revision: u64,
 }
@@ -105,7 +106,7 @@ impl Store {
         let start = NamespacedName::new(namespace, "");
         self.items.range(start..).take_while(move |(n, _)| n.namespace == namespace).map(|(_, i)| i)
     }
-    /// Returns the objects with this uid in their ownerReferences, ordered by namespace and name.
+    /// Returns the objects with this UID in their ownerReferences, ordered by namespace and name.
     pub fn owned<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Item> {
         let start = (SmolStr::new(uid), NamespacedName::default());
         self.owners.range(start..).take_while(move |(u, _)| u == uid).filter_map(|(_, n)| self.items.get(n))

@@ -38,7 +38,7 @@ impl Resource {
     }
 }
 
-/// The resources of extension API servers, as far as their discovery documents have been read.
+/// The resources of those extension API servers whose discovery documents have been read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AggregatedResources {
     /// The namespaced resources whose objects can be listed and deleted.
@@ -47,7 +47,7 @@ pub struct AggregatedResources {
     pub known_versions: BTreeSet<String>,
 }
 
-/// The selected objects of a list or watch.
+/// Selects the objects of a list or watch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Selection {
     /// The namespace. Empty for all namespaces.
@@ -102,7 +102,7 @@ pub struct Target {
     pub subresource: String,
     /// Query parameters such as fieldManager and dryRun.
     pub query: Vec<(String, String)>,
-    /// The writer's leader term. The write is refused if a newer term has begun. 0 disables the check. Only for
+    /// The writer's leader term. The write is rejected if a newer term has begun. 0 disables the check. Only for
     /// in-process calls.
     pub term: u64,
 }
@@ -116,7 +116,7 @@ pub const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json"
 /// Media type of server-side apply.
 pub const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
-/// Sends requests to an API server with one identity.
+/// Sends requests to an API server, all under the same identity.
 #[async_trait::async_trait]
 pub trait Transport: Send + Sync + 'static {
     /// Returns an object from a consistent read.

@@ -1,4 +1,4 @@
-//! Writes with preconditions, with one identity and one leader term.
+//! Sends writes with preconditions, under a fixed identity and leader term.
 
 use crate::transport::{Resource, Target, Transport, Write};
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use kybern_api::error::Status;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The treatment of a deleted object's dependents.
+/// The propagation policy, which determines what happens to the dependents of a deleted object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub enum Propagation {
     /// The garbage collector deletes them after the object.
@@ -20,13 +20,13 @@ pub enum Propagation {
 /// Options of a deletion. By default it has no preconditions and uses the kind's grace period.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// Delete only the object with this uid, not a later one with the same name.
+    /// Delete only the object with this UID, not a later one with the same name.
     pub uid: Option<String>,
     /// Delete the object only if it has this revision.
     pub revision: Option<u64>,
     /// Grace period in seconds.
     pub grace: Option<i64>,
-    /// The treatment of its dependents.
+    /// The propagation policy for the object's dependents.
     pub propagation: Option<Propagation>,
 }
 
@@ -81,8 +81,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer. `manager` is the field manager of its writes. They are refused if the leader term
-    /// `term` has passed (0 disables the check).
+    /// Creates a writer. `manager` is the field manager of its writes. Writes are rejected once the leader term `term`
+    /// has ended (0 disables the check).
     pub fn new(transport: Arc<dyn Transport>, manager: impl Into<String>, term: u64) -> Self {
         Self { transport, manager: manager.into(), term }
     }

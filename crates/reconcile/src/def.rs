@@ -100,20 +100,20 @@ pub struct Access {
     pub resource: String,
     /// Verbs.
     pub verbs: &'static [&'static str],
-    /// Only objects with these names. Empty for all.
+    /// Restricts the permission to objects with these names. Empty means all objects.
     pub names: Vec<String>,
 }
 
 impl Access {
-    /// Returns access to a typed kind.
+    /// Returns the permission to use `verbs` on a typed kind.
     pub fn to<K: Kind>(verbs: &'static [&'static str]) -> Self {
         Self { group: K::GROUP.into(), resource: K::URL_PATH_SEGMENT.into(), verbs, names: Vec::new() }
     }
-    /// Returns access to a subresource of a typed kind.
+    /// Returns the permission to use `verbs` on a subresource of a typed kind.
     pub fn sub<K: Kind>(subresource: &str, verbs: &'static [&'static str]) -> Self {
         Self { resource: format!("{}/{subresource}", K::URL_PATH_SEGMENT), ..Self::to::<K>(verbs) }
     }
-    /// Returns access to all resources.
+    /// Returns the permission to use `verbs` on all resources.
     pub fn everything(verbs: &'static [&'static str]) -> Self {
         Self { group: "*".into(), resource: "*".into(), verbs, names: Vec::new() }
     }
@@ -133,7 +133,7 @@ pub struct ControllerDef {
     pub name: &'static str,
     /// The watched resources, the primary kind first.
     pub watches: Vec<Watch>,
-    /// The permissions for its writes.
+    /// The permissions that the controller needs for its writes.
     pub writes: Vec<Access>,
     /// Keys that are planned when the controller starts, even if no object affects them.
     pub seeds: Vec<Key>,
@@ -188,7 +188,7 @@ pub fn read_rules<'a>(resources: impl Iterator<Item = &'a Resource>) -> Vec<Poli
         .collect()
 }
 
-/// Returns the RBAC rule for an access.
+/// Returns the RBAC rule that grants a permission.
 pub fn rule(access: &Access) -> PolicyRule {
     PolicyRule {
         api_groups: Some(vec![access.group.clone()]),

@@ -9,18 +9,18 @@ use std::hash::Hash;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Number of different messages with the same reason about one object that make events similar. From the last of them
-/// on, the events are combined.
+/// Events with the same reason about one object are similar. Once they have this many distinct messages, further ones
+/// are combined.
 const MAX_SIMILAR: usize = 10;
-/// Maximum time between two similar events.
+/// Maximum time between two similar events. After a longer gap, counting starts again.
 const INTERVAL: Duration = Duration::from_secs(600);
-/// Number of events about one object that can be written at once.
+/// Number of events about one object that can be written in a burst.
 const BURST: u32 = 25;
-/// Time until one more event about the object can be written.
+/// Interval after which one more event about the object can be written.
 const REFILL: Duration = Duration::from_secs(300);
 /// Prefix of the message of a combined event.
 const COMBINED_PREFIX: &str = "(combined from similar events): ";
-/// Maximum number of cached entries of each kind.
+/// Maximum number of entries in each cache.
 pub(crate) const MAX_ENTRIES: usize = 4096;
 
 /// A map that evicts the least recently used entries when it is full.

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum number of pending events. Further events are dropped (and logged) instead of blocking the caller.
 const MAX_PENDING: usize = 8192;
-/// Maximum number of events in a batch. Equal events of a batch result in a single write.
+/// Maximum number of events in a batch. Identical events in a batch result in a single write.
 const BATCH: usize = 256;
 /// Maximum number of concurrent writes, so that the events of a large rollout are not delayed by minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
@@ -29,7 +29,7 @@ const MAX_CONCURRENT_WRITES: usize = 16;
 /// Records events without blocking. A separate task writes them.
 #[derive(Debug, Clone)]
 pub struct EventRecorder {
-    notes: mpsc::Sender<EventRecord>,
+    sender: mpsc::Sender<EventRecord>,
 }
 
 impl EventRecorder {
@@ -54,7 +54,7 @@ impl EventRecorder {
         ids: Arc<dyn IdGenerator>,
         cancel: CancellationToken,
     ) -> Self {
-        let (notes, receiver) = mpsc::channel(MAX_PENDING);
+        let (sender, receiver) = mpsc::channel(MAX_PENDING);
         let sink = EventSink {
             writer,
             source,
@@ -64,11 +64,11 @@ impl EventRecorder {
             correlator: EventCorrelator::default(),
         };
         tokio::spawn(cancel.run_until_cancelled_owned(sink.run(receiver)));
-        Self { notes }
+        Self { sender }
     }
     /// Records an event. Drops it if too many events are pending.
     pub fn record(&self, record: EventRecord) {
-        if let Err(e) = self.notes.try_send(record) {
+        if let Err(e) = self.sender.try_send(record) {
             tracing::debug!(error = %e, "dropped an event");
         }
     }
@@ -83,7 +83,7 @@ struct Series {
     count: i32,
 }
 
-/// The events of one series in a batch: the last one, and the series with the updated count.
+/// A write to make for one series in a batch: the latest event, and the series with its updated count.
 struct PendingEvent {
     key: SeriesKey,
     record: EventRecord,
@@ -100,12 +100,12 @@ struct EventSink {
 }
 
 impl EventSink {
-    async fn run(mut self, mut notes: mpsc::Receiver<EventRecord>) {
+    async fn run(mut self, mut receiver: mpsc::Receiver<EventRecord>) {
         let mut batch = Vec::with_capacity(BATCH);
-        while notes.recv_many(&mut batch, BATCH).await > 0 {
-            let told = self.aggregate(batch.drain(..));
+        while receiver.recv_many(&mut batch, BATCH).await > 0 {
+            let pending = self.aggregate(batch.drain(..));
             let writes =
-                futures::stream::iter(told).map(|told| self.write(told)).buffer_unordered(MAX_CONCURRENT_WRITES);
+                futures::stream::iter(pending).map(|event| self.write(event)).buffer_unordered(MAX_CONCURRENT_WRITES);
             let written: Vec<(SeriesKey, Series)> = writes.collect().await;
             for (key, series) in written {
                 *self.series.get_or(key, Series::default) = series;
@@ -113,8 +113,8 @@ impl EventSink {
         }
     }
 
-    /// Returns one entry for each series of a batch, in the order of their first events, without those that exceed the
-    /// limit.
+    /// Returns one entry for each series in a batch, in order of first occurrence. Series that exceed the rate limit
+    /// are left out.
     fn aggregate(&mut self, batch: impl Iterator<Item = EventRecord>) -> Vec<PendingEvent> {
         let now = Instant::now();
         let mut pending: Vec<PendingEvent> = Vec::new();
@@ -131,7 +131,7 @@ impl EventSink {
                 pending.push(PendingEvent { series: series.clone(), key, record });
             }
         }
-        pending.retain(|pending| self.correlator.admit(pending.key.subject.clone(), now));
+        pending.retain(|event| self.correlator.admit(event.key.subject.clone(), now));
         pending
     }
 
@@ -206,7 +206,7 @@ impl EventSink {
 /// Returns the name of an event. Event times are whole seconds, and events of the same second are sorted by name.
 /// Therefore the name contains the nanoseconds, as in events of kubelets and other clients.
 fn event_name(object_name: &str, now: Timestamp, suffix: &str) -> String {
-    // Leave enough characters for the time and the suffix.
+    // Leaves room for the time and the suffix within the 253 characters of a name.
     let base: String = object_name.chars().take(231).collect();
     format!("{base}.{:x}{suffix}", now.as_nanosecond())
 }

@@ -1,4 +1,4 @@
-//! Executes plans. No other module writes objects of controllers.
+//! Executes plans. This is the only module that writes objects on behalf of controllers.
 
 use crate::events::EventRecorder;
 use crate::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, PlanStep, Precondition};
@@ -14,7 +14,7 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time after which a worker logs that it waits for an informer.
+/// Time after which a worker logs that it is still waiting for an informer.
 const SLOW_INFORMER: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to find an unused generated name.
 const NAME_ATTEMPTS: usize = 5;
@@ -24,7 +24,7 @@ const NAME_ATTEMPTS: usize = 5;
 pub enum Expectation {
     /// The informer of the resource has reached the revision of a write.
     Revision(Resource, u64),
-    /// The object is deleted or being deleted, or another object has its name.
+    /// The object with this UID is gone, is being deleted, or has been replaced by another object with the same name.
     Deletion(ObjectRef, SmolStr),
 }
 
@@ -149,14 +149,14 @@ impl Executor {
 
     async fn run_action(&self, action: &Action) -> Result<Option<Expectation>, PlanFailure> {
         match action {
-            Action::Create { to, object, events: events } => self.create(to, object, events.as_ref()).await,
+            Action::Create { to, object, events } => self.create(to, object, events.as_ref()).await,
             Action::Update { to, subresource, object } => {
                 revision_expectation(to, self.writer.update(object_path(to, subresource), object).await)
             }
             Action::Patch { to, subresource, media_type, patch } => {
                 revision_expectation(to, self.writer.patch(object_path(to, subresource), media_type, patch).await)
             }
-            Action::Delete { to, options, events: events } => self.delete(to, options, events.as_ref()).await,
+            Action::Delete { to, options, events } => self.delete(to, options, events.as_ref()).await,
             Action::Event(event) => {
                 self.recorder.record(event.clone());
                 Ok(None)
@@ -189,7 +189,7 @@ impl Executor {
         self.finish_create(to, &name, Err(status), events)
     }
 
-    /// Creates an object with a fixed name. If the outcome is unknown, asks the server whether the object exists, so
+    /// Creates an object with a fixed name. If the outcome is unknown, checks with a GET whether the object exists, so
     /// that the next plan neither omits nor duplicates it.
     async fn create_named(&self, to: &ObjectRef, object: &Value, name: &str) -> Result<Option<u64>, Status> {
         match self.writer.create(object_path(&ObjectRef { name: SmolStr::default(), ..to.clone() }, ""), object).await {
@@ -311,7 +311,7 @@ pub async fn await_visible(expectations: &[Expectation], informers: &[Arc<Inform
         let visible = informer.wait_until(|store| expectation.is_satisfied(store));
         tokio::pin!(visible);
         if tokio::time::timeout(SLOW_INFORMER, &mut visible).await.is_err() {
-            tracing::warn!(?expectation, "an informer is slow");
+            tracing::warn!(?expectation, "still waiting for an informer to observe a write");
             visible.await;
         }
     }

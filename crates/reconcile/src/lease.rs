@@ -14,7 +14,7 @@ use kybern_client::write::{ObjectPath, Writer};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// First backoff after a failed attempt; doubles.
+/// Backoff after the first failed attempt. It doubles with each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 /// Maximum backoff between attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);

@@ -1,16 +1,17 @@
 //! The framework for controllers: work queue, pure plans, one executor, leader lease, events.
 //!
-//! Does not depend on: particular kinds, the network, the store. A controller is data ([`def::ControllerDef`]) and a
-//! pure function from a read-only [`view::View`] to a [`plan::Plan`]. This crate watches the resources, queues the
-//! keys, calls the function and executes the plan.
+//! This crate does not depend on particular kinds, the network or the store. A controller consists of data
+//! ([`def::ControllerDef`]) and a pure function from a read-only [`view::View`] to a [`plan::Plan`]. This crate watches
+//! the resources, queues the keys, calls the function and executes the plan.
 //!
-//! Entry points: [`runtime::Runtime`] runs controllers; [`def::role`] derives the RBAC rules from a definition;
-//! [`lease::acquire`]; [`events::EventRecorder`].
+//! Entry points: [`runtime::Runtime`] runs controllers, [`def::role`] derives the RBAC rules from a definition,
+//! [`lease::acquire`] takes the leader's Lease, and [`events::EventRecorder`] writes events.
 //!
-//! Invariants: a key of a controller is never processed twice at the same time; a key is only planned again after every
-//! informer of the controller shows the writes of its last plan, so an outdated view never causes duplicates; only
-//! [`executor`] writes; nothing is polled; work that fails, or that replaces failed objects, slows down automatically
-//! ([`queue`], `rate_limit`), regardless of the plans.
+//! Invariants:
+//! - A controller never processes the same key twice at the same time.
+//! - A key is planned again only after the informers show its last plan's writes, so stale views cause no duplicates.
+//! - Only [`executor`] writes, and nothing is polled.
+//! - Work that fails, or replaces failed objects, is slowed down regardless of the plans ([`queue`], `rate_limit`).
 
 pub mod def;
 mod event_correlator;
@@ -34,7 +35,7 @@ pub enum Error {
     /// A value cannot be converted to JSON.
     #[error("cannot encode")]
     Encode(#[source] serde_json::Error),
-    /// The object's spec cannot be fulfilled. A change of the object triggers a new plan.
+    /// The object's spec cannot be fulfilled. The key is planned again when the object changes.
     #[error("{0}")]
     Invalid(String),
 }

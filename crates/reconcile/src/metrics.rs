@@ -1,4 +1,5 @@
-//! Metrics of controllers, under the names of Kubernetes' client libraries, which dashboards and alerts use.
+//! Controller metrics. They have the same names as in Kubernetes' client libraries, so existing dashboards and alerts
+//! work.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -35,7 +36,7 @@ pub struct QueueMetrics {
     waits: Histogram,
 }
 
-/// Bounds in seconds, from one microsecond to ten seconds.
+/// Returns a histogram with buckets from one microsecond to ten seconds.
 fn wait_histogram() -> Histogram {
     Histogram::new(exponential_buckets(1e-6, 10.0, 8))
 }
@@ -53,8 +54,8 @@ impl ControllerMetrics {
         let help = "Panics while an object was reconciled.";
         registry.register("controller_runtime_reconcile_panics", help, self.panics.clone());
         registry.register("workqueue_adds", "Keys that were added to a queue.", self.adds.clone());
-        registry.register("workqueue_depth", "Keys that wait in a queue.", self.depth.clone());
-        let help = "Time for which a key has waited in a queue.";
+        registry.register("workqueue_depth", "Number of keys waiting in a queue.", self.depth.clone());
+        let help = "How long a key waited in a queue before it was processed.";
         registry.register("workqueue_queue_duration_seconds", help, self.waits.clone());
     }
 
@@ -95,7 +96,7 @@ impl QueueMetrics {
         self.waits.observe(waited.as_secs_f64());
     }
 
-    /// Removes the keys that are left in a queue that ends.
+    /// Subtracts the remaining keys from the depth when a queue is dropped.
     pub(crate) fn end(&self, remaining: usize) {
         self.depth.dec_by(i64::try_from(remaining).unwrap_or_default());
     }

@@ -1,4 +1,4 @@
-//! A plan: the steps to execute, and the time of the next check.
+//! A plan: the steps to execute for a key, and when to plan it again.
 
 use crate::Error;
 use crate::view::whole_seconds;
@@ -121,18 +121,18 @@ pub enum Action {
 /// A condition that must hold on the server, not only in the view, before the plan continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Precondition {
-    /// No object with this name and uid exists. With an empty uid: no object with this name.
+    /// No object with this name and UID exists. If the UID is empty, no object with this name exists.
     Absent {
         /// The object.
         object: ObjectRef,
-        /// Its uid, or empty.
+        /// The object's UID, or empty.
         uid: SmolStr,
     },
-    /// The object with this uid exists and is not being deleted.
+    /// The object with this UID exists and is not being deleted.
     Alive {
         /// The object.
         object: ObjectRef,
-        /// Its uid.
+        /// The object's UID.
         uid: SmolStr,
     },
     /// These collections are empty in this namespace.
@@ -142,19 +142,19 @@ pub enum Precondition {
         /// The namespace.
         namespace: SmolStr,
     },
-    /// No object of this collection was created or changed after the revision, which is that of the view.
+    /// No object of this collection was created or changed after the view's revision.
     Unchanged {
         /// The collection.
         resource: Resource,
         /// The namespace.
         namespace: SmolStr,
-        /// The revision.
+        /// The revision of the view.
         revision: u64,
     },
 }
 
 /// A step of a plan. If a step fails, the plan ends, and the key is retried after a backoff.
-#[expect(clippy::large_enum_variant, reason = "plans are short and short-lived, so boxes have no benefit")]
+#[expect(clippy::large_enum_variant, reason = "plans are short and short-lived, so boxing has no benefit")]
 #[derive(Debug, Clone, PartialEq)]
 pub enum PlanStep {
     /// A single action.
@@ -162,8 +162,8 @@ pub enum PlanStep {
     /// Independent actions, which run concurrently in rounds of 1, 2, 4, ... actions, so that an error that affects all
     /// of them occurs only once.
     Batch(Vec<Action>),
-    /// Groups of actions that each replace a failed object. The actions of a group run in order. `limit` determines how
-    /// many groups run now; the key is planned again for the others.
+    /// Groups of actions that each replace a failed object. The actions of a group run in order. The runtime's rate
+    /// limit determines how many groups run now; the key is planned again for the rest.
     Replace(Spacing, Vec<Vec<Action>>),
     /// Continue only if this condition holds. Otherwise the plan ends, and the key is retried soon.
     Require(Precondition),
@@ -172,16 +172,17 @@ pub enum PlanStep {
 /// Determines how repeated replacements of failed objects are delayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spacing {
-    /// The runtime delays them: each plan of the key with a replacement doubles the delay of the next one.
+    /// The runtime delays them: each plan for the key that contains a replacement doubles the delay before the next
+    /// one.
     ByKey,
-    /// The plan delays them itself, because it knows when each of the failed objects was created.
+    /// The plan function delays them itself, based on when each of the failed objects was created.
     InPlan,
 }
 
 /// The changes for one key. An empty plan means that nothing has to change.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
-    /// Steps, in their order.
+    /// The steps, in execution order.
     pub steps: Vec<PlanStep>,
     /// Plan the key again after this time, even if nothing changes.
     pub requeue: Option<Duration>,
@@ -220,7 +221,7 @@ impl Plan {
     pub fn requeue_after(&mut self, delay: Duration) {
         self.requeue = Some(self.requeue.map_or(delay, |d| d.min(delay)));
     }
-    /// Plans the key again at the time `time`.
+    /// Plans the key again at `time`.
     pub fn requeue_at(&mut self, time: jiff::Timestamp, now: jiff::Timestamp) {
         let remaining = time.duration_since(now);
         self.requeue_after(Duration::try_from(remaining).unwrap_or(Duration::ZERO).max(Duration::from_millis(10)));
@@ -311,7 +312,7 @@ pub fn patch_status<K: k8s_openapi::Resource>(object: &Object, status: Value) ->
     }
 }
 
-/// Returns an action that deletes exactly this object, by its uid.
+/// Returns an action that deletes exactly this object, by its UID.
 pub fn delete(resource: &Resource, object: &Object, events: Option<OutcomeEvents>) -> Action {
     let options = DeleteOptions { uid: Some(object.metadata.uid.to_string()), ..DeleteOptions::default() };
     Action::Delete { to: ObjectRef::to(resource, object), options, events }
@@ -345,7 +346,7 @@ pub fn controller_reference<K: k8s_openapi::Resource>(
     }
 }
 
-/// Returns `now` plus a duration in whole seconds, the precision of stored times.
+/// Returns `now`, truncated to whole seconds (the precision of stored times), plus `delay`.
 pub fn later(now: jiff::Timestamp, delay: Duration) -> jiff::Timestamp {
     let delay = jiff::SignedDuration::try_from(delay).unwrap_or(jiff::SignedDuration::MAX);
     whole_seconds(now).saturating_add(delay).unwrap_or(jiff::Timestamp::MAX)

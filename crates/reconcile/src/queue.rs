@@ -1,9 +1,9 @@
-//! The work queue. Each key is queued at most once and processed by at most one worker; delays and backoff.
+//! The work queue, with delays and backoff. Each key is queued at most once and processed by at most one worker.
 //!
-//! The queue prevents busy loops of a controller, regardless of its plans:
+//! The queue keeps a controller from busy-looping, regardless of its plans:
 //!
 //! - A key that failed has a backoff, which doubles with each failure. The writes of its own last plan do not shorten
-//!   the backoff. A change by another client does: the next attempt follows within `URGENT_RETRY`, or a fraction of a
+//!   the backoff. A change by another client does: the key is retried within `URGENT_RETRY`, or a fraction of a
 //!   long backoff.
 //! - Failed keys need a token from a bucket that the whole queue shares. A key that finally succeeds returns its
 //!   tokens, so after an outage, all keys recover quickly.
@@ -19,27 +19,27 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// First backoff after a failure; doubles.
+/// Backoff after the first failure. It doubles with each further failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// Maximum backoff after failures.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// Maximum backoff of a failed key after a change by another client, unless [`URGENT_RETRY_DIVISOR`] of its backoff is
-/// longer.
+/// Maximum backoff of a failed key after a change by another client, unless its backoff divided by
+/// [`URGENT_RETRY_DIVISOR`] is longer.
 const URGENT_RETRY: Duration = Duration::from_secs(1);
-/// Prevents keys that have failed for a long time from being retried after every related change.
+/// Prevents keys that have been failing for a long time from being retried after every related change.
 const URGENT_RETRY_DIVISOR: u32 = 16;
 /// Backoff after planning with an outdated view. The informer is usually only milliseconds behind.
 const STALE_BACKOFF: Duration = Duration::from_millis(20);
-/// Number of consecutive outdated views after which the backoff doubles.
+/// Number of consecutive outdated views after which the backoff grows beyond `STALE_BACKOFF`.
 const STALE_TRIES: u32 = 10;
-/// Maximum number of consecutive plans with writes that were only triggered by the key's own writes. Creating 50,000
-/// pods takes 100.
+/// Maximum number of consecutive plans that write and were triggered only by the key's own writes. Creating 50,000 pods
+/// takes 100 such plans.
 const MAX_SELF_TRIGGERED: u32 = 100;
-/// Number of remembered revisions of a key's own writes, in addition to those of its last plan.
+/// Number of revisions of a key's own writes that are kept, in addition to the revisions of its last plan.
 const MAX_OWN_REVISIONS: usize = 1024;
-/// Number of failures of all keys without a delay.
+/// Size of the shared token bucket: the number of failures, across all keys, before retries are rate-limited.
 const BURST: u32 = 100;
-/// Time until one more key may be retried, as in Kubernetes' controllers.
+/// Interval after which one more key may be retried, as in Kubernetes' controllers.
 const REFILL: Duration = Duration::from_millis(100);
 
 /// The result of processing a key, with the revisions of its writes.
@@ -60,11 +60,11 @@ pub enum WorkResult {
 enum Cause {
     /// A change at this revision, or 0 if the revision is unknown.
     Change(u64),
-    /// A requested time has come.
+    /// A requested delay has expired.
     Timer,
 }
 
-/// A queue of keys, which should be cheap to clone.
+/// A queue of keys. Keys should be cheap to clone.
 pub struct WorkQueue<K> {
     state: Mutex<State<K>>,
     changed: Notify,
@@ -91,21 +91,21 @@ impl<K> Drop for State<K> {
     }
 }
 
-/// The history of a key, which is kept until there is nothing left to write for it.
+/// The recent writes and failures of a key. It is kept until a plan has nothing left to write.
 #[derive(Debug)]
 struct KeyHistory {
     /// Sorted revisions of the writes of the last plans. The event for a write may arrive during the next plan.
     revisions: Vec<u64>,
     finished_at: Instant,
-    /// Backoff since `finished_at`. Zero if the key has not failed.
+    /// The backoff, counted from `finished_at`. Zero if the key has not failed.
     wait: Duration,
     failures: u32,
-    /// Number of tokens taken by its failures.
+    /// Number of tokens that the key's failures have taken.
     tokens: u32,
     /// Number of consecutive plans that only the key's own writes triggered.
     self_triggered: u32,
     /// True if another client has changed something relevant to a failed key. The key is retried before other failed
-    /// ones.
+    /// keys.
     urgent: bool,
 }
 
@@ -189,16 +189,17 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
             }
         }
     }
-    /// Ends the processing of a key. After a success, the key is queued again after `requeue_after`.
+    /// Marks the processing of a key as finished. After a success, the key is queued again after `requeue_after`, if
+    /// set.
     pub fn finish(&self, key: &K, result: WorkResult, requeue_after: Option<Duration>) {
         self.state.lock().finish(key, result, requeue_after, Instant::now());
         self.changed.notify_one();
     }
-    /// Returns the number of keys that wait for a worker, without delayed ones.
+    /// Returns the number of keys that are waiting for a worker, excluding delayed keys.
     pub fn len(&self) -> usize {
         self.state.lock().queued.len()
     }
-    /// Returns true if no key waits for a worker.
+    /// Returns true if no key is waiting for a worker.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

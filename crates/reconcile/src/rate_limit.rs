@@ -20,7 +20,7 @@ pub(crate) fn backoff(failures: u32, initial: Duration, max: Duration) -> Durati
 #[derive(Debug, Clone)]
 pub(crate) struct TokenBucket {
     size: u32,
-    /// Time until one token is added.
+    /// Interval at which tokens are added.
     refill: Duration,
     full_at: Instant,
 }
@@ -36,12 +36,12 @@ impl TokenBucket {
         let missing = missing.as_nanos().div_ceil(self.refill.as_nanos().max(1));
         self.size.saturating_sub(u32::try_from(missing).unwrap_or(u32::MAX))
     }
-    /// Returns the time at which a token is available, or `now`.
+    /// Returns the earliest time, from `now` on, at which a token is available.
     pub(crate) fn next_token(&self, now: Instant) -> Instant {
         let refill_all_but_one = self.refill.saturating_mul(self.size.saturating_sub(1));
         self.full_at.checked_sub(refill_all_but_one).unwrap_or(now).max(now)
     }
-    /// Takes tokens, at most the available ones.
+    /// Takes `tokens` tokens, or as many as are available.
     pub(crate) fn take(&mut self, tokens: u32, now: Instant) {
         let full_at_if_empty = now + self.refill.saturating_mul(self.size);
         self.full_at =
@@ -53,21 +53,22 @@ impl TokenBucket {
     }
 }
 
-/// Delay between the first and the second replacement for a key; doubles. The first one has no delay.
+/// Delay between the first and the second replacement for a key. It doubles with each further replacement; the first
+/// replacement is not delayed.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum delay between replacements for a key.
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Maximum number of concurrent replacements for one key.
 const MAX_PER_KEY: u32 = 25;
-/// Number of replacements for all keys of a controller without a delay.
+/// Number of replacements that a controller can make in a burst, across all keys.
 const BURST: u32 = 100;
-/// Time until a controller may make one more replacement.
+/// Interval after which a controller may make one more replacement.
 const REFILL: Duration = Duration::from_millis(100);
 
 /// Limits the replacements that a controller makes.
 ///
-/// A pod that its node rejects fails within milliseconds, and its controller creates the next one. No failed write
-/// would slow down this loop.
+/// A pod that its node rejects fails within milliseconds, and its controller creates the next one. Every write in this
+/// loop succeeds, so the queue's backoff would not slow it down.
 pub(crate) struct ReplacementLimiter(Mutex<LimiterState>);
 
 struct LimiterState {
@@ -99,8 +100,8 @@ impl Default for ReplacementLimiter {
 }
 
 impl ReplacementLimiter {
-    /// Removes the replacements that must wait from a plan, and schedules another plan for them. Returns true if there
-    /// were any.
+    /// Removes from a plan the replacements that must wait, and requeues the key for them. Returns true if any were
+    /// removed.
     pub(crate) fn limit(&self, key: &Key, plan: &mut Plan) -> bool {
         if !plan.steps.iter().any(|step| matches!(step, PlanStep::Replace(..))) {
             return false;

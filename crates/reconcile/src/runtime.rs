@@ -29,16 +29,16 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// Maximum number of changed namespaces that a busy controller can have pending. If it misses some, it retries all
-/// failed keys.
+/// Maximum number of namespace notifications that can be pending for a busy controller. If it misses some, it retries
+/// all failed keys.
 const MAX_PENDING_NAMESPACES: usize = 256;
 
 /// Creates the transport of a component, authenticated as the service account `kube-system/NAME` or, for the shared
 /// informers, as the controller manager itself.
 pub type TransportFactory = Arc<dyn Fn(&str) -> Arc<dyn Transport> + Send + Sync>;
 
-/// Notifies controllers of namespaces in which requests may be allowed that were rejected before. Controllers do not
-/// watch ResourceQuotas: without this, a ReplicaSet would wait until the end of its backoff after its quota was raised.
+/// Notifies controllers of namespaces in which previously rejected requests may now be allowed. Controllers do not
+/// watch ResourceQuotas, so without this, a ReplicaSet would wait out its whole backoff after its quota was raised.
 #[derive(Clone)]
 pub struct PermissionChanges(broadcast::Sender<SmolStr>);
 
@@ -49,8 +49,8 @@ impl Default for PermissionChanges {
 }
 
 impl PermissionChanges {
-    /// Watches the resources that determine whether requests are allowed. The namespaces of a watch's keys are the
-    /// changed ones.
+    /// Watches the resources that determine whether requests are allowed, and notifies controllers of the namespace of
+    /// each key that a watch returns.
     pub async fn watch(self, informers: SharedInformerFactory, watches: Vec<Watch>) {
         let follow = |watch: Watch| {
             let (informer, sender) = (informers.all(&watch.resource), self.0.clone());
@@ -77,13 +77,13 @@ pub struct Runtime {
     pub transports: TransportFactory,
     /// Wall clock and monotonic clock.
     pub clock: Arc<dyn Clock>,
-    /// Generator of names.
+    /// Generates name suffixes.
     pub ids: Arc<dyn IdGenerator>,
-    /// Clock for observations, shared with the extracts of the informers.
+    /// The clock for measuring the time since an observation. The informers' extract functions use the same clock.
     pub steady: SteadyClock,
     /// Raft term of the leader, which fences every write.
     pub term: u64,
-    /// Notifies of namespaces in which rejected requests may now be allowed.
+    /// Reports namespaces in which previously rejected requests may now be allowed.
     pub permissions: PermissionChanges,
     /// Metrics of the controllers.
     pub metrics: ControllerMetrics,
@@ -123,7 +123,8 @@ impl Runtime {
         });
         let mut tasks = JoinSet::new();
         for (watch, informer) in controller.def.watches.iter().zip(controller.informers.iter()) {
-            // After the controller has ended, the informer keeps the handler until the next change or handler.
+            // The reference is weak because the informer keeps the handler after the controller has stopped, until the
+            // next change arrives or another handler is added.
             let (controller, keys) = (Arc::downgrade(&controller), Arc::clone(&watch.keys));
             informer.handle(Box::new(move |delta| {
                 let Some(controller) = controller.upgrade() else { return false };
@@ -159,7 +160,7 @@ struct Controller {
 }
 
 impl Controller {
-    /// Adds the keys to the queue that a change affects.
+    /// Queues the keys that a change affects.
     fn add_keys(&self, keys: &KeyFn, delta: &Delta) {
         // The revision of a deletion is unknown.
         let revision = delta.new.as_ref().map_or(0, |item| item.object.revision);
@@ -198,7 +199,12 @@ impl Controller {
     fn report_panic(&self, object: &str, panic: &(dyn Any + Send)) {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        tracing::error!(controller = self.def.name, object, panic = text.unwrap_or_default(), "reconciling panicked");
+        tracing::error!(
+            controller = self.def.name,
+            object,
+            panic = text.unwrap_or_default(),
+            "panic during reconciliation"
+        );
         self.metrics.add_panic(self.def.name);
     }
 
@@ -246,13 +252,13 @@ impl Controller {
                 self.clear_failure(key, postponed);
                 WorkResult::Written(revisions)
             }
-            Some(PlanFailure::Stale(why)) => {
-                tracing::debug!(%key, why, "the view was outdated; retrying");
+            Some(PlanFailure::Stale(reason)) => {
+                tracing::debug!(%key, reason, "the view was outdated; retrying");
                 WorkResult::Stale(revisions)
             }
             Some(PlanFailure::Refused(status)) => {
                 if lacks_permission(&status) {
-                    tracing::warn!(%key, error = %status, "the controller has no permission");
+                    tracing::warn!(%key, error = %status, "the controller is not authorized to make a request");
                 } else {
                     tracing::debug!(%key, error = %status, "cannot execute the plan");
                 }
@@ -263,8 +269,8 @@ impl Controller {
     }
 }
 
-/// Returns true if the authorizer has refused a request. Admission plugins refuse requests with the same reason, for
-/// example if a quota is exhausted, a service account is missing or the namespace is being deleted.
+/// Returns true if the authorizer denied a request. Admission plugins also reject requests as Forbidden, for example if
+/// a quota is exhausted, a service account is missing or the namespace is being deleted.
 fn lacks_permission(status: &Status) -> bool {
     status.reason == Reason::Forbidden && status.message.contains("is forbidden: User \"")
 }

@@ -5,8 +5,8 @@ use kybern_api::environment::Clock;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Measures the time since an observation, unaffected by changes of the wall clock, which must not make all nodes
-/// appear dead at once.
+/// A clock for measuring the time since an observation. It is unaffected by changes of the wall clock, which could
+/// otherwise make all nodes appear dead at the same time.
 #[derive(Clone)]
 pub struct SteadyClock {
     clock: Arc<dyn Clock>,

@@ -9,7 +9,7 @@ use kybern_client::transport::Resource;
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-/// Read-only snapshots of several resources. The snapshot of a resource is taken at its first access.
+/// Read-only snapshots of several resources. The snapshot of a resource is taken when it is first accessed.
 pub struct View {
     sources: Arc<[Source]>,
     snapshots: Box<[OnceCell<Store>]>,
@@ -94,7 +94,7 @@ pub struct PlanContext<'a> {
 }
 
 impl PlanContext<'_> {
-    /// Returns the wall-clock time in whole seconds, as timestamps in objects have it.
+    /// Returns the wall-clock time in whole seconds, the precision of timestamps in objects.
     pub fn time(&self) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::Time {
         k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(whole_seconds(self.now))
     }

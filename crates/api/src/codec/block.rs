@@ -22,8 +22,8 @@ impl Block {
         self.matches(byte, |lanes| lanes)
     }
 
-    /// Returns the positions of a brace and of the corresponding bracket: `{` and `[`, or `}` and `]`. The bracket is
-    /// the brace without the bit 0x20.
+    /// Returns the positions of a brace and of the corresponding bracket: `{` and `[`, or `}` and `]`. The two differ
+    /// only in bit 0x20.
     pub(super) fn positions_of_brace_or_bracket(&self, brace: u8) -> u64 {
         self.matches(brace, |lanes| lanes | u8x16::splat(0x20))
     }
@@ -34,7 +34,7 @@ impl Block {
     }
 }
 
-/// Calls `search` with each block in order, until it finds something. Returns the first position that it finds.
+/// Calls `search` on each block in order until it returns a non-zero mask. Returns the position of the first match.
 pub(super) fn find(text: &[u8], mut search: impl FnMut(&Block) -> u64) -> Option<usize> {
     let (blocks, rest) = text.as_chunks::<SIZE>();
     let mut at = 0;

@@ -35,8 +35,8 @@ pub(super) fn seconds(text: &str) -> Option<Cow<'_, str>> {
     time::parse(text).map(|t| Cow::Owned(time::rfc3339(t)))
 }
 
-/// Returns a time in microseconds, UTC; None for an invalid time, or one without exactly six fraction digits,
-/// which Kubernetes refuses.
+/// Returns a time in microseconds, UTC. Returns None if the time is invalid or does not have exactly six fractional
+/// digits, which Kubernetes requires.
 pub(super) fn micros(text: &str) -> Option<Cow<'_, str>> {
     let (date, zone) = text.split_at_checked(MICROS.len())?;
     if !has_shape(date, MICROS) || zone.starts_with(|c: char| c.is_ascii_digit()) {
@@ -63,10 +63,10 @@ pub(super) fn base64(text: &str) -> Option<Cow<'_, str>> {
     engine.decode(text).is_ok().then_some(Cow::Borrowed(text))
 }
 
-/// Returns the offset at which Go's decoder rejects an invalid base64 text; Kubernetes' messages contain it.
+/// Returns the offset at which Go's decoder rejects invalid base64. Kubernetes' error messages include this offset.
 pub(super) fn base64_fault(text: &str) -> usize {
     let mut bytes = text.bytes().enumerate().filter(|(_, b)| !matches!(b, b'\n' | b'\r'));
-    // Number of letters read of a group of four.
+    // Number of characters read in the current group of four.
     let mut letters = 0;
     while let Some((at, byte)) = bytes.next() {
         match byte {

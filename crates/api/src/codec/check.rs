@@ -9,7 +9,7 @@ use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
 use std::fmt;
 
-/// Reads a tree that was derived from `old`, which has passed this check: equal parts are not checked again.
+/// Decodes a tree that was derived from `old`. Since `old` has already been checked, unchanged parts are skipped.
 pub(super) fn read_changed(
     node: &SchemaNode,
     old: &Value,
@@ -42,7 +42,7 @@ pub(super) fn read_changed(
     Ok(Value::Object(map))
 }
 
-/// Reads the value of `node`.
+/// Deserialises a value and checks it against the schema `node`.
 pub(super) struct Seed<'a> {
     pub(super) node: &'a SchemaNode,
     pub(super) findings: &'a mut Findings,
@@ -141,7 +141,7 @@ impl Seed<'_> {
         Ok(Value::Object(map))
     }
 
-    /// Reads an object with free keys.
+    /// Reads a map, whose keys are arbitrary.
     fn free_map<'de, A: MapAccess<'de>>(self, node: &SchemaNode, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
@@ -233,7 +233,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 }
 
-/// The fields of an object that have occurred already. Kubernetes' largest object has fewer than 64 fields.
+/// Bit set of the fields seen so far in an object. Kubernetes' largest object has fewer than 64 fields.
 #[derive(Default)]
 struct SeenFields(u64);
 
@@ -284,7 +284,7 @@ impl Definition {
     }
 }
 
-/// The only list that gets a default when it is absent and is refused when it is empty.
+/// The only list that is defaulted when absent but rejected when empty.
 const REJECTED_IF_EMPTY: (&str, &str) = ("HPAScalingRules", "policies");
 
 fn is_empty_collection(node: &SchemaNode, value: &Value) -> bool {
@@ -295,7 +295,7 @@ fn is_empty_collection(node: &SchemaNode, value: &Value) -> bool {
     }
 }
 
-/// Returns the value that a null item of a list or map stands for.
+/// Returns the zero value that replaces a null item of a list or map.
 fn zero(node: &SchemaNode) -> Value {
     match &node.ty {
         Type::String | Type::Bytes => Value::String(String::new()),

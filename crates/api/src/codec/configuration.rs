@@ -15,18 +15,18 @@ use serde::de::DeserializeSeed;
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-/// Checks the configuration of a server-side apply against the served version. It is YAML or JSON, and
-/// must contain its kind and version.
+/// Checks the configuration of a server-side apply against the served version. The configuration is YAML or JSON, and
+/// must contain `kind` and `apiVersion`.
 ///
-/// The tree contains everything that the client owns: values are canonical, and only nulls are removed, not empty
-/// lists, empty maps, zeros and false. It is neither converted nor defaulted, so the merged object must go through
-/// [`super::decode_tree`], which omits the values that Kubernetes does not store.
+/// The tree contains everything that the client owns. Values are made canonical and nulls are removed, but empty lists,
+/// empty maps, zeros and false are kept. The tree is neither converted nor defaulted, so the merged object must go
+/// through [`super::decode_tree`], which omits the values that Kubernetes does not store.
 ///
 /// # Errors
 /// - 400 for a configuration that cannot be parsed, is of another kind, or has managedFields.
-/// - 500 with Kubernetes' text, whatever `validation` says, for fields that the schema does not know, for values of
-///   another type, and for two items of a list with equal keys (or one without a key): apply could not tell whose
-///   they are.
+/// - 500 with Kubernetes' text, regardless of `validation`, for fields that are not in the schema, for values of the
+///   wrong type, and for list items with duplicate or missing keys, because apply could not track the ownership
+///   of such fields.
 /// - 400 for duplicate fields when `validation` is strict; otherwise they are warnings.
 pub fn decode_config(
     bytes: &[u8],
@@ -54,7 +54,7 @@ pub fn decode_config(
     let mut decoded =
         finish(tree, duplicates, expected, validation.lenient(), |message| cannot_be_handled(expected, &message))?;
     if !decoded.has_type_meta {
-        return Err(Status::bad_request("error decoding YAML: the configuration has to say its kind and apiVersion"));
+        return Err(Status::bad_request("error decoding YAML: the configuration must specify kind and apiVersion"));
     }
     if decoded.tree.pointer("/metadata/managedFields").is_some() {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
@@ -76,7 +76,7 @@ pub fn decode_config(
 /// Checks a configuration that an admission policy has created. `definition` is the name of its kind's schema.
 ///
 /// # Errors
-/// With Kubernetes' text, for values of another type, unknown fields, and items of a list with equal keys.
+/// Returns Kubernetes' message for values of the wrong type, unknown fields, and list items with duplicate keys.
 pub fn check_config(config: Value, definition: &str, custom: Option<&dyn CustomVersion>) -> Result<Value, String> {
     let node = schema_node(definition, custom).map_err(|status| status.message)?;
     let mut findings = Findings { applied: true, ..Findings::default() };
@@ -87,7 +87,7 @@ pub fn check_config(config: Value, definition: &str, custom: Option<&dyn CustomV
     if problems.is_empty() { Ok(config) } else { Err(describe(&problems)) }
 }
 
-/// Returns the error for a configuration that could not be read, if that is due to its types.
+/// Returns the error for a configuration that could not be decoded, if the cause is a value of the wrong type.
 fn type_error(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVersion) -> Option<Status> {
     let tree = serde_json::from_slice(bytes).ok().or_else(|| yaml_tree(bytes)).filter(Value::is_object)?;
     let mut findings = Findings { applied: true, ..Findings::default() };
@@ -95,7 +95,7 @@ fn type_error(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVer
     (!findings.problems.is_empty()).then(|| typed_patch_error(&tree, def, served, &findings.problems))
 }
 
-/// Reads YAML without a schema. Returns None if it has aliases, since they can multiply.
+/// Parses YAML without a schema. Returns None if it has aliases, since they can expand exponentially.
 fn yaml_tree(bytes: &[u8]) -> Option<Value> {
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true, with_snippet: false,

@@ -16,13 +16,13 @@ use serde::de::DeserializeSeed;
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
-/// Maximum nesting depth of an object. Stored bytes are parsed with a limit of 128 levels, and field ownership
-/// repeats an object's levels a few levels deeper, so a deeper object could not be read again.
+/// Maximum nesting depth of an object. Stored bytes are parsed with a limit of 128 levels, and `managedFields` mirrors
+/// the object's structure a few levels further down, so a deeper object could not be read back.
 pub const MAX_DEPTH: usize = 100;
 
 /// Returns the nesting depth of a value: its levels of lists and objects.
 pub fn depth(value: &Value) -> usize {
-    // Does not recurse into scalars, which are most of a tree, because every body is measured.
+    // This runs on every body, so it avoids a recursive call for scalars, which make up most of a tree.
     let max_depth = |deepest: usize, inner: &Value| match inner {
         Value::Array(_) | Value::Object(_) => deepest.max(depth(inner)),
         _ => deepest,
@@ -50,7 +50,7 @@ pub enum BodyType {
 pub struct Decoded {
     /// The tree, without `kind` and `apiVersion`.
     pub tree: Value,
-    /// Texts for the Warning header.
+    /// Messages for the Warning header.
     pub warnings: Vec<String>,
     /// True if the body contains both its kind and its version.
     pub has_type_meta: bool,
@@ -91,7 +91,7 @@ pub fn decode_body(
 /// checked like any other body, but gets no defaults.
 ///
 /// # Errors
-/// As [`decode_body`].
+/// The same as for [`decode_body`].
 pub fn decode_definition(
     media: BodyType,
     bytes: &[u8],
@@ -122,7 +122,7 @@ fn decode_with_schema(
 /// Parses a body and checks it against the schema.
 ///
 /// # Errors
-/// 400 for a body that cannot be parsed, or that has a value of a wrong type.
+/// 400 for a body that cannot be parsed, or that has a value of the wrong type.
 pub(super) fn read_body(
     media: BodyType,
     bytes: &[u8],
@@ -145,8 +145,8 @@ pub(super) fn read_body(
     })
 }
 
-/// Checks and converts the result of a patch, and sets its defaults. `before` is the patched object, if the served
-/// version equals the stored one; its unchanged parts are not checked again.
+/// Checks and converts the result of a patch, and sets its defaults. `before` is the object before the patch, if the
+/// served version is the stored version; unchanged parts are not checked again.
 ///
 /// # Errors
 /// 422 on field `patch`.
@@ -180,7 +180,7 @@ pub fn decode_tree(
 /// in Go, and defaults that were introduced later are set.
 ///
 /// # Errors
-/// 500 if the bytes are not JSON, which is a defect of the store.
+/// 500 if the bytes are not JSON, which indicates a bug in the store.
 pub fn decode_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
     let mut tree = serde_json::from_slice(bytes).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
     normalize(def, &mut tree);
@@ -198,11 +198,11 @@ pub fn reset_status(def: &KindDef, tree: &mut Value) {
     }
 }
 
-/// Keeps the stored form of a pod template if that of `tree` only differs in zero values.
+/// Keeps the stored pod template if the template in `tree` differs from it only in zero values.
 ///
-/// Older releases stored zero values that are omitted today. During a rolling upgrade of the servers, controllers
-/// of the older release compare templates literally. They would treat a template in today's form as a new one and
-/// replace its pods.
+/// Older releases stored zero values that this release omits. During a rolling upgrade of the servers, controllers of
+/// the older release compare templates literally. They would treat a normalised template as changed and replace its
+/// pods.
 pub fn keep_stored_template(def: &KindDef, tree: &mut Value, stored: &[u8]) {
     let Some(pointer) = def.pod_template else { return };
     let path = pointer.trim_start_matches('/').replace('/', ".");
@@ -249,7 +249,7 @@ fn normalize(def: &KindDef, tree: &mut Value) {
     def.strategy.set_defaults(tree);
 }
 
-/// Returns the schema of the stored form, which may be that of another group.
+/// Returns the schema of the stored form, which may belong to a different API group.
 fn stored_node(def: &KindDef) -> Option<SchemaNode> {
     let owner = def.storage_resource.as_ref().and_then(|(group, plural)| kinds::find(group, plural));
     schema::node(&owner.unwrap_or(def).stored_version().schema)
@@ -262,7 +262,7 @@ fn read_json(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result
     Ok(tree)
 }
 
-/// Parses YAML. Duplicate keys are reported like those of JSON, and the last one counts.
+/// Parses YAML. Duplicate keys are reported as in JSON, and the last value wins.
 fn read_yaml(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result<Value, String> {
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true, with_snippet: false
@@ -276,7 +276,7 @@ fn read_yaml(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result
     })
 }
 
-/// Parses protobuf. Values are checked and made canonical like those of JSON; unknown and duplicate fields are not
+/// Parses protobuf. Values are checked and made canonical as in JSON; unknown and duplicate fields are not
 /// reported. A message of another kind is not parsed, because its fields have other meanings.
 fn read_protobuf(
     bytes: &[u8],
@@ -285,13 +285,13 @@ fn read_protobuf(
     findings: &mut Findings,
 ) -> Result<Value, String> {
     let envelope = protobuf::Envelope::open(bytes).map_err(|e| e.to_string())?;
-    let matches = |said: &str, wanted: &str| said.is_empty() || said == wanted;
+    let matches = |actual: &str, expected: &str| actual.is_empty() || actual == expected;
     let is_expected = matches(envelope.kind, expected.kind)
-        && expected.api_version.is_none_or(|wanted| matches(envelope.api_version, wanted));
+        && expected.api_version.is_none_or(|version| matches(envelope.api_version, version));
     let mut tree = Value::Object(Map::new());
     if let Some(definition) = node.definition().filter(|_| is_expected) {
-        let result = protobuf::object(envelope.message, definition).map_err(|e| e.to_string())?;
-        tree = Seed { node, findings }.deserialize(result).map_err(|e| e.to_string())?;
+        let object = protobuf::object(envelope.message, definition).map_err(|e| e.to_string())?;
+        tree = Seed { node, findings }.deserialize(object).map_err(|e| e.to_string())?;
     }
     tree["kind"] = envelope.kind.into();
     tree["apiVersion"] = envelope.api_version.into();
@@ -310,7 +310,7 @@ pub(super) fn finish(
         return Err(reject(format!("it has more than {MAX_DEPTH} levels")));
     }
     let Some(object) = tree.as_object_mut() else {
-        return Err(cannot_be_handled(expected, "it is no object"));
+        return Err(cannot_be_handled(expected, "it is not an object"));
     };
     let mut take = |key: &str| object.remove(key).and_then(|v| v.as_str().map(str::to_owned)).unwrap_or_default();
     let (kind, api_version) = (take("kind"), take("apiVersion"));

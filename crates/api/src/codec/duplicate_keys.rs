@@ -1,4 +1,4 @@
-//! Duplicate keys in the configuration of a server-side apply, which Kubernetes reports by their lines.
+//! Finds duplicate keys in the configuration of a server-side apply. Kubernetes reports them with line numbers.
 
 use super::findings::MAX_PROBLEMS;
 use serde::Deserialize;
@@ -18,7 +18,7 @@ pub(super) fn duplicate_keys(yaml: &[u8]) -> Vec<String> {
     found.unwrap_or_default()
 }
 
-/// The messages about a value and those below it.
+/// The messages for a value and its descendants.
 #[derive(Default)]
 struct Messages(Vec<String>);
 
@@ -79,7 +79,7 @@ impl<'de> Visitor<'de> for MessagesVisitor {
         while let Some((key, value)) = access.next_entry::<String, Spanned<Messages>>()? {
             all.extend(value.value.0);
             if seen.contains(&key) {
-                // The line is that of the value, as in Go.
+                // Reports the line of the value, as Go does.
                 all.extend([format!("line {}: key {key:?} already set in map", value.referenced.line())]);
             } else {
                 seen.insert(key);

@@ -70,11 +70,11 @@ fn write_key(out: &mut Vec<u8>, key: &str) {
     out.push(b':');
 }
 
-/// Returns the object in this version for clients: `kind` and `apiVersion`, followed by the stored bytes. Only
-/// a version that differs from the stored one is decoded and encoded again.
+/// Serialises the object for clients in the served version: `kind` and `apiVersion`, followed by the stored bytes. The
+/// object is only decoded and re-encoded if that version differs from the stored one.
 ///
 /// # Errors
-/// 500 when the stored bytes are not JSON, which is a defect of the store.
+/// 500 when the stored bytes are not JSON, which indicates a bug in the store.
 pub fn render(def: &KindDef, served: &ServedVersion, object: &Object) -> Result<Bytes, Status> {
     let converted;
     let body = if served.is_stored_form() {
@@ -88,7 +88,7 @@ pub fn render(def: &KindDef, served: &ServedVersion, object: &Object) -> Result<
     Ok(Bytes::from([served.prefix.as_bytes(), body.get(1..).unwrap_or_default()].concat()))
 }
 
-/// Converts a stored tree. The versions differ in which zero values are written.
+/// Converts a stored tree to the served version. Versions also differ in which zero values they write.
 fn convert_to(served: &ServedVersion, tree: &mut Value) {
     served.convert_from_stored(tree);
     if let Some(node) = schema::node(&served.schema) {

@@ -9,11 +9,11 @@ use crate::kind::KindDef;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-/// Groups whose kinds kube-apiserver stores as JSON although they have messages.
+/// Groups whose kinds kube-apiserver stores as JSON although they have protobuf messages.
 const JSON_GROUPS: [&str; 2] = ["apiextensions.k8s.io/", "apiregistration.k8s.io/"];
 
-/// Versions that kube-apiserver stores or stored, and the kinds that have the same fields there as in the version of
-/// this server.
+/// API versions that kube-apiserver stores or used to store, each with the kinds whose fields are the same as in the
+/// version that Kybern serves.
 const SAME_FIELDS: &[(&str, &[&str])] = &[
     ("admissionregistration.k8s.io/v1alpha1", &["MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"]),
     (
@@ -40,7 +40,7 @@ const SAME_FIELDS: &[(&str, &[&str])] = &[
 /// revision is left out, because kube-apiserver takes it from etcd.
 ///
 /// # Errors
-/// 500 when the object does not match its schema, which is a defect of the store.
+/// 500 when the object does not match its schema, which indicates a bug in the store.
 pub fn etcd_value(api_version: &str, kind: &str, stored: &[u8]) -> Result<Vec<u8>, Status> {
     let stored = without_revision(stored);
     if !JSON_GROUPS.iter().any(|group| api_version.starts_with(group))
@@ -68,7 +68,7 @@ fn without_revision(stored: &[u8]) -> Vec<u8> {
 /// Decodes the value of a built-in kind's object in etcd, JSON or protobuf, into the tree that this server stores.
 ///
 /// # Errors
-/// 400 when the value cannot be decoded, 415 when this server does not know its version.
+/// 400 when the value cannot be decoded, 415 when this server does not support its version.
 pub fn decode_etcd_value(def: &KindDef, value: &[u8]) -> Result<Value, Status> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -101,8 +101,8 @@ mod tests {
     use crate::kinds;
     use serde_json::json;
 
-    /// Returns values in etcd, each with the object in JSON: request bodies of kubectl, whose encoder is that of
-    /// kube-apiserver, and stored objects.
+    /// Returns etcd values, each with the same object as JSON. They come from stored objects and from request bodies of
+    /// kubectl, which uses the same encoder as kube-apiserver.
     fn golden() -> Vec<(Vec<u8>, &'static str, Value)> {
         let files = [include_str!("protobuf/sent.txt"), include_str!("protobuf/stored.txt")];
         let lines = files.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));

@@ -1,4 +1,4 @@
-//! The results of checking a body against its schema: unknown and duplicate fields, and values of a wrong type.
+//! The results of checking a body against its schema: unknown and duplicate fields, and values of the wrong type.
 
 use crate::schema::{Definition, Field};
 use serde_json::Value;
@@ -19,8 +19,8 @@ pub enum FieldValidation {
 }
 
 impl FieldValidation {
-    /// Returns the same handling, but with warnings instead of failures: for a step whose problems are reported
-    /// together with those of other steps.
+    /// Downgrades `Strict` to `Warn`. Used for a step whose problems are reported together with the problems of other
+    /// steps.
     pub fn lenient(self) -> Self {
         if self == Self::Strict { Self::Warn } else { self }
     }
@@ -43,7 +43,7 @@ enum ProblemKind {
 }
 
 impl Problem {
-    /// True for problems that server-side apply refuses whatever the `fieldValidation`.
+    /// True for problems that server-side apply rejects regardless of `fieldValidation`.
     pub(super) fn is_inapplicable(&self) -> bool {
         matches!(self.kind, ProblemKind::Inapplicable(_))
     }
@@ -59,14 +59,14 @@ impl fmt::Display for Problem {
     }
 }
 
-/// A value of the wrong type: it ends the pass.
+/// A value of the wrong type, which aborts decoding.
 #[derive(Debug, Default)]
 pub(super) struct Mismatch {
     /// The type or value found, such as `string` or `number 1.5`.
     pub(super) found: String,
     /// The Go type that the field has in Kubernetes, such as `int32` or `[]v1.Container`.
     pub(super) wanted: String,
-    /// The innermost object's type, `DeploymentSpec`.
+    /// The type of the innermost object, such as `DeploymentSpec`.
     pub(super) owner: String,
     /// Path of the field without list indexes.
     pub(super) path: String,
@@ -89,12 +89,12 @@ pub const MAX_PROBLEMS: usize = 100;
 /// Maximum length in bytes of a reported path. It exceeds every path whose keys have a valid length.
 const MAX_PATH: usize = 4096;
 
-/// Returns the reported part of a path.
+/// Truncates a path to `MAX_PATH` bytes.
 fn truncate_path(path: &str) -> &str {
     &path[..path.floor_char_boundary(MAX_PATH)]
 }
 
-/// Returns the messages of the problems, each once.
+/// Returns the messages of the problems, without duplicates.
 pub(super) fn texts(problems: &[Problem]) -> Vec<String> {
     let mut seen = HashSet::with_capacity(problems.len());
     problems.iter().filter(|problem| seen.insert(*problem)).map(ToString::to_string).collect()
@@ -130,8 +130,8 @@ impl Findings {
         !value.is_null() && (self.applied || !definition.omits_empty(field, value))
     }
 
-    /// Prepends a segment to the paths of the problems since `from`. Paths are built from the inside out and
-    /// only for problems, so a valid body has no cost.
+    /// Prepends a segment to the paths of the problems from index `from` onwards. Paths are built from the inside out
+    /// and only for problems, so a valid body costs nothing.
     pub(super) fn prefix(&mut self, from: usize, segment: &str, is_index: bool) {
         let segment = truncate_path(segment);
         for problem in &mut self.problems[from..] {
@@ -145,7 +145,8 @@ impl Findings {
 }
 
 impl Findings {
-    /// Adds the field's location to the problems since `from`, and to the error that ended the pass, if any.
+    /// Adds the field's location to the problems from index `from` onwards, and to the error that aborted decoding, if
+    /// any.
     pub(super) fn located<T, E>(
         &mut self,
         from: usize,

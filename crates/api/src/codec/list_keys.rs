@@ -5,8 +5,8 @@ use crate::schema::{ANY, ListType, SchemaNode};
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Returns the path element of an item in the notation of structured-merge-diff: `[name="c"]`, `[="x"]`. None
-/// for atomic lists, and for an item without any key.
+/// Returns the path element of an item in the notation of structured-merge-diff: `[name="c"]`, `[="x"]`. Returns None
+/// for atomic lists, and for an item that has none of the key fields.
 pub(super) fn element(list: &SchemaNode, item: &Value) -> Option<String> {
     let keys = match &list.rules().list_type {
         ListType::Atomic => return None,
@@ -23,7 +23,7 @@ pub(super) fn element(list: &SchemaNode, item: &Value) -> Option<String> {
     (!parts.is_empty()).then(|| format!("[{}]", parts.join(",")))
 }
 
-/// Records items that cannot be applied: duplicates by key, and items without any key.
+/// Records items that cannot be applied: those with duplicate keys, and those that have none of the key fields.
 pub(super) fn check(list: &SchemaNode, items: &[Value], findings: &mut Findings) {
     if list.rules().list_type == ListType::Atomic {
         return;

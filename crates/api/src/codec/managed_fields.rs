@@ -1,9 +1,9 @@
-//! Managed fields stay JSON while an object is written.
+//! Keeps `managedFields` as unparsed JSON while an object is being written.
 //!
-//! They are up to half of an object, and a write passes most of them on as they are. As a tree, each of their names
-//! would be allocated, copied, compared and released. So in the tree of an object that is being written,
-//! `metadata.managedFields` is one string: the list's JSON, which `encode` copies. Clients cannot send that, because
-//! the schema requires a list.
+//! Managed fields make up as much as half of an object, and a write leaves most of them unchanged. In a tree, each of
+//! their keys would be allocated, copied, compared and freed. So in the tree of an object that is being written,
+//! `metadata.managedFields` is a single string with the list's JSON, which `encode` copies verbatim. Clients cannot
+//! send such a string, because the schema requires a list.
 
 use super::decode::decode_stored;
 use super::text::split_managed_fields;
@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 const MANAGED_FIELDS: &str = "managedFields";
 
-/// Decodes stored bytes like [`decode_stored`], but leaves the managed fields as they are.
+/// Decodes stored bytes like [`decode_stored`], but leaves the managed fields unparsed.
 ///
 /// # Errors
 /// The same as for [`decode_stored`].
@@ -28,7 +28,7 @@ pub fn decode_for_update(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
     Ok(tree)
 }
 
-/// Converts the managed fields of a tree to a list, as clients see them.
+/// Parses the managed fields of a tree into a list, the form that clients see.
 pub fn expand_managed_fields(tree: &mut Value) {
     let Some(value) = metadata(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
     if let Some(list) = value.as_str().and_then(|json| serde_json::from_str(json).ok()) {
@@ -36,7 +36,7 @@ pub fn expand_managed_fields(tree: &mut Value) {
     }
 }
 
-/// Converts the managed fields of a tree back to JSON.
+/// Serialises the managed fields of a tree back to a JSON string.
 pub fn pack_managed_fields(tree: &mut Value) {
     let Some(value) = metadata(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
     if value.is_array() {
@@ -44,13 +44,13 @@ pub fn pack_managed_fields(tree: &mut Value) {
     }
 }
 
-/// Returns the JSON of the managed fields if this member of the metadata contains it.
+/// Returns the JSON text in `value` if the metadata field `name` holds the packed managed fields.
 pub(super) fn packed_list<'a>(name: &str, value: &'a Value) -> Option<&'a str> {
-    // Objects from etcd are not checked against the schema, so that any string may be in its place there.
+    // Objects from etcd are not checked against the schema, so the field may hold an arbitrary string.
     value.as_str().filter(|json| name == MANAGED_FIELDS && is_stored_list(json))
 }
 
-/// True for a list with entries: an empty one is not stored.
+/// True for a non-empty list. An empty list is never stored.
 fn is_stored_list(json: &str) -> bool {
     json.starts_with("[{")
 }

@@ -1,11 +1,10 @@
 //! Decodes bytes into JSON trees and encodes them again, according to a schema.
 //!
-//! A tree inside the server is a JSON object in the stored version without `kind` and `apiVersion`,
-//! pruned, type-checked, canonical and defaulted. [`decode_body`] makes one from a request body,
-//! [`decode_tree`] from a patched tree, [`decode_stored`] from stored bytes; [`encode`] turns it into
-//! the bytes that are stored, listed and watched. Defaults run here and nowhere else. [`decode_config`] reads the body
-//! of a server-side apply. Writes read the stored object with [`decode_for_update`], which leaves the managed fields as
-//! JSON.
+//! Inside the server, a tree is a JSON object in the stored version, without `kind` and `apiVersion`, that is pruned,
+//! type-checked, canonical and defaulted. [`decode_body`] builds one from a request body, [`decode_tree`] from a
+//! patched tree, and [`decode_stored`] from stored bytes; [`encode`] turns it into the bytes that are stored, listed
+//! and watched. Defaults are set here and nowhere else. [`decode_config`] decodes the body of a server-side apply.
+//! Writes decode the stored object with [`decode_for_update`], which leaves the managed fields unparsed.
 
 mod block;
 mod canonical;

@@ -30,8 +30,9 @@ pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
     }
 }
 
-/// Parses the metadata of one kind's stored bytes, as [`object_meta`] does of a tree. Every member does this for every
-/// change, so it builds no tree but for the selectable fields, and skips managedFields, which are half of an object.
+/// Parses metadata from the stored bytes of one kind, with the same result as [`object_meta`] gives for a tree. Every
+/// server does this for every change, so it builds a tree only for the selectable fields, and skips managedFields,
+/// which make up half of an object.
 #[derive(Debug)]
 pub struct ObjectMetaReader {
     def: Arc<KindDef>,
@@ -54,7 +55,7 @@ impl ObjectMetaReader {
     /// Parses the metadata of stored bytes.
     ///
     /// # Errors
-    /// 500 when the bytes are not JSON, which is a defect of the store.
+    /// 500 when the bytes are not JSON, which indicates a bug in the store.
     pub fn read(&self, bytes: &[u8]) -> Result<ObjectMeta, Status> {
         let result = JsonReader::new(bytes).and_then(|mut text| self.parse(&mut text));
         result.map_err(|e| Status::internal(format!("stored {}: {e}", self.def.kind)))
@@ -104,7 +105,7 @@ fn read_metadata(text: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
     Ok(meta)
 }
 
-/// Reads a string. Any other value counts as an empty one.
+/// Reads a string. Any other value counts as an empty string.
 fn read_text(text: &mut JsonReader<'_>) -> Result<SmolStr, ParseError> {
     if text.peek() == Some(b'"') { text.string().map(SmolStr::new) } else { text.raw().map(|_| SmolStr::default()) }
 }
@@ -123,7 +124,7 @@ fn read_labels(text: &mut JsonReader<'_>) -> Result<Vec<(SmolStr, SmolStr)>, Par
         labels.push((SmolStr::new(key), read_text(text)?));
     }
     labels.sort_by(|(a, _), (b, _)| a.cmp(b));
-    // They stay in memory as long as the object.
+    // The labels stay in memory for as long as the object does.
     labels.shrink_to_fit();
     Ok(labels)
 }

@@ -7,9 +7,9 @@ use serde_json::{Map, Value};
 /// A reusable selection of paths into an object.
 #[derive(Debug, Default)]
 pub(super) struct Paths {
-    /// True when the whole value is wanted.
+    /// True when the whole value is selected.
     whole: bool,
-    /// The wanted members, with their own selections.
+    /// The selected members, each with its nested selection.
     children: Vec<(Box<str>, Paths)>,
 }
 
@@ -37,7 +37,7 @@ impl Paths {
         self.value(&mut JsonReader::new(bytes)?)
     }
 
-    /// Returns the selection within a member, or None if nothing of it is wanted.
+    /// Returns the nested selection for a member, or None if no part of the member is selected.
     pub(super) fn within(&self, name: &str) -> Option<&Self> {
         self.children.iter().find(|(key, _)| **key == *name).map(|(_, paths)| paths)
     }
@@ -45,7 +45,7 @@ impl Paths {
     /// Reads the next value like [`Self::read`].
     pub(super) fn value(&self, text: &mut JsonReader<'_>) -> Result<Value, ParseError> {
         if self.whole || text.peek() != Some(b'{') {
-            return serde_json::from_str(text.raw()?).map_err(|_| text.error("another value"));
+            return serde_json::from_str(text.raw()?).map_err(|_| text.error("a valid value"));
         }
         let mut map = Map::new();
         text.object()?;

@@ -352,7 +352,7 @@ fn wrong_types_in_yaml_are_rejected_as_in_json() {
     let message = "failed to create typed patch object (ns/a; apps/v1, Kind=Deployment): errors:\n  \
                .spec.a: field not declared in schema\n  .spec.replicas: expected numeric (int or float), got string";
     assert_eq!(read("a: 1\n  replicas: '3'"), (500, message.to_owned()));
-    // Aliases are not expanded only for the text of an error.
+    // YAML with aliases gets the generic error, because aliases are not expanded just to build an error message.
     assert_eq!(read("selector: &s {}\n  template: *s\n  replicas: '3'").0, 400);
 }
 

@@ -1,8 +1,8 @@
 //! Reads JSON that this server has written, without building trees.
 //!
-//! Most of an object is skipped when a value is looked up or when the object is sent in another format:
-//! managedFields alone are half of it. A general parser examines each of these bytes; this one skips 64 at a
-//! time. It does not validate: external input has passed serde_json before. Invalid JSON is refused or misread,
+//! Most of an object is skipped when a value is looked up or when the object is sent in another format: managedFields
+//! alone make up half of it. A general parser examines every byte; this one skips 64 at a time. It does not validate,
+//! because external input has already been parsed by serde_json. Invalid JSON is either rejected or misread, but always
 //! in linear time.
 
 use super::block::{self, StringTracker};
@@ -11,11 +11,11 @@ use std::borrow::Cow;
 use std::str::FromStr;
 use thiserror::Error;
 
-/// The unread rest of a JSON text.
+/// A cursor over JSON text; it holds the part that has not been read yet.
 #[derive(Debug, Clone)]
 pub(crate) struct JsonReader<'a>(&'a str);
 
-/// The text contains something other than expected.
+/// The text does not contain the expected token.
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error("{expected} was expected {remaining} bytes before the end")]
 pub(crate) struct ParseError {
@@ -39,7 +39,7 @@ impl<'a> JsonReader<'a> {
         Self(json)
     }
 
-    /// Returns the error that `expected` does not come next.
+    /// Returns an error that states that `expected` was not found at the current position.
     pub(super) fn error(&self, expected: &'static str) -> ParseError {
         ParseError { expected, remaining: self.0.len() }
     }
@@ -50,7 +50,7 @@ impl<'a> JsonReader<'a> {
         if first.is_some_and(|b| b <= b' ') { self.skip_whitespace() } else { first }
     }
 
-    /// Skips white space. Text that this server has written has none.
+    /// Skips whitespace and returns the next byte. JSON that this server has written contains no whitespace.
     #[cold]
     fn skip_whitespace(&mut self) -> Option<u8> {
         self.0 = self.0.trim_ascii_start();
@@ -71,7 +71,7 @@ impl<'a> JsonReader<'a> {
         Ok(taken)
     }
 
-    /// Enters an object. [`Self::member`] follows.
+    /// Consumes the opening brace of an object. Call [`Self::member`] next.
     pub(super) fn object(&mut self) -> Result<(), ParseError> {
         self.take(b'{').then_some(()).ok_or_else(|| self.error("an object"))
     }
@@ -86,7 +86,7 @@ impl<'a> JsonReader<'a> {
         self.take(b':').then_some(Some(name)).ok_or_else(|| self.error("a colon"))
     }
 
-    /// Enters a list. [`Self::item`] follows.
+    /// Consumes the opening bracket of a list. Call [`Self::item`] next.
     pub(super) fn list(&mut self) -> Result<(), ParseError> {
         self.take(b'[').then_some(()).ok_or_else(|| self.error("a list"))
     }
@@ -110,7 +110,7 @@ impl<'a> JsonReader<'a> {
         if self.peek() != Some(b'"') {
             return Err(self.error(EXPECTED));
         }
-        let (length, is_plain) = string(self.0.as_bytes()).ok_or_else(|| self.error(EXPECTED))?;
+        let (length, is_plain) = string_length(self.0.as_bytes()).ok_or_else(|| self.error(EXPECTED))?;
         let quoted = self.split(Some(length), EXPECTED)?;
         if is_plain {
             return Ok(quoted.get(1..length - 1).unwrap_or_default().into());
@@ -126,7 +126,7 @@ impl<'a> JsonReader<'a> {
     /// Reads any value and returns its JSON.
     pub(super) fn raw(&mut self) -> Result<&'a str, ParseError> {
         let length = match self.peek() {
-            Some(b'"') => string(self.0.as_bytes()).map(|(length, _)| length),
+            Some(b'"') => string_length(self.0.as_bytes()).map(|(length, _)| length),
             Some(b'{' | b'[') => container_length(self.0.as_bytes()),
             _ => {
                 let is_delimiter = |b: &u8| matches!(b, b',' | b'}' | b']') || b.is_ascii_whitespace();
@@ -140,12 +140,12 @@ impl<'a> JsonReader<'a> {
 /// Returns the first value of a text that this server has written, and ignores the rest.
 ///
 /// # Errors
-/// 500 when there is none, which is a defect of the store.
+/// 500 when there is no value, which indicates a bug in the store.
 pub fn first_value(json: &[u8]) -> Result<&str, Status> {
     JsonReader::new(json).and_then(|mut text| text.raw()).map_err(|e| Status::internal(format!("a stored object: {e}")))
 }
 
-/// Returns the items of a list that this server has written, as JSON; none for any other value.
+/// Returns the JSON of each item of a list that this server has written. Yields nothing if `json` is not a list.
 pub fn items(json: &str) -> impl Iterator<Item = &str> {
     let mut text = JsonReader::from_raw(json);
     let is_list = text.list().is_ok();
@@ -155,15 +155,15 @@ pub fn items(json: &str) -> impl Iterator<Item = &str> {
 /// A member of an object.
 #[derive(Debug)]
 pub struct Member<'a> {
-    /// Its name.
+    /// The member's name.
     pub name: Cow<'a, str>,
-    /// Its value, as JSON.
+    /// The member's value, as JSON.
     pub value: &'a str,
     /// The whole member as JSON: name, colon and value.
     pub text: &'a str,
 }
 
-/// Returns the members of an object that this server has written; none for any other value.
+/// Returns the members of an object that this server has written. Yields nothing if `json` is not an object.
 pub fn members(json: &str) -> impl Iterator<Item = Member<'_>> {
     let mut text = JsonReader::from_raw(json);
     let is_object = text.object().is_ok();
@@ -178,7 +178,8 @@ fn next_member<'a>(text: &mut JsonReader<'a>) -> Option<Member<'a>> {
     Some(Member { name, value, text: member.strip_prefix(',').unwrap_or(member) })
 }
 
-/// Returns a stored object without its managed fields, and these as JSON. Returns `None` if it has none.
+/// Splits a stored object into the object without its managed fields and the JSON of those fields. Returns `None` if it
+/// has no managed fields.
 pub(super) fn split_managed_fields(json: &[u8]) -> Option<(Vec<u8>, &str)> {
     let mut text = JsonReader::new(json).ok()?;
     text.object().ok()?;
@@ -203,7 +204,7 @@ pub(crate) fn without_managed_fields(json: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the length of the string at the start of `text`, and whether it has no escapes.
-fn string(text: &[u8]) -> Option<(usize, bool)> {
+fn string_length(text: &[u8]) -> Option<(usize, bool)> {
     let (mut at, mut is_plain) = (1, true);
     loop {
         at += block::find(text.get(at..)?, |b| b.positions_of(b'"') | b.positions_of(b'\\'))?;

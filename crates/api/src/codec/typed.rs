@@ -1,5 +1,5 @@
-//! Checks the types of an applied configuration. Kubernetes converts it to a typed object before it decodes it, so
-//! errors have the texts of structured-merge-diff, with Go's formats of values.
+//! Checks the types in an apply configuration. Kubernetes converts the configuration to a typed object before decoding
+//! it, so errors use the messages of structured-merge-diff and format values as Go does.
 
 use super::findings::Findings;
 use super::list_keys;
@@ -10,7 +10,7 @@ use std::fmt;
 /// Fields of a custom resource that are checked when its body is read.
 const METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Records all undeclared fields, values of a wrong type, and list items that cannot be identified.
+/// Records all undeclared fields, values of the wrong type, and list items that cannot be identified.
 pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
     match (&node.ty, value) {
         (_, Value::Null) => {}
@@ -55,7 +55,7 @@ pub(super) fn check_custom(node: &SchemaNode, object: &Value, findings: &mut Fin
     }
 }
 
-/// Checks a field or an item, and adds its place to the problems.
+/// Checks a field or list item, and prepends `segment` to the paths of its problems.
 fn check_child(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, findings: &mut Findings) {
     let first_problem = findings.problems.len();
     check(node, value, findings);
@@ -64,7 +64,7 @@ fn check_child(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, 
     }
 }
 
-/// Returns the error for a value that does not have the type; None if it has.
+/// Returns the error message if the value does not have the type `ty`.
 fn mismatch(ty: &Type, value: &Value) -> Option<String> {
     let (fits, expected) = match ty {
         Type::Any => (true, "any value"),
@@ -126,7 +126,7 @@ impl fmt::Display for GoValue<'_> {
     }
 }
 
-/// Formats a number as Go does with `%v`: all numbers are floating point there.
+/// Formats a number like Go's `%v`. Go decodes every JSON number as a float64.
 fn go_number(number: &Number) -> String {
     let value = number.as_f64().unwrap_or_default();
     let scientific = format!("{value:e}");

@@ -10,7 +10,7 @@ use std::fmt;
 pub struct Parsed {
     /// The value.
     pub value: Value,
-    /// Messages like `duplicate field "data.a"`, each once.
+    /// Messages like `duplicate field "data.a"`, without repetitions.
     pub duplicates: Vec<String>,
 }
 

@@ -56,7 +56,7 @@ fn is_plain(text: &[u8]) -> bool {
     !text.iter().fold(false, |found, b| found | (*b < 0x20) | (*b == b'"') | (*b == b'\\'))
 }
 
-/// Appends a value with serde_json. Neither writing into memory nor a JSON tree can fail.
+/// Appends a value with serde_json. This cannot fail, because it writes a JSON tree to memory.
 fn write_with_serde(out: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized)) {
     let result = serde_json::to_writer(out, value);
     debug_assert!(result.is_ok());

@@ -30,7 +30,7 @@ fn is_composite(node: &SchemaNode) -> bool {
     matches!(node.ty, Type::Object(_) | Type::List(_) | Type::Map(_))
 }
 
-/// Members and fields are both sorted by name, so each is compared with its neighbours only.
+/// Normalises the fields of an object. `members` and `map` are both sorted by name, so one merge pass is enough.
 fn object(members: &[Member], map: &mut Map<String, Value>) {
     let mut members = members.iter().peekable();
     let (mut missing, mut zeros) = (Vec::new(), Vec::new());
@@ -73,7 +73,7 @@ pub(super) fn zero(node: &SchemaNode) -> Option<Value> {
     })
 }
 
-/// True for the initial value of a plain field of its type.
+/// True for Go's zero value of a boolean, number or string.
 pub(super) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Bool(set) => !set,
@@ -89,7 +89,7 @@ mod tests {
     use crate::schema;
     use serde_json::json;
 
-    /// Normalises by searching for each name.
+    /// A simple reference implementation that searches for each name.
     fn normalize_by_search(node: &SchemaNode, value: &mut Value) {
         match (&node.ty, value) {
             (Type::Object(link), Value::Object(map)) => {

@@ -1,5 +1,5 @@
-//! The interpretation of Ingress objects by Kybern's own proxy: which classes it serves, on which nodes, and
-//! which Ingress owns a host. The proxy, the status controller and the Node authoriser must agree on it.
+//! How Kybern's built-in proxy interprets Ingress objects: which classes it serves, on which nodes, and which Ingress
+//! owns a host. The proxy, the status controller and the Node authoriser must all agree on this.
 
 mod ownership;
 mod settings;
@@ -23,15 +23,15 @@ pub const DEFAULT_CLASS: &str = "kybern";
 pub const SERVICE_ACCOUNT: &str = "ingress";
 /// The namespace of the proxy's service account.
 pub const NAMESPACE: &str = "kube-system";
-/// Label of a node: the value `false` excludes it from serving Ingress.
+/// Node label whose value `false` excludes the node from serving Ingress.
 pub const NODE_LABEL: &str = "kybern.io/ingress";
-/// Annotation of an IngressClass: a label selector of the nodes that serve it; without it all nodes do.
+/// IngressClass annotation with a label selector for the nodes that serve the class. By default, all nodes serve it.
 pub const NODE_SELECTOR: &str = "kybern.io/node-selector";
 
 /// An IngressClass that Kybern serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServedClass {
-    /// Its name.
+    /// The name of the IngressClass.
     pub name: SmolStr,
     nodes: Selector,
 }
@@ -62,7 +62,7 @@ impl ServedClass {
 pub fn classes<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<ServedClass> {
     let parse_class = |object: &Object| {
         ServedClass::from_object(object).unwrap_or_else(|error| {
-            tracing::warn!(class = %object.metadata.name, "this IngressClass is served nowhere: {error}");
+            tracing::warn!(class = %object.metadata.name, "ignoring invalid IngressClass: {error}");
             None
         })
     };

@@ -1,8 +1,8 @@
 //! Ownership of hosts and paths.
 //!
-//! A host belongs to the namespace of the oldest Ingress that names it: another namespace cannot add paths to
-//! it. Within its namespace the paths of several Ingresses are merged. Every namespace may add paths for
-//! requests whose host no rule names; for a path that occurs twice there the older Ingress wins too.
+//! A host belongs to the namespace of the oldest Ingress that names it; other namespaces cannot add paths to it. Within
+//! that namespace, the paths of several Ingresses are merged. Any namespace may add paths in rules without a host. If
+//! the same path occurs twice, the older Ingress wins.
 
 use super::{Ingress, Path, PathType};
 use smol_str::SmolStr;
@@ -27,11 +27,11 @@ struct Owner {
 /// The rules of an Ingress that take effect.
 #[derive(Debug, Default)]
 pub struct AcceptedRules<'a> {
-    /// Hosts that its namespace owns, each with the Ingress' own paths.
+    /// The hosts that the Ingress's namespace owns, each with the accepted paths of this Ingress.
     pub rules: Vec<(&'a SmolStr, Vec<&'a Path>)>,
-    /// Certificates: hosts that its namespace owns, and the Secret.
+    /// The TLS hosts that the Ingress's namespace owns, each with the name of its Secret.
     pub certificates: Vec<(&'a SmolStr, &'a SmolStr)>,
-    /// True when its default backend receives requests that match no rule.
+    /// True when the Ingress's default backend receives requests that match no rule.
     pub is_default: bool,
     /// Messages about the rules that were rejected.
     pub conflicts: Vec<String>,
@@ -43,7 +43,7 @@ pub fn compare_age(a: &Ingress, b: &Ingress) -> Ordering {
 }
 
 impl HostOwnership {
-    /// Assigns an Ingress the hosts and paths that are free.
+    /// Assigns to an Ingress those of its hosts and paths that are not yet taken.
     pub fn assign<'a>(&mut self, ingress: &'a Ingress) -> AcceptedRules<'a> {
         let mut accepted = AcceptedRules::default();
         let claimant = Owner { namespace: ingress.namespace.clone(), key: ingress.key() };

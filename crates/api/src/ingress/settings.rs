@@ -24,11 +24,11 @@ pub struct Settings {
     pub body_size: Option<u64>,
     /// The replacement of the path; `$1` to `$9` are captures of the path's regular expression.
     pub rewrite: Option<String>,
-    /// Keeps a client on the same endpoint, by a cookie.
+    /// Uses a cookie to keep a client on the same endpoint.
     pub sticky: bool,
     /// Time within which a backend must start its response.
     pub timeout: Duration,
-    /// The backends' protocol; None means that of the Service's port.
+    /// The backends' protocol. If None, the protocol of the Service's port is used.
     pub protocol: Option<Protocol>,
 }
 
@@ -89,7 +89,7 @@ impl Settings {
             "sticky-sessions" => self.sticky = flag(value)?,
             "proxy-timeout" => self.timeout = seconds(value)?,
             "backend-protocol" => self.protocol = Some(protocol(value)?),
-            _ => return Err("there is no such annotation of an Ingress".to_owned()),
+            _ => return Err("there is no such Ingress annotation".to_owned()),
         }
         Ok(())
     }

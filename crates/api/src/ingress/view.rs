@@ -20,9 +20,9 @@ pub struct Ingress {
     pub namespace: SmolStr,
     /// Name.
     pub name: SmolStr,
-    /// Seconds since the epoch.
+    /// The creation time, in seconds since the epoch.
     pub created: i64,
-    /// Its class; empty for none.
+    /// The name of the IngressClass; empty if there is none.
     pub class: SmolStr,
     /// All annotations.
     pub annotations: BTreeMap<String, String>,
@@ -37,7 +37,8 @@ pub struct Ingress {
 /// The paths of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// A host, `*.` and a domain, or empty for requests whose host no rule names.
+    /// A host name or a wildcard such as `*.example.com`. Empty for a rule that applies to all hosts that no other rule
+    /// names.
     pub host: SmolStr,
     /// Paths.
     pub paths: Vec<Path>,
@@ -46,7 +47,7 @@ pub struct Rule {
 /// A path and its backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Path {
-    /// The type of comparison.
+    /// How the path is matched.
     pub kind: PathType,
     /// The path; begins with a slash.
     pub path: String,
@@ -55,8 +56,8 @@ pub struct Path {
 }
 
 impl Path {
-    /// Returns the path's regular expression. Only paths of the type ImplementationSpecific have one, in
-    /// Ingresses with a rewrite target. It matches from the path's beginning, case-insensitively.
+    /// Returns the path's regular expression. Only paths of type ImplementationSpecific in an Ingress with a rewrite
+    /// target have one. It is case-insensitive and anchored at the start of the request path.
     ///
     /// # Errors
     /// When it is malformed or too large.
@@ -69,14 +70,15 @@ impl Path {
     }
 }
 
-/// The comparison of a path.
+/// How a path is matched against the request path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 pub enum PathType {
-    /// The whole path is equal.
+    /// Matches the request path exactly.
     Exact,
-    /// The path's leading elements are equal.
+    /// Matches the leading segments of the request path.
     Prefix,
-    /// Like Prefix; a regular expression when the Ingress has a rewrite target and the path contains one.
+    /// Like Prefix, unless the Ingress has a rewrite target and the path contains regular expression syntax; then it is
+    /// matched as a regular expression.
     ImplementationSpecific,
 }
 
@@ -85,7 +87,7 @@ pub enum PathType {
 pub struct Backend {
     /// The Service.
     pub service: SmolStr,
-    /// Its port.
+    /// The Service's port.
     pub port: Port,
 }
 
@@ -101,7 +103,7 @@ pub enum Port {
 /// A certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// The hosts of the certificate; empty means those of the rules.
+    /// The hosts of the certificate. If empty, the hosts of the rules are used.
     pub hosts: Vec<SmolStr>,
     /// The Secret.
     pub secret: SmolStr,

@@ -18,7 +18,7 @@ const CONFIG_KEY_TEXT: &str = "a valid config key must consist of alphanumeric c
 const ENV_NAME_TEXT: &str =
     "a valid environment variable name must consist only of printable ASCII characters other than '='";
 
-/// The problems of a text; empty when it is valid.
+/// The validation errors of a string; empty when it is valid.
 pub type Problems = Vec<String>;
 
 fn too_long(max: usize) -> String {
@@ -29,7 +29,7 @@ fn lower_alphanumeric(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
 }
 
-/// True when the first and last byte satisfy `edge` and the others `inner`. An empty text is invalid.
+/// True when the first and last byte satisfy `edge` and all bytes satisfy `inner`. An empty string is invalid.
 fn matches_bytes(text: &str, edge: impl Fn(u8) -> bool, inner: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     match (bytes.first(), bytes.last()) {
@@ -67,8 +67,7 @@ pub fn subdomain(text: &str) -> Problems {
     problems(text, SUBDOMAIN_MAX, text.split('.').all(is_label), SUBDOMAIN_TEXT)
 }
 
-/// Validates a DNS search domain: a DNS-1123 subdomain whose labels may contain underscores, also at the
-/// beginning.
+/// Validates a DNS search domain: a DNS-1123 subdomain whose labels may contain or start with underscores.
 pub fn search_domain(text: &str) -> Problems {
     let is_part = |part: &str| {
         let part = part.strip_prefix('_').unwrap_or(part);

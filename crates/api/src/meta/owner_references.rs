@@ -51,7 +51,7 @@ fn group_version(text: &str) -> (&str, &str) {
     }
 }
 
-/// Removes duplicate references and returns a warning for the client.
+/// Removes duplicate references. If there were any, returns a warning for the client.
 pub(crate) fn dedup_owner_references(obj: &mut Value) -> Option<String> {
     let owners = tree::at_mut(obj, "metadata.ownerReferences")?.as_array_mut()?;
     if owners.len() < 2 {
@@ -113,7 +113,7 @@ mod tests {
         let text =
             "Only one reference can have Controller set to true. Found \"true\" in references for Pod/p0 and Pod/p2";
         assert!(causes(3)[1].message.ends_with(text));
-        assert_eq!(causes(30_000).len(), 1, "each cause quotes all references");
+        assert_eq!(causes(30_000).len(), 1, "causes are limited, since each quotes all references");
     }
 
     #[test]

@@ -23,19 +23,19 @@ pub struct Quantity {
     format: Format,
 }
 
-/// The reason for which a text is not a quantity.
+/// The reason why a string is not a quantity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// It does not start with a number.
+    /// The string does not start with a number.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Form,
-    /// It has an unknown suffix.
+    /// The suffix is unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
 }
 
 const NANO: i128 = 1_000_000_000;
-/// Larger values are reduced to 2⁶³-1; in units of 10⁻⁹.
+/// The largest quantity, 2⁶³-1, in units of 10⁻⁹. Larger values are clamped to it.
 const MAX: i128 = i64::MAX as i128 * NANO;
 const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 const DECIMAL: [(&str, i32); 10] =
@@ -103,8 +103,8 @@ impl Quantity {
     pub fn is_integer(self) -> bool {
         self.nano % NANO == 0
     }
-    /// Returns the nearest double.
-    #[expect(clippy::cast_precision_loss, reason = "the nearest value is what is wanted")]
+    /// Returns the nearest `f64`.
+    #[expect(clippy::cast_precision_loss, reason = "rounding to the nearest value is intended")]
     pub fn to_f64(self) -> f64 {
         self.nano as f64 / NANO as f64
     }
@@ -131,7 +131,8 @@ impl Ord for Quantity {
 }
 impl std::ops::Add for Quantity {
     type Output = Self;
-    /// Adds and saturates. A zero adopts the other's format, so a sum has the format of its parts.
+    /// Saturating addition. If the left operand is zero, the result has the format of the right one, so a sum that
+    /// starts at zero has the format of its terms.
     fn add(self, other: Self) -> Self {
         let format = if self.nano == 0 { other.format } else { self.format };
         Self { format, ..self }.with_nano(self.nano + other.nano)

@@ -1,4 +1,4 @@
-//! Times in Kubernetes' format, and durations in kubectl's.
+//! Formats and parses times as Kubernetes does, and durations as kubectl and Go do.
 
 use jiff::Timestamp;
 
@@ -27,8 +27,8 @@ pub fn parse_value(value: Option<&serde_json::Value>) -> Option<i64> {
     value?.as_str().and_then(parse).map(Timestamp::as_second)
 }
 
-/// Returns the age of an object created at `created` (seconds since the epoch) in kubectl's format: `<unknown>`
-/// for no time, `<invalid>` for the future, else a [`human_duration`].
+/// Returns the age of an object created at `created` (seconds since the epoch) in kubectl's format: `<unknown>` if the
+/// time is unset, `<invalid>` if it is in the future, otherwise a [`human_duration`].
 pub fn age(now: Timestamp, created: i64) -> String {
     if created == 0 { "<unknown>".to_owned() } else { human_duration(now.as_second() - created) }
 }
@@ -108,7 +108,7 @@ fn split_digits(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-/// Returns `WHOLE.FRACTION` of a unit; None when the number is too large. Fractions of a nanosecond are
+/// Converts `WHOLE.FRACTION` units to nanoseconds; None when the number is too large. Fractions of a nanosecond are
 /// truncated.
 fn in_nanoseconds(whole: &str, fraction: &str, unit: i128) -> Option<i128> {
     let fraction = &fraction[..fraction.len().min(18)];

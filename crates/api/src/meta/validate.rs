@@ -95,7 +95,7 @@ fn finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Causes) {
     if has("orphan") && has("foregroundDeletion") {
         finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set", out);
     }
-    // Kinds that extend the API have always allowed finalizers without a domain.
+    // Custom resources and their definitions have always allowed finalizers without a domain.
     if !def.is_custom() && def.group != "apiextensions.k8s.io" {
         finalizers.items().for_each(|finalizer| finalizer_domain(&finalizer, out));
     }

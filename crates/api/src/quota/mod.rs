@@ -1,8 +1,8 @@
-//! ResourceQuota: the usage of objects, and the quotas that it is charged to.
+//! ResourceQuota: computes the usage of objects and determines the quotas that they are charged to.
 //!
-//! Pure functions, shared by admission (missing requests and limits), the registry (the charge in an object's
-//! own transaction) and the controller (status.used). [`usage`] returns the whole usage of an object;
-//! [`Quota::limited_usage`] is the part that one quota counts.
+//! These pure functions are shared by admission (which checks for missing requests and limits), the registry (which
+//! charges an object in the transaction that writes it) and the controller (which maintains status.used). [`usage`]
+//! returns the total usage of an object; [`Quota::limited_usage`] is the part that one quota counts.
 
 pub mod pod;
 mod scope;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// Amounts by resource name.
 pub type ResourceList = BTreeMap<SmolStr, Quantity>;
 
-/// Adds amounts to others.
+/// Adds `amounts` to `total`.
 pub fn add(total: &mut ResourceList, amounts: &ResourceList) {
     for (name, amount) in amounts {
         let sum = total.get(name).map_or(*amount, |current| *current + *amount);
@@ -27,7 +27,7 @@ pub fn add(total: &mut ResourceList, amounts: &ResourceList) {
     }
 }
 
-/// Returns the quantities of a JSON object. Invalid ones are skipped, since validation refuses them.
+/// Returns the quantities of a JSON object. Invalid ones are skipped, since validation rejects them.
 pub fn resource_list(list: Option<&Value>) -> ResourceList {
     let entries = list.and_then(Value::as_object).into_iter().flatten();
     entries.filter_map(|(name, v)| Some((SmolStr::new(name), Quantity::from_value(v).ok()?))).collect()
@@ -46,13 +46,13 @@ pub fn is_countable(def: &KindDef) -> bool {
     is_charged(def) && def.storage_resource.is_none()
 }
 
-/// True when an object written through this row is charged to quotas.
+/// True when objects written through this kind are charged to quotas.
 pub fn is_charged(def: &KindDef) -> bool {
-    // Objects that expire by themselves are not charged. The versions of a custom resource share their objects.
+    // Objects that have a TTL are not charged. The versions of a custom resource share their objects.
     def.namespaced() && def.ttl.is_none() && (def.storage_resource.is_none() || def.is_custom())
 }
 
-/// Returns the whole usage of an object.
+/// Returns the total usage of an object.
 pub fn usage(def: &KindDef, obj: &Value) -> ResourceList {
     if !is_charged(def) {
         return ResourceList::new();
@@ -115,14 +115,14 @@ impl Quota {
         used.retain(|name, _| self.hard.contains_key(name));
         used
     }
-    /// Returns the hard limits with the amount zero: the usage of an empty namespace.
+    /// Returns the usage of an empty namespace: zero for each hard limit whose name satisfies `is_tracked`.
     pub fn zero_usage(&self, is_tracked: impl Fn(&str) -> bool) -> ResourceList {
         let bounds = self.hard.iter().filter(|(name, _)| is_tracked(name));
         bounds.map(|(name, hard)| (name.clone(), Quantity::ZERO.formatted_like(*hard))).collect()
     }
 }
 
-/// Formats amounts as refusals list them: `a=1,b=2`.
+/// Formats amounts for error messages: `a=1,b=2`.
 pub fn format_amounts<'a>(amounts: impl Iterator<Item = (&'a SmolStr, Quantity)>) -> String {
     amounts.map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(",")
 }

@@ -12,7 +12,7 @@ const COMPUTE_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const REQUIRED_IN_CONTAINERS: [&str; 6] =
     ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
-/// Returns a pod's usage except for the object count; empty once the pod has ended.
+/// Returns a pod's usage except for the object count; empty once the pod has terminated.
 pub fn usage(pod: &Value) -> ResourceList {
     if matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed") {
         return ResourceList::new();
@@ -24,7 +24,7 @@ pub fn usage(pod: &Value) -> ResourceList {
     used
 }
 
-/// Returns requests and limits under the names of quota resources.
+/// Returns requests and limits keyed by the resource names that quotas use.
 fn quota_names(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     let mut used = ResourceList::new();
     for (name, amount) in requests {
@@ -46,8 +46,8 @@ fn is_extended(name: &str) -> bool {
     name.split_once('/').is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
 }
 
-/// Returns a pod's peak usage: the amounts of its containers, or those at pod level when set, plus the
-/// overhead.
+/// Returns a pod's peak usage: the amounts of its containers, or the pod-level amounts where they are set, plus the
+/// overhead. `list` is `requests` or `limits`.
 pub fn pod_resources(spec: &Value, list: &str) -> ResourceList {
     let mut sum = containers_resources(spec, list);
     sum.extend(declared_resources(spec, list));
@@ -60,13 +60,13 @@ pub fn pod_resources(spec: &Value, list: &str) -> ResourceList {
     sum
 }
 
-/// Returns the amounts of a container, or those at pod level.
+/// Returns the requests or limits that a container or a pod spec declares.
 fn declared_resources(container_or_pod: &Value, list: &str) -> ResourceList {
     resource_list(container_or_pod.get("resources").and_then(|r| r.get(list)))
 }
 
-/// Returns the peak usage of a pod's containers: all containers and sidecars together, or an init container
-/// with the sidecars started before it.
+/// Returns the peak usage of a pod's containers: the larger of all containers and sidecars together, and any init
+/// container plus the sidecars started before it.
 pub fn containers_resources(spec: &Value, list: &str) -> ResourceList {
     let resources_of = |c: &Value| declared_resources(c, list);
     let mut sum = ResourceList::new();
@@ -94,7 +94,7 @@ fn max_resource_list(target: &mut ResourceList, at_least: &ResourceList) {
     }
 }
 
-/// True when the pod matches a scope that exists only for pods. `qos_class` is its quality of service.
+/// True when the pod matches a scope that exists only for pods. `qos_class` is the pod's QoS class.
 pub fn in_scope(pod: &Value, qos_class: &str, scope: &Scope) -> bool {
     let has_deadline = || tree::int(pod, "spec.activeDeadlineSeconds").is_some_and(|s| s >= 0);
     match scope.name.as_str() {
@@ -120,10 +120,9 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
     })
 }
 
-/// Returns the message about values that the containers do not set although a quota limits them: `must specify
-/// limits.cpu for: c`.
+/// Returns an error message if containers omit values that a quota limits, such as `must specify limits.cpu for: c`.
 pub fn missing_for_quota<'a>(pod: &Value, limited_resources: impl Iterator<Item = &'a SmolStr>) -> Option<String> {
-    // Amounts at pod level replace those of the containers.
+    // Pod-level amounts take the place of the containers' amounts.
     let pod_level = quota_names(
         &resource_list(tree::at(pod, "spec.resources.requests")),
         &resource_list(tree::at(pod, "spec.resources.limits")),

@@ -24,7 +24,7 @@ pub struct Scope {
     pub name: SmolStr,
     /// The operator.
     pub operator: Operator,
-    /// The values of the operator.
+    /// The values that the operator compares against.
     pub values: Vec<SmolStr>,
 }
 

@@ -18,7 +18,7 @@ pub(super) fn builtin() -> &'static Builtin {
     &BUILTIN
 }
 
-/// Parses the table. The text is part of the program, so a defect in it is a defect of the build: unknown words
+/// Parses the table. The text is compiled into the binary, so errors in it are not reported at run time: unknown types
 /// become free-form values, and the tests of [`super`] check the table.
 fn parse(text: &'static str) -> Builtin {
     let names: Vec<&'static str> =
@@ -102,7 +102,7 @@ fn field(body: &'static str, names: &[&str]) -> Field {
     Field { name, node: SchemaNode::new(ty, rules), required }
 }
 
-/// Returns the type for a word; `find_definition` finds definitions.
+/// Returns the type for a word of the table; `find_definition` returns the index of a named definition.
 pub(super) fn type_of(word: &str, find_definition: &dyn Fn(&str) -> Option<u16>) -> Type {
     let element = |rest: &str| Box::new(SchemaNode::from_type(type_of(rest, find_definition)));
     match word.split_at_checked(1) {

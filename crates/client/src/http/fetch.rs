@@ -11,7 +11,7 @@ use kybern_api::external::{HttpClient, HttpFuture};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Default timeout of a request with its response.
+/// Default timeout of a request, including reading the response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts with retries enabled.
 const MAX_ATTEMPTS: u32 = 5;
@@ -23,8 +23,8 @@ pub struct Fetcher {
     client: Client<Connector, Full<Bytes>>,
     token: Option<String>,
     timeout: Duration,
-    /// Pause before a failed request is sent again. `None` disables retries.
-    pause: Option<Duration>,
+    /// Delay before the first retry. `None` disables retries.
+    retry_delay: Option<Duration>,
 }
 
 /// The error of a failed request, and whether a retry may succeed.
@@ -46,7 +46,7 @@ impl Fetcher {
             client: Client::builder(TokioExecutor::new()).build(Connector::new(tls)),
             token,
             timeout: TIMEOUT,
-            pause: None,
+            retry_delay: None,
         }
     }
 
@@ -55,18 +55,19 @@ impl Fetcher {
         Self { timeout, ..self }
     }
 
-    /// Retries a request up to four times if no server accepted it. The pause grows by half each time.
-    pub fn with_retry(self, pause: Duration) -> Self {
-        Self { pause: Some(pause), ..self }
+    /// Retries a request up to four times after a connection error, a timeout, or status 429 or 5xx. The delay grows by
+    /// 50 % with each retry.
+    pub fn with_retry(self, delay: Duration) -> Self {
+        Self { retry_delay: Some(delay), ..self }
     }
 
     async fn send(&self, method: Method, url: &str, token: Option<&str>, body: Bytes) -> Result<Vec<u8>, String> {
-        let mut pause = self.pause;
+        let mut next_delay = self.retry_delay;
         for _ in 1..MAX_ATTEMPTS {
-            match (self.send_once(method.clone(), url, token, body.clone()).await, pause) {
+            match (self.send_once(method.clone(), url, token, body.clone()).await, next_delay) {
                 (Err(Failure { retryable: true, .. }), Some(delay)) => {
                     tokio::time::sleep(delay).await;
-                    pause = Some(delay + delay / 2);
+                    next_delay = Some(delay + delay / 2);
                 }
                 (result, _) => return result.map(Into::into).map_err(|f| f.message),
             }

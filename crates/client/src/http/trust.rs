@@ -19,7 +19,7 @@ const SYSTEM_BUNDLES: [&str; 3] =
 pub enum TrustSource<'a> {
     /// The system's CA bundle.
     System,
-    /// Certificates in this PEM data, and certificates that they signed.
+    /// The certificates in this PEM data, and any certificate that one of them has signed.
     Pem(&'a [u8]),
 }
 
@@ -64,8 +64,8 @@ fn check_validity_period(certificate: &CertificateDer<'_>, now: UnixTime) -> Res
     }
 }
 
-/// Accepts certificates that webpki accepts, and certificates that are trusted themselves. Many servers use a
-/// self-signed certificate, which webpki rejects as a CA's certificate.
+/// Accepts certificates that webpki accepts, and certificates that are themselves in the trusted set. Many servers use
+/// a self-signed certificate, which webpki rejects because it is a CA certificate.
 #[derive(Debug)]
 struct Verifier {
     webpki: Arc<WebPkiServerVerifier>,

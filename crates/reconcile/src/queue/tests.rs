@@ -8,7 +8,7 @@ fn try_next(q: &Q) -> Option<&'static str> {
     q.next().now_or_never()
 }
 
-/// Processes the next key. Returns the milliseconds until it was available.
+/// Processes the next key. Returns how many milliseconds it took to become available.
 async fn work(q: &Q, key: &'static str, result: WorkResult) -> u128 {
     let start = Instant::now();
     assert_eq!(q.next().await, key);

@@ -36,12 +36,12 @@ async fn worker_survives_a_panic_and_retries_the_object() {
     let cancel = CancellationToken::new();
     let runtime = runtime(&transport, &cancel);
     let planned: Arc<Mutex<Vec<SmolStr>>> = Arc::default();
-    let seen = Arc::clone(&planned);
+    let plan_log = Arc::clone(&planned);
     let def = ControllerDef {
         name: "test",
         watches: vec![Watch::mapped::<ConfigMap>(|delta, _| {
             let item = delta.latest().expect("an object");
-            assert_ne!(item.object.metadata.name, "unmappable", "a defect of the mapping");
+            assert_ne!(item.object.metadata.name, "unmappable", "simulated bug in the key function");
             vec![Key::of(item)]
         })],
         writes: Vec::new(),
@@ -54,7 +54,7 @@ async fn worker_survives_a_panic_and_retries_the_object() {
                 planned.push(key.name.clone());
                 planned.iter().filter(|name| **name == key.name).count()
             };
-            assert!(key.name != "bad" || tries > 3, "a defect of the plan");
+            assert!(key.name != "bad" || tries > 3, "simulated bug in the plan function");
             Ok(Plan::none())
         }),
     };
@@ -67,10 +67,10 @@ async fn worker_survives_a_panic_and_retries_the_object() {
     create(&writer, "later").await;
     tokio::time::sleep(Duration::from_secs(60)).await;
 
-    let seen = seen.lock();
-    let count = |name: &str| seen.iter().filter(|seen| **seen == name).count();
-    assert_eq!((count("bad"), count("good"), count("later")), (4, 1, 1), "{seen:?}");
-    assert_eq!(metrics.panics("test"), 4, "three of the plan, one of the mapping");
+    let plan_log = plan_log.lock();
+    let count = |name: &str| plan_log.iter().filter(|entry| **entry == name).count();
+    assert_eq!((count("bad"), count("good"), count("later")), (4, 1, 1), "{plan_log:?}");
+    assert_eq!(metrics.panics("test"), 4, "three in the plan function, one in the key function");
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,10 +88,10 @@ async fn informers_do_not_keep_a_stopped_controller_alive() {
         tokio::spawn(async move { runtime.run(def, stop).await })
     };
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(weak_plan.upgrade().is_some(), "it is running");
+    assert!(weak_plan.upgrade().is_some(), "the controller is running");
     stop.cancel();
     running.await.expect("no panic");
-    assert!(weak_plan.upgrade().is_none(), "its informer goes on without a change");
+    assert!(weak_plan.upgrade().is_none(), "the controller is dropped although its informer is still running");
 }
 
 #[test]

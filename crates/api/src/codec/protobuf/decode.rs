@@ -194,8 +194,8 @@ impl DepthLimit {
         Ok(Value::Array(list))
     }
 
-    /// Decodes a value that has several alternative forms. Booleans are always present, so a false one is
-    /// ignored when another form is present.
+    /// Decodes a value that has several alternative forms. Go always writes the boolean, so it is ignored when another
+    /// form is present.
     fn free_form(self, bytes: &[u8], message: &Message) -> Result<Value, ProtobufError> {
         let (level, mut found) = (self.deeper()?, Value::Null);
         for field in Reader(bytes) {
@@ -220,7 +220,7 @@ impl DepthLimit {
 }
 
 impl ProtobufError {
-    /// Adds the name of the malformed field, unless it is known already.
+    /// Adds the name of the malformed field, unless the error already has a field name.
     fn in_field(self, json_field: &JsonField) -> Self {
         if self == Self::Tag { Self::Form(json_field.name.to_owned()) } else { self }
     }
@@ -267,7 +267,7 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, ProtobufError> {
     Ok(if is_string { string.into() } else { integer.into() })
 }
 
-/// Decodes a time; an empty message stands for no time and becomes null.
+/// Decodes a time. An empty message means that the time is unset, and becomes null.
 fn timestamp(bytes: &[u8], ty: &Type) -> Result<Value, ProtobufError> {
     let (mut seconds, mut nanos) = (0, 0);
     for field in Reader(bytes) {

@@ -22,9 +22,10 @@ pub fn has_protobuf(definition: &str) -> bool {
 /// message, as for custom resources and tables.
 ///
 /// # Errors
-/// 500 when the object does not match its schema, which is a defect of the caller.
+/// 500 when the object does not match its schema, which indicates a bug in the caller.
 pub fn to_protobuf(json: &[u8]) -> Result<Option<Vec<u8>>, Status> {
-    let TypeMeta { kind, api_version } = TypeMeta::of(json).map_err(|e| Status::internal(format!("an object: {e}")))?;
+    let TypeMeta { kind, api_version } =
+        TypeMeta::parse(json).map_err(|e| Status::internal(format!("cannot read kind and apiVersion: {e}")))?;
     ChunkedMessage::new(&api_version, &kind).map(|encoder| encoder.message(json)).transpose()
 }
 
@@ -36,8 +37,8 @@ struct TypeMeta<'a> {
 }
 
 impl<'a> TypeMeta<'a> {
-    /// Reads them from the start of the object, where they usually are, and stops there.
-    fn of(json: &'a [u8]) -> Result<Self, ParseError> {
+    /// Reads both fields and stops as soon as it has found them, usually at the start of the object.
+    fn parse(json: &'a [u8]) -> Result<Self, ParseError> {
         let (mut meta, mut text) = (Self::default(), JsonReader::new(json)?);
         text.object()?;
         while meta.kind.is_empty() || meta.api_version.is_empty() {
@@ -52,8 +53,8 @@ impl<'a> TypeMeta<'a> {
     }
 }
 
-/// Encodes the message of a large list in chunks: concatenated messages that contain some of the fields each
-/// equal one message with all fields.
+/// Encodes the message of a large list in chunks. In protobuf, concatenating messages that each contain some of the
+/// fields is equivalent to one message with all of them.
 #[derive(Debug, Clone)]
 pub struct ChunkedMessage {
     pub(super) definition: &'static Definition,
@@ -65,7 +66,7 @@ impl ChunkedMessage {
     /// Creates an encoder for a built-in kind; None when it has no message.
     pub fn new(api_version: &str, kind: &str) -> Option<Self> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        // PartialObjectMetadata has the message of an object, or of a list, in which only the metadata is set.
+        // PartialObjectMetadata is encoded like any object or list in which only the metadata is set.
         let definition = match (group, kind) {
             ("meta.k8s.io", "PartialObjectMetadata") => schema::find_kind("", "v1", "ConfigMap"),
             ("meta.k8s.io", "PartialObjectMetadataList") => schema::find_kind("", "v1", "ConfigMapList"),
@@ -75,23 +76,23 @@ impl ChunkedMessage {
         Some(Self { definition, api_version: api_version.into(), kind: kind.into() })
     }
 
-    /// Encodes some of the fields: JSON of the whole object without the others.
+    /// Encodes a subset of the fields. `json` is an object that contains only those fields.
     ///
     /// # Errors
-    /// 500 when it does not match the kind's schema, which is a defect of the caller.
+    /// 500 when `json` does not match the kind's schema, which indicates a bug in the caller.
     pub fn chunk(&self, json: &[u8]) -> Result<Vec<u8>, Status> {
         let layout = table::layout_of(&self.definition.name);
         self.encode_with(json.len(), |out| object(out, layout, &mut JsonReader::new(json)?))
     }
 
-    /// Encodes some of a list's items, each of them JSON.
+    /// Encodes some of a list's items, given as JSON.
     ///
     /// # Errors
-    /// 500 when an item does not match its kind's schema, which is a defect of the caller.
+    /// 500 when an item does not match its kind's schema, which indicates a bug in the caller.
     pub fn items(&self, items: &[Bytes]) -> Result<Vec<u8>, Status> {
         let layout = table::layout_of(&self.definition.name);
         let list = layout.member("items").and_then(|m| Some((m.number, m.node.element()?)));
-        let (number, node) = list.ok_or_else(|| Status::internal(format!("{} is no list", self.kind)))?;
+        let (number, node) = list.ok_or_else(|| Status::internal(format!("{} is not a list", self.kind)))?;
         self.encode_with(items.iter().map(Bytes::len).sum(), |out| {
             items.iter().try_for_each(|json| value(out, number, node, &mut JsonReader::new(json)?))
         })
@@ -128,7 +129,7 @@ impl ChunkedMessage {
     }
 }
 
-/// Encodes an event of a watch stream: a length in four bytes, and an event with the given body as its object.
+/// Encodes a frame of a watch stream: a four-byte length, followed by an event with `body` as its object.
 pub fn watch_frame(event: &str, body: &[u8]) -> Vec<u8> {
     let mut out = Writer::default();
     out.bytes(number::EVENT_TYPE, event.as_bytes());
@@ -137,7 +138,7 @@ pub fn watch_frame(event: &str, body: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes()[..], &out.0].concat()
 }
 
-/// Writes a message that cannot fail.
+/// Writes a nested message with a `write` function that cannot fail.
 fn infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&mut Writer)) {
     let Ok(()) = out.message::<Infallible>(field_number, |out| {
         write(out);
@@ -184,7 +185,7 @@ fn one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>
         Type::List(_) => first == b'[',
         _ => first == b'{',
     };
-    let alternative = alternatives.iter().find(fits).ok_or_else(|| reader.error("another value"))?;
+    let alternative = alternatives.iter().find(fits).ok_or_else(|| reader.error("one of the allowed types"))?;
     field(out, alternative, reader)
 }
 
@@ -209,7 +210,7 @@ fn field(out: &mut Writer, member: &Member, reader: &mut JsonReader<'_>) -> Resu
     }
 }
 
-/// Writes the items of a list, each as its own field `field_number`.
+/// Writes the items of a list as a repeated field.
 fn items(
     out: &mut Writer,
     field_number: u32,
@@ -240,7 +241,7 @@ fn entries(
     Ok(())
 }
 
-/// Writes one value of a known type as field `field_number`.
+/// Writes one value of a known type as the field `field_number`.
 pub(super) fn value(
     out: &mut Writer,
     field_number: u32,

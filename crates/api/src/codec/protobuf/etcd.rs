@@ -1,7 +1,7 @@
-//! Encodes messages with the same bytes as Go's generated code, which kube-apiserver stores in etcd.
+//! Encodes messages byte for byte like Go's generated code, whose output kube-apiserver stores in etcd.
 //!
-//! Go writes fields in the order of their numbers and the entries of maps in the order of their keys. It also writes
-//! zero values, except those of pointers. Responses are written without this effort, by [`super::encode`].
+//! Go writes fields in the order of their numbers and map entries in the order of their keys. It also writes zero
+//! values, except for pointer fields. Responses need none of this and use the cheaper [`super::encode`].
 
 use super::encode::{self, ChunkedMessage};
 use super::number;
@@ -12,7 +12,7 @@ use crate::error::Status;
 use crate::schema::{Definition, SchemaNode, Type};
 use std::borrow::Cow;
 
-/// The only field that JSON omits when it is zero although it is a struct.
+/// The only struct field that JSON omits when it is zero.
 const OMITTED_STRUCT: &str = "creationTimestamp";
 
 /// The name of an object's member and the JSON of its value.
@@ -94,7 +94,8 @@ fn field(
     Ok(())
 }
 
-/// Returns the JSON of a field that only the message contains, or nothing for an empty message. None for pointers.
+/// Returns the zero value, as JSON, that Go writes to the message for a field that is absent from the JSON object. An
+/// empty string stands for an empty message. Returns None if Go writes nothing, as for pointers.
 fn zero(json_field: &JsonField, ty: &Type) -> Option<&'static str> {
     let is_pointer = !json_field.always && !json_field.omit_empty && json_field.name != OMITTED_STRUCT;
     match ty {

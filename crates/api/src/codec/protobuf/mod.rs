@@ -1,8 +1,7 @@
 //! Kubernetes' protobuf encoding: a fixed prefix, an envelope with the kind, and a proto2 message.
 //!
-//! Messages are decoded into the same trees as JSON, and encoded from JSON. The schema defines the type of a
-//! field, the [`table`] its number and the meaning of its absence; this module contains no knowledge about
-//! single kinds.
+//! Messages are decoded into the same trees as JSON, and encoded from JSON. The schema defines the type of a field, and
+//! the [`table`] defines its number and what its absence means. No code in this module is specific to a kind.
 
 mod decode;
 mod encode;
@@ -66,10 +65,10 @@ pub(super) enum ProtobufError {
     /// The body has no protobuf prefix.
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     NoPrefix,
-    /// The envelope contains another content type or encoding.
+    /// The envelope specifies an unsupported content type or encoding.
     #[error("the content of the envelope is not protobuf")]
     Content,
-    /// The bytes end within a field.
+    /// The input ends in the middle of a field.
     #[error("unexpected EOF")]
     Truncated,
     /// A number of more than 64 bits.

@@ -28,9 +28,9 @@ pub(super) struct MessageField {
 pub(super) enum FieldKind {
     /// A field of the object.
     Field(JsonField),
-    /// A message whose fields belong to the same object, by name.
+    /// The name of an embedded message whose fields are inlined into the JSON object.
     Inline(&'static str),
-    /// One alternative form of the whole value. For the type Anything it is JSON text.
+    /// One alternative form of the whole value. For `Type::Any`, the field holds JSON text.
     Value(SchemaNode),
 }
 
@@ -75,7 +75,7 @@ pub(in crate::codec) enum Layout {
 pub(in crate::codec) struct Member {
     /// The name in JSON; for an alternative form, the name in the message.
     pub(in crate::codec) name: &'static str,
-    /// The enclosing messages that JSON does not show, outermost first.
+    /// The field numbers of the enclosing messages that are inlined in JSON, outermost first.
     pub(super) path: Vec<u32>,
     /// The field number in the innermost message.
     pub(super) number: u32,
@@ -146,7 +146,7 @@ impl Layout {
                         Self::add(members, &[path, &[number]].concat(), inner, definition);
                     }
                 }
-                FieldKind::Field(JsonField { name, omit_empty: omit_empty, always, wrapped }) => {
+                FieldKind::Field(JsonField { name, omit_empty, always, wrapped }) => {
                     if let Some(field) = definition.field(name) {
                         let (omit_empty, always, wrapped) = (*omit_empty, *always, *wrapped);
                         let (path, node) = (path.to_vec(), &field.node);
@@ -170,7 +170,7 @@ pub(super) fn all() -> &'static [Message] {
     &MESSAGES
 }
 
-/// Parses the table. The text is part of the program; the tests check that no line is ignored.
+/// Parses the table. The text is compiled into the binary, and tests check that no line is ignored.
 fn parse(text: &'static str) -> Vec<Message> {
     let mut messages: Vec<Message> = Vec::new();
     for line in text.lines() {

@@ -8,7 +8,7 @@ use crate::schema::{self, Definition, SchemaNode, Type};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-/// Bodies of kubectl 1.33 in hexadecimal, each followed by the same object in JSON.
+/// Request bodies from kubectl 1.33 in hexadecimal, each followed by the same object in JSON.
 const KUBECTL_BODIES: &str = include_str!("sent.txt");
 
 fn kubectl_bodies() -> impl Iterator<Item = (Vec<u8>, Value)> {
@@ -21,7 +21,7 @@ fn kubectl_bodies() -> impl Iterator<Item = (Vec<u8>, Value)> {
 }
 
 fn definition(name: &str) -> &'static Definition {
-    schema::find(name).unwrap_or_else(|| panic!("{name} is no definition"))
+    schema::find(name).unwrap_or_else(|| panic!("{name} is not a definition"))
 }
 
 fn kind_of(tree: &Value) -> &'static Definition {
@@ -71,7 +71,7 @@ fn every_field_of_the_schema_has_a_number() {
         let message = table::find(&definition.name).unwrap_or_else(|| panic!("no message {}", definition.name));
         let numbered_fields = names(message);
         let missing: Vec<_> = definition.fields.iter().filter(|f| !numbered_fields.contains(f.name.as_str())).collect();
-        // They are in the envelope.
+        // `kind` and `apiVersion` are in the envelope.
         assert!(missing.iter().all(|f| matches!(f.name.as_str(), "kind" | "apiVersion")), "{}", definition.name);
     }
 }
@@ -151,7 +151,8 @@ fn kubectl_bodies_equal_their_json() {
     for (bytes, tree) in kubectl_bodies() {
         assert_eq!(read(&bytes, &tree), Ok(without_type(&tree)));
         // The encoder needs fewer bytes than Go, which also writes empty values.
-        let encoded = to_protobuf(tree.to_string().as_bytes()).expect("it fits").expect("a message");
+        let encoded =
+            to_protobuf(tree.to_string().as_bytes()).expect("the object matches its schema").expect("a message");
         assert!(encoded.len() <= bytes.len());
         assert_eq!(read(&encoded, &tree), Ok(without_type(&tree)));
     }
@@ -234,7 +235,7 @@ fn malformed_messages_return_specific_errors() {
 #[test]
 fn nesting_is_bounded() {
     let schema = definition("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps");
-    // not (28) nested in not.
+    // Nests the field `not` (28) in itself.
     let nest = |depth: usize| {
         (0..depth).fold(Vec::new(), |inner: Vec<u8>, _| {
             let mut out = super::wire::Writer::default();
@@ -268,10 +269,10 @@ fn chunked_list_decodes_to_the_whole_list() {
     let encoder = ChunkedMessage::new("v1", "PodList").expect("a kind with a message");
     let items = |names: &[&str]| {
         let items: Vec<_> = names.iter().map(|name| named(name).to_string().into()).collect();
-        encoder.items(&items).expect("a part")
+        encoder.items(&items).expect("a chunk")
     };
     let opening = json!({"metadata": {"resourceVersion": "7"}, "items": []}).to_string();
-    let opening = encoder.chunk(opening.as_bytes()).expect("a part");
+    let opening = encoder.chunk(opening.as_bytes()).expect("a chunk");
     let message = [opening, items(&["a", "b"]), items(&[]), items(&["c"])].concat();
     let [before, after] = encoder.envelope(message.len());
     let whole = json!({"kind": "PodList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"},
@@ -282,7 +283,7 @@ fn chunked_list_decodes_to_the_whole_list() {
 #[test]
 fn kinds_without_messages_have_no_body() {
     let pod = ChunkedMessage::new("v1", "Pod").expect("a kind with a message");
-    assert_eq!(pod.items(&[]).map_err(|s| s.code), Err(500), "no list");
+    assert_eq!(pod.items(&[]).map_err(|s| s.code), Err(500), "a Pod is not a list");
     for tree in
         [json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1"}), json!({"kind": "Own", "apiVersion": "a.b/v1"})]
     {

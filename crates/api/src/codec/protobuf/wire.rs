@@ -98,7 +98,7 @@ impl Writer {
         self.tag(number, VARINT);
         self.push(value);
     }
-    /// Writes an integer as 64-bit two's complement, as protobuf does also for smaller types.
+    /// Writes an integer as 64-bit two's complement, which protobuf also uses for smaller types.
     pub(super) fn integer(&mut self, number: u32, value: i64) {
         self.varint(number, u64::from_le_bytes(value.to_le_bytes()));
     }
@@ -106,7 +106,7 @@ impl Writer {
         self.tag(number, FIXED64);
         self.0.extend_from_slice(&value.to_le_bytes());
     }
-    /// Writes the tag and the length of a text or message with `length` bytes.
+    /// Writes the tag and the length of a string or message of `length` bytes.
     pub(super) fn head(&mut self, number: u32, length: usize) {
         self.tag(number, LENGTH);
         self.push(length as u64);
@@ -120,7 +120,7 @@ impl Writer {
         self.tag(number, LENGTH);
         let start = self.0.len();
         write(self)?;
-        // The length is inserted before the payload: most lengths take one or two bytes.
+        // Appends the length, then rotates it in front of the payload. Most lengths take one or two bytes.
         let end = self.0.len();
         self.push((end - start) as u64);
         let length_bytes = self.0.len() - end;

@@ -4,7 +4,7 @@ use crate::kind::KindDef;
 use crate::object::ObjectMeta;
 use smol_str::SmolStr;
 
-/// The selectable field of all kinds.
+/// A field that is selectable for every kind.
 const NAME: &str = "metadata.name";
 
 /// The part of the metadata that a term compares.
@@ -38,7 +38,7 @@ impl FieldSelector {
         let to_term = |(field, equal, value)| Ok(Term { source: resolve_field(def, field)?, equal, value });
         Ok(Self { terms: Self::terms(text)?.into_iter().map(to_term).collect::<Result<_, String>>()? })
     }
-    /// Returns the terms of any kind's field selector: field, whether it has to be equal, and value.
+    /// Parses a field selector without resolving it to a kind. Each term is `(field, requires equality, value)`.
     ///
     /// # Errors
     /// The message for a 400 response.
@@ -62,11 +62,11 @@ impl FieldSelector {
         }
         text
     }
-    /// Returns the only name that can match a selector of any kind, as sent; None for an invalid selector.
+    /// Returns the name that the selector text requires (`metadata.name=x`); None if it requires no name or is invalid.
     pub fn required_name(text: &str) -> Option<SmolStr> {
         Self::required_value(text, NAME)
     }
-    /// Returns the value of `field` that a selector requires, as sent; None for an invalid selector.
+    /// Returns the value that the selector text requires for `field`; None if it requires no value or is invalid.
     pub fn required_value(text: &str, field: &str) -> Option<SmolStr> {
         let terms = Self::terms(text).ok()?;
         terms.into_iter().find(|(name, equal, _)| *equal && *name == field).map(|(_, _, value)| value)
@@ -79,7 +79,7 @@ impl FieldSelector {
     pub fn is_everything(&self) -> bool {
         self.terms.is_empty()
     }
-    /// Returns the only name that can match (`metadata.name=x`): such a list is a get.
+    /// Returns the only name that can match (`metadata.name=x`). A list with such a selector can be served like a get.
     pub fn name(&self) -> Option<&str> {
         self.required(Source::Name)
     }
@@ -138,7 +138,7 @@ fn split(text: &str) -> Vec<&str> {
     out
 }
 
-/// Splits a term at its first operator: field, whether it requires equality, value.
+/// Splits a term at its first operator into `(field, requires equality, value)`.
 fn operator(term: &str) -> Option<(&str, bool, &str)> {
     let at = term.find("!=").into_iter().chain(term.find('=')).min()?;
     let (field, rest) = term.split_at(at);
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn unknown_fields_and_bad_syntax() {
         let error = |plural: &str, text: &str| {
-            FieldSelector::parse(kinds::find("", plural).expect("a kind"), text).expect_err("no selector")
+            FieldSelector::parse(kinds::find("", plural).expect("a kind"), text).expect_err("an invalid selector")
         };
         assert_eq!(error("pods", "spec.x=1"), "field label not supported: spec.x");
         assert_eq!(

@@ -228,7 +228,11 @@ mod tests {
         for (text, bound) in cases {
             let selector = Selector::parse(text).expect(text);
             assert_eq!(selector.matches(&labels), bound, "{text}");
-            assert_eq!(Selector::parse(&selector.to_string()).as_ref(), Ok(&selector), "{text} printed and read");
+            assert_eq!(
+                Selector::parse(&selector.to_string()).as_ref(),
+                Ok(&selector),
+                "{text} printed and parsed again"
+            );
         }
     }
 
