@@ -14,7 +14,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let exists = toleration.operator.as_deref() == Some("Exists");
     let value_matches =
         || exists || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
-    effect_matches && key.map_or(exists, |k| k == taint.key && value())
+    effect_matches && key.map_or(exists, |k| k == taint.key && value_matches())
 }
 
 /// Returns the first taint with one of these effects that no toleration matches.

@@ -170,7 +170,7 @@ const KINDS_WITHOUT_VALIDATION: [&str; 4] =
 #[test]
 fn defaults_match_the_golden_files() {
     let mut failures = BTreeMap::new();
-    for golden in read::<Golden>("golden") {
+    for golden in read_files::<Golden>("golden") {
         let def = kinds::find(&golden.group, &golden.plural).expect("a kind");
         for case in &golden.defaulted {
             let version = case.version.as_ref().map_or(&def.served[0], |v| def.version(v).expect("a version"));
@@ -199,7 +199,7 @@ fn defaults_match_the_golden_files() {
 
 #[test]
 fn table_rows_match_the_golden_files() {
-    for golden in read::<Golden>("golden") {
+    for golden in read_files::<Golden>("golden") {
         let def = kinds::find(&golden.group, &golden.plural).expect("a kind");
         for (object, cells) in &golden.rows {
             let mut object = object.clone();
@@ -228,7 +228,7 @@ fn kinds_that_share_storage_have_the_same_columns() {
 #[test]
 fn every_valid_object_round_trips_through_protobuf() {
     let mut count = 0;
-    for file in read::<Cases>("cases") {
+    for file in read_files::<Cases>("cases") {
         let def = kinds::find(&file.group, &file.plural).expect("a kind");
         let stored = create(def, &def.served[0], BodyType::Json, file.base.to_string().as_bytes());
         if let Err(error) = through_protobuf(def, &def.served[0], &stored) {

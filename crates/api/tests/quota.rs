@@ -13,7 +13,7 @@ struct Case {
     #[serde(default)]
     quota: Value,
     counted: BTreeMap<String, String>,
-    unsaid: Option<String>,
+    missing: Option<String>,
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn cases() {
         let counted = quota.limited_usage(def, &case.object);
         let actual: BTreeMap<String, String> = counted.iter().map(|(n, a)| (n.to_string(), a.to_string())).collect();
         assert_eq!(actual, case.counted, "{}", case.name);
-        assert_eq!(def.strategy.missing_for_quota(&case.object, &quota), case.unsaid, "{}", case.name);
+        assert_eq!(def.strategy.missing_for_quota(&case.object, &quota), case.missing, "{}", case.name);
     }
 }
 

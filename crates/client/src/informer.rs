@@ -152,7 +152,7 @@ impl Informer {
     }
 
     fn item(&self, object: Object) -> Item {
-        let extract = self.extract.as_ref().map(|extract_fn| make(&object));
+        let extract = self.extract.as_ref().map(|extract_fn| extract_fn(&object));
         Item { object, extract }
     }
 

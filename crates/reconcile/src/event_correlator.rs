@@ -182,13 +182,13 @@ mod tests {
     async fn events_per_object_are_limited_to_25_and_then_one_every_five_minutes() {
         let mut correlator = EventCorrelator::default();
         let subject = |name: &str| Subject { name: Some(name.into()), ..Subject::of(&event_record("")) };
-        let rate_limits = |correlator: &mut EventCorrelator| {
+        let count_admitted = |correlator: &mut EventCorrelator| {
             (0..100).filter(|_| correlator.admit(subject("a"), Instant::now())).count()
         };
-        assert_eq!(rate_limits(&mut correlator), 25);
+        assert_eq!(count_admitted(&mut correlator), 25);
         assert!(correlator.admit(subject("b"), Instant::now()));
         tokio::time::advance(REFILL * 2).await;
-        assert_eq!(rate_limits(&mut correlator), 2);
+        assert_eq!(count_admitted(&mut correlator), 2);
     }
 
     #[test]

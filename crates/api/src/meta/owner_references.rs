@@ -16,11 +16,11 @@ pub(super) fn validate(owners: &Field<'_, '_>, out: &mut Causes) {
         };
         let (group, version) = group_version(text("apiVersion"));
         if version.is_empty() {
-            refuse("apiVersion", "version must not be empty", out);
+            reject("apiVersion", "version must not be empty", out);
         }
         for key in ["kind", "name", "uid"] {
             if text(key).is_empty() {
-                refuse(key, "must not be empty", out);
+                reject(key, "must not be empty", out);
             }
         }
         let (kind, name) = (text("kind"), text("name"));

@@ -10,7 +10,7 @@
       - {name: a, resources: {requests: {cpu: 200m, memory: 64Mi}, limits: {cpu: 400m}}}
       - {name: b, resources: {requests: {cpu: 300m, "example.com/gpu": "2"}, limits: {"example.com/gpu": "2"}}}
   counted: {count/pods: "1", pods: "1", cpu: 900m, requests.cpu: 900m, limits.cpu: 400m, memory: 72Mi, requests.memory: 72Mi, requests.example.com/gpu: "2"}
-  unsaid: "must specify limits.cpu for: b,i,s; memory for: b,i,s; requests.memory for: b,i,s"
+  missing: "must specify limits.cpu for: b,i,s; memory for: b,i,s; requests.memory for: b,i,s"
 - name: a pod that has ended counts as an object only
   kind: Pod
   object: {spec: {containers: [{name: a, resources: {requests: {cpu: 200m}}}]}, status: {phase: Succeeded}}
@@ -60,7 +60,7 @@
   object: {spec: {containers: [{name: b, resources: {limits: {memory: 1Gi}}}, {name: a}]}}
   quota: {spec: {hard: {limits.cpu: "1", limits.memory: "1", requests.ephemeral-storage: "1"}}}
   counted: {limits.memory: 1Gi}
-  unsaid: "must specify limits.cpu for: a,b; limits.memory for: a"
+  missing: "must specify limits.cpu for: a,b; limits.memory for: a"
 - name: a load balancer has node ports
   kind: Service
   object: {spec: {type: LoadBalancer, ports: [{port: 1}, {port: 2}]}}

@@ -81,7 +81,7 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.trusted.iter().any(|trusted| trusted == end_entity) {
+        if self.trusted.iter().any(|certificate| certificate == end_entity) {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             return check_validity_period(end_entity, now).map(|()| ServerCertVerified::assertion());
         }

@@ -225,9 +225,9 @@ mod tests {
             ("empty=", true),
             ("app=", false),
         ];
-        for (text, bound) in cases {
+        for (text, want) in cases {
             let selector = Selector::parse(text).expect(text);
-            assert_eq!(selector.matches(&labels), bound, "{text}");
+            assert_eq!(selector.matches(&labels), want, "{text}");
             assert_eq!(
                 Selector::parse(&selector.to_string()).as_ref(),
                 Ok(&selector),
