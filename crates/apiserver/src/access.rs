@@ -49,8 +49,8 @@ impl Access {
         match outcome {
             AuthOutcome::Authenticated(user) => Ok(user),
             AuthOutcome::NoOpinion | AuthOutcome::Pending => Err(Status::unauthorized()),
-            AuthOutcome::Rejected(why) | AuthOutcome::NotFound(why) => {
-                tracing::info!(why, path = credentials.path, "credentials refused");
+            AuthOutcome::Rejected(reason) | AuthOutcome::NotFound(reason) => {
+                tracing::info!(reason, path = credentials.path, "credentials refused");
                 Err(Status::unauthorized())
             }
         }
@@ -71,12 +71,12 @@ impl Access {
     }
 
     /// Returns the authoriser's decision after all external authorisers have answered.
-    pub(crate) async fn authorize(&self, asked: &Attributes) -> Decision {
+    pub(crate) async fn authorize(&self, attributes: &Attributes) -> Decision {
         let objects = self.storage.kinds.as_ref();
         for _ in 0..MAX_EXTERNAL_CALLS {
-            match self.authorizer.authorize(asked, objects) {
-                Decision::Pending => self.authorizer.resolve_pending(asked, objects).await,
-                decided => return decided,
+            match self.authorizer.authorize(attributes, objects) {
+                Decision::Pending => self.authorizer.resolve_pending(attributes, objects).await,
+                decision => return decision,
             }
         }
         Decision::NoOpinion("the external authorizers have not answered".into())
@@ -86,15 +86,15 @@ impl Access {
     /// allowing it.
     pub(crate) async fn check_access(&self, attributes: &Attributes) -> Result<String, Status> {
         match self.authorize(attributes).await {
-            Decision::Allow(why) => return Ok(why),
+            Decision::Allow(reason) => return Ok(reason),
             // An explicit denial does not depend on missing objects, so it is final.
-            Decision::Deny(why) => return Err(forbidden(attributes, &why)),
+            Decision::Deny(reason) => return Err(forbidden(attributes, &reason)),
             Decision::NoOpinion(_) | Decision::Pending => {}
         }
         self.storage.cache_barrier().await?;
         match self.authorize(attributes).await {
-            Decision::Allow(why) => Ok(why),
-            Decision::Deny(why) | Decision::NoOpinion(why) => Err(forbidden(attributes, &why)),
+            Decision::Allow(reason) => Ok(reason),
+            Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(forbidden(attributes, &reason)),
             Decision::Pending => Err(forbidden(attributes, "")),
         }
     }
@@ -106,21 +106,21 @@ fn escape_html(text: &str) -> String {
 }
 
 /// Returns 403 with Kubernetes' message.
-fn forbidden(a: &Attributes, why: &str) -> Status {
-    let because = if why.is_empty() { String::new() } else { format!(": {why}") };
+fn forbidden(a: &Attributes, reason: &str) -> Status {
+    let because = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     if !a.is_resource() {
         let message = format!("forbidden: User \"{}\" cannot {} path \"{}\"", a.user.name, a.verb, a.path);
         return Status::new(Reason::Forbidden, escape_html(&message) + &because);
     }
     let resource =
         if a.subresource.is_empty() { a.resource.clone() } else { format!("{}/{}", a.resource, a.subresource) };
-    let place = match a.namespace.as_str() {
+    let scope = match a.namespace.as_str() {
         "" => "at the cluster scope".to_owned(),
         ns => format!("in the namespace \"{ns}\""),
     };
-    let why = format!(
-        "User \"{}\" cannot {} resource \"{resource}\" in API group \"{}\" {place}",
+    let reason = format!(
+        "User \"{}\" cannot {} resource \"{resource}\" in API group \"{}\" {scope}",
         a.user.name, a.verb, a.group
     );
-    Status::forbidden(&a.group, &a.resource, &a.name, &(escape_html(&why) + &because))
+    Status::forbidden(&a.group, &a.resource, &a.name, &(escape_html(&reason) + &because))
 }

@@ -36,12 +36,12 @@ use v2::{Format, Part};
 /// Content type of the v2 document in protobuf.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 /// The name in clients' Accept headers. It is not a valid media type, so responses have [`V2_PROTOBUF`].
-const V2_PROTOBUF_ASKED: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+const V2_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
 /// Returns true if the Accept header requests the v2 document in protobuf.
 pub fn wants_protobuf(accept: &str) -> bool {
     let media = |part: &str| part.split(';').next().unwrap_or_default().trim().to_owned();
-    accept.split(',').map(media).any(|m| m == V2_PROTOBUF || m == V2_PROTOBUF_ASKED)
+    accept.split(',').map(media).any(|m| m == V2_PROTOBUF || m == V2_PROTOBUF_ACCEPT)
 }
 
 /// A compressed document.
@@ -64,8 +64,8 @@ impl Document {
 
 fn decompress(gzip: &[Bytes]) -> Bytes {
     let mut body = Vec::new();
-    let read = GzDecoder::new(gzip.concat().as_slice()).read_to_end(&mut body);
-    debug_assert!(read.is_ok(), "the document was compressed here");
+    let result = GzDecoder::new(gzip.concat().as_slice()).read_to_end(&mut body);
+    debug_assert!(result.is_ok(), "the document was compressed here");
     Bytes::from(body)
 }
 
@@ -112,13 +112,13 @@ pub struct OpenApi {
     kinds: Vec<ServedKind>,
     /// The extension API servers' parts of the v2 document.
     remote: Vec<Arc<RemoteSpec>>,
-    built: Arc<DocumentCache>,
+    cache: Arc<DocumentCache>,
 }
 
 impl OpenApi {
-    /// Creates the documents of these kinds, except withheld ones. Reuses the content of `built`.
-    pub fn new(kinds: Vec<ServedKind>, built: Arc<DocumentCache>) -> Self {
-        Self { kinds, remote: Vec::new(), built }
+    /// Creates the documents of these kinds, except withheld ones. Reuses the content of `cache`.
+    pub fn new(kinds: Vec<ServedKind>, cache: Arc<DocumentCache>) -> Self {
+        Self { kinds, remote: Vec::new(), cache }
     }
 
     /// Adds the extension API servers' parts.
@@ -128,31 +128,31 @@ impl OpenApi {
 
     /// Drops cached documents and parts that do not belong to these kinds.
     pub fn drop_outdated(&self) {
-        if self.built.documents.lock().is_empty() && self.built.parts.lock().is_empty() {
+        if self.cache.documents.lock().is_empty() && self.cache.parts.lock().is_empty() {
             return;
         }
         let (kinds, current) = (self.defs(), Hashes::of(&self.kinds, &self.remote));
         let mut paths: HashSet<String> = v3_paths(&kinds).into_iter().map(|(path, _)| path).collect();
-        paths.extend([Format::Json, Format::Protobuf].map(|format| key_of(format).to_owned()));
+        paths.extend([Format::Json, Format::Protobuf].map(|format| cache_key(format).to_owned()));
         let is_current = |key: &str, etag: &str| paths.contains(key) && etag == quoted(&current.get(key));
-        self.built.documents.lock().retain(|key, document| is_current(key, &document.etag));
+        self.cache.documents.lock().retain(|key, document| is_current(key, &document.etag));
         let custom = self.kinds.iter().filter(|kind| kind.def.is_custom());
-        let known: HashSet<String> = custom.map(ServedKind::identity).collect();
-        self.built.parts.lock().retain(|(identity, _), _| identity.is_empty() || known.contains(identity));
+        let identities: HashSet<String> = custom.map(ServedKind::identity).collect();
+        self.cache.parts.lock().retain(|(identity, _), _| identity.is_empty() || identities.contains(identity));
     }
 
     /// Returns the document of `/openapi/v2` as JSON, or with `protobuf` as `openapi.v2.Document`.
     pub fn v2(&self, protobuf: bool) -> Arc<Document> {
         let (format, media) =
             if protobuf { (Format::Protobuf, V2_PROTOBUF) } else { (Format::Json, "application/json") };
-        self.cached(key_of(format), media, || {
+        self.cached(cache_key(format), media, || {
             let mut parts = self.parts(format);
             if !self.remote.is_empty() {
-                let own = match format {
+                let local_json = match format {
                     Format::Json => v2::document(&parts, format),
                     Format::Protobuf => v2::document(&self.parts(Format::Json), Format::Json),
                 };
-                parts.push(Arc::new(Part::of_remote(&decompress(&own), &self.remote, format)));
+                parts.push(Arc::new(Part::of_remote(&decompress(&local_json), &self.remote, format)));
             }
             v2::document(&parts, format)
         })
@@ -161,11 +161,11 @@ impl OpenApi {
     /// Returns the parts of this server's own kinds.
     fn parts(&self, format: Format) -> Vec<Arc<Part>> {
         let (custom, built_in): (Vec<&ServedKind>, _) = self.kinds.iter().partition(|kind| kind.def.is_custom());
-        let [built_in, others] =
+        let [built_in, custom_defs] =
             [&built_in, &custom].map(|kinds| kinds.iter().map(|kind| &*kind.def).collect::<Vec<_>>());
         let mut parts = vec![
             self.part(String::new(), format, || Part::of_built_in(&built_in, format)),
-            Arc::new(Part::of_groups(&built_in, &others, format)),
+            Arc::new(Part::of_groups(&built_in, &custom_defs, format)),
         ];
         let part = |kind: &&ServedKind| self.part(kind.identity(), format, || Part::of_custom(&kind.def, format));
         parts.extend(custom.iter().map(part));
@@ -174,11 +174,11 @@ impl OpenApi {
 
     fn part(&self, identity: String, format: Format, build: impl FnOnce() -> Part) -> Arc<Part> {
         let key = (identity, format);
-        if let Some(part) = self.built.parts.lock().get(&key) {
+        if let Some(part) = self.cache.parts.lock().get(&key) {
             return part.clone();
         }
         let part = Arc::new(build());
-        self.built.parts.lock().insert(key, part.clone());
+        self.cache.parts.lock().insert(key, part.clone());
         part
     }
 
@@ -198,17 +198,19 @@ impl OpenApi {
     /// equals [`Self::hash`] of the path.
     pub fn v3(&self, path: &str) -> Option<Arc<Document>> {
         let kinds = self.defs();
-        let (_, about) = v3_paths(&kinds).into_iter().find(|(served, _)| served == path)?;
+        let (_, subject) = v3_paths(&kinds).into_iter().find(|(served, _)| served == path)?;
         Some(self.cached(path, "application/json", || {
             let (mut paths, mut custom) = (Paths::new(SpecVersion::V3), Map::new());
-            match about {
-                About::Version(group, version) => {
+            match subject {
+                Subject::Version(group, version) => {
                     paths.add_version(&kinds, group, version);
-                    let own = kinds.iter().filter(|def| def.is_custom() && def.group == group);
-                    let own = own.filter(|def| def.version(version).is_some());
-                    custom.extend(own.flat_map(|def| definitions::of_custom(def, SpecVersion::V3)));
+                    let custom_defs = kinds.iter().filter(|def| def.is_custom() && def.group == group);
+                    let custom_defs = custom_defs.filter(|def| def.version(version).is_some());
+                    custom.extend(custom_defs.flat_map(|def| definitions::of_custom(def, SpecVersion::V3)));
                 }
-                About::Above(at, operation) => paths.add(at, std::slice::from_ref(&*operation)),
+                Subject::Discovery(discovery_path, operation) => {
+                    paths.add(discovery_path, std::slice::from_ref(&*operation))
+                }
             }
             let mut stream = Stream::new();
             stream.add(v3_tree(&kinds, paths, custom).to_string().as_bytes());
@@ -227,14 +229,14 @@ impl OpenApi {
 
     fn cached(&self, key: &str, content_type: &'static str, build: impl FnOnce() -> Vec<Bytes>) -> Arc<Document> {
         let etag = quoted(&self.hash(key));
-        let find = || self.built.documents.lock().get(key).filter(|document| document.etag == etag).cloned();
+        let find = || self.cache.documents.lock().get(key).filter(|document| document.etag == etag).cloned();
         if let Some(document) = find() {
             return document;
         }
-        let _building = self.built.building.lock();
+        let _building = self.cache.building.lock();
         find().unwrap_or_else(|| {
             let document = Arc::new(Document { gzip: build(), content_type, etag: etag.clone() });
-            self.built.documents.lock().insert(key.to_owned(), document.clone());
+            self.cache.documents.lock().insert(key.to_owned(), document.clone());
             document
         })
     }
@@ -272,7 +274,7 @@ impl<'a> Hashes<'a> {
     }
 }
 
-fn key_of(format: Format) -> &'static str {
+fn cache_key(format: Format) -> &'static str {
     match format {
         Format::Json => "v2.json",
         Format::Protobuf => "v2.pb",
@@ -284,21 +286,23 @@ fn quoted(hash: &str) -> String {
 }
 
 /// The subject of a v3 document.
-enum About<'a> {
+enum Subject<'a> {
     /// A group version.
     Version(&'a str, &'a str),
     /// A path above the versions, with its operation.
-    Above(String, Box<Operation>),
+    Discovery(String, Box<Operation>),
 }
 
 /// Returns the paths of all v3 documents.
-fn v3_paths<'a>(kinds: &[&'a KindDef]) -> Vec<(String, About<'a>)> {
+fn v3_paths<'a>(kinds: &[&'a KindDef]) -> Vec<(String, Subject<'a>)> {
     let versions = group_versions(kinds).into_iter();
     let versions =
-        versions.map(|(group, version)| (group_version_path(group, version), About::Version(group, version)));
-    let above = operations::discovery(&groups(kinds)).into_iter();
+        versions.map(|(group, version)| (group_version_path(group, version), Subject::Version(group, version)));
+    let discovery = operations::discovery(&groups(kinds)).into_iter();
     versions
-        .chain(above.map(|(at, operation)| (at.trim_matches('/').to_owned(), About::Above(at, Box::new(operation)))))
+        .chain(discovery.map(|(discovery_path, operation)| {
+            (discovery_path.trim_matches('/').to_owned(), Subject::Discovery(discovery_path, Box::new(operation)))
+        }))
         .collect()
 }
 

@@ -46,8 +46,8 @@ impl WebhookClient {
         hook: &WebhookEndpoint,
         body: Vec<u8>,
     ) -> Result<Bytes, String> {
-        let late = |_| format!("Post {:?}: context deadline exceeded", hook.url());
-        tokio::time::timeout(hook.timeout, self.exchange(connections, hook, body)).await.map_err(late).flatten()
+        let timed_out = |_| format!("Post {:?}: context deadline exceeded", hook.url());
+        tokio::time::timeout(hook.timeout, self.exchange(connections, hook, body)).await.map_err(timed_out).flatten()
     }
 
     async fn exchange(
@@ -56,15 +56,15 @@ impl WebhookClient {
         hook: &WebhookEndpoint,
         body: Vec<u8>,
     ) -> Result<Bytes, String> {
-        let failed = |why: String| format!("Post {:?}: {why}", hook.url());
+        let failed = |cause: String| format!("Post {:?}: {cause}", hook.url());
         let request = request(hook, body).map_err(failed)?;
         let (sender, response) = self.send(connections, hook, request).await.map_err(failed)?;
         let status = response.status();
-        let read = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
-        let read = read.map_err(|e| failed(e.to_string()))?;
+        let collected = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
+        let collected = collected.map_err(|e| failed(e.to_string()))?;
         connections.keep(sender, self.clock.monotonic());
         if status.is_success() {
-            return Ok(read.to_bytes());
+            return Ok(collected.to_bytes());
         }
         Err(format!("the server rejected our request for an unknown reason: status {status}"))
     }
@@ -151,8 +151,8 @@ fn address(client: &WebhookClientConfig) -> (String, String) {
 /// Returns the message for a failed connection. A rejected certificate has the message of Go's x509 package.
 pub(crate) fn connection_error(error: &std::io::Error) -> String {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    let Some(rustls::Error::InvalidCertificate(refused)) = cause else { return error.to_string() };
-    let reason = match refused {
+    let Some(rustls::Error::InvalidCertificate(certificate_error)) = cause else { return error.to_string() };
+    let reason = match certificate_error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "certificate signed by unknown authority".to_owned()
         }
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_certificates_have_the_messages_of_go() {
+    fn certificate_errors_match_the_messages_of_go() {
         let expected = ServerName::try_from("s.n.svc").unwrap();
         let wrong_name = |presented: &[&str]| CertificateError::NotValidForNameContext {
             expected: expected.clone(),
@@ -197,8 +197,8 @@ mod tests {
                 "certificate is valid for a.example, b.example, not s.n.svc",
             ),
         ];
-        for (refused, reason) in table {
-            let error = std::io::Error::other(rustls::Error::InvalidCertificate(refused));
+        for (certificate_error, reason) in table {
+            let error = std::io::Error::other(rustls::Error::InvalidCertificate(certificate_error));
             assert_eq!(connection_error(&error), format!("tls: failed to verify certificate: x509: {reason}"));
         }
         assert_eq!(connection_error(&std::io::Error::other("reset")), "reset");

@@ -19,20 +19,20 @@ impl<'a> ExternalCalls<'a> {
     }
 
     /// Returns the authoriser's decision on an access beyond the request's own verb.
-    pub(crate) fn decision(&self, asked: &Attributes) -> Decision {
-        let decision = self.access.authorizer.authorize(asked, self.access.storage.kinds.as_ref());
+    pub(crate) fn decision(&self, attributes: &Attributes) -> Decision {
+        let decision = self.access.authorizer.authorize(attributes, self.access.storage.kinds.as_ref());
         if decision == Decision::Pending {
-            let (access, asked) = (self.access, asked.clone());
+            let (access, attributes) = (self.access, attributes.clone());
             self.add(Box::pin(async move {
-                access.authorize(&asked).await;
+                access.authorize(&attributes).await;
             }));
         }
         decision
     }
 
     /// True when the access is allowed. An unknown decision counts as denied until the calls have run.
-    pub(crate) fn is_allowed(&self, asked: &Attributes) -> bool {
-        matches!(self.decision(asked), Decision::Allow(_))
+    pub(crate) fn is_allowed(&self, attributes: &Attributes) -> bool {
+        matches!(self.decision(attributes), Decision::Allow(_))
     }
 
     /// Adds a call that has to run before the decision can be made.
@@ -42,12 +42,12 @@ impl<'a> ExternalCalls<'a> {
 
     /// Runs the pending calls; returns false when there were none.
     async fn run(&self) -> bool {
-        let open = std::mem::take(&mut *self.pending.lock());
-        let any = !open.is_empty();
-        for call in open {
+        let calls = std::mem::take(&mut *self.pending.lock());
+        let had_calls = !calls.is_empty();
+        for call in calls {
             call.await;
         }
-        any
+        had_calls
     }
 }
 

@@ -22,11 +22,11 @@ impl Access {
     /// # Errors
     /// 400 when the headers name no user, 403 when the caller may not impersonate it.
     pub(crate) async fn impersonate(&self, caller: UserInfo, headers: &HeaderMap) -> Result<UserInfo, Status> {
-        let Some(wanted) = requested_user(headers)? else { return Ok(caller) };
-        for attributes in impersonation_requests(&caller, &wanted) {
+        let Some(target) = requested_user(headers)? else { return Ok(caller) };
+        for attributes in impersonation_requests(&caller, &target) {
             self.check_access(&attributes).await?;
         }
-        Ok(add_implied_groups(wanted))
+        Ok(add_implied_groups(target))
     }
 }
 
@@ -59,8 +59,8 @@ fn requested_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
 }
 
 /// Returns one access request for each impersonated attribute.
-fn impersonation_requests(caller: &UserInfo, wanted: &UserInfo) -> Vec<Attributes> {
-    let one = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
+fn impersonation_requests(caller: &UserInfo, target: &UserInfo) -> Vec<Attributes> {
+    let request = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
         user: caller.clone(),
         verb: "impersonate".into(),
         group: group.into(),
@@ -72,16 +72,16 @@ fn impersonation_requests(caller: &UserInfo, wanted: &UserInfo) -> Vec<Attribute
         ..Attributes::default()
     };
     let mut out = Vec::new();
-    match service_account(&wanted.name) {
-        Some((namespace, name)) => out.push(one("", "serviceaccounts", "", namespace, name)),
-        None => out.push(one("", "users", "", "", &wanted.name)),
+    match service_account(&target.name) {
+        Some((namespace, name)) => out.push(request("", "serviceaccounts", "", namespace, name)),
+        None => out.push(request("", "users", "", "", &target.name)),
     }
-    out.extend(wanted.groups.iter().map(|g| one("", "groups", "", "", g)));
-    if !wanted.uid.is_empty() {
-        out.push(one(AUTHENTICATION, "uids", "", "", &wanted.uid));
+    out.extend(target.groups.iter().map(|g| request("", "groups", "", "", g)));
+    if !target.uid.is_empty() {
+        out.push(request(AUTHENTICATION, "uids", "", "", &target.uid));
     }
-    for (key, values) in &wanted.extra {
-        out.extend(values.iter().map(|v| one(AUTHENTICATION, "userextras", key, "", v)));
+    for (key, values) in &target.extra {
+        out.extend(values.iter().map(|v| request(AUTHENTICATION, "userextras", key, "", v)));
     }
     out
 }
@@ -114,25 +114,25 @@ mod tests {
     }
 
     #[test]
-    fn each_part_needs_its_own_permission() {
-        let wanted = requested_user(&headers(&[(USER, "jane"), (GROUP, "dev"), ("impersonate-extra-scopes", "view")]));
-        let wanted = wanted.expect("well formed").expect("a user");
-        let asked: Vec<String> = impersonation_requests(&UserInfo::default(), &wanted)
+    fn each_impersonated_attribute_needs_its_own_permission() {
+        let target = requested_user(&headers(&[(USER, "jane"), (GROUP, "dev"), ("impersonate-extra-scopes", "view")]));
+        let target = target.expect("well formed").expect("a user");
+        let requests: Vec<String> = impersonation_requests(&UserInfo::default(), &target)
             .iter()
             .map(|a| format!("{}/{} {}", a.resource, a.subresource, a.name))
             .collect();
-        assert_eq!(asked, ["users/ jane", "groups/ dev", "userextras/scopes view"]);
+        assert_eq!(requests, ["users/ jane", "groups/ dev", "userextras/scopes view"]);
     }
 
     #[test]
-    fn groups_without_a_user_are_refused() {
+    fn groups_without_a_user_are_rejected() {
         assert_eq!(requested_user(&headers(&[(GROUP, "dev")])).expect_err("no user").code, 400);
         assert_eq!(requested_user(&headers(&[])).expect("nothing asked"), None);
     }
 
     #[test]
     fn anonymous_users_stay_unauthenticated() {
-        for (name, groups, wanted) in [
+        for (name, groups, expected) in [
             ("jane", vec![], vec![AUTHENTICATED]),
             ("jane", vec!["dev"], vec!["dev", AUTHENTICATED]),
             ("jane", vec![UNAUTHENTICATED], vec![UNAUTHENTICATED]),
@@ -142,12 +142,12 @@ mod tests {
         ] {
             let groups = groups.into_iter().map(str::to_owned).collect();
             let user = add_implied_groups(UserInfo { name: name.into(), groups, ..UserInfo::default() });
-            assert_eq!(user.groups, wanted, "{name}");
+            assert_eq!(user.groups, expected, "{name}");
         }
     }
 
     #[test]
-    fn service_accounts_bring_their_groups() {
+    fn service_accounts_get_their_implied_groups() {
         let user = add_implied_groups(UserInfo { name: "system:serviceaccount:a:b".into(), ..UserInfo::default() });
         assert!(user.is_in("system:serviceaccounts:a") && user.is_in(AUTHENTICATED));
     }

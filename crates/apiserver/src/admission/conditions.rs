@@ -20,13 +20,17 @@ impl AdmissionPipeline<'_> {
             return Ok(true);
         }
         let (name, documents) = (review.name(), review.documents(&Value::Null, &Value::Null));
-        let question = self.request_resource(name);
+        let request_resource = self.request_resource(name);
         let decide = |calls: &ExternalCalls<'_>| {
-            hook.conditions.hold(&Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &question))
+            hook.conditions.hold(&Facts::new(
+                documents,
+                &RequestAuthorizer { admission: self, calls },
+                &request_resource,
+            ))
         };
         match self.server.access.resolve_decision(decide).await {
             Err(_) if hook.ignores_failure => Ok(false),
-            Err(why) => Err(Status::forbidden(&self.def.group, &self.def.plural, name, &why)),
+            Err(error) => Err(Status::forbidden(&self.def.group, &self.def.plural, name, &error)),
             Ok(met) => Ok(met),
         }
     }
@@ -51,25 +55,25 @@ pub(super) struct RequestAuthorizer<'a, 'c> {
 }
 
 impl Authorizer for RequestAuthorizer<'_, '_> {
-    fn check(&self, question: &authorizer::AccessAttributes, verb: &str) -> authorizer::Decision {
-        let user = match &question.service_account {
+    fn check(&self, check: &authorizer::AccessAttributes, verb: &str) -> authorizer::Decision {
+        let user = match &check.service_account {
             Some((namespace, name)) => UserInfo::service_account(namespace, name),
             None => self.admission.auth.attributes.user.clone(),
         };
-        let asked = Attributes {
+        let attributes = Attributes {
             user,
             verb: verb.to_owned(),
-            group: question.group.clone(),
+            group: check.group.clone(),
             version: "*".to_owned(),
-            resource: question.resource.clone(),
-            subresource: question.subresource.clone(),
-            namespace: question.namespace.clone(),
-            name: question.name.clone(),
-            path: question.path.clone().unwrap_or_default(),
-            field_selector: question.field_selector.clone(),
-            label_selector: question.label_selector.clone(),
+            resource: check.resource.clone(),
+            subresource: check.subresource.clone(),
+            namespace: check.namespace.clone(),
+            name: check.name.clone(),
+            path: check.path.clone().unwrap_or_default(),
+            field_selector: check.field_selector.clone(),
+            label_selector: check.label_selector.clone(),
         };
-        match self.calls.decision(&asked) {
+        match self.calls.decision(&attributes) {
             Decision::Allow(reason) => authorizer::Decision { allowed: true, reason: reason.to_string(), error: None },
             Decision::Pending => {
                 let error = "the authorization webhook has not responded yet".to_owned();

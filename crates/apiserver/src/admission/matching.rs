@@ -25,8 +25,8 @@ impl AdmissionPipeline<'_> {
         let matched = if covers(self.resource) {
             self.resource.clone()
         } else {
-            let others = matches.matches_equivalent.then(|| self.server.storage.kinds.equivalents(self.resource));
-            others?.into_iter().find(covers)?
+            let equivalents = matches.matches_equivalent.then(|| self.server.storage.kinds.equivalents(self.resource));
+            equivalents?.into_iter().find(covers)?
         };
         self.matches_selectors(matches, request, obj).then_some(matched)
     }

@@ -20,7 +20,7 @@ pub(super) fn other_kind<'r>(def: &'r KindDef, subresource: &str) -> Option<&'r 
 }
 
 /// Returns the object for webhooks, for kinds that need no conversion webhook.
-fn reviewed(resource: &Resource, subresource: &str, mut tree: Value) -> Value {
+fn to_review_object(resource: &Resource, subresource: &str, mut tree: Value) -> Value {
     let def = resource.def();
     let Some(sub) = other_kind(def, subresource) else { return codec::served_tree(def, resource.served(), tree) };
     if let Some(object) = tree.as_object_mut() {
@@ -47,11 +47,11 @@ impl AdmissionPipeline<'_> {
         objects: [Option<&Value>; 2],
     ) -> Result<[Value; 2], Status> {
         let Some(conversion) = self.conversion() else {
-            let reviewed = |tree: &Value| reviewed(matched, self.subresource, tree.clone());
+            let reviewed = |tree: &Value| to_review_object(matched, self.subresource, tree.clone());
             return Ok(objects.map(|tree| tree.map(reviewed).unwrap_or_default()));
         };
-        let own_version = self.resource.api_version();
-        let complete = objects.iter().flatten().map(|tree| conversion.complete(&own_version, tree));
+        let request_version = self.resource.api_version();
+        let complete = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
         let complete = complete.collect::<Result<_, _>>().map_err(Status::internal)?;
         let api_version = matched.api_version();
         let converted = Box::pin(self.server.converter.convert_trees(conversion, &api_version, complete)).await;
@@ -60,8 +60,8 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Applies a webhook's patch to the object that the webhook received.
-    pub(super) fn patch_object(&self, matched: &Resource, reviewed: Value, patch: &[u8]) -> Result<Value, Status> {
-        let tree = apply_patch(PatchType::Json, reviewed, patch, &schema::ANY)?.tree;
+    pub(super) fn patch_object(&self, matched: &Resource, sent_object: Value, patch: &[u8]) -> Result<Value, Status> {
+        let tree = apply_patch(PatchType::Json, sent_object, patch, &schema::ANY)?.tree;
         self.decode_patched(matched, tree, FieldValidation::Ignore)
     }
 
@@ -74,7 +74,7 @@ impl AdmissionPipeline<'_> {
     ) -> Result<Value, Status> {
         let (def, served) = (matched.def(), matched.served());
         match other_kind(def, self.subresource) {
-            Some(sub) => decode_other(sub, tree, validation),
+            Some(sub) => decode_subresource_object(sub, tree, validation),
             None => Ok(codec::decode_tree(tree, None, def, served, validation)?.tree),
         }
     }
@@ -91,7 +91,7 @@ impl AdmissionPipeline<'_> {
         patched: Value,
     ) -> Result<bool, Status> {
         let mut patched = self.convert_from_webhook(matched, patched).await?;
-        self.keep_managed_fields(&mut patched, obj);
+        self.restore_invalid_managed_fields(&mut patched, obj);
         if obj["metadata"]["managedFields"].is_string() {
             codec::pack_managed_fields(&mut patched);
         }
@@ -102,10 +102,13 @@ impl AdmissionPipeline<'_> {
 
     /// Returns a patched object in the version of the request.
     async fn convert_from_webhook(&self, matched: &Resource, tree: Value) -> Result<Value, Status> {
-        let (own, reviewed) = (self.resource.api_version(), matched.api_version());
-        let Some(conversion) = self.conversion().filter(|_| reviewed != own) else { return Ok(tree) };
-        let complete = conversion.complete(&reviewed, &tree).map_err(Status::internal)?;
-        let converted = Box::pin(self.server.converter.convert_trees(conversion, &own, vec![complete])).await;
+        let (request_version, matched_version) = (self.resource.api_version(), matched.api_version());
+        let Some(conversion) = self.conversion().filter(|_| matched_version != request_version) else {
+            return Ok(tree);
+        };
+        let complete = conversion.complete(&matched_version, &tree).map_err(Status::internal)?;
+        let converted =
+            Box::pin(self.server.converter.convert_trees(conversion, &request_version, vec![complete])).await;
         let mut tree = converted.map_err(Status::internal)?.pop().unwrap_or_default();
         if let Some(object) = tree.as_object_mut() {
             object.remove("apiVersion");
@@ -115,8 +118,8 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Restores the managed fields if a webhook or a policy has made them invalid.
-    fn keep_managed_fields(&self, patched: &mut Value, before: &Value) {
-        let Err(why) = check_managed_fields(&patched["metadata"]["managedFields"]) else { return };
+    fn restore_invalid_managed_fields(&self, patched: &mut Value, before: &Value) {
+        let Err(error) = check_managed_fields(&patched["metadata"]["managedFields"]) else { return };
         let metadata = metadata::of_mut(patched);
         match before["metadata"].get("managedFields") {
             Some(valid) => metadata.insert("managedFields".into(), valid.clone()),
@@ -124,14 +127,14 @@ impl AdmissionPipeline<'_> {
         };
         self.auth.warn([format!(
             ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
-             mutating admission controller; please fix your requests: {why}"
+             mutating admission controller; please fix your requests: {error}"
         )]);
     }
 }
 
 /// Decodes a patched object of another kind than the resource's own. The options of connect requests have no
 /// schema.
-fn decode_other(sub: &Subresource, mut tree: Value, validation: FieldValidation) -> Result<Value, Status> {
+fn decode_subresource_object(sub: &Subresource, mut tree: Value, validation: FieldValidation) -> Result<Value, Status> {
     let definition = definition_of(&sub.group, &sub.version, &sub.kind);
     if schema::node(&definition).is_none() {
         if let Some(object) = tree.as_object_mut() {
@@ -184,10 +187,10 @@ mod tests {
             ("fieldsType", json!("V2"), "invalid fieldsType \"V2\" in managed fields entry 1"),
             ("fieldsV1", json!({"data": {}}), "error decoding set of managed fields entry 1"),
         ];
-        for (key, value, why) in cases {
+        for (key, value, expected) in cases {
             let mut broken = entry.clone();
             broken[key] = value;
-            assert_eq!(check_managed_fields(&json!([entry, broken])), Err(why.to_owned()));
+            assert_eq!(check_managed_fields(&json!([entry, broken])), Err(expected.to_owned()));
         }
         assert_eq!(check_managed_fields(&json!([entry])), Ok(()));
         assert_eq!(check_managed_fields(&Value::Null), Ok(()));

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn webhooks_are_due_after_changes_of_others() {
+    fn webhooks_are_reinvoked_after_later_changes() {
         let (same, changed) = (json!({"a": 1}), json!({"a": 2}));
         assert_eq!(due(&[(true, false), (false, true), (true, true), (true, false)], &same), [0]);
         assert_eq!(due(&[(true, false), (false, true), (true, true), (true, false)], &changed), [0, 2, 3]);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_in_the_second_round_concerns_the_webhooks_after_it() {
+    fn change_in_the_second_round_reinvokes_later_webhooks() {
         let object = json!({});
         let mut rounds = Reinvocation::<usize>::default();
         rounds.begin_round(Some(&object));

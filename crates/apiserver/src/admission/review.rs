@@ -36,28 +36,28 @@ impl ReviewRequest {
     /// # Errors
     /// 500 if the objects cannot be converted to that version.
     pub(super) async fn new(
-        gate: &AdmissionPipeline<'_>,
+        pipeline: &AdmissionPipeline<'_>,
         matched: &Resource,
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> Result<Self, Status> {
-        let [object, old_object] = gate.reviewed_objects(matched, [obj, request.old]).await?;
+        let [object, old_object] = pipeline.reviewed_objects(matched, [obj, request.old]).await?;
         let user = request.user;
         let mut attributes = json!({
-            "kind": kind(matched, gate.subresource),
+            "kind": kind(matched, pipeline.subresource),
             "resource": resource(matched),
-            "requestKind": kind(gate.resource, gate.subresource),
-            "requestResource": resource(gate.resource),
+            "requestKind": kind(pipeline.resource, pipeline.subresource),
+            "requestResource": resource(pipeline.resource),
             "operation": operation(request.operation),
             "userInfo": {"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra},
-            "dryRun": gate.dry_run,
-            "options": options(gate, request.operation),
+            "dryRun": pipeline.dry_run,
+            "options": options(pipeline, request.operation),
         });
         for (key, text) in [
             ("name", request.name),
-            ("namespace", if gate.is_namespace() { request.name } else { gate.namespace }),
-            ("subResource", gate.subresource),
-            ("requestSubResource", gate.subresource),
+            ("namespace", if pipeline.is_namespace() { request.name } else { pipeline.namespace }),
+            ("subResource", pipeline.subresource),
+            ("requestSubResource", pipeline.subresource),
         ] {
             if !text.is_empty() {
                 attributes[key] = text.into();
@@ -112,16 +112,16 @@ impl Reviews {
     /// 500 if the objects cannot be converted to that version.
     pub(super) async fn of(
         &mut self,
-        gate: &AdmissionPipeline<'_>,
+        pipeline: &AdmissionPipeline<'_>,
         matched: &Resource,
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> Result<Arc<ReviewRequest>, Status> {
-        let is_same = |known: &Resource| Arc::ptr_eq(&known.kind, &matched.kind) && known.version == matched.version;
-        if let Some((_, review)) = self.0.iter().find(|(known, _)| is_same(known)) {
+        let is_same = |cached: &Resource| Arc::ptr_eq(&cached.kind, &matched.kind) && cached.version == matched.version;
+        if let Some((_, review)) = self.0.iter().find(|(cached, _)| is_same(cached)) {
             return Ok(Arc::clone(review));
         }
-        let review = Arc::new(ReviewRequest::new(gate, matched, request, obj).await?);
+        let review = Arc::new(ReviewRequest::new(pipeline, matched, request, obj).await?);
         self.0.push((matched.clone(), Arc::clone(&review)));
         Ok(review)
     }
@@ -140,22 +140,22 @@ fn resource(resource: &Resource) -> Value {
     json!({"group": def.group, "version": served.version, "resource": def.plural})
 }
 
-fn options(gate: &AdmissionPipeline<'_>, operation: Operation) -> Value {
+fn options(pipeline: &AdmissionPipeline<'_>, operation: Operation) -> Value {
     let kind = match operation {
         Operation::Create => "CreateOptions",
         Operation::Update => "UpdateOptions",
         Operation::Delete => "DeleteOptions",
         Operation::Connect => return Value::Null,
     };
-    let mut options = if gate.options.is_object() { gate.options.clone() } else { json!({}) };
+    let mut options = if pipeline.options.is_object() { pipeline.options.clone() } else { json!({}) };
     options["kind"] = kind.into();
     options["apiVersion"] = "meta.k8s.io/v1".into();
-    if gate.dry_run {
+    if pipeline.dry_run {
         options["dryRun"] = json!(["All"]);
     }
     if operation != Operation::Delete {
         for key in ["fieldManager", "fieldValidation"] {
-            if let Some(value) = gate.auth.query.get(key) {
+            if let Some(value) = pipeline.auth.query.get(key) {
                 options[key] = value.into();
             }
         }
@@ -263,7 +263,7 @@ impl Response {
     /// # Errors
     /// If it is invalid. In version v1beta1, kind, uid and patch type may be absent.
     pub(super) fn read(body: &[u8], uid: &str, version: &str, may_patch: bool) -> Result<Self, String> {
-        let invalid = |why: String| format!("received invalid webhook response: {why}");
+        let invalid = |cause: String| format!("received invalid webhook response: {cause}");
         let review: ReceivedReview = serde_json::from_slice(body)
             .map_err(|e| format!("failed to call webhook: couldn't get version/kind; json parse error: {e}"))?;
         let kind = (review.api_version, review.kind);
@@ -275,24 +275,24 @@ impl Response {
         Ok(Self {
             allowed: response.allowed,
             status: response.status,
-            patch: patch.map_err(|why| format!("received undecodable patch in webhook response: {why}"))?.flatten(),
+            patch: patch.map_err(|cause| format!("received undecodable patch in webhook response: {cause}"))?.flatten(),
             warnings: response.warnings.unwrap_or_default(),
             annotations: response.audit_annotations.unwrap_or_default(),
         })
     }
 
     /// Returns the Status for the client if the webhook has refused the request.
-    pub(super) fn refusal(&self, webhook: &str) -> Option<Status> {
+    pub(super) fn denial(&self, webhook: &str) -> Option<Status> {
         if self.allowed {
             return None;
         }
         let text = |key: &str| self.status[key].as_str().unwrap_or_default();
-        let why = match (text("message"), text("reason")) {
+        let suffix = match (text("message"), text("reason")) {
             ("", "") => " without explanation".to_owned(),
             ("", reason) => format!(": {reason}"),
             (message, _) => format!(": {message}"),
         };
-        let message = format!("admission webhook {webhook:?} denied the request{why}");
+        let message = format!("admission webhook {webhook:?} denied the request{suffix}");
         let reason = serde_json::from_value::<Reason>(self.status["reason"].clone()).unwrap_or(Reason::Unknown);
         let code = self.status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| *code >= 400);
         let details = serde_json::from_value::<Details>(self.status["details"].clone()).ok();
@@ -313,10 +313,10 @@ mod tests {
     }
 
     #[test]
-    fn responses_have_to_be_complete() {
+    fn malformed_responses_are_rejected() {
         assert!(read("v1", json!({"uid": "1", "allowed": true}), false).is_ok());
-        let why = read("v1", json!({"uid": "2", "allowed": true}), false).expect_err("another uid");
-        assert_eq!(why, r#"received invalid webhook response: expected response.uid="1", got "2""#);
+        let error = read("v1", json!({"uid": "2", "allowed": true}), false).expect_err("another uid");
+        assert_eq!(error, r#"received invalid webhook response: expected response.uid="1", got "2""#);
         assert!(read("v1beta1", json!({"allowed": true}), false).is_ok());
         assert!(Response::read(b"<html>", "1", "v1", false).is_err());
     }
@@ -331,7 +331,7 @@ mod tests {
         let read_patch = |patch: &str| read("v1", patched(patch), true).map(|response| response.patch);
         assert_eq!(read_patch(operation), Ok(Some(json!([{"op": "remove", "path": "/a"}]))));
         assert_eq!((read_patch("[]"), read_patch("null")), (Ok(None), Ok(None)));
-        assert!(read_patch("{}").is_err_and(|why| why.starts_with("received undecodable patch")));
+        assert!(read_patch("{}").is_err_and(|error| error.starts_with("received undecodable patch")));
         let numbers = json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": operation.as_bytes()});
         assert_eq!(read("v1", numbers, true).map(|response| response.patch), read_patch(operation));
         assert!(read("v1", patched(operation), false).is_err(), "a validating webhook changes nothing");
@@ -339,15 +339,15 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_passes_on_what_the_webhook_says() {
-        let refusal = |status: Value| {
+    fn denial_contains_the_status_of_the_webhook() {
+        let denial = |status: Value| {
             let response = read("v1", json!({"uid": "1", "allowed": false, "status": status}), false);
-            let status = response.expect("a response").refusal("a.b.c").expect("a refusal");
+            let status = response.expect("a response").denial("a.b.c").expect("a refusal");
             (status.code, status.message)
         };
-        let denied = |why: &str| format!("admission webhook \"a.b.c\" denied the request{why}");
-        assert_eq!(refusal(json!({"message": "no", "code": 403, "reason": "Forbidden"})), (403, denied(": no")));
-        assert_eq!(refusal(json!({"reason": "Conflict"})), (400, denied(": Conflict")));
-        assert_eq!(refusal(Value::Null), (400, denied(" without explanation")));
+        let denied = |suffix: &str| format!("admission webhook \"a.b.c\" denied the request{suffix}");
+        assert_eq!(denial(json!({"message": "no", "code": 403, "reason": "Forbidden"})), (403, denied(": no")));
+        assert_eq!(denial(json!({"reason": "Conflict"})), (400, denied(": Conflict")));
+        assert_eq!(denial(Value::Null), (400, denied(" without explanation")));
     }
 }

@@ -28,9 +28,9 @@ use std::time::Duration;
 
 /// Number of times that the plugins run while they await an object that a controller is about to create. With the
 /// delay, this is as long as Kubernetes waits for the service account of a new namespace.
-const AWAITING_ATTEMPTS: usize = 10;
+const AWAIT_OBJECT_ATTEMPTS: usize = 10;
 /// Pause between two of these attempts.
-const AWAITING_DELAY: Duration = Duration::from_millis(150);
+const AWAIT_OBJECT_DELAY: Duration = Duration::from_millis(150);
 
 impl AdmissionPipeline<'_> {
     /// Runs mutating and validating admission, for objects that are not stored in the form in which they were
@@ -84,12 +84,12 @@ impl AdmissionPipeline<'_> {
         obj: &mut Option<&mut Value>,
         rounds: &mut MutationRounds,
     ) -> Result<(), Status> {
-        let is_connection = request.operation == Operation::Connect;
+        let is_connect = request.operation == Operation::Connect;
         let plugins = |chain: &Chain, env: &AdmissionContext<'_>| {
-            chain.mutate(request, obj.as_deref_mut().filter(|_| !is_connection), env)
+            chain.mutate(request, obj.as_deref_mut().filter(|_| !is_connect), env)
         };
         self.run_plugins(plugins).await?;
-        let request = reviewed(request);
+        let request = request_for_review(request);
         if let Some(obj) = obj.as_deref_mut() {
             self.apply_mutating_policies(&request, obj, rounds).await?;
         }
@@ -114,9 +114,9 @@ impl AdmissionPipeline<'_> {
     }
 
     async fn validate_object(&self, request: &Request<'_>, obj: Option<&Value>) -> Result<(), Status> {
-        let is_connection = request.operation == Operation::Connect;
-        self.run_plugins(|chain, env| chain.validate(request, obj.filter(|_| !is_connection), env)).await?;
-        let (request, mut reviews) = (reviewed(request), Reviews::default());
+        let is_connect = request.operation == Operation::Connect;
+        self.run_plugins(|chain, env| chain.validate(request, obj.filter(|_| !is_connect), env)).await?;
+        let (request, mut reviews) = (request_for_review(request), Reviews::default());
         self.enforce_policies(&request, obj, &mut reviews).await?;
         self.call_validating_webhooks(&request, obj, &mut reviews).await
     }
@@ -126,21 +126,21 @@ impl AdmissionPipeline<'_> {
         mut stage: impl FnMut(&Chain, &AdmissionContext<'_>) -> Result<(), Status>,
     ) -> Result<(), Status> {
         let awaits_object = AtomicBool::new(false);
-        let mut done = self.run_plugins_once(&mut stage, &awaits_object).await;
-        if !done.as_ref().is_err_and(may_depend_on_others) {
-            return done;
+        let mut result = self.run_plugins_once(&mut stage, &awaits_object).await;
+        if !result.as_ref().is_err_and(may_be_caused_by_stale_cache) {
+            return result;
         }
         self.server.storage.cache_barrier().await?;
-        for attempt in 0..AWAITING_ATTEMPTS {
+        for attempt in 0..AWAIT_OBJECT_ATTEMPTS {
             if attempt > 0 {
-                tokio::time::sleep(AWAITING_DELAY).await;
+                tokio::time::sleep(AWAIT_OBJECT_DELAY).await;
             }
-            done = self.run_plugins_once(&mut stage, &awaits_object).await;
-            if done.is_ok() || !awaits_object.load(Ordering::Relaxed) {
+            result = self.run_plugins_once(&mut stage, &awaits_object).await;
+            if result.is_ok() || !awaits_object.load(Ordering::Relaxed) {
                 break;
             }
         }
-        done
+        result
     }
 
     /// Runs a stage of the built-in plugins, and repeats it after the external calls that it depends on. Sets
@@ -160,7 +160,7 @@ impl AdmissionPipeline<'_> {
         let await_object = || awaits_object.store(true, Ordering::Relaxed);
         let decide = |calls: &ExternalCalls<'_>| {
             awaits_object.store(false, Ordering::Relaxed);
-            let is_allowed = |asked: &Attributes| calls.is_allowed(asked);
+            let is_allowed = |attributes: &Attributes| calls.is_allowed(attributes);
             let run_first = |call: ExternalCall<'static>| calls.add(call);
             let context = AdmissionContext {
                 objects,
@@ -194,11 +194,11 @@ impl AdmissionPipeline<'_> {
 
 /// Returns the request for webhooks and policies, in which a creation has no old object. Plugins receive the pod
 /// of an Eviction as the old object.
-fn reviewed<'r>(request: &Request<'r>) -> Request<'r> {
+fn request_for_review<'r>(request: &Request<'r>) -> Request<'r> {
     Request { old: request.old.filter(|_| request.operation != Operation::Create), ..*request }
 }
 
 /// Returns true if an object that another server has just written may be the reason for the refusal.
-fn may_depend_on_others(status: &Status) -> bool {
+fn may_be_caused_by_stale_cache(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::Forbidden | Reason::Invalid)
 }

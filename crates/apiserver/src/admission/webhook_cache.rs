@@ -23,9 +23,11 @@ pub(crate) struct WebhookCache(Mutex<HashMap<&'static str, Compiled>>);
 impl WebhookCache {
     /// Returns the webhooks of all configurations of one kind, by the configurations' names.
     pub(super) fn load(&self, kinds: &Kinds, configurations: &'static str) -> Arc<[Webhook]> {
-        let changed = kinds.last_revision(GROUP, configurations);
-        let mut known = self.0.lock();
-        if let Some((_, webhooks)) = known.get(configurations).filter(|(at, _)| *at == changed) {
+        let revision = kinds.last_revision(GROUP, configurations);
+        let mut cache = self.0.lock();
+        if let Some((_, webhooks)) =
+            cache.get(configurations).filter(|(cached_revision, _)| *cached_revision == revision)
+        {
             return Arc::clone(webhooks);
         }
         let objects = kinds.list(GROUP, configurations, None);
@@ -34,7 +36,7 @@ impl WebhookCache {
             .flat_map(|tree| parse_webhooks(&tree))
             .map(|hook| Webhook { hook, connections: WebhookConnections::default() })
             .collect();
-        known.insert(configurations, (changed, Arc::clone(&webhooks)));
+        cache.insert(configurations, (revision, Arc::clone(&webhooks)));
         webhooks
     }
 }

@@ -63,8 +63,8 @@ impl AdmissionPipeline<'_> {
             let changed = self.change_object(&call, &matched, review, obj).await;
             let (configuration, name) = (&webhook.hook.configuration, &webhook.hook.name);
             let mutated = matches!(changed, Ok(true));
-            let note = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
-            self.auth.add_audit_annotation(call.annotation("mutation"), note.to_string());
+            let annotation = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
+            self.auth.add_audit_annotation(call.annotation("mutation"), annotation.to_string());
             reinvocation.add_call(index, webhook.hook.reinvoke_if_needed, changed?);
         }
         reinvocation.end_round(obj.as_deref());
@@ -85,16 +85,17 @@ impl AdmissionPipeline<'_> {
         let Some(patch) = response?.and_then(|response| response.patch) else { return Ok(false) };
         let hook = &call.webhook.hook;
         let Some(obj) = obj else {
-            let why = "attempted to modify the object, which is not supported for this operation";
-            return Err(Status::internal(format!("admission webhook {:?} {why}", hook.name)));
+            let problem = "attempted to modify the object, which is not supported for this operation";
+            return Err(Status::internal(format!("admission webhook {:?} {problem}", hook.name)));
         };
         let patched = self
             .patch_object(matched, review.object, patch.to_string().as_bytes())
             .map_err(|status| Status::internal(format!("admission webhook {:?}: {}", hook.name, status.message)))?;
         let changed = self.replace_object(matched, obj, patched).await?;
         let (configuration, name) = (&hook.configuration, &hook.name);
-        let note = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
-        self.auth.note_at(Level::Request, call.annotation("patch"), note.to_string());
+        let annotation =
+            json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
+        self.auth.note_at(Level::Request, call.annotation("patch"), annotation.to_string());
         Ok(changed)
     }
 
@@ -121,12 +122,12 @@ impl AdmissionPipeline<'_> {
             self.call(&Call { webhook, stage: "validating", round: 0, index }, review).await
         });
         let mut calls: FuturesUnordered<_> = calls.collect();
-        let (mut refusal, started) = (None, Instant::now());
+        let (mut denial, started) = (None, Instant::now());
         while let Some(response) = calls.next().await {
-            refusal = refusal.or(response.err());
+            denial = denial.or(response.err());
         }
         self.auth.add_webhook_time(started.elapsed());
-        refusal.map_or(Ok(()), Err)
+        denial.map_or(Ok(()), Err)
     }
 
     /// Calls one webhook. Returns `None` if the call fails and the webhook's failure policy is Ignore.
@@ -141,29 +142,29 @@ impl AdmissionPipeline<'_> {
                 for (key, value) in &response.annotations {
                     self.auth.add_audit_annotation(format!("{}/{key}", hook.name), value.clone());
                 }
-                match response.refusal(&hook.name) {
-                    Some(refusal) => Err(refusal),
+                match response.denial(&hook.name) {
+                    Some(denial) => Err(denial),
                     None => Ok(Some(response)),
                 }
             }
-            Err(why) if hook.ignores_failure => {
+            Err(error) if hook.ignores_failure => {
                 tracing::warn!(
                     webhook = hook.name,
-                    why,
+                    error,
                     "cannot call the admission webhook; ignoring it because of its failure policy"
                 );
                 self.auth
                     .add_audit_annotation(call.annotation(&format!("failed-open.{}", call.stage)), hook.name.clone());
                 Ok(None)
             }
-            Err(why) => Err(Status::internal(format!("failed calling webhook {:?}: {why}", hook.name))),
+            Err(error) => Err(Status::internal(format!("failed calling webhook {:?}: {error}", hook.name))),
         }
     }
 
     /// Sends a review and reads the response.
     async fn send(&self, call: &Call<'_>, review: &ReviewRequest) -> Result<Response, String> {
         let hook = &call.webhook.hook;
-        let failed = |why: String| format!("failed to call webhook: {why}");
+        let failed = |error: String| format!("failed to call webhook: {error}");
         let version = hook.review_version.ok_or(
             "could not create admission objects: webhook does not accept known AdmissionReview versions (v1, v1beta1)",
         )?;

@@ -33,20 +33,20 @@ pub(crate) struct RemoteDocument {
 
 impl RemoteDocument {
     fn resource(&self, name: &str) -> Option<&Value> {
-        self.resources.iter().flatten().find(|known| known["resource"] == name)
+        self.resources.iter().flatten().find(|entry| entry["resource"] == name)
     }
 
     /// Returns true if the resource is known not to have a verb.
     pub(super) fn lacks_verb(&self, resource: &str, verb: &str) -> bool {
         let verbs = self.resource(resource).map(|found| found["verbs"].as_array().into_iter().flatten());
-        verbs.is_some_and(|mut verbs| !verbs.any(|known| known == verb))
+        verbs.is_some_and(|mut verbs| !verbs.any(|supported| supported == verb))
     }
 
     /// Returns true if the resource and subresource of a request are known, or the request is for a path.
     pub(crate) fn lists(&self, request: &Attributes) -> bool {
         let Some(found) = self.resource(&request.resource) else { return !request.is_resource() };
         let mut subresources = found["subresources"].as_array().into_iter().flatten();
-        request.subresource.is_empty() || subresources.any(|known| known["subresource"] == request.subresource)
+        request.subresource.is_empty() || subresources.any(|entry| entry["subresource"] == request.subresource)
     }
 }
 
@@ -98,10 +98,10 @@ impl Aggregator {
     /// Replaces the documents, and the resources that they describe.
     pub(super) fn replace_documents(&self, documents: RemoteDocuments, resources: AggregatedResources) {
         self.documents.store(Arc::new(documents));
-        self.resources.send_if_modified(|known| {
-            let has_changed = **known != resources;
+        self.resources.send_if_modified(|current| {
+            let has_changed = **current != resources;
             if has_changed {
-                *known = Arc::new(resources);
+                *current = Arc::new(resources);
             }
             has_changed
         });

@@ -36,8 +36,8 @@ pub(super) async fn run(server: &ServerState, client: &Arc<dyn Transport>, term:
     let mut changes = informer.subscribe();
     loop {
         while changes.try_recv().is_ok() {}
-        let wanted = authorities.borrow_and_update().clone();
-        if let Err(error) = write(client.as_ref(), &informer, &wanted, term).await {
+        let desired = authorities.borrow_and_update().clone();
+        if let Err(error) = write(client.as_ref(), &informer, &desired, term).await {
             tracing::debug!(%error, "cannot publish the CAs for extension API servers; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
@@ -88,8 +88,8 @@ fn data(authorities: &ClientAuthorities, stored: &BTreeMap<String, String>) -> B
     let list = |name: &str| json!([name]).to_string();
     let mut front_proxy = authorities.front_proxy.clone();
     if authorities.is_switching {
-        let earlier = stored.get(FRONT_PROXY_CA).map(String::as_str).unwrap_or_default();
-        let missing = earlier.split_inclusive(CERTIFICATE_END).filter(|ca| !authorities.front_proxy.contains(*ca));
+        let previous = stored.get(FRONT_PROXY_CA).map(String::as_str).unwrap_or_default();
+        let missing = previous.split_inclusive(CERTIFICATE_END).filter(|ca| !authorities.front_proxy.contains(*ca));
         front_proxy.extend(missing);
     }
     BTreeMap::from([
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earlier_cas_stay_while_some_servers_use_them() {
+    fn previous_cas_stay_published_during_rotation() {
         let ca = |name: &str| format!("-----BEGIN CERTIFICATE-----\n{name}\n{CERTIFICATE_END}");
         let stored = BTreeMap::from([(FRONT_PROXY_CA.to_owned(), ca("old") + &ca("new"))]);
         let published = |is_switching| {

@@ -53,7 +53,7 @@ impl Availability {
         let (status, reason, message) = LOCAL_API_SERVICE;
         Self { status, reason, message: message.into() }
     }
-    fn is_written(&self, condition: &APIServiceCondition) -> bool {
+    fn matches_condition(&self, condition: &APIServiceCondition) -> bool {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
         condition.status == self.status
             && text(&condition.reason) == self.reason
@@ -91,7 +91,7 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
 /// Returns false for a local APIService that has its condition.
 fn needs_check(service: &APIService) -> bool {
     let is_local = service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
-    !is_local || !condition(service).is_some_and(|condition| Availability::local().is_written(&condition))
+    !is_local || !condition(service).is_some_and(|condition| Availability::local().matches_condition(&condition))
 }
 
 /// Returns true if only the status has changed and the condition still exists.
@@ -159,9 +159,9 @@ impl Check {
 
     async fn run(self, stop: CancellationToken) {
         let Some(target) = self.target.clone() else { return self.write_local().await };
-        let services = self.follow(Resource::new("", "v1", "services"), &target, true, &stop);
+        let services = self.start_informer(Resource::new("", "v1", "services"), &target, true, &stop);
         let slices = Resource::new("discovery.k8s.io", "v1", "endpointslices");
-        let slices = self.follow(slices, &target, false, &stop);
+        let slices = self.start_informer(slices, &target, false, &stop);
         tokio::join!(services.wait_for_sync(), slices.wait_for_sync());
         let (mut service_changes, mut slice_changes) = (services.subscribe(), slices.subscribe());
         let mut failures = 0;
@@ -170,26 +170,26 @@ impl Check {
             while service_changes.try_recv().is_ok() || slice_changes.try_recv().is_ok() {}
             let service = objects::<Service>(&services).pop();
             let problem = endpoint_problem(&target, service.as_ref(), &objects(&slices));
-            let found = match problem {
+            let availability = match problem {
                 Some(problem) => problem,
-                None => self.ask(&target).await,
+                None => self.probe(&target).await,
             };
-            let written = self.write(&found).await;
-            if let Err(error) = &written {
+            let result = self.write(&availability).await;
+            if let Err(error) = &result {
                 tracing::debug!(name = %self.name, %error, "cannot update the status of the APIService; retrying");
             }
-            failures = if written.is_err() || found.reason == FAILED_DISCOVERY { failures + 1 } else { 0 };
+            failures = if result.is_err() || availability.reason == FAILED_DISCOVERY { failures + 1 } else { 0 };
             tokio::select! {
                 () = self.changed.notified() => {}
                 Some(Delta { .. }) = service_changes.recv() => {}
                 Some(Delta { .. }) = slice_changes.recv() => {}
-                () = tokio::time::sleep(pause(failures)) => {}
+                () = tokio::time::sleep(next_check_delay(failures)) => {}
             }
         }
     }
 
     /// Watches the Service, or its EndpointSlices.
-    fn follow(
+    fn start_informer(
         &self,
         resource: Resource,
         target: &ExtensionServer,
@@ -210,34 +210,34 @@ impl Check {
         while let Err(error) = self.write(&Availability::local()).await {
             tracing::debug!(name = %self.name, %error, "cannot update the status of the APIService");
             failures += 1;
-            tokio::time::sleep(pause(failures)).await;
+            tokio::time::sleep(next_check_delay(failures)).await;
         }
     }
 
     /// Requests a discovery document from the server.
-    async fn ask(&self, target: &Arc<ExtensionServer>) -> Availability {
+    async fn probe(&self, target: &Arc<ExtensionServer>) -> Availability {
         let url = target.url(&self.path);
-        let ask = |_| {
+        let probe = |_| {
             let (server, target, path, url) = (self.server.clone(), Arc::clone(target), self.path.clone(), url.clone());
-            let asking = async move {
+            let request = async move {
                 let connector = &server.connections.aggregator.connector;
                 let response = target.get(connector, &path, &aggregator_user(), HeaderMap::new()).await;
-                let status = response.map_err(|why| format!("Get {url:?}: {why}"))?.status;
-                let is_well = status.is_success() || status.is_redirection();
-                if is_well { Ok(()) } else { Err(format!("bad status from {url}: {}", status.as_u16())) }
+                let status = response.map_err(|error| format!("Get {url:?}: {error}"))?.status;
+                let is_ok = status.is_success() || status.is_redirection();
+                if is_ok { Ok(()) } else { Err(format!("bad status from {url}: {}", status.as_u16())) }
             };
             // Remaining requests are not cancelled: a broken connection would cause an error in the log of their
             // server.
-            self.server.tasks.spawn_until_stop(asking)
+            self.server.tasks.spawn_until_stop(request)
         };
-        let mut responses: FuturesUnordered<_> = (0..ATTEMPTS).map(ask).collect();
+        let mut responses: FuturesUnordered<_> = (0..ATTEMPTS).map(probe).collect();
         let mut failure = String::new();
         while let Some(response) = responses.next().await {
             match response {
                 Ok(Some(Ok(()))) => {
                     return Availability { status: "True", reason: "Passed", message: "all checks passed".into() };
                 }
-                Ok(Some(Err(why))) => failure = why,
+                Ok(Some(Err(error))) => failure = error,
                 Ok(None) | Err(_) => failure = "the API server is shutting down".to_owned(),
             }
         }
@@ -245,15 +245,14 @@ impl Check {
     }
 
     /// Updates the condition if it differs. Keeps other conditions.
-    async fn write(&self, found: &Availability) -> Result<(), Status> {
+    async fn write(&self, availability: &Availability) -> Result<(), Status> {
         let Some(object) = self.server.storage.kinds.get(GROUP, PLURAL, "", &self.name) else { return Ok(()) };
         let stored = object.deserialize::<APIService>().ok().and_then(|service| condition(&service));
-        if stored.as_ref().is_some_and(|condition| found.is_written(condition)) {
+        if stored.as_ref().is_some_and(|condition| availability.matches_condition(condition)) {
             return Ok(());
         }
-        let mut new =
-            json!({"type": AVAILABLE, "status": found.status, "reason": found.reason, "message": found.message});
-        if stored.as_ref().is_none_or(|condition| condition.status != found.status) {
+        let mut new = json!({"type": AVAILABLE, "status": availability.status, "reason": availability.reason, "message": availability.message});
+        if stored.as_ref().is_none_or(|condition| condition.status != availability.status) {
             new["lastTransitionTime"] = time::rfc3339(self.server.clock.now()).into();
         }
         let target = Target {
@@ -269,8 +268,8 @@ impl Check {
             Err(status) if status.reason != Reason::NotFound => return Err(status),
             _ => {}
         }
-        if found.status == "False" && stored.is_some_and(|condition| condition.status == "True") {
-            self.server.metrics.count_unavailable_api_service(&self.name, found.reason);
+        if availability.status == "False" && stored.is_some_and(|condition| condition.status == "True") {
+            self.server.metrics.count_unavailable_api_service(&self.name, availability.reason);
         }
         Ok(())
     }
@@ -281,7 +280,7 @@ fn objects<T: DeserializeOwned>(informer: &Informer) -> Vec<T> {
 }
 
 /// Returns the time until the next check: the usual interval, or a backoff after consecutive failures.
-fn pause(failures: u32) -> Duration {
+fn next_check_delay(failures: u32) -> Duration {
     match failures {
         0 => CHECK_INTERVAL,
         failures => MIN_BACKOFF.saturating_mul(1 << (failures - 1).min(16)).min(CHECK_INTERVAL),
@@ -304,7 +303,7 @@ fn endpoint_problem(
         return None;
     }
     let mut ports = spec.and_then(|spec| spec.ports.as_ref()).into_iter().flatten();
-    let Some(port) = ports.find(|known| known.port == i32::from(port)) else {
+    let Some(port) = ports.find(|candidate| candidate.port == i32::from(port)) else {
         let message = format!("service/{name} in {namespace:?} is not listening on port {port}");
         return problem("ServicePortError", message);
     };
@@ -330,13 +329,13 @@ mod tests {
     use serde_json::{Value, from_value};
 
     #[test]
-    fn failures_are_checked_again_later_and_later() {
-        let times = [0, 1, 2, 3, 12, 14, 90].map(|failures| pause(failures).as_millis());
+    fn failed_checks_back_off_exponentially() {
+        let times = [0, 1, 2, 3, 12, 14, 90].map(|failures| next_check_delay(failures).as_millis());
         assert_eq!(times, [30_000, 5, 10, 20, 10_240, 30_000, 30_000]);
     }
 
     #[test]
-    fn missing_endpoints_are_named() {
+    fn service_and_endpoint_problems_are_reported() {
         let spec = from_value(json!({"groupPriorityMinimum": 1, "versionPriority": 1,
             "service": {"namespace": "n", "name": "s", "port": 443}}));
         let target = ExtensionServer::new(&spec.unwrap()).unwrap();

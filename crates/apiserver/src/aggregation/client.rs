@@ -102,8 +102,8 @@ impl ExtensionServer {
 
     /// Returns true if both have the same address and TLS settings, so that they can share connections.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        let place = |s: &Self| (s.namespace.clone(), s.service.clone(), s.port, s.skips_verification);
-        place(self) == place(other) && self.ca_bundle == other.ca_bundle
+        let settings = |s: &Self| (s.namespace.clone(), s.service.clone(), s.port, s.skips_verification);
+        settings(self) == settings(other) && self.ca_bundle == other.ca_bundle
     }
 
     /// Returns the name in the server's certificate.
@@ -130,7 +130,7 @@ impl ExtensionServer {
         while let Some(mut connection) = self.take_idle(connector) {
             match connection.sender.try_send_request(request).await {
                 Ok(response) => {
-                    self.keep(connection);
+                    self.return_to_pool(connection);
                     return Ok(response);
                 }
                 Err(mut error) => match error.take_message() {
@@ -141,7 +141,7 @@ impl ExtensionServer {
         }
         let mut connection = self.connect(connector).await?;
         let response = connection.sender.send_request(request).await.map_err(|e| e.to_string())?;
-        self.keep(connection);
+        self.return_to_pool(connection);
         Ok(response)
     }
 
@@ -171,8 +171,8 @@ impl ExtensionServer {
     fn take_idle(&self, connector: &Connector) -> Option<Connection> {
         let (now, authorities) = (connector.clock.monotonic(), connector.authorities());
         let is_current = |connection: &Connection| match (&connection.authorities, &authorities) {
-            (Some(shown), Some(current)) => Arc::ptr_eq(shown, current),
-            (shown, current) => shown.is_none() && current.is_none(),
+            (Some(at_connect), Some(current)) => Arc::ptr_eq(at_connect, current),
+            (at_connect, current) => at_connect.is_none() && current.is_none(),
         };
         let mut connections = self.connections.lock();
         connections.retain(|connection| {
@@ -186,7 +186,7 @@ impl ExtensionServer {
     }
 
     /// Keeps a connection for further requests. Connections above the limit are closed after their response.
-    fn keep(&self, connection: Connection) {
+    fn return_to_pool(&self, connection: Connection) {
         let mut connections = self.connections.lock();
         if connections.len() < MAX_CONNECTIONS {
             connections.push(connection);

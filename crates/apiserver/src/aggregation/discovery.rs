@@ -43,9 +43,9 @@ pub(crate) fn complete_aggregated(
 ) -> Value {
     let new_group = |group: &str| json!({"metadata": {"name": group}, "versions": []});
     let new_version = |api: &RemoteApi| {
-        let known = read(api);
-        let freshness = if known.is_current { "Current" } else { "Stale" };
-        let resources = known.resources.as_deref().unwrap_or_default();
+        let remote = read(api);
+        let freshness = if remote.is_current { "Current" } else { "Stale" };
+        let resources = remote.resources.as_deref().unwrap_or_default();
         json!({"version": api.version, "freshness": freshness, "resources": resources})
     };
     if let Some(groups) = document["items"].as_array_mut() {
@@ -65,11 +65,11 @@ fn add_versions(
 ) {
     let name_of = |group: &Value| group.pointer(name).and_then(Value::as_str).unwrap_or_default().to_owned();
     for api in services.remote() {
-        let place = groups.iter().position(|group| name_of(group) == api.group).unwrap_or_else(|| {
+        let index = groups.iter().position(|group| name_of(group) == api.group).unwrap_or_else(|| {
             groups.push(new_group(&api.group));
             groups.len() - 1
         });
-        if let Some(versions) = groups[place]["versions"].as_array_mut() {
+        if let Some(versions) = groups[index]["versions"].as_array_mut() {
             versions.push(new_version(api));
         }
     }
@@ -131,14 +131,15 @@ pub(super) fn read_resources(body: &[u8]) -> Result<Vec<Value>, serde_json::Erro
     let mut resources: Vec<Map<String, Value>> = Vec::new();
     for entry in &list.resources {
         let (name, subresource) = entry.name.split_once('/').map_or((&*entry.name, None), |(a, b)| (a, Some(b)));
-        let place = resources.iter().position(|known| known["resource"] == name).unwrap_or_else(|| {
-            // Some servers list subresources without their parent resource.
-            let empty = json!({"group": "", "version": "", "kind": ""});
-            let parent = json!({"resource": name, "responseKind": empty, "scope": entry.scope(), "verbs": []});
-            resources.extend(parent.as_object().cloned());
-            resources.len() - 1
-        });
-        let resource = &mut resources[place];
+        let index =
+            resources.iter().position(|resource_entry| resource_entry["resource"] == name).unwrap_or_else(|| {
+                // Some servers list subresources without their parent resource.
+                let empty = json!({"group": "", "version": "", "kind": ""});
+                let parent = json!({"resource": name, "responseKind": empty, "scope": entry.scope(), "verbs": []});
+                resources.extend(parent.as_object().cloned());
+                resources.len() - 1
+            });
+        let resource = &mut resources[index];
         if let Some(subresource) = subresource {
             let entry =
                 json!({"subresource": subresource, "responseKind": entry.response_kind(), "verbs": entry.verbs});
@@ -174,10 +175,10 @@ pub(super) fn aggregated_resources(services: &ApiServices, documents: &RemoteDoc
         known_versions.insert(group_version(&api.group, &api.version));
         for resource in resources {
             let verbs = resource["verbs"].as_array().into_iter().flatten();
-            let can = |verb: &str| verbs.clone().any(|known| known == verb);
+            let supports = |verb: &str| verbs.clone().any(|known| known == verb);
             let name = resource["resource"].as_str().unwrap_or_default();
-            let is_known = found.iter().any(|known| known.group == api.group && known.plural == name);
-            if resource["scope"] == "Namespaced" && can("list") && can("delete") && !is_known {
+            let is_duplicate = found.iter().any(|known| known.group == api.group && known.plural == name);
+            if resource["scope"] == "Namespaced" && supports("list") && supports("delete") && !is_duplicate {
                 found.push(Resource::new(&api.group, &api.version, name));
             }
         }
@@ -190,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_resources_becomes_part_of_the_aggregated_document() {
+    fn resource_list_is_converted_to_aggregated_discovery() {
         let list = json!({"kind": "APIResourceList", "resources": [
             {"name": "flunders/status", "singularName": "", "namespaced": true, "kind": "Flunder", "verbs": ["get"]},
             {"name": "flunders", "singularName": "flunder", "namespaced": true, "kind": "Flunder", "verbs": ["list"],
@@ -198,8 +199,7 @@ mod tests {
             {"name": "pods/requests", "singularName": "", "namespaced": true, "kind": "MetricValueList", "verbs": ["get"]},
         ]});
         let kind = |kind: &str| json!({"group": "", "version": "", "kind": kind});
-        let subresource =
-            |name: &str, of: &str| json!([{"subresource": name, "responseKind": kind(of), "verbs": ["get"]}]);
+        let subresource = |name: &str, kind_name: &str| json!([{"subresource": name, "responseKind": kind(kind_name), "verbs": ["get"]}]);
         let expected = json!([
             {"resource": "flunders", "responseKind": kind("Flunder"), "scope": "Namespaced", "singularResource": "flunder",
              "verbs": ["list"], "shortNames": ["fl"], "subresources": subresource("status", "Flunder")},

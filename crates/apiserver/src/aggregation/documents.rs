@@ -33,8 +33,8 @@ pub(super) async fn run(aggregator: &Aggregator, kinds: &Kinds, informer: &Infor
 
 async fn refresh(aggregator: &Aggregator, services: &ApiServices) {
     let read_all = services.remote().iter().map(|api| async {
-        let known = aggregator.document(api);
-        (api.path(), Arc::new(read(&aggregator.connector, api, &known).await))
+        let previous = aggregator.document(api);
+        (api.path(), Arc::new(read(&aggregator.connector, api, &previous).await))
     });
     let documents: RemoteDocuments = join_all(read_all).await.into_iter().collect();
     let resources = discovery::aggregated_resources(services, &documents);
@@ -42,29 +42,30 @@ async fn refresh(aggregator: &Aggregator, services: &ApiServices) {
 }
 
 /// Reads the documents of a group version. If a request fails, the previous document is kept.
-async fn read(connector: &Connector, api: &RemoteApi, known: &RemoteDocument) -> RemoteDocument {
+async fn read(connector: &Connector, api: &RemoteApi, previous: &RemoteDocument) -> RemoteDocument {
     if !api.is_available {
-        return RemoteDocument { is_current: false, ..known.clone() };
+        return RemoteDocument { is_current: false, ..previous.clone() };
     }
     let path = api.path();
     let (resources, spec, v3_url) = tokio::join!(
         read_resources(connector, &api.server, &path),
-        read_spec(connector, &api.server, &path, known),
+        read_spec(connector, &api.server, &path, previous),
         read_v3_url(connector, &api.server, &path),
     );
     let is_current = resources.is_ok();
     let resources = resources.map(Some).unwrap_or_else(|error| {
         tracing::debug!(path, error, "cannot read the resources of an extension API server");
-        known.resources.clone()
+        previous.resources.clone()
     });
-    let unread = |error: String| tracing::debug!(path, error, "cannot read an OpenAPI document");
-    let (spec, spec_etag) = spec.map_err(unread).unwrap_or_else(|()| (known.spec.clone(), known.spec_etag.clone()));
+    let log_error = |error: String| tracing::debug!(path, error, "cannot read an OpenAPI document");
+    let (spec, spec_etag) =
+        spec.map_err(log_error).unwrap_or_else(|()| (previous.spec.clone(), previous.spec_etag.clone()));
     RemoteDocument {
         resources,
         is_current,
         spec,
         spec_etag,
-        v3_url: v3_url.map_err(unread).unwrap_or_else(|()| known.v3_url.clone()),
+        v3_url: v3_url.map_err(log_error).unwrap_or_else(|()| previous.v3_url.clone()),
     }
 }
 
@@ -96,15 +97,15 @@ async fn read_spec(
     connector: &Connector,
     target: &ExtensionServer,
     path: &str,
-    known: &RemoteDocument,
+    previous: &RemoteDocument,
 ) -> Result<(Option<Arc<RemoteSpec>>, Option<HeaderValue>), String> {
-    let Some(document) = get(connector, target, "/openapi/v2", known.spec_etag.as_ref()).await? else {
-        return Ok((known.spec.clone(), known.spec_etag.clone()));
+    let Some(document) = get(connector, target, "/openapi/v2", previous.spec_etag.as_ref()).await? else {
+        return Ok((previous.spec.clone(), previous.spec_etag.clone()));
     };
     let spec = RemoteSpec::read(&document.body, path).map_err(|e| e.to_string())?;
     // Keeps the known object if its content is equal, so that the merged document stays cached.
-    let known = known.spec.as_ref().filter(|known| known.hash == spec.hash).cloned();
-    Ok((Some(known.unwrap_or_else(|| Arc::new(spec))), document.headers.get(header::ETAG).cloned()))
+    let previous = previous.spec.as_ref().filter(|previous| previous.hash == spec.hash).cloned();
+    Ok((Some(previous.unwrap_or_else(|| Arc::new(spec))), document.headers.get(header::ETAG).cloned()))
 }
 
 async fn read_v3_url(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Option<String>, String> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Redirects are refused, because a client that follows one would send its credentials to a host of the server's
 /// choice.
-const REDIRECT_REFUSED: &str = "the backend attempted to redirect this request, which is not permitted";
+const REDIRECT_REJECTED: &str = "the backend attempted to redirect this request, which is not permitted";
 /// Timeout of discovery requests, which clients send before all others.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -34,14 +34,14 @@ pub(crate) async fn forward(
     }
     let is_discovery = auth.attributes.path.trim_end_matches('/') == api.path();
     let exchange = exchange(server, &api.server, auth, id, request);
-    let exchanged = if is_discovery {
-        let exchanged = tokio::time::timeout(DISCOVERY_TIMEOUT, exchange).await;
-        exchanged.unwrap_or_else(|_| Err("context deadline exceeded".into()))
+    let result = if is_discovery {
+        let result = tokio::time::timeout(DISCOVERY_TIMEOUT, exchange).await;
+        result.unwrap_or_else(|_| Err("context deadline exceeded".into()))
     } else {
         exchange.await
     };
-    exchanged.unwrap_or_else(|why| {
-        let text = format!("error trying to reach service: {why}\n");
+    result.unwrap_or_else(|error| {
+        let text = format!("error trying to reach service: {error}\n");
         text_response(StatusCode::SERVICE_UNAVAILABLE, text)
     })
 }
@@ -58,7 +58,7 @@ async fn exchange(
     prepare(&mut request, auth, id, upgrade)?;
     let mut response = target.send(&server.connections.aggregator.connector, request).await?;
     if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
-        return Ok(text_response(StatusCode::BAD_GATEWAY, REDIRECT_REFUSED));
+        return Ok(text_response(StatusCode::BAD_GATEWAY, REDIRECT_REJECTED));
     }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop(response.headers_mut());
@@ -87,9 +87,9 @@ fn prepare(
     set_user(headers, &auth.attributes.user)?;
     headers.insert(AUDIT_ID.clone(), HeaderValue::try_from(id).map_err(|_| "invalid audit id")?);
     if let Some(address) = address {
-        let earlier = headers.get(&FORWARDED_FOR).and_then(|value| value.to_str().ok());
-        let way = earlier.map_or_else(|| address.clone(), |earlier| format!("{earlier}, {address}"));
-        headers.insert(FORWARDED_FOR.clone(), HeaderValue::try_from(way).map_err(|_| "invalid address")?);
+        let existing = headers.get(&FORWARDED_FOR).and_then(|value| value.to_str().ok());
+        let chain = existing.map_or_else(|| address.clone(), |existing| format!("{existing}, {address}"));
+        headers.insert(FORWARDED_FOR.clone(), HeaderValue::try_from(chain).map_err(|_| "invalid address")?);
     }
     if let Some(protocol) = upgrade {
         headers.insert(header::UPGRADE, protocol);

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_server_says_who_asks() {
+    fn client_credentials_and_identity_headers_are_removed() {
         let mut headers = HeaderMap::new();
         for name in ["authorization", "x-remote-user", "x-remote-extra-a", "impersonate-user", "accept"] {
             headers.append(HeaderName::from_static(name), HeaderValue::from_static("x"));
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_told_with_everything_that_is_known_of_them() {
+    fn user_name_uid_groups_and_extra_are_sent_as_headers() {
         let extra = [("Example.com/a%b".to_owned(), vec!["1".to_owned(), "2".to_owned()])].into();
         let user = UserInfo { name: "jané".into(), uid: "u".into(), groups: vec!["a".into(), "b".into()], extra };
         let mut headers = HeaderMap::new();

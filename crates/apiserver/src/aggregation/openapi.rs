@@ -39,8 +39,8 @@ static RESPONSE_HEADERS: [header::HeaderName; 7] = [
 /// Returns the OpenAPI v2 document from which this server makes version 3. `None` if the extension API server has its
 /// own version 3.
 pub(crate) fn convertible_spec(aggregator: &Aggregator, api: &RemoteApi) -> Option<Arc<RemoteSpec>> {
-    let known = aggregator.document(api);
-    known.spec.clone().filter(|_| known.v3_url.is_none())
+    let document = aggregator.document(api);
+    document.spec.clone().filter(|_| document.v3_url.is_none())
 }
 
 /// Forwards a request for the OpenAPI v3 document of a group version.
@@ -54,8 +54,8 @@ pub(crate) async fn forward_v3(aggregator: &Aggregator, api: &RemoteApi, parts: 
             *response.headers_mut() = copy_headers(&headers, &RESPONSE_HEADERS);
             response
         }
-        Err(why) => {
-            let text = format!("error trying to reach service: {why}\n");
+        Err(error) => {
+            let text = format!("error trying to reach service: {error}\n");
             text_response(StatusCode::SERVICE_UNAVAILABLE, text)
         }
     }

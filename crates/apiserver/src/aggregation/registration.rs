@@ -118,16 +118,16 @@ impl Registration<'_> {
             return created.map_err(|error| Status::internal(error.to_string()));
         };
         let is_managed = matches!(item.object.metadata.label(LABEL), Some(ON_START | ALWAYS));
-        match correction(&item, spec).filter(|_| is_managed) {
+        match reset_patch(&item, spec).filter(|_| is_managed) {
             Some(patch) => self.write(&name, Write::Patch(MERGE_PATCH, patch.to_string().into())).await,
             None => Ok(()),
         }
     }
 
     async fn delete(&self, item: &Item) -> Result<(), Status> {
-        let head = &item.object.metadata;
-        let options = DeleteOptions { uid: Some(head.uid.to_string()), ..DeleteOptions::default() };
-        self.write(&head.name, Write::Delete(options.to_json().to_string().into())).await
+        let metadata = &item.object.metadata;
+        let options = DeleteOptions { uid: Some(metadata.uid.to_string()), ..DeleteOptions::default() };
+        self.write(&metadata.name, Write::Delete(options.to_json().to_string().into())).await
     }
 
     /// Writes an APIService, unless it was changed or deleted meanwhile.
@@ -148,7 +148,7 @@ impl Registration<'_> {
 }
 
 /// Returns the patch that gives an APIService the spec of a local one, or `None` if it already has it.
-fn correction(item: &Item, mut spec: Value) -> Option<Value> {
+fn reset_patch(item: &Item, mut spec: Value) -> Option<Value> {
     let stored = item.object.deserialize::<APIService>().ok()?.spec?;
     let is_local = stored.service.is_none()
         && stored.ca_bundle.is_none_or(|bundle| bundle.0.is_empty())

@@ -60,11 +60,11 @@ pub(crate) async fn send_request(
         Verb::Delete => Method::DELETE,
         verb => return Err(not_allowed(&a.group, &a.resource, verb)),
     };
-    let answer = client.call(method, &path, payload).await?;
+    let response = client.call(method, &path, payload).await?;
     Ok(match auth.verb {
-        Verb::Get => VerbOutput::Object(parse_object(&answer)?, 200),
+        Verb::Get => VerbOutput::Object(parse_object(&response)?, 200),
         Verb::List => {
-            let page = parse_page(&answer)?;
+            let page = parse_page(&response)?;
             let (continue_token, remaining_item_count) = (Some(page.next).filter(|next| !next.is_empty()), None);
             VerbOutput::List(ListPage {
                 revision: page.revision,
@@ -75,7 +75,7 @@ pub(crate) async fn send_request(
         }
         _ => {
             let malformed = |e| Status::internal(format!("cannot decode the extension API server's response: {e}"));
-            VerbOutput::Tree(serde_json::from_slice(&answer).map_err(malformed)?, 200)
+            VerbOutput::Tree(serde_json::from_slice(&response).map_err(malformed)?, 200)
         }
     })
 }
@@ -98,19 +98,19 @@ impl RemoteClient<'_> {
     ) -> Result<(), Status> {
         match self.call(Method::DELETE, path, payload).await {
             Err(status) if is_unsupported(&status) => self.delete_each(resource, namespace, path).await,
-            answer => answer.map(drop),
+            result => result.map(drop),
         }
     }
 
     /// Deletes the objects at the path of a collection one by one.
     async fn delete_each(&self, resource: &Resource, namespace: &str, path: &str) -> Result<(), Status> {
-        let listed = match self.call(Method::GET, path, RequestBody::default()).await {
+        let list = match self.call(Method::GET, path, RequestBody::default()).await {
             Err(status) if is_unsupported(&status) => return Ok(()),
-            listed => listed?,
+            list => list?,
         };
         let options = DeleteOptions { propagation: Some(Propagation::Background), ..DeleteOptions::default() };
         let body = RequestBody { content_type: JSON.to_owned(), bytes: options.to_json().to_string().into() };
-        for object in parse_page(&listed)?.items {
+        for object in parse_page(&list)?.items {
             let path = object_path(resource, namespace, &object.metadata.name, "");
             match self.call(Method::DELETE, &path, body.clone()).await {
                 Err(status) if !is_unsupported(&status) => return Err(status),
@@ -121,7 +121,7 @@ impl RemoteClient<'_> {
     }
 
     async fn call(&self, method: Method, path: &str, payload: RequestBody) -> Result<Bytes, Status> {
-        let unavailable = |why: String| Status::new(Reason::ServiceUnavailable, why);
+        let unavailable = |message: String| Status::new(Reason::ServiceUnavailable, message);
         if !self.api.is_available {
             return Err(unavailable("service unavailable".into()));
         }
@@ -141,11 +141,11 @@ impl RemoteClient<'_> {
             let body = Limited::new(body, MAX_RESPONSE).collect().await.map_err(|e| e.to_string())?.to_bytes();
             Ok::<_, String>((parts.status, body))
         };
-        let exchanged = tokio::time::timeout(TIMEOUT, exchange).await;
-        let exchanged = exchanged.unwrap_or_else(|_| Err("context deadline exceeded".into()));
-        let reach = |why| unavailable(format!("error trying to reach service: {why}"));
-        let (status, body) = exchanged.map_err(reach)?;
-        if status.is_success() { Ok(body) } else { Err(failure(status, &body)) }
+        let result = tokio::time::timeout(TIMEOUT, exchange).await;
+        let result = result.unwrap_or_else(|_| Err("context deadline exceeded".into()));
+        let unreachable_error = |message| unavailable(format!("error trying to reach service: {message}"));
+        let (status, body) = result.map_err(unreachable_error)?;
+        if status.is_success() { Ok(body) } else { Err(error_status(status, &body)) }
     }
 }
 
@@ -155,7 +155,7 @@ fn is_unsupported(status: &Status) -> bool {
 }
 
 /// Returns the Status in a response, or creates one from its text.
-fn failure(status: StatusCode, body: &[u8]) -> Status {
+fn error_status(status: StatusCode, body: &[u8]) -> Status {
     let code = status.as_u16();
     Status::from_json(code, body).unwrap_or_else(|| {
         let reason = match status {

@@ -58,21 +58,21 @@ impl ApiServices {
 
     /// Returns the priority of a group: the highest one of its APIServices.
     pub(super) fn group_priority(&self, group: &str) -> i32 {
-        let given = self.priorities.iter().filter(|(name, ..)| name == group).map(|(_, _, priority, _)| *priority);
-        given.max().filter(|_| group != GROUP).unwrap_or_else(|| group_priority(group))
+        let configured = self.priorities.iter().filter(|(name, ..)| name == group).map(|(_, _, priority, _)| *priority);
+        configured.max().filter(|_| group != GROUP).unwrap_or_else(|| group_priority(group))
     }
 
     /// Returns the priority of a version in its group.
     pub(super) fn version_priority(&self, group: &str, version: &str) -> i32 {
-        let given = self.priorities.iter().find(|(name, v, ..)| name == group && v == version);
-        given.map_or_else(|| version_priority(group, version), |(_, _, _, priority)| *priority)
+        let configured = self.priorities.iter().find(|(name, v, ..)| name == group && v == version);
+        configured.map_or_else(|| version_priority(group, version), |(_, _, _, priority)| *priority)
     }
 
-    fn read(kinds: &Kinds, revision: u64, before: &Self) -> Self {
+    fn read(kinds: &Kinds, revision: u64, previous: &Self) -> Self {
         let mut services = Self { revision, ..Self::default() };
         for object in kinds.list(GROUP, PLURAL, None) {
             match object.deserialize::<APIService>() {
-                Ok(service) => services.add(service, before),
+                Ok(service) => services.add(service, previous),
                 Err(error) => {
                     tracing::error!(name = %object.metadata.name, %error, "cannot decode the stored APIService")
                 }
@@ -81,7 +81,7 @@ impl ApiServices {
         services
     }
 
-    fn add(&mut self, service: APIService, before: &Self) {
+    fn add(&mut self, service: APIService, previous: &Self) {
         let is_available = service.status.as_ref().is_some_and(is_available);
         self.availability.push((service.metadata.name.unwrap_or_default(), is_available));
         let Some(spec) = service.spec else { return };
@@ -89,8 +89,8 @@ impl ApiServices {
         self.priorities.push((group.clone(), version.clone(), spec.group_priority_minimum, spec.version_priority));
         // This server always serves the core group and the group of the APIServices itself.
         let Some(server) = ExtensionServer::new(&spec).filter(|_| !group.is_empty() && group != GROUP) else { return };
-        let known = before.find(&group, &version).filter(|api| api.server.is_same(&server));
-        let server = known.map_or_else(|| Arc::new(server), |api| Arc::clone(&api.server));
+        let reusable = previous.find(&group, &version).filter(|api| api.server.is_same(&server));
+        let server = reusable.map_or_else(|| Arc::new(server), |api| Arc::clone(&api.server));
         self.remote.push(Arc::new(RemoteApi { group, version, is_available, server }));
     }
 }
@@ -106,11 +106,11 @@ pub(super) struct ApiServiceCache(ArcSwap<ApiServices>);
 impl ApiServiceCache {
     /// Returns the current APIServices.
     pub(super) fn load(&self, kinds: &Kinds) -> Arc<ApiServices> {
-        let (known, revision) = (self.0.load_full(), kinds.last_revision(GROUP, PLURAL));
-        if known.revision == revision {
-            return known;
+        let (cached, revision) = (self.0.load_full(), kinds.last_revision(GROUP, PLURAL));
+        if cached.revision == revision {
+            return cached;
         }
-        let services = Arc::new(ApiServices::read(kinds, revision, &known));
+        let services = Arc::new(ApiServices::read(kinds, revision, &cached));
         self.0.store(Arc::clone(&services));
         services
     }
@@ -130,18 +130,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_below_a_version_belong_to_its_server() {
-        let of = |path: &str| {
+    fn group_version_is_parsed_from_non_resource_paths() {
+        let parse = |path: &str| {
             let attributes = Attributes { path: path.into(), ..Attributes::default() };
             group_version(&attributes).map(|(group, version)| format!("{group} {version}"))
         };
-        let known = Some("a.b v1".to_owned());
+        let expected = Some("a.b v1".to_owned());
         assert_eq!(
-            [of("/apis/a.b/v1"), of("/apis/a.b/v1/"), of("/apis/a.b/v1//x")],
-            [known.clone(), known.clone(), known]
+            [parse("/apis/a.b/v1"), parse("/apis/a.b/v1/"), parse("/apis/a.b/v1//x")],
+            [expected.clone(), expected.clone(), expected]
         );
         for other in ["/apis", "/apis/", "/apis/a.b", "/apis/a.b/", "/api/v1", "/openapi/v3/apis/a.b/v1", "/"] {
-            assert_eq!(of(other), None, "{other}");
+            assert_eq!(parse(other), None, "{other}");
         }
     }
 }

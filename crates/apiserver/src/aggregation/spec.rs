@@ -28,12 +28,12 @@ impl RemoteSpec {
             Some(Value::Object(map)) => map,
             _ => Map::new(),
         };
-        let (mut paths, mut all) = (take("paths"), take("definitions"));
+        let (mut paths, mut all_definitions) = (take("paths"), take("definitions"));
         let prefix = format!("{path}/");
         paths.retain(|path, _| path.starts_with(&prefix));
         let (mut definitions, mut todo) = (Map::new(), references(&Value::Object(paths.clone())));
         while let Some(name) = todo.pop_first() {
-            let Some(definition) = all.remove(&name) else { continue };
+            let Some(definition) = all_definitions.remove(&name) else { continue };
             todo.extend(references(&definition));
             definitions.insert(name, definition);
         }
@@ -44,37 +44,37 @@ impl RemoteSpec {
     /// Adds the paths and definitions to the server's own OpenAPI v2 document. Renames a definition if its name is
     /// already in use.
     pub(crate) fn merge_into(&self, document: &mut Value) {
-        if let Some(present) = document["definitions"].as_object_mut() {
-            let names = self.new_names(present);
+        if let Some(existing) = document["definitions"].as_object_mut() {
+            let names = self.new_names(existing);
             for (name, definition) in &self.definitions {
                 let mut definition = definition.clone();
                 rename_references(&mut definition, &names);
-                present.entry(names.get(name).unwrap_or(name)).or_insert(definition);
+                existing.entry(names.get(name).unwrap_or(name)).or_insert(definition);
             }
             let mut paths = Value::Object(self.paths.clone());
             rename_references(&mut paths, &names);
-            if let (Some(all), Value::Object(paths)) = (document["paths"].as_object_mut(), paths) {
-                all.extend(paths);
+            if let (Some(all_paths), Value::Object(paths)) = (document["paths"].as_object_mut(), paths) {
+                all_paths.extend(paths);
             }
         }
     }
 
     /// Returns new names for definitions that differ from an existing one with the same name, and for those that
     /// refer to them.
-    fn new_names(&self, present: &Map<String, Value>) -> BTreeMap<String, String> {
+    fn new_names(&self, existing: &Map<String, Value>) -> BTreeMap<String, String> {
         let mut names = BTreeMap::new();
         loop {
             let differs = |(name, definition): &(&String, &Value)| {
                 let uses_renamed = || references(definition).iter().any(|used| names.contains_key(used));
-                let same_name = present.get(*name);
+                let same_name = existing.get(*name);
                 !names.contains_key(*name) && same_name.is_some_and(|other| other != *definition || uses_renamed())
             };
-            let found: Vec<&String> = self.definitions.iter().filter(differs).map(|(name, _)| name).collect();
-            if found.is_empty() {
+            let conflicts: Vec<&String> = self.definitions.iter().filter(differs).map(|(name, _)| name).collect();
+            if conflicts.is_empty() {
                 return names;
             }
-            for name in found {
-                let is_free = |new: &String| !present.contains_key(new) && !self.definitions.contains_key(new);
+            for name in conflicts {
+                let is_free = |new: &String| !existing.contains_key(new) && !self.definitions.contains_key(new);
                 let new = (2..).map(|number: u32| format!("{name}_v{number}")).find(is_free);
                 names.insert(name.clone(), new.unwrap_or_default());
             }
@@ -136,16 +136,17 @@ fn convert_operation(operation: &mut Map<String, Value>) {
     }
 }
 
-fn media_types(given: Option<Value>) -> Vec<String> {
-    let given: Vec<String> = given.and_then(|given| serde_json::from_value(given).ok()).unwrap_or_default();
-    if given.is_empty() { vec!["*/*".into()] } else { given }
+fn media_types(types: Option<Value>) -> Vec<String> {
+    let types: Vec<String> = types.and_then(|types| serde_json::from_value(types).ok()).unwrap_or_default();
+    if types.is_empty() { vec!["*/*".into()] } else { types }
 }
 
 /// Converts a parameter to version 3, which describes the value in a schema.
 fn convert_parameter(parameter: &mut Value) {
     let Some(parameter) = parameter.as_object_mut() else { return };
-    let is_own = |key: &str| matches!(key, "name" | "in" | "description" | "required" | "allowEmptyValue" | "$ref");
-    let keys: Vec<String> = parameter.keys().filter(|key| !is_own(key)).cloned().collect();
+    let is_parameter_key =
+        |key: &str| matches!(key, "name" | "in" | "description" | "required" | "allowEmptyValue" | "$ref");
+    let keys: Vec<String> = parameter.keys().filter(|key| !is_parameter_key(key)).cloned().collect();
     let schema: Map<String, Value> = keys.into_iter().filter_map(|key| parameter.remove_entry(&key)).collect();
     if !schema.is_empty() {
         parameter.insert("schema".into(), schema.into());
@@ -154,11 +155,11 @@ fn convert_parameter(parameter: &mut Value) {
 
 /// Returns the names of the definitions that a part of a document uses.
 fn references(part: &Value) -> BTreeSet<String> {
-    let own = |text: &str| text.strip_prefix(V2_PREFIX).map(str::to_owned);
+    let definition_name = |text: &str| text.strip_prefix(V2_PREFIX).map(str::to_owned);
     match part {
         Value::Object(map) => {
-            let here = map.get("$ref").and_then(Value::as_str).and_then(own);
-            here.into_iter().chain(map.values().flat_map(references)).collect()
+            let direct = map.get("$ref").and_then(Value::as_str).and_then(definition_name);
+            direct.into_iter().chain(map.values().flat_map(references)).collect()
         }
         Value::Array(items) => items.iter().flat_map(references).collect(),
         _ => BTreeSet::new(),
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_concerns_the_group_version_is_merged() {
+    fn only_paths_and_definitions_of_the_group_version_are_merged() {
         let mut document = json!({"paths": {"/x": {}}, "definitions": {"Meta": {"type": "object"}}});
         spec().merge_into(&mut document);
         let keys = |value: &Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_with_a_taken_name_is_renamed_with_all_that_use_it() {
+    fn conflicting_definitions_and_their_referrers_are_renamed() {
         let part = json!({"properties": {"metadata": {"$ref": "#/definitions/Meta"}}});
         let mut document = json!({"paths": {}, "definitions": {"Meta": {"type": "string"}, "Part": part}});
         spec().merge_into(&mut document);
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_becomes_version_3() {
+    fn openapi_v2_is_converted_to_v3() {
         let document = spec().to_v3();
         let post = &document["paths"][PATH]["post"];
         let thing = json!({"schema": {"$ref": "#/components/schemas/Thing"}});

@@ -50,7 +50,7 @@ impl AuditDetails {
     /// Returns the annotations of an event of this level.
     pub(super) fn annotations_at(&self, level: Level) -> BTreeMap<String, String> {
         let details = self.0.lock();
-        let logged = details.annotations.iter().filter(|(_, (lowest, _))| *lowest <= level);
+        let logged = details.annotations.iter().filter(|(_, (min_level, _))| *min_level <= level);
         logged.map(|(key, (_, value))| (key.clone(), value.clone())).collect()
     }
 

@@ -124,11 +124,11 @@ impl Event {
     fn object(&self, bytes: &[u8]) -> Option<Value> {
         let mut object: Value = serde_json::from_slice(bytes).ok()?;
         if self.omit_managed_fields {
-            let without = |o: &mut Value| {
+            let strip_managed_fields = |o: &mut Value| {
                 o.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
             };
-            without(&mut object);
-            object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(without);
+            strip_managed_fields(&mut object);
+            object.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten().for_each(strip_managed_fields);
         }
         Some(object)
     }
@@ -149,7 +149,7 @@ impl Serialize for Event {
             annotations,
             api_version: "audit.k8s.io/v1",
             audit_id: &self.id,
-            impersonated_user: self.impersonated_user.as_ref().map(User::of),
+            impersonated_user: self.impersonated_user.as_ref().map(User::new),
             kind: "Event",
             level: self.level.as_str(),
             object_ref: self.object_ref(&object),
@@ -161,7 +161,7 @@ impl Serialize for Event {
             source_ips: &self.source_ips,
             stage: self.stage.as_str(),
             stage_timestamp: rfc3339_micro(self.stage_timestamp),
-            user: User::of(&self.attributes.user),
+            user: User::new(&self.attributes.user),
             user_agent: truncate(&self.user_agent),
             verb: &self.attributes.verb,
         };
@@ -216,7 +216,7 @@ struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    fn of(user: &'a UserInfo) -> Self {
+    fn new(user: &'a UserInfo) -> Self {
         let extra = Some(&user.extra).filter(|extra| !extra.is_empty());
         Self { extra, groups: &user.groups, uid: &user.uid, username: &user.name }
     }
@@ -324,10 +324,10 @@ mod tests {
     }
 
     #[test]
-    fn events_are_written_like_their_trees() {
+    fn serialization_matches_the_json_value() {
         let failure = Status::forbidden("apps", "deployments", "web", &"x".repeat(MAX_TEXT + 1));
-        let refused = Event { code: 403, failure: Some(Box::new(failure)), ..complete_event() };
-        for event in [complete_event(), refused, Event::default()] {
+        let forbidden = Event { code: 403, failure: Some(Box::new(failure)), ..complete_event() };
+        for event in [complete_event(), forbidden, Event::default()] {
             assert_eq!(serde_json::to_string(&event).expect("JSON"), event.to_json().to_string());
         }
     }

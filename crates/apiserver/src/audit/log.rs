@@ -20,9 +20,9 @@ use std::time::Duration;
 /// lost, but requests continue.
 const QUEUE_BYTES: usize = 8 << 20;
 /// Memory that a buffer keeps after it was written.
-const KEPT_BYTES: usize = 256 << 10;
+const RETAINED_BYTES: usize = 256 << 10;
 /// Initial capacity in bytes, which is enough for most events without objects.
-const USUAL_LINE: usize = 1 << 10;
+const LINE_CAPACITY: usize = 1 << 10;
 /// Time that the thread waits for further events after the first one, so that they share one wake-up and one
 /// write.
 const BATCH_MAX_WAIT: Duration = Duration::from_millis(50);
@@ -77,10 +77,14 @@ impl Log {
     /// If the file or its directory cannot be created.
     pub fn open(settings: LogSettings, clock: Arc<dyn Clock>, metrics: &mut Registry) -> io::Result<Self> {
         let shared = Arc::new(Shared::default());
-        let f = &shared.metrics;
-        metrics.register("apiserver_audit_event", "Audit events written.", f.written.clone());
-        metrics.register("apiserver_audit_dropped", "Audit events dropped: the queue was full.", f.dropped.clone());
-        metrics.register("apiserver_audit_error", "Audit events that could not be written.", f.failed.clone());
+        let counters = &shared.metrics;
+        metrics.register("apiserver_audit_event", "Audit events written.", counters.written.clone());
+        metrics.register(
+            "apiserver_audit_dropped",
+            "Audit events dropped: the queue was full.",
+            counters.dropped.clone(),
+        );
+        metrics.register("apiserver_audit_error", "Audit events that could not be written.", counters.failed.clone());
         let files = RotatingFile::open(settings, clock)?;
         let writer = std::thread::Builder::new().name("audit".into()).spawn({
             let shared = shared.clone();
@@ -110,10 +114,10 @@ impl Drop for Log {
 impl Sink for Log {
     fn push(&self, event: Event) {
         // Encoded here, since memory is released faster by the thread that has allocated it.
-        let mut line = Vec::with_capacity(USUAL_LINE);
+        let mut line = Vec::with_capacity(LINE_CAPACITY);
         // Serialising an event into memory cannot fail.
-        let written = serde_json::to_writer(&mut line, &event);
-        debug_assert!(written.is_ok());
+        let result = serde_json::to_writer(&mut line, &event);
+        debug_assert!(result.is_ok());
         line.push(b'\n');
         let mut queue = self.shared.queue.lock();
         if queue.closed || queue.lines.len() + line.len() > QUEUE_BYTES {
@@ -125,11 +129,11 @@ impl Sink for Log {
             }
             return;
         }
-        let first = queue.lines.is_empty();
+        let was_empty = queue.lines.is_empty();
         queue.lines.extend_from_slice(&line);
         queue.count += 1;
         drop(queue);
-        if first {
+        if was_empty {
             self.shared.not_empty.notify_one();
         }
     }
@@ -150,18 +154,18 @@ fn write_until_closed(shared: &Shared, mut files: RotatingFile) {
         drop(queue);
         write(&lines, count, &mut files, &shared.metrics);
         lines.clear();
-        lines.shrink_to(KEPT_BYTES);
+        lines.shrink_to(RETAINED_BYTES);
         if closed {
             return;
         }
     }
 }
 
-fn write(lines: &[u8], count: u64, files: &mut RotatingFile, figures: &Metrics) {
+fn write(lines: &[u8], count: u64, files: &mut RotatingFile, metrics: &Metrics) {
     match files.append(lines) {
-        Ok(()) => drop(figures.written.inc_by(count)),
+        Ok(()) => drop(metrics.written.inc_by(count)),
         Err(error) => {
-            if figures.failed.inc_by(count) == 0 {
+            if metrics.failed.inc_by(count) == 0 {
                 tracing::error!(%error, path = %files.path().display(), "cannot write the audit log");
             }
         }

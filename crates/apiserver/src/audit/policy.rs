@@ -177,39 +177,52 @@ impl Policy {
     }
 }
 
-fn validate_rule(rule: RuleFile, at: &str, omit: Stages, omit_managed_fields: bool) -> Result<Rule, PolicyError> {
+fn validate_rule(
+    rule: RuleFile,
+    field: &str,
+    policy_stages: Stages,
+    omit_managed_fields: bool,
+) -> Result<Rule, PolicyError> {
     let level = Level::ALL.into_iter().find(|l| l.as_str() == rule.level);
     let level =
-        level.ok_or_else(|| unsupported(&format!("{at}.level"), &rule.level, &Level::ALL.map(Level::as_str)))?;
-    let of_resources = !rule.resources.is_empty() || !rule.namespaces.is_empty();
-    if of_resources && !rule.paths.is_empty() {
-        let why = "rules cannot apply to both regular resources and non-resource URLs";
-        return Err(invalid(&format!("{at}.nonResourceURLs"), &rule.paths.join(","), why));
+        level.ok_or_else(|| unsupported(&format!("{field}.level"), &rule.level, &Level::ALL.map(Level::as_str)))?;
+    let is_resource_rule = !rule.resources.is_empty() || !rule.namespaces.is_empty();
+    if is_resource_rule && !rule.paths.is_empty() {
+        let detail = "rules cannot apply to both regular resources and non-resource URLs";
+        return Err(invalid(&format!("{field}.nonResourceURLs"), &rule.paths.join(","), detail));
     }
     for (i, path) in rule.paths.iter().enumerate() {
-        let at = format!("{at}.nonResourceURLs[{i}]");
+        let field = format!("{field}.nonResourceURLs[{i}]");
         if path != "*" && !path.starts_with('/') {
-            return Err(invalid(&at, path, "non-resource URL rules must begin with a '/' character"));
+            return Err(invalid(&field, path, "non-resource URL rules must begin with a '/' character"));
         }
         if path.find('*').is_some_and(|star| star + 1 != path.len()) {
-            return Err(invalid(&at, path, "non-resource URL wildcards '*' must be the final character of the rule"));
+            return Err(invalid(
+                &field,
+                path,
+                "non-resource URL wildcards '*' must be the final character of the rule",
+            ));
         }
     }
-    for (i, of) in rule.resources.iter().enumerate() {
-        if of.group.contains('/') {
-            let why = "must be a group's name, without a version";
-            return Err(invalid(&format!("{at}.resources[{i}].group"), &of.group, why));
+    for (i, entry) in rule.resources.iter().enumerate() {
+        if entry.group.contains('/') {
+            let detail = "must be a group's name, without a version";
+            return Err(invalid(&format!("{field}.resources[{i}].group"), &entry.group, detail));
         }
-        if !of.resource_names.is_empty() && of.resources.is_empty() {
-            let why = "using resourceNames requires at least one resource";
-            return Err(invalid(&format!("{at}.resources[{i}].resourceNames"), &of.resource_names.join(","), why));
+        if !entry.resource_names.is_empty() && entry.resources.is_empty() {
+            let detail = "using resourceNames requires at least one resource";
+            return Err(invalid(
+                &format!("{field}.resources[{i}].resourceNames"),
+                &entry.resource_names.join(","),
+                detail,
+            ));
         }
     }
-    let own = parse_stages(&rule.omit_stages, &format!("{at}.omitStages"))?;
+    let rule_stages = parse_stages(&rule.omit_stages, &format!("{field}.omitStages"))?;
     Ok(Rule {
         config: RequestAuditConfig {
             level,
-            omit_stages: Stages(own.0 | omit.0),
+            omit_stages: Stages(rule_stages.0 | policy_stages.0),
             omit_managed_fields: rule.omit_managed_fields.unwrap_or(omit_managed_fields),
         },
         users: rule.users,
@@ -221,46 +234,46 @@ fn validate_rule(rule: RuleFile, at: &str, omit: Stages, omit_managed_fields: bo
     })
 }
 
-fn parse_stages(words: &[String], at: &str) -> Result<Stages, PolicyError> {
-    words.iter().enumerate().try_fold(Stages::default(), |set, (i, word)| {
-        let found = Stage::ALL.into_iter().find(|s| s.as_str() == word);
-        let found = found.ok_or_else(|| unsupported(&format!("{at}[{i}]"), word, &Stage::ALL.map(Stage::as_str)))?;
-        Ok(Stages(set.0 | 1 << found as u8))
+fn parse_stages(names: &[String], field: &str) -> Result<Stages, PolicyError> {
+    names.iter().enumerate().try_fold(Stages::default(), |set, (i, name)| {
+        let stage = Stage::ALL.into_iter().find(|s| s.as_str() == name);
+        let stage = stage.ok_or_else(|| unsupported(&format!("{field}[{i}]"), name, &Stage::ALL.map(Stage::as_str)))?;
+        Ok(Stages(set.0 | 1 << stage as u8))
     })
 }
 
-fn unsupported(at: &str, value: &str, known: &[&str]) -> PolicyError {
+fn unsupported(field: &str, value: &str, supported: &[&str]) -> PolicyError {
     if value.is_empty() {
-        return PolicyError(format!("{at}: Required value"));
+        return PolicyError(format!("{field}: Required value"));
     }
-    let known: Vec<String> = known.iter().map(|k| format!("\"{k}\"")).collect();
-    PolicyError(format!("{at}: Unsupported value: \"{value}\": supported values: {}", known.join(", ")))
+    let supported: Vec<String> = supported.iter().map(|k| format!("\"{k}\"")).collect();
+    PolicyError(format!("{field}: Unsupported value: \"{value}\": supported values: {}", supported.join(", ")))
 }
 
-fn invalid(at: &str, value: &str, why: &str) -> PolicyError {
-    PolicyError(format!("{at}: Invalid value: \"{value}\": {why}"))
+fn invalid(field: &str, value: &str, detail: &str) -> PolicyError {
+    PolicyError(format!("{field}: Invalid value: \"{value}\": {detail}"))
 }
 
-fn any_or_has(list: &[String], word: &str) -> bool {
-    list.is_empty() || list.iter().any(|l| l == word)
+fn is_empty_or_contains(list: &[String], value: &str) -> bool {
+    list.is_empty() || list.iter().any(|l| l == value)
 }
 
 impl Rule {
     fn matches(&self, a: &Attributes) -> bool {
-        if !any_or_has(&self.users, &a.user.name) || !any_or_has(&self.verbs, &a.verb) {
+        if !is_empty_or_contains(&self.users, &a.user.name) || !is_empty_or_contains(&self.verbs, &a.verb) {
             return false;
         }
         if !self.groups.is_empty() && !self.groups.iter().any(|g| a.user.is_in(g)) {
             return false;
         }
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
-            return a.is_resource() && any_or_has(&self.namespaces, &a.namespace) && self.matches_resource(a);
+            return a.is_resource() && is_empty_or_contains(&self.namespaces, &a.namespace) && self.matches_resource(a);
         }
-        self.paths.is_empty() || (!a.is_resource() && self.paths.iter().any(|spec| path_matches(spec, &a.path)))
+        self.paths.is_empty() || (!a.is_resource() && self.paths.iter().any(|pattern| path_matches(pattern, &a.path)))
     }
 
     fn matches_resource(&self, a: &Attributes) -> bool {
-        self.resources.is_empty() || self.resources.iter().any(|of| of.group == a.group && of.matches(a))
+        self.resources.is_empty() || self.resources.iter().any(|entry| entry.group == a.group && entry.matches(a))
     }
 }
 
@@ -269,9 +282,9 @@ impl GroupResources {
         if self.resources.is_empty() {
             return true;
         }
-        any_or_has(&self.resource_names, &a.name)
-            && self.resources.iter().any(|word| match word.split_once('/') {
-                None => word == "*" || (a.subresource.is_empty() && *word == a.resource),
+        is_empty_or_contains(&self.resource_names, &a.name)
+            && self.resources.iter().any(|pattern| match pattern.split_once('/') {
+                None => pattern == "*" || (a.subresource.is_empty() && *pattern == a.resource),
                 Some(("*", sub)) => !a.subresource.is_empty() && sub == a.subresource,
                 Some((resource, "*")) => resource == a.resource,
                 Some((resource, sub)) => resource == a.resource && sub == a.subresource,
@@ -279,8 +292,8 @@ impl GroupResources {
     }
 }
 
-fn path_matches(spec: &str, path: &str) -> bool {
-    spec == path || spec.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
+fn path_matches(pattern: &str, path: &str) -> bool {
+    pattern == path || pattern.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -301,17 +314,18 @@ mod tests {
 
     fn attributes(line: &str) -> Attributes {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let mut who = words[0].split(',').map(str::to_owned);
-        let user = UserInfo { name: who.next().expect("a user"), groups: who.collect(), ..UserInfo::default() };
+        let mut user_parts = words[0].split(',').map(str::to_owned);
+        let user =
+            UserInfo { name: user_parts.next().expect("a user"), groups: user_parts.collect(), ..UserInfo::default() };
         let mut a = Attributes { user, verb: words[1].into(), ..Attributes::default() };
         if words[2].starts_with('/') {
             a.path = words[2].into();
             return a;
         }
-        let mut what = words[2].split('/').map(str::to_owned);
-        a.group = what.next().filter(|g| g != "core").unwrap_or_default();
-        a.resource = what.next().expect("a resource");
-        a.subresource = what.next().unwrap_or_default();
+        let mut resource_parts = words[2].split('/').map(str::to_owned);
+        a.group = resource_parts.next().filter(|g| g != "core").unwrap_or_default();
+        a.resource = resource_parts.next().expect("a resource");
+        a.subresource = resource_parts.next().unwrap_or_default();
         a.namespace = words.get(3).copied().filter(|n| *n != "-").unwrap_or_default().into();
         a.name = words.get(4).copied().unwrap_or_default().into();
         a
@@ -333,16 +347,16 @@ mod tests {
                 }
             };
             assert!(case.refused.is_empty(), "{}: taken", case.name);
-            for (line, wanted) in case.requests {
-                let v = policy.evaluate(&attributes(&line));
-                let mut said = v.level.as_str().to_owned();
-                for stage in Stage::ALL.into_iter().filter(|s| v.omit_stages.contains(*s)) {
-                    said += &format!(" -{}", stage.as_str());
+            for (line, expected) in case.requests {
+                let config = policy.evaluate(&attributes(&line));
+                let mut actual = config.level.as_str().to_owned();
+                for stage in Stage::ALL.into_iter().filter(|s| config.omit_stages.contains(*s)) {
+                    actual += &format!(" -{}", stage.as_str());
                 }
-                if v.omit_managed_fields {
-                    said += " -managedFields";
+                if config.omit_managed_fields {
+                    actual += " -managedFields";
                 }
-                assert_eq!(said, wanted, "{}: {line}", case.name);
+                assert_eq!(actual, expected, "{}: {line}", case.name);
             }
         }
     }

@@ -18,7 +18,7 @@ pub(super) struct RotatingFile {
     identity: (u64, u64),
     size: u64,
     /// True after an incomplete write: the next line needs a newline before it.
-    torn: bool,
+    needs_newline: bool,
 }
 
 impl RotatingFile {
@@ -27,9 +27,9 @@ impl RotatingFile {
     /// # Errors
     /// If the file or its directory cannot be created.
     pub(super) fn open(settings: LogSettings, clock: Arc<dyn Clock>) -> io::Result<Self> {
-        let (file, found) = open(&settings.path)?;
-        let (identity, size) = (identity(&found), found.len());
-        let files = Self { settings, clock, file, identity, size, torn: size > 0 };
+        let (file, metadata) = open(&settings.path)?;
+        let (identity, size) = (identity(&metadata), metadata.len());
+        let files = Self { settings, clock, file, identity, size, needs_newline: size > 0 };
         files.prune();
         Ok(files)
     }
@@ -46,43 +46,43 @@ impl RotatingFile {
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         // Others may move, delete or cut the file, as logrotate does.
         match std::fs::metadata(&self.settings.path) {
-            Ok(found) if identity(&found) == self.identity => self.size = found.len(),
+            Ok(metadata) if identity(&metadata) == self.identity => self.size = metadata.len(),
             _ => self.reopen()?,
         }
         // Near the limit the lines are written one by one, so that a burst cannot exceed it.
-        for part in split_lines(lines, self.settings.max_size.saturating_sub(self.size), self.settings.max_size) {
-            if self.size > 0 && self.size + part.len() as u64 > self.settings.max_size {
+        for chunk in split_lines(lines, self.settings.max_size.saturating_sub(self.size), self.settings.max_size) {
+            if self.size > 0 && self.size + chunk.len() as u64 > self.settings.max_size {
                 self.rotate()?;
             }
-            if self.torn {
+            if self.needs_newline {
                 self.file.write_all(b"\n")?;
-                (self.torn, self.size) = (false, self.size + 1);
+                (self.needs_newline, self.size) = (false, self.size + 1);
             }
-            if let Err(error) = self.file.write_all(part) {
-                self.torn = true;
+            if let Err(error) = self.file.write_all(chunk) {
+                self.needs_newline = true;
                 return Err(error);
             }
-            self.size += part.len() as u64;
+            self.size += chunk.len() as u64;
         }
         Ok(())
     }
 
     fn reopen(&mut self) -> io::Result<()> {
-        let (file, found) = open(&self.settings.path)?;
-        (self.file, self.identity, self.size) = (file, identity(&found), found.len());
-        self.torn = self.size > 0;
+        let (file, metadata) = open(&self.settings.path)?;
+        (self.file, self.identity, self.size) = (file, identity(&metadata), metadata.len());
+        self.needs_newline = self.size > 0;
         Ok(())
     }
 
     fn rotate(&mut self) -> io::Result<()> {
         let path = &self.settings.path;
-        let mut at = self.clock.now();
-        let mut to = backup_path(path, at);
-        while to.exists() {
-            at = at.saturating_add(SignedDuration::from_millis(1)).unwrap_or(at);
-            to = backup_path(path, at);
+        let mut time = self.clock.now();
+        let mut backup = backup_path(path, time);
+        while backup.exists() {
+            time = time.saturating_add(SignedDuration::from_millis(1)).unwrap_or(time);
+            backup = backup_path(path, time);
         }
-        match std::fs::rename(path, to) {
+        match std::fs::rename(path, backup) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
@@ -93,16 +93,16 @@ impl RotatingFile {
 
     /// Deletes rotated files that exceed the maximum age or number. The log continues if this fails.
     fn prune(&self) {
-        let failed = |error: &io::Error| tracing::warn!(%error, "cannot delete old files of the audit log");
-        let mut old = list_backups(&self.settings.path).inspect_err(failed).unwrap_or_default();
-        old.sort();
-        let too_many = old.len().saturating_sub(self.settings.max_backups);
+        let log_error = |error: &io::Error| tracing::warn!(%error, "cannot delete old files of the audit log");
+        let mut backups = list_backups(&self.settings.path).inspect_err(log_error).unwrap_or_default();
+        backups.sort();
+        let too_many = backups.len().saturating_sub(self.settings.max_backups);
         let oldest = self.clock.now().saturating_sub(self.settings.max_age).unwrap_or(Timestamp::MIN);
         let oldest = backup_path(&self.settings.path, oldest);
-        for (i, path) in old.iter().enumerate() {
+        for (i, path) in backups.iter().enumerate() {
             if i < too_many || *path < oldest {
                 match std::fs::remove_file(path) {
-                    Err(error) if error.kind() != ErrorKind::NotFound => failed(&error),
+                    Err(error) if error.kind() != ErrorKind::NotFound => log_error(&error),
                     _ => {}
                 }
             }
@@ -113,17 +113,17 @@ impl RotatingFile {
 /// Splits the text at line ends into a first part of at most `first` bytes and further parts of at most `rest`
 /// bytes. A longer line is a part of its own.
 fn split_lines(lines: &[u8], first: u64, rest: u64) -> Vec<&[u8]> {
-    let (mut out, mut from, mut limit) = (Vec::new(), 0, first);
-    let mut at = 0;
+    let (mut out, mut start, mut limit) = (Vec::new(), 0, first);
+    let mut end = 0;
     for line in lines.split_inclusive(|b| *b == b'\n') {
-        if (at + line.len() - from) as u64 > limit && at > from {
-            out.push(&lines[from..at]);
-            (from, limit) = (at, rest);
+        if (end + line.len() - start) as u64 > limit && end > start {
+            out.push(&lines[start..end]);
+            (start, limit) = (end, rest);
         }
-        at += line.len();
+        end += line.len();
     }
-    if at > from {
-        out.push(&lines[from..at]);
+    if end > start {
+        out.push(&lines[start..end]);
     }
     out
 }
@@ -133,12 +133,12 @@ fn open(path: &Path) -> io::Result<(File, Metadata)> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-    let found = file.metadata()?;
-    Ok((file, found))
+    let metadata = file.metadata()?;
+    Ok((file, metadata))
 }
 
-fn identity(found: &Metadata) -> (u64, u64) {
-    (found.dev(), found.ino())
+fn identity(metadata: &Metadata) -> (u64, u64) {
+    (metadata.dev(), metadata.ino())
 }
 
 fn split_file_name(path: &Path) -> (String, String) {
@@ -149,22 +149,22 @@ fn split_file_name(path: &Path) -> (String, String) {
 
 /// Returns the name of a rotated file: `audit-2026-01-02T03-04-05.678.log` next to `audit.log`. The names sort
 /// by time.
-fn backup_path(path: &Path, at: Timestamp) -> PathBuf {
+fn backup_path(path: &Path, time: Timestamp) -> PathBuf {
     let (stem, extension) = split_file_name(path);
-    path.with_file_name(format!("{stem}-{}{extension}", at.strftime("%Y-%m-%dT%H-%M-%S.%3f")))
+    path.with_file_name(format!("{stem}-{}{extension}", time.strftime("%Y-%m-%dT%H-%M-%S.%3f")))
 }
 
 fn list_backups(path: &Path) -> io::Result<Vec<PathBuf>> {
     let (stem, extension) = split_file_name(path);
     let dir = path.parent().filter(|d| !d.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let is_one = |name: &str| {
+    let is_backup = |name: &str| {
         let time = name.strip_prefix(&stem).and_then(|n| n.strip_prefix('-')).and_then(|n| n.strip_suffix(&extension));
         time.is_some_and(|t| t.len() == "2026-01-02T03-04-05.678".len() && t.starts_with(|c: char| c.is_ascii_digit()))
     };
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if is_one(&name) {
+        if is_backup(&name) {
             found.push(path.with_file_name(name));
         }
     }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_continues_after_its_file_was_moved_deleted_or_cut() {
+    fn the_log_continues_after_its_file_was_moved_deleted_or_truncated() {
         let dir = tempfile::tempdir().expect("a directory");
         let (logs, path) = (dir.path().join("logs"), dir.path().join("logs/audit.log"));
         let mut log = files(dir.path(), &clock());
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_longer_than_a_file_stands_alone() {
+    fn oversized_line_gets_its_own_chunk() {
         let lines = [b"12\n".as_slice(), &[b'x'; 20], b"\n3\n"].concat();
         let found: Vec<usize> = split_lines(&lines, 5, 10).iter().map(|p| p.len()).collect();
         assert_eq!(found, [3, 21, 2]);

@@ -83,25 +83,27 @@ impl Webhook {
     }
 
     /// Sends one batch. Returns false if the queue is empty.
-    async fn send_batch(&self, tries: u32, cancel: &CancellationToken) -> bool {
+    async fn send_batch(&self, max_attempts: u32, cancel: &CancellationToken) -> bool {
         let batch = self.queue.lock().take_batch();
         if batch.is_empty() {
             return false;
         }
         let body = event_list(&batch);
-        let mut pause = INITIAL_BACKOFF;
-        for attempt in 1..=tries {
+        let mut backoff = INITIAL_BACKOFF;
+        for attempt in 1..=max_attempts {
             match self.client.post(&self.url, body.clone()).await {
                 Ok(_) => {
                     self.sent.inc_by(batch.len() as u64);
                     return true;
                 }
-                Err(why) => tracing::warn!(url = self.url, why, attempt, "cannot send a batch to the audit webhook"),
+                Err(error) => {
+                    tracing::warn!(url = self.url, error, attempt, "cannot send a batch to the audit webhook")
+                }
             }
-            if attempt < tries && cancel.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
+            if attempt < max_attempts && cancel.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {
                 break;
             }
-            pause *= 2;
+            backoff *= 2;
         }
         self.dropped.inc_by(batch.len() as u64);
         true
@@ -112,22 +114,22 @@ impl Webhook {
 fn event_list(events: &[Event]) -> Vec<u8> {
     let mut list = br#"{"apiVersion":"audit.k8s.io/v1","items":"#.to_vec();
     // Serialising an event into memory cannot fail.
-    let written = serde_json::to_writer(&mut list, events);
-    debug_assert!(written.is_ok());
+    let result = serde_json::to_writer(&mut list, events);
+    debug_assert!(result.is_ok());
     list.extend_from_slice(br#","kind":"EventList","metadata":{}}"#);
     list
 }
 
 impl Sink for Webhook {
     fn push(&self, event: Event) {
-        let weight = event.weight();
+        let size = event.weight();
         let mut queue = self.queue.lock();
-        if queue.bytes + weight > QUEUE_BYTES {
+        if queue.bytes + size > QUEUE_BYTES {
             drop(queue);
             self.dropped.inc();
             return;
         }
-        queue.bytes += weight;
+        queue.bytes += size;
         queue.events.push_back(event);
         drop(queue);
         self.not_empty.notify_one();
@@ -153,21 +155,21 @@ mod tests {
     use kybern_api::external::HttpFuture;
     use serde_json::{Value, json};
 
-    /// Records the number of events in each batch. Rejects the first `down` requests.
+    /// Records the number of events in each batch. Rejects the first `failures` requests.
     #[derive(Default)]
-    struct Hook {
-        down: Mutex<u32>,
+    struct FakeEndpoint {
+        failures: Mutex<u32>,
         batches: Mutex<Vec<usize>>,
     }
 
-    impl HttpClient for Hook {
+    impl HttpClient for FakeEndpoint {
         fn get<'a>(&'a self, _: &'a str) -> HttpFuture<'a> {
             unreachable!("a webhook receives POST requests")
         }
         fn post<'a>(&'a self, _: &'a str, body: Vec<u8>) -> HttpFuture<'a> {
-            let mut down = self.down.lock();
-            if *down > 0 {
-                *down -= 1;
+            let mut failures = self.failures.lock();
+            if *failures > 0 {
+                *failures -= 1;
                 return Box::pin(std::future::ready(Err("down".to_owned())));
             }
             let list: Value = serde_json::from_slice(&body).expect("JSON");
@@ -178,34 +180,34 @@ mod tests {
         }
     }
 
-    fn start(down: u32) -> (Arc<Hook>, Arc<Webhook>, CancellationToken, tokio::task::JoinHandle<()>) {
-        let hook = Arc::new(Hook { down: Mutex::new(down), ..Hook::default() });
-        let webhook = Webhook::new("https://hook.example/audit", hook.clone(), &mut Registry::default());
+    fn start(failures: u32) -> (Arc<FakeEndpoint>, Arc<Webhook>, CancellationToken, tokio::task::JoinHandle<()>) {
+        let endpoint = Arc::new(FakeEndpoint { failures: Mutex::new(failures), ..FakeEndpoint::default() });
+        let webhook = Webhook::new("https://hook.example/audit", endpoint.clone(), &mut Registry::default());
         let cancel = CancellationToken::new();
-        let running = tokio::spawn(webhook.clone().run(cancel.clone()));
-        (hook, webhook, cancel, running)
+        let task = tokio::spawn(webhook.clone().run(cancel.clone()));
+        (endpoint, webhook, cancel, task)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn events_go_in_batches_and_the_last_before_the_end() {
-        let (hook, webhook, cancel, running) = start(0);
+    async fn events_are_batched_and_flushed_on_shutdown() {
+        let (endpoint, webhook, cancel, task) = start(0);
         (0..900).for_each(|_| webhook.push(Event::default()));
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(*hook.batches.lock(), [400, 400, 100]);
+        assert_eq!(*endpoint.batches.lock(), [400, 400, 100]);
         webhook.push(Event::default());
         cancel.cancel();
-        running.await.expect("ended");
-        assert_eq!(*hook.batches.lock(), [400, 400, 100, 1]);
+        task.await.expect("ended");
+        assert_eq!(*endpoint.batches.lock(), [400, 400, 100, 1]);
         assert_eq!((webhook.sent.get(), webhook.dropped.get()), (901, 0));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_webhook_that_is_down_gets_the_batch_again_and_loses_it_in_the_end() {
-        let (hook, webhook, cancel, running) = start(4);
+    async fn failed_batch_is_retried_and_finally_dropped() {
+        let (endpoint, webhook, cancel, task) = start(4);
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!((hook.batches.lock().len(), webhook.sent.get()), (1, 1), "the fifth try was taken");
-        *hook.down.lock() = 5;
+        assert_eq!((endpoint.batches.lock().len(), webhook.sent.get()), (1, 1), "the fifth try was taken");
+        *endpoint.failures.lock() = 5;
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!((webhook.sent.get(), webhook.dropped.get()), (1, 1), "five tries, and no more");
@@ -213,18 +215,18 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(webhook.sent.get(), 2, "later events are not delayed");
         cancel.cancel();
-        running.await.expect("ended");
+        task.await.expect("ended");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn events_beyond_the_queue_are_dropped_without_waiting() {
-        let (_, webhook, cancel, running) = start(0);
+    async fn events_are_dropped_without_blocking_when_the_queue_is_full() {
+        let (_, webhook, cancel, task) = start(0);
         // The task has not run yet, so all events are queued.
-        let most = QUEUE_BYTES / Event::default().weight();
-        (0..most + 10).for_each(|_| webhook.push(Event::default()));
+        let capacity = QUEUE_BYTES / Event::default().weight();
+        (0..capacity + 10).for_each(|_| webhook.push(Event::default()));
         assert_eq!(webhook.dropped.get(), 10);
         cancel.cancel();
-        running.await.expect("ended");
-        assert_eq!(webhook.sent.get(), most as u64);
+        task.await.expect("ended");
+        assert_eq!(webhook.sent.get(), capacity as u64);
     }
 }

@@ -95,9 +95,9 @@ impl ConversionCache {
         let call = Arc::<Call>::default();
         let mut claim = Claim { cache: self, call, keys: Vec::new(), indexes: Vec::new(), other_call: None };
         let mut state = self.0.lock();
-        for (index, (key, place)) in keys.iter().zip(converted).enumerate().filter(|(_, (_, place))| place.is_none()) {
-            *place = state.get(key);
-            if place.is_some() {
+        for (index, (key, slot)) in keys.iter().zip(converted).enumerate().filter(|(_, (_, slot))| slot.is_none()) {
+            *slot = state.get(key);
+            if slot.is_some() {
                 continue;
             }
             match state.pending.get(key) {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_request_converts_for_all() {
+    async fn concurrent_requests_share_one_conversion() {
         let cache = ConversionCache::default();
         let (mut first, mut second) = (vec![None, None], vec![None]);
         let claim = cache.claim(&[key(1), key(1)], &mut first);
@@ -185,14 +185,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_shares_a_failure_but_not_a_cancelled_call() {
+    async fn waiters_receive_the_failure_of_a_call_but_not_its_cancellation() {
         let cache = ConversionCache::default();
-        let mut places = vec![None];
+        let mut slots = vec![None];
         for fails in [true, false] {
-            let claim = cache.claim(&[key(1)], &mut places);
-            let call = cache.claim(&[key(1)], &mut places).other_call().expect("a call");
+            let claim = cache.claim(&[key(1)], &mut slots);
+            let call = cache.claim(&[key(1)], &mut slots).other_call().expect("a call");
             if fails {
-                claim.finish(Err(Status::internal("down")), &mut places).expect_err("a failure");
+                claim.finish(Err(Status::internal("down")), &mut slots).expect_err("a failure");
             } else {
                 drop(claim);
             }
@@ -201,13 +201,13 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_what_is_used_stays() {
+    fn memory_is_bounded_and_recently_used_objects_are_kept() {
         let cache = ConversionCache::default();
         let size = MAX_BYTES / 4;
         for revision in 0..20 {
-            let mut place = vec![None];
-            let claim = cache.claim(&[key(revision)], &mut place);
-            claim.finish(Ok(vec![object(revision, size)]), &mut place).expect("an object");
+            let mut slot = vec![None];
+            let claim = cache.claim(&[key(revision)], &mut slot);
+            claim.finish(Ok(vec![object(revision, size)]), &mut slot).expect("an object");
             let mut used = vec![None];
             cache.claim(&[key(0)], &mut used);
             assert!(used[0].is_some(), "{revision}");

@@ -29,24 +29,24 @@ pub(crate) async fn list_page(
     let limit = if options.limit == 0 { usize::MAX } else { options.limit };
     let mut page =
         ListPage { revision: snapshot.revision, items: Vec::new(), continue_token: None, remaining_item_count: None };
-    let (mut place, mut last) = (0, 0);
-    while place < stored.len() {
+    let (mut index, mut last_index) = (0, 0);
+    while index < stored.len() {
         // One object more than the limit shows whether there is another page.
-        let batch = &stored[place..stored.len().min(place.saturating_add(limit).saturating_add(1))];
+        let batch = &stored[index..stored.len().min(index.saturating_add(limit).saturating_add(1))];
         for object in converter.convert_objects(resource, batch.to_vec()).await? {
             if selector.matches(&object.metadata) {
                 if page.items.len() == limit {
                     let revision = i64::try_from(snapshot.revision).unwrap_or(i64::MAX);
                     // The next page starts right after this key, even if the object is deleted meanwhile.
-                    let start = format!("{}\0", String::from_utf8_lossy(&suffixes[last]));
+                    let start = format!("{}\0", String::from_utf8_lossy(&suffixes[last_index]));
                     page.continue_token = Some(encode_continue(revision, &start));
-                    page.remaining_item_count = selector.is_everything().then(|| (stored.len() - place) as u64);
+                    page.remaining_item_count = selector.is_everything().then(|| (stored.len() - index) as u64);
                     return Ok(page);
                 }
                 page.items.push(object);
-                last = place;
+                last_index = index;
             }
-            place += 1;
+            index += 1;
         }
     }
     Ok(page)

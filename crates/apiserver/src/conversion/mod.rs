@@ -34,8 +34,8 @@ const MAX_BYTES: usize = 1 << 20;
 const MAX_CONCURRENT: usize = 4;
 
 /// Returns the Status for a request whose objects cannot be converted.
-pub(crate) fn conversion_error(why: String) -> Status {
-    Status::new(Reason::Unknown, why)
+pub(crate) fn conversion_error(message: String) -> Status {
+    Status::new(Reason::Unknown, message)
 }
 
 /// Converts objects, and caches them.
@@ -61,18 +61,18 @@ impl Converter {
         api_version: &str,
         mut objects: Vec<Value>,
     ) -> Result<Vec<Value>, String> {
-        let others = (0..objects.len()).filter(|index| objects[*index]["apiVersion"] != api_version);
-        let others: Vec<usize> = others.collect();
-        if others.is_empty() {
+        let indexes = (0..objects.len()).filter(|index| objects[*index]["apiVersion"] != api_version);
+        let indexes: Vec<usize> = indexes.collect();
+        if indexes.is_empty() {
             return Ok(objects);
         }
-        let asked: Vec<Value> = others.iter().map(|index| objects[*index].take()).collect();
+        let inputs: Vec<Value> = indexes.iter().map(|index| objects[*index].take()).collect();
         let (webhook, uid) = (conversion.webhook(), self.ids.uid());
-        let review = webhook.write_review(&uid, api_version, &asked);
+        let review = webhook.write_review(&uid, api_version, &inputs);
         let body = self.client.post(conversion.connections(), &webhook.endpoint, review).await;
-        let body = body.map_err(|why| webhook.failure(&asked, &why))?;
-        let converted = webhook.read_response(&body, &uid, api_version, &asked)?;
-        for (index, object) in others.into_iter().zip(converted) {
+        let body = body.map_err(|error| webhook.failure(&inputs, &error))?;
+        let converted = webhook.read_response(&body, &uid, api_version, &inputs)?;
+        for (index, object) in indexes.into_iter().zip(converted) {
             objects[index] = object;
         }
         Ok(objects)
@@ -115,8 +115,8 @@ impl Converter {
             let claim = self.cache.claim(&keys, &mut converted);
             let claimed: Vec<Object> = claim.indexes().iter().map(|index| objects[*index].clone()).collect();
             if !claimed.is_empty() {
-                let made = Box::pin(self.convert_uncached(resource, conversion, storage, claimed)).await;
-                claim.finish(made, &mut converted)?;
+                let result = Box::pin(self.convert_uncached(resource, conversion, storage, claimed)).await;
+                claim.finish(result, &mut converted)?;
             } else if let Some(call) = claim.other_call() {
                 drop(claim);
                 call.wait().await?;

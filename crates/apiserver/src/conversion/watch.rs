@@ -65,12 +65,12 @@ impl WatchConversion {
     /// # Errors
     /// 500 if an object cannot be converted.
     async fn convert(&self, events: &mut Vec<WatcherEvent>) -> Result<(), Status> {
-        events.retain(|event| self.has_name(event));
+        events.retain(|event| self.matches_name(event));
         let mut stored = Vec::new();
         for event in events.iter() {
             match event {
                 WatcherEvent::Initial(object) => stored.push(object.clone()),
-                WatcherEvent::Change(_, change) => stored.extend(states(change).cloned()),
+                WatcherEvent::Change(_, change) => stored.extend(changed_objects(change).cloned()),
                 WatcherEvent::Bookmark(..) => {}
             }
         }
@@ -78,18 +78,18 @@ impl WatchConversion {
             return Ok(());
         }
         let mut converted = self.converter.convert_objects(&self.resource, stored).await?.into_iter();
-        let shown = std::mem::take(events).into_iter().filter_map(|event| self.select(event, &mut converted));
-        *events = shown.collect();
+        let selected = std::mem::take(events).into_iter().filter_map(|event| self.select(event, &mut converted));
+        *events = selected.collect();
         Ok(())
     }
 
     /// Returns false if the selector requires another name. Such an object needs no conversion, because names are
     /// the same in all versions.
-    fn has_name(&self, event: &WatcherEvent) -> bool {
+    fn matches_name(&self, event: &WatcherEvent) -> bool {
         let Some(name) = self.selector.name() else { return true };
         match event {
             WatcherEvent::Initial(object) => object.metadata.name == name,
-            WatcherEvent::Change(_, change) => states(change).any(|object| object.metadata.name == name),
+            WatcherEvent::Change(_, change) => changed_objects(change).any(|object| object.metadata.name == name),
             WatcherEvent::Bookmark(..) => true,
         }
     }
@@ -104,7 +104,7 @@ impl WatchConversion {
             WatcherEvent::Change(_, change) => {
                 let current = change.current.as_ref().and_then(|_| converted.next());
                 let previous = change.previous.as_ref().and_then(|_| converted.next());
-                let is_same = states(&change)
+                let is_same = changed_objects(&change)
                     .zip(current.iter().chain(&previous))
                     .all(|(stored, object)| Arc::ptr_eq(&stored.metadata, &object.metadata));
                 // An unchanged event shares its frames with other watches.
@@ -120,6 +120,6 @@ impl WatchConversion {
 }
 
 /// Returns the states after and before a change.
-fn states(change: &Change) -> impl Iterator<Item = &Object> {
+fn changed_objects(change: &Change) -> impl Iterator<Item = &Object> {
     change.current.iter().chain(&change.previous)
 }

@@ -16,9 +16,9 @@ pub(crate) struct Conversion {
 }
 
 impl Conversion {
-    /// Creates the conversion of a webhook. `before` is its former conversion, whose connections are kept.
-    pub(crate) fn new(webhook: ConversionWebhook, before: Option<&Self>) -> Self {
-        Self { webhook, connections: before.map(|known| known.connections.clone()).unwrap_or_default() }
+    /// Creates the conversion of a webhook. `previous` is its former conversion, whose connections are kept.
+    pub(crate) fn new(webhook: ConversionWebhook, previous: Option<&Self>) -> Self {
+        Self { webhook, connections: previous.map(|old| old.connections.clone()).unwrap_or_default() }
     }
 
     /// Returns the definition's settings for the webhook and the versions.

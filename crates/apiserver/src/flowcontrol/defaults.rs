@@ -14,7 +14,7 @@ const LIMITED: [(&str, u32, u32, u32, u32); 7] = [
     ("global-default", 20, 50, 128, 6),
     ("catch-all", 5, 0, 0, 0),
 ];
-const EVERYBODY: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
+const ALL_USERS: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 
 /// Returns true for mandatory objects, which take effect even if they are deleted.
@@ -42,11 +42,11 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 fn levels() -> Vec<Value> {
     let level = |name: &str, spec: Value| object("PriorityLevelConfiguration", name, spec);
     let exempt = json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}});
-    let limited = LIMITED.into_iter().map(|(name, shares, lendable, queues, hand)| {
+    let limited = LIMITED.into_iter().map(|(name, shares, lendable, queues, hand_size)| {
         let response = if queues == 0 {
             json!({"type": "Reject"})
         } else {
-            json!({"type": "Queue", "queuing": {"queues": queues, "handSize": hand, "queueLengthLimit": 50}})
+            json!({"type": "Queue", "queuing": {"queues": queues, "handSize": hand_size, "queueLengthLimit": 50}})
         };
         let limited =
             json!({"nominalConcurrencyShares": shares, "lendablePercent": lendable, "limitResponse": response});
@@ -90,19 +90,19 @@ fn everything(subjects: Value) -> Value {
 }
 
 fn schemas() -> Vec<Value> {
-    const ELECT: [&str; 3] = ["get", "create", "update"];
+    const ELECTION_VERBS: [&str; 3] = ["get", "create", "update"];
     const COORDINATION: &str = "coordination.k8s.io";
     let leases = |subjects: Value, namespaces: &[&str]| {
-        let rule = resources(&ELECT, COORDINATION, &["leases"], namespaces, false);
+        let rule = resources(&ELECTION_VERBS, COORDINATION, &["leases"], namespaces, false);
         json!({"subjects": subjects, "resourceRules": [rule]})
     };
     let probes = json!({
-        "subjects": groups(&EVERYBODY),
+        "subjects": groups(&ALL_USERS),
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
     });
     let endpoints = json!({
         "subjects": accounts(&["endpoint-controller", "endpointslicemirroring-controller"]),
-        "resourceRules": [resources(&ELECT, "", &["endpoints"], &["*"], false)],
+        "resourceRules": [resources(&ELECTION_VERBS, "", &["endpoints"], &["*"], false)],
     });
     let heartbeats = json!({
         "subjects": groups(&["system:nodes"]),
@@ -112,30 +112,30 @@ fn schemas() -> Vec<Value> {
         ],
     });
     let components = ["system:kube-controller-manager", "system:kube-scheduler"];
-    let in_system = groups(&["system:serviceaccounts:kube-system"]);
+    let kube_system_accounts = groups(&["system:serviceaccounts:kube-system"]);
     [
         ("exempt", 1, "exempt", "", everything(groups(&["system:masters"]))),
         ("probes", 2, "exempt", "", probes),
         ("system-leader-election", 100, "leader-election", "ByUser", leases(users(&components), &["kube-system"])),
         ("endpoint-controller", 150, "workload-high", "ByUser", endpoints),
-        ("workload-leader-election", 200, "leader-election", "ByUser", leases(in_system.clone(), &["*"])),
+        ("workload-leader-election", 200, "leader-election", "ByUser", leases(kube_system_accounts.clone(), &["*"])),
         ("system-node-high", 400, "node-high", "ByUser", heartbeats),
         ("system-nodes", 500, "system", "ByUser", everything(groups(&["system:nodes"]))),
         ("kube-controller-manager", 800, "workload-high", "ByNamespace", everything(users(&components[..1]))),
         ("kube-scheduler", 800, "workload-high", "ByNamespace", everything(users(&components[1..]))),
-        ("kube-system-service-accounts", 900, "workload-high", "ByNamespace", everything(in_system)),
+        ("kube-system-service-accounts", 900, "workload-high", "ByNamespace", everything(kube_system_accounts)),
         ("service-accounts", 9000, "workload-low", "ByUser", everything(groups(&["system:serviceaccounts"]))),
-        ("global-default", 9900, "global-default", "ByUser", everything(groups(&EVERYBODY))),
-        ("catch-all", 10000, "catch-all", "ByUser", everything(groups(&EVERYBODY))),
+        ("global-default", 9900, "global-default", "ByUser", everything(groups(&ALL_USERS))),
+        ("catch-all", 10000, "catch-all", "ByUser", everything(groups(&ALL_USERS))),
     ]
-    .map(|(name, precedence, level, by, rules)| {
+    .map(|(name, precedence, level, distinguisher, rules)| {
         let mut spec = json!({
             "matchingPrecedence": precedence,
             "priorityLevelConfiguration": {"name": level},
             "rules": [rules],
         });
-        if !by.is_empty() {
-            spec["distinguisherMethod"] = json!({"type": by});
+        if !distinguisher.is_empty() {
+            spec["distinguisherMethod"] = json!({"type": distinguisher});
         }
         object("FlowSchema", name, spec)
     })
@@ -150,12 +150,12 @@ mod tests {
     use kybern_api::attributes::{Attributes, UserInfo};
 
     #[test]
-    fn requests_are_put_where_kubernetes_puts_them() {
+    fn requests_are_classified_as_in_kubernetes() {
         let (configurations, schemas) = built_in();
         assert!(allocate_seats(configurations, 600).iter().all(|l| l.exempt || l.nominal > 0));
         let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::of).collect();
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
-        let put = |user: &str, groups: &[&str], verb: &str, resource: &str, namespace: &str| {
+        let classify = |user: &str, groups: &[&str], verb: &str, resource: &str, namespace: &str| {
             let request = Attributes {
                 verb: verb.into(),
                 group: if resource == "leases" { "coordination.k8s.io".into() } else { String::new() },
@@ -168,14 +168,17 @@ mod tests {
             let user = UserInfo { name: user.into(), groups, ..UserInfo::default() };
             schemas.iter().find(|s| s.matches(&user, &request)).map(|s| s.sort_key.name.clone()).expect("a schema")
         };
-        assert_eq!(put("admin", &["system:masters"], "list", "pods", ""), "exempt");
-        assert_eq!(put("system:node:n1", &["system:nodes"], "update", "leases", "kube-node-lease"), "system-node-high");
-        assert_eq!(put("system:node:n1", &["system:nodes"], "list", "pods", ""), "system-nodes");
-        assert_eq!(put("system:kube-scheduler", &[], "update", "leases", "kube-system"), "system-leader-election");
-        assert_eq!(put("system:kube-scheduler", &[], "list", "pods", ""), "kube-scheduler");
+        assert_eq!(classify("admin", &["system:masters"], "list", "pods", ""), "exempt");
+        assert_eq!(
+            classify("system:node:n1", &["system:nodes"], "update", "leases", "kube-node-lease"),
+            "system-node-high"
+        );
+        assert_eq!(classify("system:node:n1", &["system:nodes"], "list", "pods", ""), "system-nodes");
+        assert_eq!(classify("system:kube-scheduler", &[], "update", "leases", "kube-system"), "system-leader-election");
+        assert_eq!(classify("system:kube-scheduler", &[], "list", "pods", ""), "kube-scheduler");
         let accounts = ["system:serviceaccounts", "system:serviceaccounts:shop"];
-        assert_eq!(put("system:serviceaccount:shop:x", &accounts, "list", "pods", "shop"), "service-accounts");
-        assert_eq!(put("jane", &[], "get", "pods", "shop"), "global-default");
-        assert_eq!(put("jane", &[], "get", "", ""), "global-default");
+        assert_eq!(classify("system:serviceaccount:shop:x", &accounts, "list", "pods", "shop"), "service-accounts");
+        assert_eq!(classify("jane", &[], "get", "pods", "shop"), "global-default");
+        assert_eq!(classify("jane", &[], "get", "", ""), "global-default");
     }
 }

@@ -79,8 +79,8 @@ pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, ca
     let seats = |s: Shares| {
         let nominal = capacity.saturating_mul(s.shares).div_ceil(total);
         let percent = |p: usize| (nominal.saturating_mul(p) + 50) / 100;
-        let (lent, borrows) = (percent(s.lendable.min(100)), s.borrowing.map(percent));
-        PriorityLevel { nominal, reserved: nominal.saturating_sub(lent), borrowing_limit: borrows, ..s.level }
+        let (lendable, borrowing_limit) = (percent(s.lendable.min(100)), s.borrowing.map(percent));
+        PriorityLevel { nominal, reserved: nominal.saturating_sub(lendable), borrowing_limit, ..s.level }
     };
     shares.into_iter().map(seats).collect()
 }
@@ -91,7 +91,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     #[test]
-    fn seats_are_shared_out_by_shares() {
+    fn seats_are_divided_in_proportion_to_shares() {
         let all = json!([
             {"metadata": {"name": "exempt"}, "spec": {"type": "Exempt"}},
             {"metadata": {"name": "a"}, "spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 30,

@@ -37,27 +37,28 @@ static LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-priority
 #[derive(Debug, Default)]
 struct Rules {
     /// The revisions of the last change of both kinds.
-    changed: (u64, u64),
+    revisions: (u64, u64),
     /// Ordered by precedence.
     schemas: Vec<Schema>,
     levels: Vec<PriorityLevel>,
 }
 
 impl Rules {
-    fn read(lister: &dyn Lister, changed: (u64, u64), capacity: usize) -> Self {
+    fn read(lister: &dyn Lister, revisions: (u64, u64), capacity: usize) -> Self {
         let mut configurations: Vec<PriorityLevelConfiguration> = list_all(lister, LEVELS);
         let mut schemas: Vec<FlowSchema> = list_all(lister, SCHEMAS);
         // The default objects apply until they are stored. The mandatory ones also apply after they were
         // deleted.
-        let none = configurations.is_empty() || schemas.is_empty();
-        let (own_levels, own_schemas) = defaults::built_in();
-        let missing = |name: &Option<String>| none || defaults::is_mandatory(name.as_deref().unwrap_or_default());
-        for level in own_levels.into_iter().filter(|l| missing(&l.metadata.name)) {
+        let is_uninitialized = configurations.is_empty() || schemas.is_empty();
+        let (default_levels, default_schemas) = defaults::built_in();
+        let needs_default =
+            |name: &Option<String>| is_uninitialized || defaults::is_mandatory(name.as_deref().unwrap_or_default());
+        for level in default_levels.into_iter().filter(|l| needs_default(&l.metadata.name)) {
             if !configurations.iter().any(|c| c.metadata.name == level.metadata.name) {
                 configurations.push(level);
             }
         }
-        for schema in own_schemas.into_iter().filter(|s| missing(&s.metadata.name)) {
+        for schema in default_schemas.into_iter().filter(|s| needs_default(&s.metadata.name)) {
             if !schemas.iter().any(|s| s.metadata.name == schema.metadata.name) {
                 schemas.push(schema);
             }
@@ -67,7 +68,7 @@ impl Rules {
         // Schemas without an existing priority level are ignored.
         schemas.retain(|s| levels.iter().any(|l| l.name == s.level));
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
-        Self { changed, schemas, levels }
+        Self { revisions, schemas, levels }
     }
 
     fn find(&self, user: &UserInfo, request: &Attributes) -> Option<(&Schema, &PriorityLevel)> {
@@ -79,7 +80,7 @@ impl Rules {
 /// Returns all objects of a kind. Those that cannot be decoded are logged and ignored.
 fn list_all<T: DeserializeOwned>(lister: &dyn Lister, resource: &str) -> Vec<T> {
     let read = |object: kybern_api::object::Object| match object.deserialize() {
-        Ok(it) => Some(it),
+        Ok(decoded) => Some(decoded),
         Err(error) => {
             tracing::warn!(resource, name = %object.metadata.name, %error, "cannot decode the object; ignoring it");
             None
@@ -128,10 +129,10 @@ impl FlowController {
 
     /// Returns the current priority levels and flow schemas.
     fn rules(&self, lister: &dyn Lister) -> Arc<Rules> {
-        let changed = (lister.last_revision(GROUP, SCHEMAS), lister.last_revision(GROUP, LEVELS));
+        let revisions = (lister.last_revision(GROUP, SCHEMAS), lister.last_revision(GROUP, LEVELS));
         let mut rules = self.rules.lock();
-        if rules.changed != changed || rules.levels.is_empty() {
-            *rules = Arc::new(Rules::read(lister, changed, self.capacity));
+        if rules.revisions != revisions || rules.levels.is_empty() {
+            *rules = Arc::new(Rules::read(lister, revisions, self.capacity));
             self.seats.configure_levels(&rules.levels);
         }
         rules.clone()
@@ -157,13 +158,13 @@ impl FlowController {
         if level.exempt {
             return Ok(None);
         }
-        let reject = |why: &str| {
-            tracing::debug!(schema = schema.sort_key.name, level = level.name, why, "request rejected");
+        let reject = |reason: &str| {
+            tracing::debug!(schema = schema.sort_key.name, level = level.name, reason, "request rejected");
             Err(Rejected)
         };
         match self.seats.request_seat(&level.name, (&schema.sort_key.name, schema.flow_distinguisher(user, request))) {
             SeatDecision::Run(seat) => Ok(Some(seat)),
-            SeatDecision::Reject(why) => reject(why),
+            SeatDecision::Reject(reason) => reject(reason),
             SeatDecision::Wait(seat) => {
                 let started = Instant::now();
                 let seat = tokio::time::timeout(REQUEST_WAIT_LIMIT, seat).await;

@@ -83,19 +83,19 @@ fn contains_or_all(list: &[String], value: &str) -> bool {
 
 fn matches_resource_rule(rule: &ResourcePolicyRule, request: &Attributes) -> bool {
     let sub = request.subresource.as_str();
-    let named = |rule: &String| match rule.split_once('/') {
-        Some((resource, of)) => resource == request.resource && of == sub,
+    let matches_resource = |rule: &String| match rule.split_once('/') {
+        Some((resource, subresource)) => resource == request.resource && subresource == sub,
         None => rule == ALL || sub.is_empty() && *rule == request.resource,
     };
-    let scope = if request.namespace.is_empty() {
+    let is_in_scope = if request.namespace.is_empty() {
         rule.cluster_scope.unwrap_or(false)
     } else {
         contains_or_all(rule.namespaces.as_deref().unwrap_or_default(), &request.namespace)
     };
-    scope
+    is_in_scope
         && contains_or_all(&rule.verbs, &request.verb)
         && contains_or_all(&rule.api_groups, &request.group)
-        && rule.resources.iter().any(named)
+        && rule.resources.iter().any(matches_resource)
 }
 
 fn matches_non_resource_rule(rule: &NonResourcePolicyRule, request: &Attributes) -> bool {
@@ -112,9 +112,9 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     fn schema(rules: &Value) -> Schema {
-        let it =
+        let object =
             json!({"metadata": {"name": "s"}, "spec": {"priorityLevelConfiguration": {"name": "l"}, "rules": [rules]}});
-        Schema::of(from_value(it).expect("a schema")).expect("a spec")
+        Schema::of(from_value(object).expect("a schema")).expect("a spec")
     }
 
     fn user(name: &str) -> UserInfo {
@@ -135,35 +135,41 @@ mod tests {
     #[test]
     fn subjects_are_users_groups_and_service_accounts() {
         let rule = json!([{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true, "namespaces": ["*"]}]);
-        let fits = |subject: Value, name: &str| {
-            let it = schema(&json!({"subjects": [subject], "resourceRules": rule}));
-            it.matches(&user(name), &request("get", "pods", "a"))
+        let matches = |subject: Value, name: &str| {
+            let flow_schema = schema(&json!({"subjects": [subject], "resourceRules": rule}));
+            flow_schema.matches(&user(name), &request("get", "pods", "a"))
         };
         let account =
             |name: &str| json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": "n", "name": name}});
-        assert!(fits(json!({"kind": "User", "user": {"name": "jane"}}), "jane"));
-        assert!(!fits(json!({"kind": "User", "user": {"name": "jane"}}), "joe"));
-        assert!(fits(json!({"kind": "User", "user": {"name": "*"}}), "joe"));
-        assert!(fits(json!({"kind": "Group", "group": {"name": "devs"}}), "joe"));
-        assert!(fits(account("x"), "system:serviceaccount:n:x") && fits(account("*"), "system:serviceaccount:n:y"));
-        assert!(!fits(account("x"), "system:serviceaccount:m:x") && !fits(account("*"), "system:serviceaccounts"));
+        assert!(matches(json!({"kind": "User", "user": {"name": "jane"}}), "jane"));
+        assert!(!matches(json!({"kind": "User", "user": {"name": "jane"}}), "joe"));
+        assert!(matches(json!({"kind": "User", "user": {"name": "*"}}), "joe"));
+        assert!(matches(json!({"kind": "Group", "group": {"name": "devs"}}), "joe"));
+        assert!(
+            matches(account("x"), "system:serviceaccount:n:x") && matches(account("*"), "system:serviceaccount:n:y")
+        );
+        assert!(
+            !matches(account("x"), "system:serviceaccount:m:x") && !matches(account("*"), "system:serviceaccounts")
+        );
     }
 
     #[test]
-    fn rules_are_of_resources_in_a_scope_or_of_paths() {
+    fn rules_match_resources_in_their_scope_or_non_resource_paths() {
         let subjects = json!([{"kind": "Group", "group": {"name": "devs"}}]);
-        let it = schema(&json!({"subjects": subjects,
+        let flow_schema = schema(&json!({"subjects": subjects,
             "resourceRules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods", "pods/status"], "namespaces": ["a"]}],
             "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/logs/*"]}]}));
-        let of = |verb, resource, namespace| it.matches(&user("joe"), &request(verb, resource, namespace));
-        assert!(of("get", "pods", "a") && of("get", "pods/status", "a"));
+        let matches =
+            |verb, resource, namespace| flow_schema.matches(&user("joe"), &request(verb, resource, namespace));
+        assert!(matches("get", "pods", "a") && matches("get", "pods/status", "a"));
         assert!(
-            !of("list", "pods", "a")
-                && !of("get", "pods/log", "a")
-                && !of("get", "pods", "b")
-                && !of("get", "pods", "")
+            !matches("list", "pods", "a")
+                && !matches("get", "pods/log", "a")
+                && !matches("get", "pods", "b")
+                && !matches("get", "pods", "")
         );
-        let path = |path: &str| it.matches(&user("joe"), &Attributes { path: path.into(), ..request("get", "", "") });
+        let path =
+            |path: &str| flow_schema.matches(&user("joe"), &Attributes { path: path.into(), ..request("get", "", "") });
         assert!(path("/healthz") && path("/logs/x") && !path("/healthz/x") && !path("/metrics"));
     }
 }

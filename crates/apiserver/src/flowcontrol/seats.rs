@@ -112,35 +112,40 @@ impl QueueSet {
 
 impl State {
     fn drop_removed_levels(&mut self) {
-        self.levels.retain(|_, held| !held.is_removed || held.seats_in_use + held.waiting > 0);
+        self.levels.retain(|_, queue_set| !queue_set.is_removed || queue_set.seats_in_use + queue_set.waiting > 0);
     }
 
     /// Returns true if the level may take another seat.
-    fn can_take(&self, held: &QueueSet, capacity: usize) -> bool {
-        if held.seats_in_use < held.level.reserved {
+    fn can_take(&self, queue_set: &QueueSet, capacity: usize) -> bool {
+        if queue_set.seats_in_use < queue_set.level.reserved {
             return true;
         }
-        let most = held.level.borrowing_limit.map_or(capacity, |b| held.level.nominal + b);
-        let kept: usize =
-            self.levels.values().filter(|h| h.level.name != held.level.name).map(QueueSet::reserved_free).sum();
-        held.seats_in_use < most && self.seats_in_use + kept < capacity
+        let limit = queue_set.level.borrowing_limit.map_or(capacity, |b| queue_set.level.nominal + b);
+        let reserved_for_others: usize = self
+            .levels
+            .values()
+            .filter(|set| set.level.name != queue_set.level.name)
+            .map(QueueSet::reserved_free)
+            .sum();
+        queue_set.seats_in_use < limit && self.seats_in_use + reserved_for_others < capacity
     }
     fn take(&mut self, level: &str) {
         self.seats_in_use += 1;
-        if let Some(held) = self.levels.get_mut(level) {
-            held.seats_in_use += 1;
+        if let Some(queue_set) = self.levels.get_mut(level) {
+            queue_set.seats_in_use += 1;
         }
     }
     /// Returns the next request that may run, with its level.
     fn next_request(&mut self, capacity: usize) -> Option<(String, oneshot::Sender<Seat>)> {
         loop {
-            let ready = self.levels.values().filter(|h| h.waiting > 0 && self.can_take(h, capacity));
-            let rank =
-                |h: &&QueueSet| (h.seats_in_use >= h.level.nominal, h.seats_in_use * 1000 / h.level.nominal.max(1));
+            let ready = self.levels.values().filter(|set| set.waiting > 0 && self.can_take(set, capacity));
+            let rank = |set: &&QueueSet| {
+                (set.seats_in_use >= set.level.nominal, set.seats_in_use * 1000 / set.level.nominal.max(1))
+            };
             let level = ready.min_by_key(rank)?.level.name.clone();
-            let held = self.levels.get_mut(&level)?;
-            let request = held.dequeue();
-            held.waiting = held.queues.iter().map(|q| q.requests.len()).sum();
+            let queue_set = self.levels.get_mut(&level)?;
+            let request = queue_set.dequeue();
+            queue_set.waiting = queue_set.queues.iter().map(|q| q.requests.len()).sum();
             if let Some(request) = request.filter(|r| !r.is_closed()) {
                 self.take(&level);
                 return Some((level, request));
@@ -157,19 +162,20 @@ impl Seats {
     /// Updates the priority levels. Requests of removed levels continue to run and wait.
     pub(super) fn configure_levels(&self, levels: &[PriorityLevel]) {
         let mut state = self.state.lock();
-        for held in state.levels.values_mut() {
-            held.is_removed = true;
-            let gone = PriorityLevel {
-                name: held.level.name.clone(),
-                queuing: held.level.queuing,
+        for queue_set in state.levels.values_mut() {
+            queue_set.is_removed = true;
+            let without_seats = PriorityLevel {
+                name: queue_set.level.name.clone(),
+                queuing: queue_set.level.queuing,
                 ..PriorityLevel::default()
             };
-            held.configure(levels.iter().find(|l| l.name == held.level.name).cloned().unwrap_or(gone));
+            queue_set
+                .configure(levels.iter().find(|l| l.name == queue_set.level.name).cloned().unwrap_or(without_seats));
         }
         for level in levels {
-            let held = state.levels.entry(level.name.clone()).or_default();
-            held.configure(level.clone());
-            held.is_removed = false;
+            let queue_set = state.levels.entry(level.name.clone()).or_default();
+            queue_set.configure(level.clone());
+            queue_set.is_removed = false;
         }
         state.drop_removed_levels();
     }
@@ -177,13 +183,13 @@ impl Seats {
     /// Requests a seat of a level for a request of a flow.
     pub(super) fn request_seat(self: &Arc<Self>, level: &str, flow: (&str, &str)) -> SeatDecision {
         let mut state = self.state.lock();
-        let Some(held) = state.levels.get(level) else { return SeatDecision::Reject("concurrency-limit") };
-        if held.waiting == 0 && state.can_take(held, self.capacity) {
+        let Some(queue_set) = state.levels.get(level) else { return SeatDecision::Reject("concurrency-limit") };
+        if queue_set.waiting == 0 && state.can_take(queue_set, self.capacity) {
             state.take(level);
             return SeatDecision::Run(Seat { seats: self.clone(), level: level.to_owned() });
         }
-        let Some(queuing) = held.level.queuing else { return SeatDecision::Reject("concurrency-limit") };
-        let queued = state.levels.get_mut(level).and_then(|held| held.enqueue(queuing, hash(flow)));
+        let Some(queuing) = queue_set.level.queuing else { return SeatDecision::Reject("concurrency-limit") };
+        let queued = state.levels.get_mut(level).and_then(|queue_set| queue_set.enqueue(queuing, hash(flow)));
         drop(state);
         // A seat may be free for a level that just started to queue.
         self.dispatch();
@@ -194,8 +200,8 @@ impl Seats {
         {
             let mut state = self.state.lock();
             state.seats_in_use -= 1;
-            if let Some(held) = state.levels.get_mut(level) {
-                held.seats_in_use -= 1;
+            if let Some(queue_set) = state.levels.get_mut(level) {
+                queue_set.seats_in_use -= 1;
             }
         }
         self.dispatch();
@@ -217,7 +223,11 @@ impl Seats {
     pub(super) fn counts(&self) -> Vec<(String, usize, usize, usize)> {
         let mut state = self.state.lock();
         state.drop_removed_levels();
-        state.levels.values().map(|h| (h.level.name.clone(), h.level.nominal, h.seats_in_use, h.waiting)).collect()
+        state
+            .levels
+            .values()
+            .map(|set| (set.level.name.clone(), set.level.nominal, set.seats_in_use, set.waiting))
+            .collect()
     }
 }
 
@@ -228,12 +238,12 @@ fn hash(flow: (&str, &str)) -> u64 {
 }
 
 /// Selects different queues for a flow (shuffle sharding, KEP-1040).
-fn deal(mut flow: u64, queues: usize, hand: usize) -> Vec<usize> {
-    let mut dealt: Vec<usize> = Vec::with_capacity(hand);
-    for left in ((queues - hand + 1)..=queues).rev() {
-        let left = left as u64;
-        let mut card = usize::try_from(flow % left).unwrap_or_default();
-        flow /= left;
+fn deal(mut flow: u64, queues: usize, hand_size: usize) -> Vec<usize> {
+    let mut dealt: Vec<usize> = Vec::with_capacity(hand_size);
+    for remaining in ((queues - hand_size + 1)..=queues).rev() {
+        let remaining = remaining as u64;
+        let mut card = usize::try_from(flow % remaining).unwrap_or_default();
+        flow /= remaining;
         let mut sorted = dealt.clone();
         sorted.sort_unstable();
         for taken in sorted {
@@ -254,22 +264,22 @@ mod tests {
         PriorityLevel { name: name.into(), nominal, reserved, queuing, ..PriorityLevel::default() }
     }
 
-    fn run(answer: SeatDecision) -> Seat {
-        match answer {
+    fn run(decision: SeatDecision) -> Seat {
+        match decision {
             SeatDecision::Run(seat) => seat,
             other => panic!("no seat: {other:?}"),
         }
     }
 
-    fn wait(answer: SeatDecision) -> oneshot::Receiver<Seat> {
-        match answer {
+    fn wait(decision: SeatDecision) -> oneshot::Receiver<Seat> {
+        match decision {
             SeatDecision::Wait(receiver) => receiver,
             other => panic!("it does not wait: {other:?}"),
         }
     }
 
     #[test]
-    fn a_hand_has_different_queues() {
+    fn hand_has_distinct_queues() {
         for flow in [0, 1, u64::MAX, 0x1234_5678_9abc_def0] {
             let hand = deal(flow, 16, 6);
             let mut unique = hand.clone();
@@ -286,11 +296,11 @@ mod tests {
         seats.configure_levels(&[level("a", 2, 1, 0), level("b", 2, 1, 0)]);
         let borrowed: Vec<Seat> = (0..3).map(|_| run(seats.request_seat("a", ("s", "")))).collect();
         assert!(matches!(seats.request_seat("a", ("s", "")), SeatDecision::Reject("concurrency-limit")));
-        let own = run(seats.request_seat("b", ("s", "")));
+        let seat_of_b = run(seats.request_seat("b", ("s", "")));
         assert!(matches!(seats.request_seat("b", ("s", "")), SeatDecision::Reject(_)));
         drop(borrowed);
         drop(run(seats.request_seat("b", ("s", ""))));
-        drop(own);
+        drop(seat_of_b);
         assert!(seats.counts().iter().all(|c| c.2 == 0));
     }
 
@@ -299,13 +309,13 @@ mod tests {
         let seats = Seats::new(2);
         seats.configure_levels(&[level("a", 1, 0, 9), level("b", 1, 0, 9)]);
         let mut taken: Vec<Seat> = (0..2).map(|_| run(seats.request_seat("a", ("s", "x")))).collect();
-        let (mut again, mut other) =
+        let (mut waiting_a, mut waiting_b) =
             (wait(seats.request_seat("a", ("s", "x"))), wait(seats.request_seat("b", ("s", "y"))));
         taken.pop();
-        let _own = other.try_recv().expect("b is below its share");
-        assert!(again.try_recv().is_err());
+        let _seat_of_b = waiting_b.try_recv().expect("b is below its share");
+        assert!(waiting_a.try_recv().is_err());
         taken.pop();
-        assert!(again.try_recv().is_ok());
+        assert!(waiting_a.try_recv().is_ok());
     }
 
     #[test]
@@ -330,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_are_bounded_and_forget_who_left() {
+    fn queues_are_bounded_and_skip_cancelled_requests() {
         let seats = Seats::new(1);
         seats.configure_levels(&[level("a", 1, 1, 2)]);
         let first = run(seats.request_seat("a", ("s", "x")));
@@ -345,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_change_under_way() {
+    fn levels_can_be_reconfigured_while_requests_are_in_flight() {
         let seats = Seats::new(2);
         seats.configure_levels(&[level("a", 1, 1, 9), level("b", 1, 1, 9)]);
         let (one, _two) = (run(seats.request_seat("a", ("s", "x"))), run(seats.request_seat("b", ("s", "x"))));

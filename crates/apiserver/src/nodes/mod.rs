@@ -25,7 +25,7 @@ pub(crate) use frames::from_body;
 pub use peers::Peers;
 
 /// Timeout for opening a channel. A busy container runtime needs less for an exec.
-const OPEN_DEADLINE: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A channel that the node has accepted.
 #[derive(Debug)]
@@ -98,9 +98,9 @@ impl Nodes {
     pub fn attach(&self, node: &str) -> (Arc<NodeLink>, mpsc::UnboundedReceiver<ToNode>) {
         let (out, queue) = mpsc::unbounded_channel();
         let link = NodeLink::new(out);
-        let former = self.local.lock().insert(node.to_owned(), link.clone());
-        if let Some(former) = former {
-            former.close();
+        let previous = self.local.lock().insert(node.to_owned(), link.clone());
+        if let Some(previous) = previous {
+            previous.close();
         }
         tracing::info!(node, "node connected");
         (link, queue)
@@ -118,12 +118,12 @@ impl Nodes {
     ///
     /// # Errors
     /// 503 with the node's name if no server has a stream to it, or the node's error.
-    pub async fn open(&self, node: &str, what: open::What) -> Result<NodeChannel, Status> {
-        if let Some(channel) = self.open_local(node, what.clone()).await? {
+    pub async fn open(&self, node: &str, request: open::What) -> Result<NodeChannel, Status> {
+        if let Some(channel) = self.open_local(node, request.clone()).await? {
             return Ok(channel);
         }
         if let Some(peers) = self.peers.get()
-            && let Some(channel) = peers.open(node, what).await?
+            && let Some(channel) = peers.open(node, request).await?
         {
             return Ok(channel);
         }
@@ -134,9 +134,9 @@ impl Nodes {
     ///
     /// # Errors
     /// The node's error.
-    pub async fn open_local(&self, node: &str, what: open::What) -> Result<Option<NodeChannel>, Status> {
+    pub async fn open_local(&self, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status> {
         let Some(link) = self.local.lock().get(node).cloned() else { return Ok(None) };
-        match link.open(what).await {
+        match link.open(request).await {
             Ok(channel) => Ok(Some(channel)),
             Err(OpenError::Lost) => Ok(None),
             Err(OpenError::Refused(status)) => Err(status),
@@ -180,9 +180,9 @@ impl NodeLink {
         }
     }
 
-    fn complete_open(&self, id: u64, answer: Result<Opened, ChannelError>) {
-        if let Some(waiting) = self.pending.lock().remove(&id) {
-            waiting.send(answer).ok();
+    fn complete_open(&self, id: u64, result: Result<Opened, ChannelError>) {
+        if let Some(sender) = self.pending.lock().remove(&id) {
+            sender.send(result).ok();
         }
     }
 
@@ -191,15 +191,15 @@ impl NodeLink {
         self.pending.lock().clear();
     }
     /// Opens a channel and waits for the node's response.
-    pub(crate) async fn open(&self, what: open::What) -> Result<NodeChannel, OpenError> {
+    pub(crate) async fn open(&self, request: open::What) -> Result<NodeChannel, OpenError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let channel = self.link.register(id).ok_or(OpenError::Lost)?;
         let (answer, answered) = oneshot::channel();
         self.pending.lock().insert(id, answer);
-        let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { what: Some(what) })) };
+        let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { what: Some(request) })) };
         let sent = self.out.send(frame).is_ok() && !self.link.is_closed();
         let answer =
-            if sent { tokio::time::timeout(OPEN_DEADLINE, answered).await } else { Ok(Ok(Err(ChannelError::Lost))) };
+            if sent { tokio::time::timeout(OPEN_TIMEOUT, answered).await } else { Ok(Ok(Err(ChannelError::Lost))) };
         self.pending.lock().remove(&id);
         match answer {
             Ok(Ok(Ok(opened))) => Ok(NodeChannel { opened, channel }),

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 
 /// Timeout for opening a channel through another server. [`Connect`] has its own timeout for the connection.
-const PEER_DEADLINE: Duration = Duration::from_secs(30);
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Other servers that may have a stream to a node.
 #[async_trait::async_trait]
@@ -28,16 +28,16 @@ pub type Connect = Arc<dyn Fn(&str) -> Channel + Send + Sync>;
 
 /// Uses the `Relay` service of other servers.
 pub struct GrpcPeers {
-    own: u64,
+    own_id: u64,
     servers: watch::Receiver<Vec<Server>>,
     connect: Connect,
     channels: Mutex<HashMap<String, Channel>>,
 }
 
 impl GrpcPeers {
-    /// Creates the peers. `own` is this server's id among `servers`.
-    pub fn new(own: u64, servers: watch::Receiver<Vec<Server>>, connect: Connect) -> Self {
-        Self { own, servers, connect, channels: Mutex::new(HashMap::new()) }
+    /// Creates the peers. `own_id` is this server's id among `servers`.
+    pub fn new(own_id: u64, servers: watch::Receiver<Vec<Server>>, connect: Connect) -> Self {
+        Self { own_id, servers, connect, channels: Mutex::new(HashMap::new()) }
     }
 
     /// Uses new connections from now on. Open channels are kept.
@@ -51,7 +51,8 @@ impl GrpcPeers {
 
     fn addresses(&self) -> Vec<String> {
         let servers = self.servers.borrow();
-        let addresses: Vec<String> = servers.iter().filter(|s| s.id != self.own).map(|s| s.address.clone()).collect();
+        let addresses: Vec<String> =
+            servers.iter().filter(|s| s.id != self.own_id).map(|s| s.address.clone()).collect();
         self.channels.lock().retain(|a, _| addresses.contains(a));
         addresses
     }
@@ -59,9 +60,9 @@ impl GrpcPeers {
 
 #[async_trait::async_trait]
 impl Peers for GrpcPeers {
-    async fn open(&self, node: &str, what: open::What) -> Result<Option<NodeChannel>, Status> {
+    async fn open(&self, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status> {
         for address in self.addresses() {
-            match tokio::time::timeout(PEER_DEADLINE, relay(self.channel(&address), node, what.clone())).await {
+            match tokio::time::timeout(PEER_TIMEOUT, relay(self.channel(&address), node, request.clone())).await {
                 Ok(Ok(Some(channel))) => return Ok(Some(channel)),
                 Ok(Ok(None)) => {}
                 Ok(Err(status)) => return Err(status),
@@ -73,21 +74,21 @@ impl Peers for GrpcPeers {
 }
 
 /// Opens one channel through one server, on its own link.
-async fn relay(channel: Channel, node: &str, what: open::What) -> Result<Option<NodeChannel>, Status> {
+async fn relay(channel: Channel, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
     let link = NodeLink::new(out);
     let mut name = Some(node.to_owned());
     let frames = UnboundedReceiverStream::new(queue)
         .map(move |frame| RelayFrame { node: name.take().unwrap_or_default(), frame: Some(frame) });
-    let opening = link.open(what);
-    let calling = async {
+    let open_channel = link.open(request);
+    let call_relay = async {
         match RelayClient::new(channel).open(frames).await {
-            Ok(answer) => {
-                let (mut answer, link) = (answer.into_inner(), link.clone());
+            Ok(response) => {
+                let (mut response, link) = (response.into_inner(), link.clone());
                 // The task ends with the channel, because the other server then ends its response, or when that
                 // server is lost.
                 tokio::spawn(async move {
-                    while let Ok(Some(frame)) = answer.message().await {
+                    while let Ok(Some(frame)) = response.message().await {
                         link.deliver(frame);
                     }
                     link.close();
@@ -101,7 +102,7 @@ async fn relay(channel: Channel, node: &str, what: open::What) -> Result<Option<
             }
         }
     };
-    match tokio::join!(opening, calling).0 {
+    match tokio::join!(open_channel, call_relay).0 {
         Ok(channel) => Ok(Some(channel)),
         Err(OpenError::Lost) => Ok(None),
         Err(OpenError::Refused(status)) => Err(status),

@@ -66,12 +66,13 @@ pub(crate) struct SummaryCache(Mutex<HashMap<String, (Instant, Arc<Summary>)>>);
 impl SummaryCache {
     /// Returns a node's summary; None when it does not answer.
     pub(crate) async fn summary(&self, nodes: &Nodes, node: &str) -> Option<Arc<Summary>> {
-        let known = self.0.lock().get(node).filter(|(at, _)| at.elapsed() < CACHE_TTL).map(|(_, s)| s.clone());
+        let known =
+            self.0.lock().get(node).filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL).map(|(_, s)| s.clone());
         if known.is_some() {
             return known;
         }
-        let asked = tokio::time::timeout(NODE_TIMEOUT, fetch_summary(nodes, node)).await;
-        let summary = match asked {
+        let result = tokio::time::timeout(NODE_TIMEOUT, fetch_summary(nodes, node)).await;
+        let summary = match result {
             Ok(Ok(summary)) => Arc::new(summary),
             Ok(Err(status)) => {
                 tracing::debug!(node, %status, "no statistics");
@@ -83,7 +84,7 @@ impl SummaryCache {
             }
         };
         let mut known = self.0.lock();
-        known.retain(|_, (at, _)| at.elapsed() < CACHE_TTL);
+        known.retain(|_, (fetched_at, _)| fetched_at.elapsed() < CACHE_TTL);
         known.insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
     }

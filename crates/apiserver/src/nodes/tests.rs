@@ -10,45 +10,43 @@ fn dial() -> open::What {
 /// A node that accepts every channel, echoes the data of stream 0, and closes the channel at its end.
 async fn echo_node(link: Arc<NodeLink>, mut queue: mpsc::UnboundedReceiver<ToNode>) {
     while let Some(ToNode { channel, frame }) = queue.recv().await {
-        let answer = |frame| link.deliver(FromNode { channel, frame: Some(frame) });
+        let reply = |frame| link.deliver(FromNode { channel, frame: Some(frame) });
         match frame {
-            Some(to_node::Frame::Open(_)) => {
-                answer(from_node::Frame::Opened(Opened { code: 200, ..Opened::default() }))
-            }
-            Some(to_node::Frame::Data(d)) if d.end => answer(from_node::Frame::Close(pb::Close::default())),
-            Some(to_node::Frame::Data(d)) => answer(from_node::Frame::Data(d)),
+            Some(to_node::Frame::Open(_)) => reply(from_node::Frame::Opened(Opened { code: 200, ..Opened::default() })),
+            Some(to_node::Frame::Data(d)) if d.end => reply(from_node::Frame::Close(pb::Close::default())),
+            Some(to_node::Frame::Data(d)) => reply(from_node::Frame::Data(d)),
             _ => {}
         }
     }
 }
 
 #[tokio::test]
-async fn a_channel_reaches_the_node_and_back() {
+async fn channel_carries_data_to_the_node_and_back() {
     let nodes = Nodes::new();
     let (link, queue) = nodes.attach("n1");
     tokio::spawn(echo_node(link, queue));
     let mut channel = nodes.open("n1", dial()).await.expect("open").channel;
     channel.sender.send(0, Bytes::from("hello")).await.expect("send");
-    let got = channel.receiver.recv().await.expect("recv");
-    assert_eq!(got, Some(Data { stream: 0, bytes: Bytes::from("hello"), end: false }));
+    let received = channel.receiver.recv().await.expect("recv");
+    assert_eq!(received, Some(Data { stream: 0, bytes: Bytes::from("hello"), end: false }));
     channel.sender.end(0).expect("end");
     assert_eq!(channel.receiver.recv().await, Ok(None));
 }
 
 #[tokio::test]
-async fn an_unknown_node_is_503_with_its_name() {
+async fn unknown_node_returns_503_with_its_name() {
     let status = Nodes::new().open("n9", dial()).await.expect_err("no such node");
     assert_eq!((status.code, status.message.contains("\"n9\"")), (503, true));
 }
 
 #[tokio::test]
-async fn a_refusal_is_the_nodes_own_status() {
+async fn rejected_channel_returns_the_status_of_the_node() {
     let nodes = Nodes::new();
     let (link, mut queue) = nodes.attach("n1");
     tokio::spawn(async move {
-        let refusal = Status::bad_request("container \"c\" is waiting to start");
+        let rejection = Status::bad_request("container \"c\" is waiting to start");
         while let Some(ToNode { channel, .. }) = queue.recv().await {
-            let error = String::from_utf8(refusal.to_json()).expect("text");
+            let error = String::from_utf8(rejection.to_json()).expect("text");
             link.deliver(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) });
         }
     });
@@ -57,7 +55,7 @@ async fn a_refusal_is_the_nodes_own_status() {
 }
 
 #[tokio::test]
-async fn a_new_stream_takes_the_old_ones_place() {
+async fn new_stream_replaces_the_old_stream() {
     let nodes = Nodes::new();
     let (old, old_queue) = nodes.attach("n1");
     let echo = tokio::spawn(echo_node(old.clone(), old_queue));
@@ -70,7 +68,7 @@ async fn a_new_stream_takes_the_old_ones_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_a_timeout() {
+async fn unresponsive_node_times_out() {
     let nodes = Nodes::new();
     let (_link, _queue) = nodes.attach("n1");
     let status = nodes.open("n1", dial()).await.expect_err("no answer");

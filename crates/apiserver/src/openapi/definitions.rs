@@ -33,7 +33,7 @@ pub(super) fn with_references(
 ) -> Map<String, Value> {
     let descriptions = Descriptions::unpack();
     let descriptions = descriptions.by_definition();
-    let none = BTreeMap::new();
+    let empty = BTreeMap::new();
     let mut todo = roots;
     let mut out = custom;
     if !out.is_empty() {
@@ -43,11 +43,11 @@ pub(super) fn with_references(
         if out.contains_key(&name) {
             continue;
         }
-        let mut texts = descriptions.get(name.as_str()).unwrap_or(&none).clone();
+        let mut texts = descriptions.get(name.as_str()).unwrap_or(&empty).clone();
         let metrics_definition = metrics::definition(&name);
         let mut body = match schema::find(&name).or(metrics_definition.as_ref()) {
             Some(definition) => {
-                add_shared(&mut texts, definition, &descriptions);
+                add_shared_descriptions(&mut texts, definition, &descriptions);
                 object(definition, spec_version, &texts, versions, &mut todo)
             }
             None => scalar(&name, spec_version),
@@ -96,7 +96,7 @@ pub(super) fn list_of(def: &KindDef, served: &ServedVersion) -> String {
 }
 
 /// Adds the descriptions of fields that many kinds share.
-fn add_shared(
+fn add_shared_descriptions(
     texts: &mut BTreeMap<&str, String>,
     definition: &Definition,
     descriptions: &BTreeMap<&str, BTreeMap<&str, String>>,
@@ -215,8 +215,8 @@ fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, todo:
         }
     }
     let patch = &rules.patch;
-    let words = [(patch.merge, "merge"), (patch.retain_keys, "retainKeys"), (patch.replace, "replace")];
-    let strategy: Vec<&str> = words.iter().filter(|(on, _)| *on).map(|(_, word)| *word).collect();
+    let strategies = [(patch.merge, "merge"), (patch.retain_keys, "retainKeys"), (patch.replace, "replace")];
+    let strategy: Vec<&str> = strategies.iter().filter(|(on, _)| *on).map(|(_, name)| *name).collect();
     if !strategy.is_empty() {
         body["x-kubernetes-patch-strategy"] = strategy.join(",").into();
     }

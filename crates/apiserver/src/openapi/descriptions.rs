@@ -44,7 +44,7 @@ impl Descriptions {
 }
 
 /// A definition and one of its fields.
-type Place = (SmolStr, SmolStr);
+type FieldId = (SmolStr, SmolStr);
 
 /// The fields of a Scale, which has columns but no kind definition.
 const SCALE_FIELDS: [(&str, &str); 2] =
@@ -54,55 +54,55 @@ const SCALE_FIELDS: [(&str, &str); 2] =
 pub fn of_column<'a>(def: &KindDef, help: &'a ColumnHelp) -> &'a str {
     match help {
         ColumnHelp::Text(text) => text,
-        ColumnHelp::Field(path) => place(def, path).map_or("", |place| of_shown_field(&place)),
+        ColumnHelp::Field(path) => find_field(def, path).map_or("", |place| cached_description(&place)),
     }
 }
 
 /// Returns the description of a field of every object's metadata.
 pub fn of_metadata(field: &str) -> &'static str {
-    of_shown_field(&(OBJECT_META.into(), field.into()))
+    cached_description(&(OBJECT_META.into(), field.into()))
 }
 
 /// Returns the descriptions of a Scale's desired and present replicas.
 pub fn of_scale() -> [&'static str; 2] {
-    SCALE_FIELDS.map(|(definition, field)| of_shown_field(&(definition.into(), field.into())))
+    SCALE_FIELDS.map(|(definition, field)| cached_description(&(definition.into(), field.into())))
 }
 
 /// Finds the field at a dotted path of a kind's stored objects.
-fn place(def: &KindDef, path: &str) -> Option<Place> {
+fn find_field(def: &KindDef, path: &str) -> Option<FieldId> {
     let (parents, field) = path.rsplit_once('.').unwrap_or(("", path));
     if parents == "metadata" {
         return Some((OBJECT_META.into(), field.into()));
     }
-    let storing = match &def.storage_resource {
+    let storage_def = match &def.storage_resource {
         Some((group, plural)) => kinds::find(group, plural)?,
         None => def,
     };
-    let root = schema::find(&storing.stored_version().schema)?;
+    let root = schema::find(&storage_def.stored_version().schema)?;
     let mut parents = parents.split('.').filter(|name| !name.is_empty());
-    let definition = parents.try_fold(root, |at, name| at.field(name)?.node.definition())?;
+    let definition = parents.try_fold(root, |parent, name| parent.field(name)?.node.definition())?;
     definition.field(field).map(|field| (definition.name.clone(), field.name.clone()))
 }
 
 /// Returns the description of a field that a column shows. Only these are kept unpacked.
-fn of_shown_field(field: &Place) -> &'static str {
-    static SHOWN: LazyLock<HashMap<Place, Box<str>>> = LazyLock::new(|| {
-        let of_kind = |def: &'static KindDef| {
+fn cached_description(field: &FieldId) -> &'static str {
+    static COLUMN_FIELDS: LazyLock<HashMap<FieldId, Box<str>>> = LazyLock::new(|| {
+        let column_fields = |def: &'static KindDef| {
             def.columns.iter().filter_map(|column| match &column.description {
-                ColumnHelp::Field(path) => place(def, path),
+                ColumnHelp::Field(path) => find_field(def, path),
                 ColumnHelp::Text(_) => None,
             })
         };
-        let of_scale = SCALE_FIELDS.map(|(definition, field)| (definition.into(), field.into()));
+        let scale_fields = SCALE_FIELDS.map(|(definition, field)| (definition.into(), field.into()));
         let descriptions = Descriptions::unpack();
         let texts = descriptions.by_definition();
-        let text = |(definition, field): Place| {
+        let text = |(definition, field): FieldId| {
             let text = texts.get(definition.as_str())?.get(field.as_str())?.as_str().into();
             Some(((definition, field), text))
         };
-        kinds::table().iter().flat_map(of_kind).chain(of_scale).filter_map(text).collect()
+        kinds::table().iter().flat_map(column_fields).chain(scale_fields).filter_map(text).collect()
     });
-    SHOWN.get(field).map_or("", |text| text)
+    COLUMN_FIELDS.get(field).map_or("", |text| text)
 }
 
 #[cfg(test)]

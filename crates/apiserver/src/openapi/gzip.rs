@@ -6,9 +6,9 @@ use flate2::{Compress, Compression, Crc, FlushCompress};
 /// A gzip header without a timestamp or a file name (RFC 1952).
 const HEADER: &[u8] = &[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 /// Minimum free space for the encoder, in bytes; with less it would repeat the end of a flush.
-const MIN_ROOM: usize = 1024;
+const MIN_FREE_SPACE: usize = 1024;
 /// An empty final block.
-const LAST: [u8; 2] = [3, 0];
+const FINAL_BLOCK: [u8; 2] = [3, 0];
 
 /// A compressed text. It contains no back-references beyond its start and ends on a byte boundary, so it can be
 /// joined with others.
@@ -21,16 +21,16 @@ pub(super) struct Piece {
 impl Piece {
     pub(super) fn new(text: &[u8]) -> Self {
         let mut encoder = Compress::new(Compression::default(), false);
-        let mut deflated = Vec::with_capacity(text.len() / 8 + MIN_ROOM);
+        let mut deflated = Vec::with_capacity(text.len() / 8 + MIN_FREE_SPACE);
         // The flush is complete when it leaves space in the buffer.
         loop {
-            let read = encoder.total_in() as usize;
-            let written = encoder.compress_vec(&text[read..], &mut deflated, FlushCompress::Sync);
-            debug_assert!(written.is_ok());
+            let consumed = encoder.total_in() as usize;
+            let result = encoder.compress_vec(&text[consumed..], &mut deflated, FlushCompress::Sync);
+            debug_assert!(result.is_ok());
             if deflated.len() < deflated.capacity() {
                 break;
             }
-            deflated.reserve(deflated.len().max(MIN_ROOM));
+            deflated.reserve(deflated.len().max(MIN_FREE_SPACE));
         }
         let mut checksum = Crc::new();
         checksum.update(text);
@@ -67,8 +67,8 @@ impl Stream {
 
     /// Adds pieces with a separator between them.
     pub(super) fn join(&mut self, pieces: &[&Piece], separator: Option<&Piece>) {
-        for (place, piece) in pieces.iter().enumerate() {
-            if let Some(separator) = separator.filter(|_| place > 0) {
+        for (index, piece) in pieces.iter().enumerate() {
+            if let Some(separator) = separator.filter(|_| index > 0) {
                 self.push(separator);
             }
             self.push(piece);
@@ -78,7 +78,7 @@ impl Stream {
     /// Returns the stream in chunks that are shared with the pieces.
     pub(super) fn finish(mut self) -> Vec<Bytes> {
         let [sum, amount] = [self.checksum.sum(), self.checksum.amount()].map(u32::to_le_bytes);
-        self.chunks.push([&LAST[..], &sum, &amount].concat().into());
+        self.chunks.push([&FINAL_BLOCK[..], &sum, &amount].concat().into());
         self.chunks
     }
 }
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_that_hardly_compress_are_whole() {
+    fn long_incompressible_texts_round_trip() {
         let digits: Vec<String> = (0..200_000_u32).map(|n| n.wrapping_mul(2_654_435_761).to_string()).collect();
         joined(&[digits.concat(), "b".to_owned(), digits[..70_000].concat()]);
     }

@@ -40,13 +40,13 @@ const OBJECT_ACTIONS: [Action; 4] = [
 ];
 
 const fn action(words: [&'static str; 5], query: &'static [Parameter], codes: &'static [&'static str]) -> Action {
-    let [verb, method, action, word, text] = words;
-    Action { verb, method, action, id_prefix: word, description_prefix: text, query, success_codes: codes }
+    let [verb, method, action, id_prefix, description_prefix] = words;
+    Action { verb, method, action, id_prefix, description_prefix, query, success_codes: codes }
 }
 
 /// The paths of a document.
 pub(super) struct Paths {
-    style: SpecVersion,
+    spec_version: SpecVersion,
     /// The operations of each path.
     pub(super) items: Map<String, Value>,
     /// The definitions that the paths refer to.
@@ -54,14 +54,14 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(style: SpecVersion) -> Self {
-        Self { style, items: Map::new(), roots: Vec::new() }
+    pub(super) fn new(spec_version: SpecVersion) -> Self {
+        Self { spec_version, items: Map::new(), roots: Vec::new() }
     }
 
     /// Adds a path unless it has no operations.
     pub(super) fn add(&mut self, path: String, operations: &[Operation]) {
         if !operations.is_empty() {
-            let item = path_item(&path, operations, self.style, &mut self.roots);
+            let item = path_item(&path, operations, self.spec_version, &mut self.roots);
             self.items.insert(path, item);
         }
     }
@@ -95,8 +95,8 @@ impl Paths {
         }
         if kind.allows("watch") {
             if def.namespaced() {
-                let everywhere = kind.watch("watchlist", "", "ListForAllNamespaces");
-                self.add(format!("{base}/watch/{plural}"), &[everywhere]);
+                let all_namespaces = kind.watch("watchlist", "", "ListForAllNamespaces");
+                self.add(format!("{base}/watch/{plural}"), &[all_namespaces]);
             }
             self.add(format!("{base}/watch{collection}"), &[kind.watch("watchlist", kind.scope(), "List")]);
             self.add(format!("{base}/watch{collection}/{{name}}"), &[kind.watch("watch", kind.scope(), "")]);
@@ -113,8 +113,9 @@ pub(super) fn discovery(groups: &[&str]) -> Vec<(String, Operation)> {
         ("/openid/v1/jwks/", "getServiceAccountIssuerOpenIDKeyset", "openid", None),
         ("/.well-known/openid-configuration/", "getServiceAccountIssuerOpenIDConfiguration", "WellKnown", None),
     ];
-    let fixed = fixed
-        .map(|(path, id, tag, answer)| (path.to_owned(), Operation::discovery(id.to_owned(), tag.to_owned(), answer)));
+    let fixed = fixed.map(|(path, id, tag, response)| {
+        (path.to_owned(), Operation::discovery(id.to_owned(), tag.to_owned(), response))
+    });
     let groups = groups.iter().filter(|group| !group.is_empty()).map(|group| discovery_of_group(group));
     fixed.into_iter().chain(groups).collect()
 }
@@ -143,8 +144,8 @@ impl KindVersion<'_> {
         self.def.verbs.iter().any(|v| v == verb)
     }
 
-    fn allowed_operations(&self, acts: &[Action]) -> Vec<Operation> {
-        acts.iter().filter(|act| self.allows(act.verb)).map(|act| self.operation(act)).collect()
+    fn allowed_operations(&self, actions: &[Action]) -> Vec<Operation> {
+        actions.iter().filter(|action| self.allows(action.verb)).map(|action| self.operation(action)).collect()
     }
 
     /// Returns the word for the kind's scope in operation ids.
@@ -153,14 +154,14 @@ impl KindVersion<'_> {
     }
 
     /// Builds an operation id; `middle` precedes the kind.
-    fn id(&self, word: &str, middle: &str, suffix: &str) -> String {
+    fn id(&self, prefix: &str, middle: &str, suffix: &str) -> String {
         let (group, version) = (capitalize(&self::group_name(&self.def.group)), capitalize(&self.served.version));
-        format!("{word}{group}{version}{middle}{}{suffix}", self.def.kind)
+        format!("{prefix}{group}{version}{middle}{}{suffix}", self.def.kind)
     }
 
-    fn operation(&self, act: &Action) -> Operation {
+    fn operation(&self, action: &Action) -> Operation {
         let schema = || Some(self.served.schema.to_string());
-        let (body, answer) = match act.verb {
+        let (body, response) = match action.verb {
             "create" | "update" => (schema(), schema()),
             "patch" => (meta("Patch"), schema()),
             "delete" if self.def.strategy.returns_deleted_object() => (meta("DeleteOptions"), schema()),
@@ -168,17 +169,17 @@ impl KindVersion<'_> {
             "list" => (None, Some(list_of(self.def, self.served))),
             _ => (None, schema()),
         };
-        let collection = if act.verb == "deletecollection" { "Collection" } else { "" };
+        let collection = if action.verb == "deletecollection" { "Collection" } else { "" };
         Operation {
-            method: act.method,
-            action: Some(act.action),
-            id: self.id(act.id_prefix, &format!("{collection}{}", self.scope()), ""),
-            description: format!("{} {}", act.description_prefix, self.def.kind),
+            method: action.method,
+            action: Some(action.action),
+            id: self.id(action.id_prefix, &format!("{collection}{}", self.scope()), ""),
+            description: format!("{} {}", action.description_prefix, self.def.kind),
             tag: tag(&self.def.group, &self.served.version),
-            query: act.query,
-            success_codes: act.success_codes,
+            query: action.query,
+            success_codes: action.success_codes,
             body,
-            response: answer,
+            response,
             kind: [self.def.group.as_str(), &self.served.version, &self.def.kind].map(str::to_owned),
             is_custom: self.def.is_custom(),
         }
@@ -209,27 +210,28 @@ impl KindVersion<'_> {
             _ if self.def.is_custom() && sub.kind == self.def.kind => Some(self.served.schema.to_string()),
             _ => definition_of(&sub.group, version, &sub.kind),
         };
-        let operation = |act: &Action| {
-            let like = self.operation(act);
+        let operation = |action: &Action| {
+            let base = self.operation(action);
             Operation {
-                id: self.id(act.id_prefix, self.scope(), &capitalize(&sub.name)),
-                description: format!("{} {} of a {}", act.description_prefix, sub.name, self.def.kind),
-                query: if sub.name == "log" { subresource_parameters("log") } else { act.query },
-                body: if act.verb == "patch" { like.body } else { like.body.and(definition.clone()) },
+                id: self.id(action.id_prefix, self.scope(), &capitalize(&sub.name)),
+                description: format!("{} {} of a {}", action.description_prefix, sub.name, self.def.kind),
+                query: if sub.name == "log" { subresource_parameters("log") } else { action.query },
+                body: if action.verb == "patch" { base.body } else { base.body.and(definition.clone()) },
                 response: definition.clone(),
                 kind: [sub.group.as_str(), version, &sub.kind].map(str::to_owned),
-                ..like
+                ..base
             }
         };
-        let acts = OBJECT_ACTIONS.iter().chain([&CREATE]);
-        acts.filter(|act| sub.verbs.iter().any(|v| v == act.verb)).map(operation).collect()
+        let actions = OBJECT_ACTIONS.iter().chain([&CREATE]);
+        actions.filter(|action| sub.verbs.iter().any(|v| v == action.verb)).map(operation).collect()
     }
 
     /// Returns the operations of a connect subresource, one for each HTTP method that its verbs map to.
     fn connect_operations(&self, sub: &Subresource, suffix: &str) -> Vec<Operation> {
         let is_proxy = sub.kind.ends_with("ProxyOptions");
-        let acts = OBJECT_ACTIONS.iter().chain([&CREATE]).filter(|act| sub.verbs.iter().any(|v| v == act.verb));
-        let methods = acts.map(|act| act.method).chain(["head", "options"].into_iter().filter(|_| is_proxy));
+        let actions =
+            OBJECT_ACTIONS.iter().chain([&CREATE]).filter(|action| sub.verbs.iter().any(|v| v == action.verb));
+        let methods = actions.map(|action| action.method).chain(["head", "options"].into_iter().filter(|_| is_proxy));
         let operation = |method: &'static str| Operation {
             method,
             action: Some("connect"),
@@ -266,8 +268,8 @@ fn tag(group: &str, version: &str) -> String {
 
 /// Returns the definition of this kind.
 fn definition_of(group: &str, version: &str, kind: &str) -> Option<String> {
-    let is = |d: &&schema::Definition| {
+    let has_gvk = |d: &&schema::Definition| {
         d.gvk.as_ref().is_some_and(|g| g.group == group && g.version == version && g.kind == kind)
     };
-    schema::all().iter().find(is).map(|d| d.name.to_string())
+    schema::all().iter().find(has_gvk).map(|d| d.name.to_string())
 }

@@ -33,8 +33,8 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    /// Creates a discovery operation; `answer` is the short name of the response's definition.
-    pub(super) fn discovery(id: String, tag: String, answer: Option<&str>) -> Self {
+    /// Creates a discovery operation; `response` is the short name of the response's definition.
+    pub(super) fn discovery(id: String, tag: String, response: Option<&str>) -> Self {
         let package = |name| if name == "Info" { "version" } else { "apis.meta.v1" };
         Self {
             method: "get",
@@ -45,7 +45,7 @@ impl Operation {
             query: &[],
             success_codes: &["200"],
             body: None,
-            response: answer.map(|name| format!("io.k8s.apimachinery.pkg.{}.{name}", package(name))),
+            response: response.map(|name| format!("io.k8s.apimachinery.pkg.{}.{name}", package(name))),
             kind: Default::default(),
             is_custom: false,
         }
@@ -66,7 +66,7 @@ impl Operation {
     fn produces(&self) -> &'static [&'static str] {
         match (self.action, &self.response) {
             // The version and the token keys.
-            (None, answer) if answer.as_ref().is_none_or(|a| a.ends_with(".Info")) => &[JSON],
+            (None, response) if response.as_ref().is_none_or(|a| a.ends_with(".Info")) => &[JSON],
             (Some("watch" | "watchlist"), _) if self.is_custom => &[JSON, "application/json;stream=watch"],
             _ if self.is_custom => &[JSON, "application/yaml"],
             (Some("connect"), _) => &["*/*"],
@@ -84,12 +84,17 @@ impl Operation {
 }
 
 /// Builds the item of a path and adds the definitions that it refers to to `roots`.
-pub(super) fn path_item(path: &str, operations: &[Operation], style: SpecVersion, roots: &mut Vec<String>) -> Value {
+pub(super) fn path_item(
+    path: &str,
+    operations: &[Operation],
+    spec_version: SpecVersion,
+    roots: &mut Vec<String>,
+) -> Value {
     let in_path = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let mut parameters: Vec<Value> =
-        in_path.map(|name| parameter(style, "path", &(name, "string", "A segment of the path."))).collect();
+        in_path.map(|name| parameter(spec_version, "path", &(name, "string", "A segment of the path."))).collect();
     if operations.iter().all(|o| !matches!(o.action, None | Some("connect"))) {
-        parameters.push(parameter(style, "query", &PRETTY));
+        parameters.push(parameter(spec_version, "query", &PRETTY));
     }
     let mut item = Map::new();
     if !parameters.is_empty() {
@@ -97,17 +102,17 @@ pub(super) fn path_item(path: &str, operations: &[Operation], style: SpecVersion
     }
     for operation in operations {
         roots.extend(operation.body.iter().chain(&operation.response).cloned());
-        item.insert(operation.method.into(), render_operation(operation, style));
+        item.insert(operation.method.into(), render_operation(operation, spec_version));
     }
     Value::Object(item)
 }
 
-fn parameter(style: SpecVersion, place: &str, (name, kind, text): &(&str, &str, &str)) -> Value {
-    let mut body = json!({"name": name, "in": place, "description": text});
-    if place == "path" {
+fn parameter(spec_version: SpecVersion, location: &str, (name, kind, text): &(&str, &str, &str)) -> Value {
+    let mut body = json!({"name": name, "in": location, "description": text});
+    if location == "path" {
         body["required"] = true.into();
     }
-    match style {
+    match spec_version {
         SpecVersion::V2 => {
             body["type"] = (*kind).into();
             body["uniqueItems"] = true.into();
@@ -117,8 +122,8 @@ fn parameter(style: SpecVersion, place: &str, (name, kind, text): &(&str, &str, 
     body
 }
 
-fn render_operation(operation: &Operation, style: SpecVersion) -> Value {
-    let mut parameters: Vec<Value> = operation.query.iter().map(|p| parameter(style, "query", p)).collect();
+fn render_operation(operation: &Operation, spec_version: SpecVersion) -> Value {
+    let mut parameters: Vec<Value> = operation.query.iter().map(|p| parameter(spec_version, "query", p)).collect();
     let mut body = json!({
         "operationId": operation.id,
         "description": operation.description,
@@ -129,14 +134,14 @@ fn render_operation(operation: &Operation, style: SpecVersion) -> Value {
         body["x-kubernetes-action"] = action.into();
         body["x-kubernetes-group-version-kind"] = json!({"group": group, "version": version, "kind": kind});
     }
-    let schema = operation.response.as_ref().map_or_else(|| json!({"type": "string"}), |d| style.reference(d));
-    let wanted = operation.body.as_ref().map(|definition| style.reference(definition));
+    let schema = operation.response.as_ref().map_or_else(|| json!({"type": "string"}), |d| spec_version.reference(d));
+    let request_schema = operation.body.as_ref().map(|definition| spec_version.reference(definition));
     let content = |media: &[&str], schema: &Value| -> Value {
         media.iter().map(|m| ((*m).to_owned(), json!({"schema": schema}))).collect::<Map<_, _>>().into()
     };
-    let answer = match style {
+    let response_entry = match spec_version {
         SpecVersion::V2 => {
-            if let Some(schema) = wanted {
+            if let Some(schema) = request_schema {
                 let required = operation.method != "delete";
                 parameters.push(json!({"name": "body", "in": "body", "required": required, "schema": schema}));
             }
@@ -146,7 +151,7 @@ fn render_operation(operation: &Operation, style: SpecVersion) -> Value {
             ("schema", schema)
         }
         SpecVersion::V3 => {
-            if let Some(schema) = wanted {
+            if let Some(schema) = request_schema {
                 body["requestBody"] = json!({"content": content(&operation.consumes(), &schema)});
             }
             ("content", content(operation.produces(), &schema))
@@ -160,7 +165,7 @@ fn render_operation(operation: &Operation, style: SpecVersion) -> Value {
             "202" => "Accepted",
             _ => "OK",
         };
-        responses.insert((*code).into(), json!({"description": text, answer.0: answer.1}));
+        responses.insert((*code).into(), json!({"description": text, response_entry.0: response_entry.1}));
     }
     body["responses"] = responses.into();
     body

@@ -15,9 +15,9 @@ enum FieldType {
     /// A boolean.
     Flag,
     /// One message per item of a list of strings, or the strings themselves.
-    Texts,
+    TextList,
     /// One `Any` per item of a list, written as YAML.
-    Anything,
+    AnyList,
     /// A message of these fields.
     Message(&'static Message),
     /// A message per item of a list.
@@ -81,14 +81,14 @@ static PATH: Message = Message {
 };
 static OPERATION: Message = Message {
     fields: &[
-        ("tags", 1, FieldType::Texts),
+        ("tags", 1, FieldType::TextList),
         ("description", 3, FieldType::Text),
         ("operationId", 5, FieldType::Text),
-        ("produces", 6, FieldType::Texts),
-        ("consumes", 7, FieldType::Texts),
+        ("produces", 6, FieldType::TextList),
+        ("consumes", 7, FieldType::TextList),
         ("parameters", 8, FieldType::Parameters),
         ("responses", 9, FieldType::Entries(&RESPONSE_VALUE)),
-        ("schemes", 10, FieldType::Texts),
+        ("schemes", 10, FieldType::TextList),
     ],
     extensions: 13,
 };
@@ -103,8 +103,8 @@ static SCHEMA: Message = Message {
         ("$ref", 1, FieldType::Text),
         ("format", 2, FieldType::Text),
         ("description", 4, FieldType::Text),
-        ("required", 19, FieldType::Texts),
-        ("enum", 20, FieldType::Anything),
+        ("required", 19, FieldType::TextList),
+        ("enum", 20, FieldType::AnyList),
         ("additionalProperties", 21, FieldType::Wrapped(&SCHEMA)),
         ("type", 22, FieldType::Types),
         ("items", 23, FieldType::Wrapped(&SCHEMA)),
@@ -172,11 +172,11 @@ pub(super) fn beginning(field: &str, length: usize) -> Vec<u8> {
 
 fn message(shape: &Message, value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
-    for (key, number, write) in shape.fields {
+    for (key, number, field_type) in shape.fields {
         // A variant wrapper has no key of its own: it holds the value itself.
         let found = if key.is_empty() { Some(value) } else { value.get(key) };
         if let Some(found) = found {
-            field(&mut out, *number, *write, found);
+            field(&mut out, *number, *field_type, found);
         }
     }
     if shape.extensions > 0 {
@@ -194,16 +194,16 @@ fn any(value: &Value) -> Vec<u8> {
     out
 }
 
-fn field(out: &mut Vec<u8>, number: u32, write: FieldType, value: &Value) {
+fn field(out: &mut Vec<u8>, number: u32, field_type: FieldType, value: &Value) {
     let items = || value.as_array().into_iter().flatten();
-    match write {
+    match field_type {
         FieldType::Text => bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
         FieldType::Flag => {
             encode_key(number, WireType::Varint, out);
             encode_varint(u64::from(value.as_bool().unwrap_or_default()), out);
         }
-        FieldType::Texts => items().filter_map(Value::as_str).for_each(|text| bytes(out, number, text.as_bytes())),
-        FieldType::Anything => items().for_each(|item| bytes(out, number, &any(item))),
+        FieldType::TextList => items().filter_map(Value::as_str).for_each(|text| bytes(out, number, text.as_bytes())),
+        FieldType::AnyList => items().for_each(|item| bytes(out, number, &any(item))),
         FieldType::Message(shape) => bytes(out, number, &message(shape, value)),
         FieldType::Messages(shape) => items().for_each(|item| bytes(out, number, &message(shape, item))),
         FieldType::Entries(shape) => bytes(out, number, &entries(1, shape, value)),

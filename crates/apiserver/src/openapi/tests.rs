@@ -44,7 +44,7 @@ fn check_references(document: &Value, value: &Value) {
 }
 
 #[test]
-fn v3_documents_are_whole_and_describe_patches() {
+fn v3_references_resolve_and_patches_are_described() {
     let openapi = openapi();
     let index = openapi.v3_index();
     for path in index["paths"].as_object().unwrap().keys() {
@@ -75,7 +75,7 @@ fn v3_documents_are_whole_and_describe_patches() {
 }
 
 #[test]
-fn fields_say_what_they_may_hold() {
+fn fields_have_descriptions_defaults_and_enums() {
     let openapi = openapi();
     let (v2, v3) = (json_of(&openapi.v2(false)), json_of(&openapi.v3("api/v1").unwrap()));
     let core = |name: &str| format!("io.k8s.api.core.v1.{name}");
@@ -96,8 +96,8 @@ fn fields_say_what_they_may_hold() {
         ("ContainerPort", "containerPort", json!({"type": "integer", "format": "int32", "default": 0})),
         ("PodList", "items", json!({"type": "array", "items": SpecVersion::V3.reference(&core("Pod"))})),
     ];
-    for (name, of, expected) in cases {
-        assert_eq!(field(name, of), expected, "{name}.{of}");
+    for (name, field_name, expected) in cases {
+        assert_eq!(field(name, field_name), expected, "{name}.{field_name}");
     }
     assert_eq!(field("PersistentVolumeSpec", "accessModes")["items"]["enum"][0], "ReadOnlyMany");
     for definitions in [&v3["components"]["schemas"], &v2["definitions"]] {
@@ -105,13 +105,13 @@ fn fields_say_what_they_may_hold() {
             json!([{"discriminator": "type", "fields-to-discriminateBy": {"localhostProfile": "LocalhostProfile"}}]);
         assert_eq!(definitions[core("SeccompProfile")]["x-kubernetes-unions"], union);
     }
-    let old = &v2["definitions"][core("ContainerPort")]["properties"]["protocol"];
-    assert_eq!((&old["enum"][1], old.get("default")), (&json!("TCP"), None));
+    let v2_protocol = &v2["definitions"][core("ContainerPort")]["properties"]["protocol"];
+    assert_eq!((&v2_protocol["enum"][1], v2_protocol.get("default")), (&json!("TCP"), None));
 }
 
 /// Checks that every field that `values.txt` names exists.
 #[test]
-fn no_value_is_about_an_unknown_field() {
+fn values_file_names_only_existing_fields() {
     let mut fields: Vec<String> = Vec::new();
     for line in include_str!("values.txt").lines().filter(|line| !line.starts_with('#')) {
         if let Some(name) = line.strip_prefix('=') {
@@ -125,7 +125,7 @@ fn no_value_is_about_an_unknown_field() {
 }
 
 #[test]
-fn metrics_are_explained() {
+fn metrics_kinds_have_definitions() {
     let kinds = kybern_api::kinds::metrics::defs().into_iter().map(served).collect();
     let document = json_of(&OpenApi::new(kinds, Arc::default()).v3("apis/metrics.k8s.io/v1beta1").unwrap());
     check_references(&document, &document);
@@ -146,10 +146,10 @@ fn v2_has_every_served_path_and_operation_once() {
     for path in document["paths"].as_object().unwrap().values() {
         ids.extend(path.as_object().unwrap().values().filter_map(|o| o["operationId"].as_str()));
     }
-    let all = ids.len();
+    let total = ids.len();
     ids.sort_unstable();
     ids.dedup();
-    assert_eq!(ids.len(), all);
+    assert_eq!(ids.len(), total);
     assert!(document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}/exec"].is_object());
     let options = &document["definitions"]["io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions"];
     assert!(options["x-kubernetes-group-version-kind"].as_array().unwrap().len() > 10);
@@ -157,19 +157,20 @@ fn v2_has_every_served_path_and_operation_once() {
 
 /// Client generators derive function names from the ids.
 #[test]
-fn operations_are_called_as_in_kubernetes() {
+fn operation_ids_match_kubernetes() {
     let document = json_of(&openapi().v2(false));
     let paths = document["paths"].as_object().unwrap();
-    let called = |(path, item): (&String, &Value)| {
+    let format_line = |(path, item): (&String, &Value)| {
         let methods = item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters");
         let ids = methods.map(|(method, o)| format!(" {method}:{}", o["operationId"].as_str().unwrap()));
         path.clone() + &ids.collect::<String>()
     };
     let expected: Vec<&str> = include_str!("ids.txt").lines().filter(|l| !l.starts_with('#')).collect();
-    let actual: Vec<String> = paths.iter().map(called).collect();
-    let other: Vec<&str> = actual.iter().map(String::as_str).filter(|line| !expected.contains(line)).collect();
-    assert_eq!(other, [""; 0], "not in ids.txt");
-    let missing: Vec<&&str> = expected.iter().filter(|line| !actual.iter().any(|known| known == *line)).collect();
+    let actual: Vec<String> = paths.iter().map(format_line).collect();
+    let unexpected: Vec<&str> = actual.iter().map(String::as_str).filter(|line| !expected.contains(line)).collect();
+    assert_eq!(unexpected, [""; 0], "not in ids.txt");
+    let missing: Vec<&&str> =
+        expected.iter().filter(|line| !actual.iter().any(|actual_line| actual_line == *line)).collect();
     assert_eq!(missing, [&""; 0], "only in ids.txt");
 }
 
@@ -197,8 +198,8 @@ fn child(message: &[u8], number: u32) -> Vec<u8> {
 
 /// Returns the value of an entry of a list of `{name, value}` messages.
 fn entry(message: &[u8], number: u32, name: &str) -> Vec<u8> {
-    let is = |m: &&(u32, Vec<u8>)| m.0 == number && child(&m.1, 1) == name.as_bytes();
-    child(&fields(message).iter().find(is).unwrap().1, 2)
+    let has_name = |m: &&(u32, Vec<u8>)| m.0 == number && child(&m.1, 1) == name.as_bytes();
+    child(&fields(message).iter().find(has_name).unwrap().1, 2)
 }
 
 #[test]
@@ -247,8 +248,8 @@ fn a_custom_resource_is_in_all_documents() {
 
 #[test]
 fn only_documents_of_changed_kinds_are_built_again() {
-    let built = Arc::<DocumentCache>::default();
-    let with = |custom: Vec<ServedKind>| OpenApi::new(built_in().chain(custom).collect(), built.clone());
+    let cache = Arc::<DocumentCache>::default();
+    let with = |custom: Vec<ServedKind>| OpenApi::new(built_in().chain(custom).collect(), cache.clone());
     let paths = ["api", "apis", "apis/example.com", "apis/example.com/v1", "apis/apps/v1", "version"];
     let documents = |openapi: &OpenApi| paths.map(|path| openapi.v3(path).unwrap());
     let before = with(vec![custom("foos", "1")]);
@@ -259,13 +260,13 @@ fn only_documents_of_changed_kinds_are_built_again() {
     let same: Vec<&str> = (0..paths.len()).filter(|i| Arc::ptr_eq(&old[*i], &new[*i])).map(|i| paths[i]).collect();
     assert_eq!(same, ["api", "apis", "apis/example.com", "apis/apps/v1", "version"]);
     assert_ne!(after.v2(false).etag, v2.etag);
-    assert_eq!(built.parts.lock().len(), 2, "the built-in kinds and the custom resource");
+    assert_eq!(cache.parts.lock().len(), 2, "the built-in kinds and the custom resource");
     with(Vec::new()).drop_outdated();
-    assert_eq!((built.parts.lock().len(), built.documents.lock().len()), (1, 4));
+    assert_eq!((cache.parts.lock().len(), cache.documents.lock().len()), (1, 4));
 }
 
 #[test]
-fn hashes_go_by_all_that_a_document_says() {
+fn hash_changes_with_the_content_of_the_document() {
     let hash = |change: fn(&mut KindDef)| {
         let mut kind = custom("foos", "1");
         change(Arc::get_mut(&mut kind.def).unwrap());

@@ -58,31 +58,34 @@ impl Part {
         Self::new(paths.items, definitions::of_custom(def, SpecVersion::V2), format)
     }
 
-    /// Builds the extension API servers' part. `own` is the server's own document in JSON.
-    pub(super) fn of_remote(own: &[u8], specs: &[Arc<RemoteSpec>], format: Format) -> Self {
-        let mut document: Value = serde_json::from_slice(own).unwrap_or_default();
+    /// Builds the extension API servers' part. `local_json` is the server's own document in JSON.
+    pub(super) fn of_remote(local_json: &[u8], specs: &[Arc<RemoteSpec>], format: Format) -> Self {
+        let mut document: Value = serde_json::from_slice(local_json).unwrap_or_default();
         let names = |document: &Value, field: &str| -> HashSet<String> {
             document[field].as_object().into_iter().flat_map(Map::keys).cloned().collect()
         };
-        let known = ["paths", "definitions"].map(|field| names(&document, field));
+        let local_names = ["paths", "definitions"].map(|field| names(&document, field));
         specs.iter().for_each(|spec| spec.merge_into(&mut document));
-        let [paths, definitions] = [("paths", &known[0]), ("definitions", &known[1])].map(|(field, known)| {
-            let Value::Object(mut all) = document[field].take() else { return Map::new() };
-            all.retain(|name, _| !known.contains(name));
-            all
-        });
+        let [paths, definitions] =
+            [("paths", &local_names[0]), ("definitions", &local_names[1])].map(|(field, local_names)| {
+                let Value::Object(mut all) = document[field].take() else { return Map::new() };
+                all.retain(|name, _| !local_names.contains(name));
+                all
+            });
         Self::new(paths, definitions, format)
     }
 
     /// Builds the discovery paths of groups and versions that only custom resources have.
     pub(super) fn of_groups(built_in: &[&KindDef], custom: &[&KindDef], format: Format) -> Self {
-        let (known, known_groups) = (group_versions(built_in), groups(built_in));
+        let (built_in_group_versions, built_in_groups) = (group_versions(built_in), groups(built_in));
         let mut paths = Paths::new(SpecVersion::V2);
-        for (group, version) in group_versions(custom).into_iter().filter(|version| !known.contains(version)) {
+        for (group, version) in
+            group_versions(custom).into_iter().filter(|version| !built_in_group_versions.contains(version))
+        {
             let (path, operation) = operations::discovery_of_version(group, version);
             paths.add(path, &[operation]);
         }
-        for group in groups(custom).into_iter().filter(|group| !known_groups.contains(group)) {
+        for group in groups(custom).into_iter().filter(|group| !built_in_groups.contains(group)) {
             let (path, operation) = operations::discovery_of_group(group);
             paths.add(path, &[operation]);
         }

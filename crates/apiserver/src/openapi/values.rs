@@ -19,14 +19,14 @@ pub(super) struct FieldValues(&'static str);
 impl FieldValues {
     pub(super) fn of(definition: &str) -> Self {
         let heading = format!("\n={definition}\n");
-        let lines = TEXT.find(&heading).map_or("", |at| &TEXT[at + heading.len()..]);
+        let lines = TEXT.find(&heading).map_or("", |start| &TEXT[start + heading.len()..]);
         Self(lines.split("\n=").next().unwrap_or_default())
     }
 
     /// Returns a part of a field's line.
     fn part(self, field: &str, part: &str) -> Option<&'static str> {
-        let of_field = |line: &'static str| line.strip_prefix(' ')?.strip_prefix(field)?.strip_prefix('\t');
-        self.0.lines().find_map(of_field)?.split('\t').find_map(|text| text.strip_prefix(part))
+        let strip_field_name = |line: &'static str| line.strip_prefix(' ')?.strip_prefix(field)?.strip_prefix('\t');
+        self.0.lines().find_map(strip_field_name)?.split('\t').find_map(|text| text.strip_prefix(part))
     }
 
     /// Returns the field's default.

@@ -41,23 +41,23 @@ pub(crate) async fn bind(
     let options = WriteOptions::parse(&auth.query, &auth.user_agent, "CreateOptions")?;
     let def = resource.def();
     // Admission sees a pod's binding also when the Binding was posted to the collection of bindings.
-    let gate = AdmissionPipeline {
+    let pipeline = AdmissionPipeline {
         subresource: "binding",
         dry_run: options.dry_run,
         ..AdmissionPipeline::new(server, auth, resource)
     };
-    gate.admit(Operation::Create, name, Some(&mut binding), None).await?;
+    pipeline.admit(Operation::Create, name, Some(&mut binding), None).await?;
     let binding = &binding;
     let node = validate_binding(server, name, binding, auth.now)?;
     let mut change = |stored: Option<&StoredObject>| -> Result<Value, Status> {
         let stored = stored.ok_or_else(|| Status::not_found(&def.group, &def.plural, name))?;
-        if let Some(why) = binding_conflict(&stored.tree, name) {
-            return Err(Status::conflict(&def.group, "pods/binding", name, &why));
+        if let Some(conflict) = binding_conflict(&stored.tree, name) {
+            return Err(Status::conflict(&def.group, "pods/binding", name, &conflict));
         }
         Ok(apply_binding(stored, binding, node, auth.now))
     };
-    let engine = ObjectWriter { admitted: true, ..object_writer(server, auth, resource, &options) };
-    engine.update(name, &mut change).await?;
+    let writer = ObjectWriter { admitted: true, ..object_writer(server, auth, resource, &options) };
+    writer.update(name, &mut change).await?;
     Ok(body::created())
 }
 
@@ -105,10 +105,10 @@ fn apply_binding(stored: &StoredObject, binding: &Value, node: &str, now: jiff::
         }
     }
     // The Binding's annotations and labels are merged into the pod's.
-    for carried in ["annotations", "labels"] {
-        if let Some(more) = binding["metadata"][carried].as_object() {
-            let kept = meta.entry(carried).or_insert_with(|| json!({}));
-            more.iter().for_each(|(k, v)| kept[k] = v.clone());
+    for field in ["annotations", "labels"] {
+        if let Some(entries) = binding["metadata"][field].as_object() {
+            let merged = meta.entry(field).or_insert_with(|| json!({}));
+            entries.iter().for_each(|(k, v)| merged[k] = v.clone());
         }
     }
     pod["spec"]["nodeName"] = node.into();
@@ -122,7 +122,13 @@ fn apply_binding(stored: &StoredObject, binding: &Value, node: &str, now: jiff::
 
 /// Sets one of status.conditions, as observed at the object's generation. Its transition time changes only with
 /// its status.
-pub(crate) fn set_condition(obj: &mut Value, kind: &str, status: &str, more: &[(&str, &str)], now: jiff::Timestamp) {
+pub(crate) fn set_condition(
+    obj: &mut Value,
+    kind: &str,
+    status: &str,
+    extra_fields: &[(&str, &str)],
+    now: jiff::Timestamp,
+) {
     let generation = metadata::number(obj, "generation");
     let Some(parent) = tree::object_or_insert(obj, "status") else { return };
     tree::set_if_absent(parent, "conditions", Vec::<Value>::new());
@@ -131,7 +137,7 @@ pub(crate) fn set_condition(obj: &mut Value, kind: &str, status: &str, more: &[(
     if let Some(generation) = generation {
         condition["observedGeneration"] = generation.into();
     }
-    more.iter().for_each(|(k, v)| condition[*k] = (*v).into());
+    extra_fields.iter().for_each(|(k, v)| condition[*k] = (*v).into());
     match list.iter_mut().find(|c| c["type"] == kind) {
         Some(old) if old["status"] == status => {
             condition["lastTransitionTime"] = old["lastTransitionTime"].clone();

@@ -52,12 +52,12 @@ pub(super) fn to_query(options: &Value) -> Query {
 
 /// Returns the path that a proxy requests, as admission has left it. A slash at the end of the path that the client
 /// sent stays.
-pub(super) fn proxied_path(options: &Value, sent: &str) -> String {
+pub(super) fn proxied_path(options: &Value, client_path: &str) -> String {
     let mut path = tree::text(options, "path").to_owned();
     if !path.is_empty() && !path.starts_with('/') {
         path.insert(0, '/');
     }
-    if sent.ends_with('/') && !path.ends_with('/') {
+    if client_path.ends_with('/') && !path.ends_with('/') {
         path.push('/');
     }
     path
@@ -69,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn options_become_parameters() {
+    fn options_are_converted_to_query_parameters() {
         let options = json!({"command": ["ls", "-l"], "stdin": true, "container": "c", "ports": [80], "tty": null});
         let query = to_query(&options);
         assert_eq!(query.values("command").collect::<Vec<_>>(), ["ls", "-l"]);
@@ -78,10 +78,10 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_follows_the_path_in_its_options() {
+    fn proxied_path_comes_from_the_options() {
         let cases = [("/a", "/a", "/a"), ("/a/", "/b", "/b/"), ("/a", "", ""), ("/a/", "", "/"), ("", "b", "/b")];
-        for (sent, path, expected) in cases {
-            assert_eq!(proxied_path(&json!({"path": path}), sent), expected, "{sent:?} {path:?}");
+        for (client_path, path, expected) in cases {
+            assert_eq!(proxied_path(&json!({"path": path}), client_path), expected, "{client_path:?} {path:?}");
         }
         assert_eq!(proxied_path(&json!({}), ""), "");
     }

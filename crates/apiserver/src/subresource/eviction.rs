@@ -28,7 +28,7 @@ const BUDGETS: (&str, &str, &str) = ("policy", "v1", "poddisruptionbudgets");
 /// Maximum number of evictions that a budget's controller has not processed yet; further ones are refused.
 const MAX_DISRUPTED_PODS: usize = 2000;
 /// Maximum number of attempts for a pod that changes concurrently.
-const RETRIES: usize = 20;
+const MAX_ATTEMPTS: usize = 20;
 
 /// Handles POST of `eviction`.
 pub(crate) async fn run(
@@ -44,45 +44,47 @@ pub(crate) async fn run(
     let options = |eviction: &Value| DeleteOptions::parse(&auth.query, eviction.get("deleteOptions").cloned());
     let dry_run = options(&eviction)?.dry_run;
     let write = WriteOptions { dry_run, field_manager: "kybern-eviction".into(), ..WriteOptions::default() };
-    let engine = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write) };
+    let writer = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write) };
     // A budget that another server has just written must take effect.
     server.storage.cache_barrier().await?;
-    for _ in 0..RETRIES {
-        let pod = engine.read_existing(auth.name()).await?;
-        let gate = AdmissionPipeline { dry_run: write.dry_run, ..AdmissionPipeline::new(server, &auth, resource) };
-        gate.admit(Operation::Create, auth.name(), Some(&mut eviction), Some(&pod.tree)).await?;
+    for _ in 0..MAX_ATTEMPTS {
+        let pod = writer.read_existing(auth.name()).await?;
+        let pipeline = AdmissionPipeline { dry_run: write.dry_run, ..AdmissionPipeline::new(server, &auth, resource) };
+        pipeline.admit(Operation::Create, auth.name(), Some(&mut eviction), Some(&pod.tree)).await?;
         let options = options(&eviction)?;
         // Admission may have made it a dry run.
         let write = WriteOptions { dry_run: options.dry_run, ..write.clone() };
-        let engine = ObjectWriter { options: &write, ..engine };
-        engine.check_delete_preconditions(&pod.object, &options)?;
-        match evict(&engine, pod, &options).await {
+        let writer = ObjectWriter { options: &write, ..writer };
+        writer.check_delete_preconditions(&pod.object, &options)?;
+        match evict(&writer, pod, &options).await {
             Ok(()) => return Ok(body::created()),
             // The pod changed after the check, so it is checked again in its new state.
-            Err(Refusal::Changed(None)) if options.revision.is_none() => {}
-            Err(Refusal::Changed(Some(budget))) if options.revision.is_none() => return Err(budget_pending(&budget)),
-            Err(refusal) => return Err(refusal.into_status(&engine, auth.name())),
+            Err(EvictionError::Changed(None)) if options.revision.is_none() => {}
+            Err(EvictionError::Changed(Some(budget))) if options.revision.is_none() => {
+                return Err(budget_pending(&budget));
+            }
+            Err(error) => return Err(error.into_status(&writer, auth.name())),
         }
     }
     Err(retry_later())
 }
 
 /// The reason for which a pod was not evicted.
-enum Refusal {
+enum EvictionError {
     Status(Status),
     /// The pod changed after the check. Holds the name of the budget that exempted it, if any.
     Changed(Option<String>),
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for EvictionError {
     fn from(status: Status) -> Self {
         Self::Status(status)
     }
 }
 
-impl Refusal {
-    fn into_status(self, engine: &ObjectWriter<'_>, name: &str) -> Status {
-        let def = engine.resource.def();
+impl EvictionError {
+    fn into_status(self, writer: &ObjectWriter<'_>, name: &str) -> Status {
+        let def = writer.resource.def();
         match self {
             Self::Status(status) => status,
             Self::Changed(_) => Status::conflict(&def.group, &def.plural, name, "the object has been modified"),
@@ -99,40 +101,40 @@ enum BudgetDecision {
 }
 
 /// Checks, marks and deletes one state of the pod.
-async fn evict(engine: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOptions) -> Result<(), Refusal> {
-    let verdict = match budget_exemption(&pod.tree) {
+async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOptions) -> Result<(), EvictionError> {
+    let decision = match budget_exemption(&pod.tree) {
         Some(BudgetExemption::Terminating) => BudgetDecision::Allowed,
         Some(BudgetExemption::WhilePending) => BudgetDecision::AllowedIfUnchanged(None),
-        None => check_budgets(engine, &pod).await?,
+        None => check_budgets(writer, &pod).await?,
     };
     // Deletes the pod that was checked, not another one that has taken its name since.
     let mut options = options.clone();
     options.uid.get_or_insert_with(|| pod.object.metadata.uid.to_string());
     let name = &pod.object.metadata.name.clone();
-    if engine.options.dry_run {
-        engine.delete(name, &options).await?;
+    if writer.options.dry_run {
+        writer.delete(name, &options).await?;
         return Ok(());
     }
-    let marked = match &verdict {
-        BudgetDecision::Allowed => add_disruption_target(engine, name).await?,
+    let marked_revision = match &decision {
+        BudgetDecision::Allowed => add_disruption_target(writer, name).await?,
         BudgetDecision::AllowedIfUnchanged(budget) => {
-            match engine.commit_update(with_disruption_target(&pod.tree, engine.auth.now), pod, false).await? {
+            match writer.commit_update(with_disruption_target(&pod.tree, writer.auth.now), pod, false).await? {
                 WriteAttempt::Done(written) => written.object.revision,
-                WriteAttempt::Conflict(_) => return Err(Refusal::Changed(budget.clone())),
+                WriteAttempt::Conflict(_) => return Err(EvictionError::Changed(budget.clone())),
             }
         }
     };
     // The client's revision has been checked; it was that before the mark.
-    options.revision = options.revision.map(|_| marked.to_string());
-    if let BudgetDecision::AllowedIfUnchanged(_) = verdict {
-        options.revision = Some(marked.to_string());
+    options.revision = options.revision.map(|_| marked_revision.to_string());
+    if let BudgetDecision::AllowedIfUnchanged(_) = decision {
+        options.revision = Some(marked_revision.to_string());
     }
-    match engine.delete(name, &options).await {
-        Err(e) if e.reason == Reason::Conflict => match verdict {
-            BudgetDecision::AllowedIfUnchanged(budget) => Err(Refusal::Changed(budget)),
+    match writer.delete(name, &options).await {
+        Err(e) if e.reason == Reason::Conflict => match decision {
+            BudgetDecision::AllowedIfUnchanged(budget) => Err(EvictionError::Changed(budget)),
             BudgetDecision::Allowed => Err(e.into()),
         },
-        done => Ok(done.map(drop)?),
+        result => Ok(result.map(drop)?),
     }
 }
 
@@ -161,24 +163,24 @@ fn with_disruption_target(pod: &Value, now: jiff::Timestamp) -> Value {
 }
 
 /// Marks the current state of the pod and returns the new revision.
-async fn add_disruption_target(engine: &ObjectWriter<'_>, name: &str) -> Result<u64, Status> {
+async fn add_disruption_target(writer: &ObjectWriter<'_>, name: &str) -> Result<u64, Status> {
     let mut change = |stored: Option<&StoredObject>| {
-        let def = engine.resource.def();
+        let def = writer.resource.def();
         let stored = stored.ok_or_else(|| Status::not_found(&def.group, &def.plural, name))?;
-        let mut pod = with_disruption_target(&stored.tree, engine.auth.now);
+        let mut pod = with_disruption_target(&stored.tree, writer.auth.now);
         // No precondition: the budget has been charged, whatever else changed in the pod.
         tree::remove(&mut pod["metadata"], "resourceVersion");
         Ok(pod)
     };
-    engine.update(name, &mut change).await.map(|w| w.object.revision)
+    writer.update(name, &mut change).await.map(|w| w.object.revision)
 }
 
-async fn check_budgets(engine: &ObjectWriter<'_>, pod: &StoredObject) -> Result<BudgetDecision, Status> {
-    let (server, auth) = (engine.server, engine.auth);
+async fn check_budgets(writer: &ObjectWriter<'_>, pod: &StoredObject) -> Result<BudgetDecision, Status> {
+    let (server, auth) = (writer.server, writer.auth);
     let budgets = matching_budgets(&server.storage, &pod.object)?;
     let budget = match budgets.as_slice() {
         [] => return Ok(BudgetDecision::Allowed),
-        [one] => one,
+        [only] => only,
         _ => {
             let text =
                 "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
@@ -191,7 +193,7 @@ async fn check_budgets(engine: &ObjectWriter<'_>, pod: &StoredObject) -> Result<
     let budgets = ObjectWriter {
         subresource: "status",
         admitted: true,
-        ..create::object_writer(server, auth, &resource, engine.options)
+        ..create::object_writer(server, auth, &resource, writer.options)
     };
     let current = budgets.read_existing(name).await?;
     if !is_ready(&pod.tree) && allows_unhealthy(&current.tree) {
@@ -211,8 +213,9 @@ fn is_ready(pod: &Value) -> bool {
 /// True when unhealthy pods may be evicted without being charged.
 fn allows_unhealthy(budget: &Value) -> bool {
     let number = |path| tree::int(budget, path).unwrap_or(0);
-    let (has, needs) = (number("status.currentHealthy"), number("status.desiredHealthy"));
-    tree::text(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow" || (has >= needs && needs > 0)
+    let (current_healthy, desired_healthy) = (number("status.currentHealthy"), number("status.desiredHealthy"));
+    tree::text(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow"
+        || (current_healthy >= desired_healthy && desired_healthy > 0)
 }
 
 fn matching_budgets(storage: &Storage, pod: &Object) -> Result<Vec<Object>, Status> {
@@ -236,25 +239,27 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
     if number("status.observedGeneration") < metadata::number(budget, "generation").unwrap_or(0) {
         return Err(budget_pending(name));
     }
-    let left = number("status.disruptionsAllowed");
-    if left < 0 {
+    let allowed = number("status.disruptionsAllowed");
+    if allowed < 0 {
         return Err(Status::forbidden("", "poddisruptionbudget", name, "pdb disruptions allowed is negative"));
     }
     if tree::entries(budget, "status.disruptedPods").count() > MAX_DISRUPTED_PODS {
-        let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
-        return Err(Status::forbidden("", "poddisruptionbudget", name, why));
+        let detail = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
+        return Err(Status::forbidden("", "poddisruptionbudget", name, detail));
     }
-    if left == 0 {
-        let (needs, has) = (number("status.desiredHealthy"), number("status.currentHealthy"));
-        let message = format!("The disruption budget {name} needs {needs} healthy pods and has {has} currently");
+    if allowed == 0 {
+        let (desired_healthy, current_healthy) = (number("status.desiredHealthy"), number("status.currentHealthy"));
+        let message = format!(
+            "The disruption budget {name} needs {desired_healthy} healthy pods and has {current_healthy} currently"
+        );
         return Err(with_cause(Status::new(Reason::TooManyRequests, VIOLATED), message));
     }
     let mut next = budget.clone();
     // A writer whose guard fails reads the budget again.
     tree::remove(&mut next["metadata"], "resourceVersion");
-    next["status"]["disruptionsAllowed"] = (left - 1).into();
+    next["status"]["disruptionsAllowed"] = (allowed - 1).into();
     next["status"]["disruptedPods"][pod] = metadata::time(now).into();
-    if left == 1 {
+    if allowed == 1 {
         set_condition(&mut next, "DisruptionAllowed", "False", &[("reason", "InsufficientPods"), ("message", "")], now);
     }
     Ok(next)
@@ -278,23 +283,23 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn budgets_are_spent_once() {
+    fn each_allowed_disruption_is_used_once() {
         let now = jiff::Timestamp::UNIX_EPOCH;
         let budget = json!({"metadata": {"name": "b", "generation": 1}, "status": {"observedGeneration": 1, "disruptionsAllowed": 1}});
         let spent = check_and_decrement(&budget, "p", now).expect("one is left");
         assert_eq!(spent["status"]["disruptionsAllowed"], 0);
         assert_eq!(spent["status"]["disruptedPods"]["p"], "1970-01-01T00:00:00Z");
         assert_eq!(spent["status"]["conditions"][0]["reason"], "InsufficientPods");
-        let refused = check_and_decrement(&spent, "q", now).expect_err("none is left");
-        let cause = &refused.details.as_ref().expect("details").causes[0];
-        assert_eq!((refused.code, cause.reason.as_str()), (429, "DisruptionBudget"));
+        let error = check_and_decrement(&spent, "q", now).expect_err("none is left");
+        let cause = &error.details.as_ref().expect("details").causes[0];
+        assert_eq!((error.code, cause.reason.as_str()), (429, "DisruptionBudget"));
         assert_eq!(cause.message, "The disruption budget b needs 0 healthy pods and has 0 currently");
 
-        let mut unseen = budget.clone();
-        unseen["metadata"]["generation"] = 2.into();
-        let refused = check_and_decrement(&unseen, "q", now).expect_err("its controller has not seen it");
-        let details = refused.details.expect("details");
-        assert_eq!((refused.code, details.retry_after_seconds), (429, Some(10)));
+        let mut unobserved = budget.clone();
+        unobserved["metadata"]["generation"] = 2.into();
+        let error = check_and_decrement(&unobserved, "q", now).expect_err("its controller has not seen it");
+        let details = error.details.expect("details");
+        assert_eq!((error.code, details.retry_after_seconds), (429, Some(10)));
         let mut broken = budget;
         broken["status"]["disruptionsAllowed"] = (-1).into();
         assert_eq!(check_and_decrement(&broken, "q", now).expect_err("a broken budget").code, 403);

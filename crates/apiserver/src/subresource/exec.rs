@@ -28,19 +28,19 @@ pub(crate) async fn run(
 ) -> Result<Response<Body>, Status> {
     let pod = TargetPod::find(server, resource, auth).await?;
     let node = pod.node_name()?;
-    let wanted = requested_streams(&auth.query)?;
+    let streams = requested_streams(&auth.query)?;
     let exec = pb::Exec {
         namespace: pod.namespace.clone(),
         pod: pod.name.clone(),
         uid: pod.uid.clone(),
         container: pod.container(auth.query.get("container"))?,
         command: auth.query.values("command").map(str::to_owned).collect(),
-        stdin: wanted.stdin,
-        stdout: wanted.stdout,
-        stderr: wanted.stderr,
-        tty: wanted.tty,
+        stdin: streams.stdin,
+        stdout: streams.stdout,
+        stderr: streams.stderr,
+        tty: streams.tty,
     };
-    let what = if auth.attributes.subresource == "attach" {
+    let open_request = if auth.attributes.subresource == "attach" {
         What::Attach(pb::Exec { command: Vec::new(), ..exec })
     } else if exec.command.is_empty() {
         return Err(Status::bad_request("you must specify at least one command for the container"));
@@ -50,15 +50,15 @@ pub(crate) async fn run(
     let accepted = negotiate::remote_command(request.headers()).map_err(not_upgradable)?;
     let upgrade = hyper::upgrade::on(&mut request);
     // The node's refusal is returned as an HTTP response, so the channel is opened before the upgrade.
-    let channel = server.connections.nodes.open(node, what).await?;
+    let channel = server.connections.nodes.open(node, open_request).await?;
     let Upgrade { framing, headers } = accepted;
     let (drain, record) = (server.tasks.drain.clone(), RecordSlot::default());
-    let answer = switching_protocols(headers, &record);
+    let response = switching_protocols(headers, &record);
     server.tasks.spawn(async move {
         let _record = record;
         let session = async {
             let io = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
-            Session::accept(io, framing, wanted).await
+            Session::accept(io, framing, streams).await
         };
         match session.await {
             Ok(session) => tokio::select! {
@@ -68,32 +68,32 @@ pub(crate) async fn run(
             Err(error) => tracing::debug!(%error, "cannot start the remote command"),
         }
     });
-    Ok(answer)
+    Ok(response)
 }
 
 fn requested_streams(query: &Query) -> Result<StreamOptions, Status> {
     let tty = query.flag("tty");
-    let wanted = StreamOptions {
+    let streams = StreamOptions {
         stdin: query.flag("stdin"),
         stdout: query.flag("stdout"),
         stderr: query.flag("stderr") && !tty,
         tty,
     };
-    if !(wanted.stdin || wanted.stdout || wanted.stderr) {
+    if !(streams.stdin || streams.stdout || streams.stderr) {
         return Err(Status::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
-    Ok(wanted)
+    Ok(streams)
 }
 
 /// Relays the streams until the command or the client ends, and reports a command that was interrupted.
 async fn relay_streams(session: Session, channel: NodeChannel) {
     let plain = session.sender.plain_status();
-    let form = move |status: Bytes| if plain { plain_text(&status) } else { status };
-    let (mut session, ended) = relay::remote_command(session, channel.channel, form).await;
-    if let Some(error) = ended {
+    let encode_status = move |status: Bytes| if plain { plain_text(&status) } else { status };
+    let (mut session, failure) = relay::remote_command(session, channel.channel, encode_status).await;
+    if let Some(error) = failure {
         let status = Status::from_json(500, error.to_string().as_bytes())
             .unwrap_or_else(|| Status::new(Reason::InternalError, error.to_string()));
-        let status = form(status.to_json().into());
+        let status = encode_status(status.to_json().into());
         session.sender.send(Channel::Error, status).await.ok();
     }
     session.close().await;
@@ -102,13 +102,13 @@ async fn relay_streams(session: Session, channel: NodeChannel) {
 /// Returns the final status for the oldest protocols: a text, which is empty after success.
 fn plain_text(status: &[u8]) -> Bytes {
     #[derive(serde::Deserialize)]
-    struct Final {
+    struct FinalStatus {
         #[serde(default)]
         status: String,
         #[serde(default)]
         message: String,
     }
-    match serde_json::from_slice::<Final>(status) {
+    match serde_json::from_slice::<FinalStatus>(status) {
         Ok(f) if f.status == "Success" => Bytes::new(),
         Ok(f) => f.message.into(),
         Err(_) => Bytes::copy_from_slice(status),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn old_protocols_get_a_text() {
+    fn old_protocols_get_a_plain_text_status() {
         assert_eq!(plain_text(br#"{"status":"Success"}"#), "");
         assert_eq!(plain_text(br#"{"status":"Failure","message":"exit code 1"}"#), "exit code 1");
     }

@@ -25,14 +25,14 @@ pub(crate) async fn run(
     auth: &AuthorizedRequest,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
-    let messages = negotiate::is_websocket(request.headers()).then(|| negotiate::log(request.headers()));
-    let messages = messages.transpose().map_err(not_upgradable)?;
-    let written = open_log(server, resource, auth).await?;
-    let Some((format, headers)) = messages else {
-        return Ok(text_response(written.map_or_else(Body::empty, Body::frames)));
+    let websocket_format = negotiate::is_websocket(request.headers()).then(|| negotiate::log(request.headers()));
+    let websocket_format = websocket_format.transpose().map_err(not_upgradable)?;
+    let log = open_log(server, resource, auth).await?;
+    let Some((format, headers)) = websocket_format else {
+        return Ok(text_response(log.map_or_else(Body::empty, Body::frames)));
     };
     // An empty first message tells the client that the connection is established.
-    let pieces = stream::iter([Bytes::new()]).chain(stream::iter(written).flatten());
+    let pieces = stream::iter([Bytes::new()]).chain(stream::iter(log).flatten());
     Ok(websocket::stream(server, request, headers, format, Body::frames(pieces.boxed())))
 }
 
@@ -67,11 +67,11 @@ fn text_response(body: Body) -> Response<Body> {
 /// Parses and validates the parameters.
 fn options(query: &Query, pod: &TargetPod) -> Result<pb::Logs, Status> {
     let mut causes = Vec::new();
-    let mut at_least = |field: &str, least: i64| -> Result<Option<i64>, Status> {
+    let mut at_least = |field: &str, min: i64| -> Result<Option<i64>, Status> {
         let value = query.integer(field)?;
-        if let Some(v) = value.filter(|v| *v < least) {
-            let than = if least == 0 { "greater than or equal to 0" } else { "greater than 0" };
-            causes.push(cause("FieldValueInvalid", field, format!("Invalid value: {v}: must be {than}")));
+        if let Some(v) = value.filter(|v| *v < min) {
+            let bound = if min == 0 { "greater than or equal to 0" } else { "greater than 0" };
+            causes.push(cause("FieldValueInvalid", field, format!("Invalid value: {v}: must be {bound}")));
         }
         Ok(value)
     };
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_parameters_are_named() {
+    fn invalid_parameters_are_rejected() {
         let cases = [
             ("tailLines=-1", "tailLines: Invalid value: -1: must be greater than or equal to 0"),
             ("limitBytes=0", "limitBytes: Invalid value: 0: must be greater than 0"),

@@ -46,8 +46,8 @@ pub(crate) async fn connect(
         server.access.check_access(&create).await?;
     }
     let mut options = connect_options::read(&auth)?;
-    let gate = AdmissionPipeline::new(server, &auth, resource);
-    gate.admit(Operation::Connect, auth.name(), Some(&mut options), None).await?;
+    let pipeline = AdmissionPipeline::new(server, &auth, resource);
+    pipeline.admit(Operation::Connect, auth.name(), Some(&mut options), None).await?;
     // The options as admission has changed them. The parameters of a proxied request are for its target.
     if subresource == "proxy" {
         auth.subpath = connect_options::proxied_path(&options, &auth.subpath);

@@ -39,7 +39,7 @@ pub(crate) async fn run(
     let upgrade = hyper::upgrade::on(&mut request);
     let (nodes, drain) = (server.connections.nodes.clone(), server.tasks.drain.clone());
     let record = RecordSlot::default();
-    let answer = switching_protocols(headers, &record);
+    let response = switching_protocols(headers, &record);
     server.tasks.spawn(async move {
         let _record = record;
         let forwarding = async {
@@ -51,13 +51,13 @@ pub(crate) async fn run(
             serve(forwarder, nodes, Arc::new(pod)).await
         };
         tokio::select! {
-            ended = forwarding => if let Err(error) = ended {
+            result = forwarding => if let Err(error) = result {
                 tracing::debug!(%error, "port-forward ended");
             },
             () = drain.cancelled() => {}
         }
     });
-    Ok(answer)
+    Ok(response)
 }
 
 /// Parses the parameter `ports`, which may occur several times and contain lists.
@@ -77,9 +77,9 @@ fn ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> {
     if ports.is_empty() {
         return Err(Status::bad_request("query parameter \"ports\" is required"));
     }
-    let most = protocol.max_channels() / 2;
-    if ports.len() > most {
-        return Err(Status::bad_request(format!("too many ports: {} can forward {most}", protocol.name())));
+    let max_ports = protocol.max_channels() / 2;
+    if ports.len() > max_ports {
+        return Err(Status::bad_request(format!("too many ports: {} can forward {max_ports}", protocol.name())));
     }
     Ok(ports)
 }
@@ -95,13 +95,13 @@ async fn serve(mut forwarder: Forwarder, nodes: Arc<Nodes>, pod: Arc<TargetPod>)
 }
 
 async fn connection(mut forward: ForwardedConnection, nodes: Arc<Nodes>, pod: Arc<TargetPod>) {
-    let what = What::PortForward(pb::PortForward {
+    let request = What::PortForward(pb::PortForward {
         namespace: pod.namespace.clone(),
         pod: pod.name.clone(),
         uid: pod.uid.clone(),
         port: forward.port.into(),
     });
-    match nodes.open(&pod.node, what).await {
+    match nodes.open(&pod.node, request).await {
         Ok(opened) => relay_streams(forward, opened.channel).await,
         Err(status) => {
             let text = format!("error forwarding port {} to pod {}: {}", forward.port, pod.name, status.message);
@@ -122,7 +122,7 @@ async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
     let ForwardedConnection { data, mut error, .. } = forward;
     let (mut to_client, mut from_client) = (data.send, data.recv);
     let mux::Channel { sender, mut receiver } = channel;
-    let inward = async {
+    let client_to_pod = async {
         while let Ok(Some(bytes)) = from_client.recv().await {
             if sender.send(DATA, bytes).await.is_err() {
                 return;
@@ -130,20 +130,20 @@ async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
         }
         sender.end(DATA).ok();
     };
-    let outward = async {
+    let pod_to_client = async {
         loop {
             let data = match receiver.recv().await {
                 Ok(Some(data)) => data,
                 Ok(None) => break,
-                Err(lost) => {
-                    error.send.send(lost.to_string().into()).await.ok();
+                Err(channel_error) => {
+                    error.send.send(channel_error.to_string().into()).await.ok();
                     break;
                 }
             };
             let sent = if data.stream == ERROR {
                 error.send.send(data.bytes).await
             } else {
-                pass_on(&mut to_client, data.bytes, data.end).await
+                send_data(&mut to_client, data.bytes, data.end).await
             };
             if sent.is_err() {
                 break;
@@ -151,18 +151,18 @@ async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
         }
         end_streams([&mut error.send, &mut to_client]).await;
     };
-    tokio::pin!(inward, outward);
+    tokio::pin!(client_to_pod, pod_to_client);
     // The pod may answer long after the client has finished sending.
     tokio::select! {
-        () = &mut inward => outward.await,
-        () = &mut outward => {}
+        () = &mut client_to_pod => pod_to_client.await,
+        () = &mut pod_to_client => {}
     }
     sender.close("");
 }
 
-async fn pass_on(to: &mut Sender, bytes: Bytes, end: bool) -> Result<(), Error> {
-    to.send(bytes).await?;
-    if end { to.end().await } else { Ok(()) }
+async fn send_data(sender: &mut Sender, bytes: Bytes, end: bool) -> Result<(), Error> {
+    sender.send(bytes).await?;
+    if end { sender.end().await } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -171,7 +171,7 @@ mod tests {
     use kybern_stream::websocket::channels::Subprotocol;
 
     #[test]
-    fn a_websocket_needs_its_ports() {
+    fn websocket_requests_need_valid_ports() {
         let many = ["80"; 40].join(",");
         let cases = [
             ("ports=80,81", Some(vec![80, 81])),

@@ -51,8 +51,8 @@ pub(crate) async fn run(
     let mut obj = create::decode(resource, &auth, &payload, &options)?;
     let def = resource.def();
     metadata::match_namespace(&mut obj, auth.namespace())?;
-    let answerer = REVIEW_HANDLERS.iter().find(|(group, plural, _)| *group == def.group && *plural == def.plural);
-    let Some((_, _, answer)) = answerer else { return bind(server, &auth, obj).await };
+    let entry = REVIEW_HANDLERS.iter().find(|(group, plural, _)| *group == def.group && *plural == def.plural);
+    let Some((_, _, handler)) = entry else { return bind(server, &auth, obj).await };
     server.storage.cache_barrier().await?;
     AdmissionPipeline::new(server, &auth, resource).admit(Operation::Create, auth.name(), Some(&mut obj), None).await?;
     let mut causes = Vec::new();
@@ -88,9 +88,9 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
     if bearer.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
-    let own = access.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
-    let asked = strings(&obj["spec"]["audiences"]);
-    if asked.len() > MAX_AUDIENCES {
+    let server_audiences = access.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
+    let requested = strings(&obj["spec"]["audiences"]);
+    if requested.len() > MAX_AUDIENCES {
         return Err(Status::bad_request(format!("spec.audiences: Too many: must have at most {MAX_AUDIENCES} items")));
     }
     let authenticate = |audiences: &[String]| {
@@ -99,25 +99,25 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
         access.authenticator.authenticate(&credentials, access.storage.kinds.as_ref())
     };
     // Each audience is checked separately, so that the answer lists those that the token is valid for.
-    let wanted = if asked.is_empty() { own } else { &asked };
-    let mut found = None;
+    let candidates = if requested.is_empty() { server_audiences } else { &requested };
+    let mut authenticated_user = None;
     let mut audiences = Vec::new();
-    for audience in wanted {
-        let of_server = own.contains(audience);
-        match authenticate(if of_server { &[] } else { std::slice::from_ref(audience) }) {
+    for audience in candidates {
+        let is_server_audience = server_audiences.contains(audience);
+        match authenticate(if is_server_audience { &[] } else { std::slice::from_ref(audience) }) {
             AuthOutcome::Authenticated(user) => {
-                found = Some(user);
+                authenticated_user = Some(user);
                 audiences.push(audience.as_str());
             }
             AuthOutcome::NoOpinion | AuthOutcome::Rejected(_) | AuthOutcome::NotFound(_) | AuthOutcome::Pending => {}
         }
     }
-    if wanted.is_empty()
+    if candidates.is_empty()
         && let AuthOutcome::Authenticated(user) = authenticate(&[])
     {
-        found = Some(user);
+        authenticated_user = Some(user);
     }
-    Ok(match found {
+    Ok(match authenticated_user {
         Some(user) => json!({"authenticated": true, "user": user, "audiences": audiences}),
         None => json!({"authenticated": false, "error": "the token is not valid"}),
     })

@@ -57,10 +57,10 @@ pub(crate) async fn run(
             set_at(&mut obj, &scale_paths(def).spec, scale["spec"]["replicas"].clone());
             obj
         };
-        let place = scale_paths(def).spec;
-        let replicas = tree::int(&obj, &place).unwrap_or(0);
+        let replicas_path = scale_paths(def).spec;
+        let replicas = tree::int(&obj, &replicas_path).unwrap_or(0);
         validate_replicas(auth.name(), replicas)?;
-        set_at(&mut obj, &place, replicas.into());
+        set_at(&mut obj, &replicas_path, replicas.into());
         // A Scale has the uid and revision of its object. If the client sends them, they are preconditions.
         for key in ["uid", "resourceVersion"] {
             obj["metadata"][key] = scale["metadata"][key].clone();
@@ -109,11 +109,11 @@ fn patch_scale(
     let node = schema::node(SCALE.definition).ok_or_else(|| Status::internal("no schema of Scale"))?;
     let mut current = scale_from_object(def, &stored.object)?;
     tree::remove(&mut current["metadata"], "resourceVersion");
-    let Patched { tree, strict_errors: faults } = apply_patch(kind, current, &payload.bytes, &node)?;
+    let Patched { tree, strict_errors: strict_errors } = apply_patch(kind, current, &payload.bytes, &node)?;
     let bytes = tree.to_string();
     let decoded = codec::decode_definition(BodyType::Json, bytes.as_bytes(), SCALE, validation.lenient())
         .map_err(|status| patch::invalid_patch(&status.message))?;
-    patch::report_strict_errors(auth, validation, [faults, decoded.warnings].concat())?;
+    patch::report_strict_errors(auth, validation, [strict_errors, decoded.warnings].concat())?;
     Ok(decoded.tree)
 }
 

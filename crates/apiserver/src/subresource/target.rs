@@ -106,8 +106,8 @@ impl TargetPod {
         })
     }
     /// Returns the requested container, or the only one.
-    pub(crate) fn container(&self, asked: Option<&str>) -> Result<String, Status> {
-        if let Some(name) = asked {
+    pub(crate) fn container(&self, requested: Option<&str>) -> Result<String, Status> {
+        if let Some(name) = requested {
             let all = self.containers.iter().chain(&self.init_containers).chain(&self.ephemeral_containers);
             if all.into_iter().any(|c| c == name) {
                 return Ok(name.to_owned());
@@ -130,13 +130,13 @@ impl TargetPod {
     /// Refuses a container that has not started yet, since it has no log.
     pub(crate) fn check_started(&self, container: &str) -> Result<(), Status> {
         let Some((_, reason)) = self.waiting.iter().find(|(name, _)| name == container) else { return Ok(()) };
-        let why = match reason.as_str() {
+        let detail = match reason.as_str() {
             "ErrImagePull" => "image can't be pulled",
             "ImagePullBackOff" => "trying and failing to pull image",
             other => other,
         };
         let name = &self.name;
-        Err(Status::bad_request(format!("container \"{container}\" in pod \"{name}\" is waiting to start: {why}")))
+        Err(Status::bad_request(format!("container \"{container}\" in pod \"{name}\" is waiting to start: {detail}")))
     }
     /// Returns the pod's node.
     pub(crate) fn node_name(&self) -> Result<&str, Status> {
@@ -171,13 +171,13 @@ mod tests {
             {"name": "c", "state": {"running": {}}}]}))
         .unwrap();
         let pod = TargetPod { waiting: status.waiting(), ..pod(&["a", "b", "c"], &[]) };
-        let why = "container \"a\" in pod \"web\" is waiting to start: trying and failing to pull image";
-        assert_eq!(pod.check_started("a").unwrap_err().message, why);
+        let expected = "container \"a\" in pod \"web\" is waiting to start: trying and failing to pull image";
+        assert_eq!(pod.check_started("a").unwrap_err().message, expected);
         assert!(pod.check_started("b").is_ok() && pod.check_started("c").is_ok());
     }
 
     #[test]
-    fn containers_are_chosen_as_kubectl_users_expect() {
+    fn container_is_selected_by_name_or_defaults_to_the_only_one() {
         let cases = [
             (pod(&["a"], &[]), None, Ok("a")),
             (pod(&["a", "b"], &[]), Some("b"), Ok("b")),
@@ -192,9 +192,9 @@ mod tests {
                 ),
             ),
         ];
-        for (pod, asked, expected) in cases {
-            let got = pod.container(asked).map_err(|s| (s.code, s.message));
-            assert_eq!(got, expected.map(str::to_owned).map_err(|m| (400, m.to_owned())), "{asked:?}");
+        for (pod, requested, expected) in cases {
+            let actual = pod.container(requested).map_err(|s| (s.code, s.message));
+            assert_eq!(actual, expected.map(str::to_owned).map_err(|m| (400, m.to_owned())), "{requested:?}");
         }
     }
 }

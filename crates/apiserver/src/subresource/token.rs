@@ -41,8 +41,8 @@ pub(crate) async fn run(
     if tree::int(&request, "spec.expirationSeconds").is_none() {
         request["spec"]["expirationSeconds"] = DEFAULT_LIFETIME.into();
     }
-    let gate = AdmissionPipeline::new(server, &auth, resource);
-    gate.admit(Operation::Create, auth.name(), Some(&mut request), None).await?;
+    let pipeline = AdmissionPipeline::new(server, &auth, resource);
+    pipeline.admit(Operation::Create, auth.name(), Some(&mut request), None).await?;
     let account = get::read_current(&server.storage, resource, auth.namespace(), auth.name())?;
     let seconds = tree::int(&request, "spec.expirationSeconds").unwrap_or(DEFAULT_LIFETIME);
     validate_expiration(&request, auth.name(), seconds)?;
@@ -100,20 +100,20 @@ fn bind_claim(
     request: &Value,
     claim: &mut KubernetesClaim,
 ) -> Result<(), Status> {
-    let Some(wanted) = tree::at(request, "spec.boundObjectRef").filter(|r| r.is_object()) else { return Ok(()) };
-    let (kind, name) = (tree::text(wanted, "kind"), tree::text(wanted, "name"));
+    let Some(reference) = tree::at(request, "spec.boundObjectRef").filter(|r| r.is_object()) else { return Ok(()) };
+    let (kind, name) = (tree::text(reference, "kind"), tree::text(reference, "name"));
     let Some((_, plural)) = BINDABLE.iter().find(|(k, _)| *k == kind) else {
         return Err(Status::bad_request(format!("cannot bind token to object of kind {kind:?}")));
     };
     let target = storage.kinds.find("", "v1", plural).ok_or_else(crate::error::no_such_path)?;
     let namespace = if target.def().namespaced() { auth.namespace() } else { "" };
     let object = get::read_current(storage, &target, namespace, name)?;
-    let uid = tree::text(wanted, "uid");
+    let uid = tree::text(reference, "uid");
     if !uid.is_empty() && uid != object.metadata.uid {
-        let why = format!(
+        let message = format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         );
-        return Err(Status::conflict("", plural, name, &why));
+        return Err(Status::conflict("", plural, name, &message));
     }
     let bound = BoundRef { name: name.to_owned(), uid: object.metadata.uid.to_string() };
     match *plural {

@@ -47,7 +47,7 @@ impl WebhookConnections {
     }
 
     /// Keeps a connection for further requests.
-    pub(super) fn keep(&self, sender: Sender, now: Instant) {
+    pub(super) fn return_to_pool(&self, sender: Sender, now: Instant) {
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {
             idle.push((sender, now));

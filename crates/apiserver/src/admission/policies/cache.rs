@@ -43,8 +43,8 @@ impl<P: AdmissionPolicy> PolicyCache<P> {
     /// Returns the current policies that have bindings.
     pub(super) fn load(&self, kinds: &Kinds) -> Arc<[BoundPolicy<P>]> {
         let revisions = (kinds.last_revision(GROUP, P::POLICIES), kinds.last_revision(GROUP, P::BINDINGS));
-        let mut known = self.0.lock();
-        if let Some((_, bound)) = known.as_ref().filter(|(compiled, _)| *compiled == revisions) {
+        let mut cache = self.0.lock();
+        if let Some((_, bound)) = cache.as_ref().filter(|(cached_revisions, _)| *cached_revisions == revisions) {
             return Arc::clone(bound);
         }
         let trees = |plural| kinds.list(GROUP, plural, None).into_iter().filter_map(|object| object.tree().ok());
@@ -57,7 +57,7 @@ impl<P: AdmissionPolicy> PolicyCache<P> {
             Some(BoundPolicy { policy: P::parse(&tree), bindings })
         });
         let bound: Arc<[BoundPolicy<P>]> = bound.collect();
-        *known = Some((revisions, Arc::clone(&bound)));
+        *cache = Some((revisions, Arc::clone(&bound)));
         bound
     }
 }

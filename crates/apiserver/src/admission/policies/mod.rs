@@ -64,8 +64,8 @@ impl AdmissionPipeline<'_> {
             let Some(matched) = self.match_resource(&common.matches, request, obj) else { continue };
             let kind = match common.param_kind.as_ref().map(|kind| self.parameter_resource(kind)).transpose() {
                 Ok(kind) => kind,
-                Err(why) => {
-                    let message = format!("failed to configure policy: {why}");
+                Err(cause) => {
+                    let message = format!("failed to configure policy: {cause}");
                     invocations.push(Err(ConfigurationError { policy: common, binding: None, message }));
                     continue;
                 }
@@ -81,8 +81,8 @@ impl AdmissionPipeline<'_> {
                             invocations.push(Ok(Invocation { policy, binding, matched: matched.clone(), parameter }));
                         }
                     }
-                    Err(why) => {
-                        let message = format!("failed to configure binding: {why}");
+                    Err(cause) => {
+                        let message = format!("failed to configure binding: {cause}");
                         invocations.push(Err(ConfigurationError { policy: common, binding: Some(binding), message }));
                     }
                 }

@@ -34,8 +34,8 @@ impl AdmissionPolicy for MutatingPolicy {
 
 /// Returns the call of a policy for one of its bindings and parameters.
 fn policy_call(invocation: &Invocation<'_, MutatingPolicy>) -> PolicyCall {
-    let of = |field| text(&invocation.parameter, field);
-    let parameter = format!("{}/{}", of("metadata.namespace"), of("metadata.name"));
+    let parameter_field = |field| text(&invocation.parameter, field);
+    let parameter = format!("{}/{}", parameter_field("metadata.namespace"), parameter_field("metadata.name"));
     PolicyCall([invocation.policy.policy.name.clone(), invocation.binding.name.clone(), parameter])
 }
 
@@ -48,8 +48,8 @@ enum MutationError {
 }
 
 impl From<String> for MutationError {
-    fn from(why: String) -> Self {
-        Self::Policy(why)
+    fn from(message: String) -> Self {
+        Self::Policy(message)
     }
 }
 
@@ -65,18 +65,18 @@ struct PolicyRound<'r> {
     /// The namespace of the request.
     namespace: Value,
     /// The reasons to refuse the request.
-    refusals: Vec<(String, Reason)>,
+    denials: Vec<(String, Reason)>,
     /// True after any mutation, even one that changed nothing.
     has_mutated: bool,
 }
 
 impl PolicyRound<'_> {
     /// Records an error of a policy, unless its failure policy ignores it.
-    fn add_failure(&mut self, invocation: &Invocation<'_, MutatingPolicy>, why: &str) {
+    fn add_failure(&mut self, invocation: &Invocation<'_, MutatingPolicy>, error: &str) {
         if !invocation.policy.policy.ignores_failure {
             let (policy, binding) = (&invocation.policy.policy.name, &invocation.binding.name);
-            let message = format!("policy '{policy}' with binding '{binding}' denied request: {why}");
-            self.refusals.push((message, Reason::Invalid));
+            let message = format!("policy '{policy}' with binding '{binding}' denied request: {error}");
+            self.denials.push((message, Reason::Invalid));
         }
     }
 }
@@ -105,15 +105,15 @@ impl AdmissionPipeline<'_> {
             matching = self.find_invocations(&current, request, Some(obj)).await;
         }
         // As in Kubernetes, all configuration errors come before those of mutations, unlike for validation.
-        let (mut invocations, mut refusals) = (Vec::new(), Vec::new());
+        let (mut invocations, mut denials) = (Vec::new(), Vec::new());
         for invocation in matching {
             match invocation {
                 Ok(invocation) => invocations.push(invocation),
-                Err(error) => refusals.push(configuration_refusal(&error)),
+                Err(error) => denials.push(configuration_denial(&error)),
             }
         }
         let namespace = if invocations.is_empty() { Value::Null } else { self.namespace_object() };
-        let mut round = PolicyRound { calls, namespace, refusals, has_mutated: false };
+        let mut round = PolicyRound { calls, namespace, denials, has_mutated: false };
         for invocation in &invocations {
             self.apply_mutating_policy(invocation, request, obj, &mut round).await?;
         }
@@ -122,7 +122,7 @@ impl AdmissionPipeline<'_> {
             round.calls.require_called();
         }
         round.calls.end_round(Some(obj));
-        self.refuse(request.name, round.refusals)
+        self.reject_if_denied(request.name, round.denials)
     }
 
     /// Applies the mutations of a policy if its conditions are met and it is due in this round.
@@ -136,8 +136,8 @@ impl AdmissionPipeline<'_> {
         match self.meets_policy_conditions(invocation, request, obj, &round.namespace).await {
             Ok(true) => {}
             Ok(false) => return Ok(()),
-            Err(why) => {
-                round.add_failure(invocation, &why);
+            Err(error) => {
+                round.add_failure(invocation, &error);
                 return Ok(());
             }
         }
@@ -152,7 +152,7 @@ impl AdmissionPipeline<'_> {
                     round.has_mutated = true;
                     has_changed |= changed;
                 }
-                Err(MutationError::Policy(why)) => round.add_failure(invocation, &why),
+                Err(MutationError::Policy(error)) => round.add_failure(invocation, &error),
                 Err(MutationError::Request(status)) => return Err(status),
             }
         }
@@ -173,10 +173,14 @@ impl AdmissionPipeline<'_> {
         }
         let review = ReviewRequest::new(self, &invocation.matched, request, Some(obj)).await;
         let review = review.map_err(|status| status.message)?;
-        let question = self.request_resource(review.name());
+        let request_resource = self.request_resource(review.name());
         let documents = review.documents(&invocation.parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
-            policy.meets_conditions(Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &question))
+            policy.meets_conditions(Facts::new(
+                documents,
+                &RequestAuthorizer { admission: self, calls },
+                &request_resource,
+            ))
         };
         self.server.access.resolve_decision(decide).await
     }
@@ -196,16 +200,16 @@ impl AdmissionPipeline<'_> {
         let patched = match self.evaluate_mutation(invocation, mutation, &review, namespace).await? {
             Patch::Configuration(config) => {
                 let custom = resource.served().custom.as_deref();
-                let config = check_config(config, &schema.definition, custom).map_err(|why| {
-                    format!("error applying patch: failed to convert patch object to typed object: {why}")
+                let config = check_config(config, &schema.definition, custom).map_err(|error| {
+                    format!("error applying patch: failed to convert patch object to typed object: {error}")
                 })?;
                 let merged = merge_configuration(&schema.node, review.object, config)
-                    .map_err(|why| format!("error applying patch: {why}"))?;
+                    .map_err(|error| format!("error applying patch: {error}"))?;
                 self.decode_patched(resource, merged, FieldValidation::Ignore)?
             }
             Patch::Operations(operations) => {
                 let patched =
-                    patch_if_tests_hold(review.object, &operations).map_err(|why| format!("JSON Patch: {why}"))?;
+                    patch_if_tests_hold(review.object, &operations).map_err(|error| format!("JSON Patch: {error}"))?;
                 let Some(patched) = patched else { return Ok(false) };
                 let is_custom = resource.def().is_custom();
                 let validation = if is_custom { FieldValidation::Ignore } else { FieldValidation::Strict };
@@ -223,11 +227,14 @@ impl AdmissionPipeline<'_> {
         review: &ReviewRequest,
         namespace: &Value,
     ) -> Result<Patch, String> {
-        let question = self.request_resource(review.name());
+        let request_resource = self.request_resource(review.name());
         let documents = review.documents(&invocation.parameter, namespace);
         let policy = invocation.policy;
         let decide = |calls: &ExternalCalls<'_>| {
-            policy.evaluate(mutation, Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &question))
+            policy.evaluate(
+                mutation,
+                Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &request_resource),
+            )
         };
         self.server.access.resolve_decision(decide).await
     }
@@ -249,11 +256,11 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Refuses the request for the first of these reasons, if there are any.
-    fn refuse(&self, name: &str, refusals: Vec<(String, Reason)>) -> Result<(), Status> {
-        let Some((message, reason)) = refusals.first().cloned() else { return Ok(()) };
+    fn reject_if_denied(&self, name: &str, denials: Vec<(String, Reason)>) -> Result<(), Status> {
+        let Some((message, reason)) = denials.first().cloned() else { return Ok(()) };
         let mut status = Status::forbidden(&self.def.group, &self.def.plural, name, "");
         (status.message, status.reason) = (message, reason);
-        let causes = refusals.into_iter().map(|(message, _)| Cause { message, ..Cause::default() });
+        let causes = denials.into_iter().map(|(message, _)| Cause { message, ..Cause::default() });
         status.details.get_or_insert_default().causes = causes.collect();
         Err(status)
     }
@@ -265,11 +272,11 @@ struct MergeSchema {
     node: SchemaNode,
 }
 
-fn configuration_refusal(error: &ConfigurationError<'_>) -> (String, Reason) {
-    let (policy, why) = (&error.policy.name, &error.message);
+fn configuration_denial(error: &ConfigurationError<'_>) -> (String, Reason) {
+    let (policy, cause) = (&error.policy.name, &error.message);
     let message = match error.binding {
-        Some(binding) => format!("policy '{policy}' with binding '{}' denied request: {why}", binding.name),
-        None => format!("policy {policy:?} denied request: {why}"),
+        Some(binding) => format!("policy '{policy}' with binding '{}' denied request: {cause}", binding.name),
+        None => format!("policy {policy:?} denied request: {cause}"),
     };
     (message, Reason::Forbidden)
 }

@@ -41,7 +41,7 @@ impl AdmissionPipeline<'_> {
             return Ok(());
         }
         let mut report = self.evaluate_policies(request, obj, reviews).await?;
-        if report.refusal.is_some() {
+        if report.denial.is_some() {
             // Another server may just have changed a policy, a parameter or the namespace.
             self.server.storage.cache_barrier().await?;
             report = self.evaluate_policies(request, obj, reviews).await?;
@@ -61,18 +61,18 @@ impl AdmissionPipeline<'_> {
         let namespace = if invocations.iter().any(Result::is_ok) { self.namespace_object() } else { Value::Null };
         let mut report = PolicyReport::new(self, request.name);
         for invocation in &invocations {
-            let refused = match invocation {
-                Err(error) => Some(report.configuration_refusal(error)),
+            let invocation_denial = match invocation {
+                Err(error) => Some(report.configuration_denial(error)),
                 Ok(Invocation { policy, binding, matched, parameter }) => {
                     let review = reviews.of(self, matched, request, obj).await?;
                     let decision = match self.evaluate(policy, &review, parameter, &namespace).await {
                         Err(_) if policy.policy.ignores_failure => continue,
-                        evaluated => evaluated.unwrap_or_else(PolicyDecision::failed),
+                        result => result.unwrap_or_else(PolicyDecision::failed),
                     };
                     report.record(&policy.policy, binding, decision)
                 }
             };
-            report.refusal = report.refusal.or(refused);
+            report.denial = report.denial.or(invocation_denial);
         }
         Ok(report)
     }
@@ -84,10 +84,10 @@ impl AdmissionPipeline<'_> {
         parameter: &Value,
         namespace: &Value,
     ) -> Result<PolicyDecision, String> {
-        let question = self.request_resource(review.name());
+        let request_resource = self.request_resource(review.name());
         let documents = review.documents(parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
-            policy.evaluate(Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &question))
+            policy.evaluate(Facts::new(documents, &RequestAuthorizer { admission: self, calls }, &request_resource))
         };
         self.server.access.resolve_decision(decide).await
     }
@@ -103,41 +103,48 @@ struct PolicyReport<'a> {
     admission: &'a AdmissionPipeline<'a>,
     /// The object's name.
     name: &'a str,
-    refusal: Option<Status>,
+    denial: Option<Status>,
     warnings: Vec<String>,
-    audited: Vec<Value>,
+    audit_violations: Vec<Value>,
     annotations: BTreeMap<String, Vec<String>>,
 }
 
 impl<'a> PolicyReport<'a> {
     fn new(admission: &'a AdmissionPipeline<'a>, name: &'a str) -> Self {
-        Self { admission, name, refusal: None, warnings: Vec::new(), audited: Vec::new(), annotations: BTreeMap::new() }
+        Self {
+            admission,
+            name,
+            denial: None,
+            warnings: Vec::new(),
+            audit_violations: Vec::new(),
+            annotations: BTreeMap::new(),
+        }
     }
 
     /// Adds the warnings and audit annotations of a policy's decision, and returns the first refusal.
-    fn record(&mut self, policy: &Policy, binding: &Binding, verdict: PolicyDecision) -> Option<Status> {
-        for (key, value) in verdict.audit_annotations.into_iter().filter(|(_, value)| !value.is_empty()) {
+    fn record(&mut self, policy: &Policy, binding: &Binding, decision: PolicyDecision) -> Option<Status> {
+        for (key, value) in decision.audit_annotations.into_iter().filter(|(_, value)| !value.is_empty()) {
             let values = self.annotations.entry(format!("{}/{key}", policy.name)).or_default();
             if !values.contains(&value) {
                 values.push(value);
             }
         }
-        let mut refusal = None;
-        for violation in verdict.violations {
-            if binding.audits && self.audited.len() < MAX_VIOLATIONS {
+        let mut denial = None;
+        for violation in decision.violations {
+            if binding.audits && self.audit_violations.len() < MAX_VIOLATIONS {
                 let actions = [(binding.denies, "Deny"), (binding.warns, "Warn"), (binding.audits, "Audit")];
-                let actions: Vec<&str> = actions.iter().filter(|(acts, _)| *acts).map(|(_, name)| *name).collect();
-                self.audited.push(json!({
+                let actions: Vec<&str> = actions.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect();
+                self.audit_violations.push(json!({
                     "message": violation.message, "policy": policy.name, "binding": binding.name,
                     "expressionIndex": violation.index, "validationActions": actions,
                 }));
             }
-            let refused = self.enforce(policy, binding, &violation.message, &violation.reason);
-            refusal = refusal.or(refused);
+            let violation_denial = self.enforce(policy, binding, &violation.message, &violation.reason);
+            denial = denial.or(violation_denial);
         }
-        refusal.or_else(|| {
-            let error = verdict.annotation_errors.first()?;
-            Some(self.refusal(&names(policy, binding), error, "Invalid"))
+        denial.or_else(|| {
+            let error = decision.annotation_errors.first()?;
+            Some(self.denial(&names(policy, binding), error, "Invalid"))
         })
     }
 
@@ -150,22 +157,22 @@ impl<'a> PolicyReport<'a> {
         if !binding.denies {
             return None;
         }
-        Some(self.refusal(&names, message, reason))
+        Some(self.denial(&names, message, reason))
     }
 
     /// Returns the Status for a request to which policies cannot be applied, regardless of the binding's actions.
-    fn configuration_refusal(&self, error: &ConfigurationError<'_>) -> Status {
+    fn configuration_denial(&self, error: &ConfigurationError<'_>) -> Status {
         let names = match error.binding {
             Some(binding) => names(error.policy, binding),
             None => format!("ValidatingAdmissionPolicy '{}'", error.policy.name),
         };
-        self.refusal(&names, &error.message, "Invalid")
+        self.denial(&names, &error.message, "Invalid")
     }
 
-    fn refusal(&self, names: &str, message: &str, reason: &str) -> Status {
+    fn denial(&self, names: &str, message: &str, reason: &str) -> Status {
         let def = self.admission.def;
-        let why = format!("{names} denied request: {message}");
-        let mut status = Status::forbidden(&def.group, &def.plural, self.name, &why);
+        let full_message = format!("{names} denied request: {message}");
+        let mut status = Status::forbidden(&def.group, &def.plural, self.name, &full_message);
         status.reason = match reason {
             "Forbidden" => Reason::Forbidden,
             "RequestEntityTooLarge" => Reason::RequestEntityTooLarge,
@@ -173,7 +180,7 @@ impl<'a> PolicyReport<'a> {
         };
         status.code = status.reason.code();
         // kubectl shows the causes of an invalid object instead of the message.
-        let cause = Cause { message: why, ..Cause::default() };
+        let cause = Cause { message: full_message, ..Cause::default() };
         status.details.get_or_insert_default().causes.push(cause);
         status
     }
@@ -181,12 +188,12 @@ impl<'a> PolicyReport<'a> {
     /// Adds the warnings and audit annotations to the response and the audit event. Returns the refusal.
     fn finish(self) -> Result<(), Status> {
         self.admission.auth.warn(self.warnings);
-        if !self.audited.is_empty() {
-            self.admission.auth.add_audit_annotation(VIOLATIONS.into(), Value::from(self.audited).to_string());
+        if !self.audit_violations.is_empty() {
+            self.admission.auth.add_audit_annotation(VIOLATIONS.into(), Value::from(self.audit_violations).to_string());
         }
         for (key, values) in self.annotations {
             self.admission.auth.add_audit_annotation(key, values.join(", "));
         }
-        self.refusal.map_or(Ok(()), Err)
+        self.denial.map_or(Ok(()), Err)
     }
 }

@@ -18,7 +18,7 @@ pub(super) type NodeNames = BTreeSet<SmolStr>;
 
 #[derive(Debug, Clone)]
 struct Pod {
-    head: Arc<ObjectMeta>,
+    metadata: Arc<ObjectMeta>,
     node: SmolStr,
     /// One address of each family. Empty for pods that have terminated.
     addresses: Vec<IpAddr>,
@@ -77,19 +77,19 @@ impl Pod {
         if spec.host_network {
             return Ok(None);
         }
-        let over = matches!(status.phase.as_str(), "Succeeded" | "Failed");
-        let addresses = status.ips.iter().filter_map(|a| a.ip.parse().ok()).filter(|_| !over).collect();
+        let is_terminated = matches!(status.phase.as_str(), "Succeeded" | "Failed");
+        let addresses = status.ips.iter().filter_map(|a| a.ip.parse().ok()).filter(|_| !is_terminated).collect();
         let sidecars = spec.init_containers.into_iter().filter(|c| c.restart_policy == "Always");
         let ports = spec.containers.into_iter().chain(sidecars).flat_map(|c| c.ports);
         let ports = ports.filter(|p| !p.name.is_empty()).collect();
-        Ok(Some(Self { head: object.metadata.clone(), node: spec.node_name, addresses, ports }))
+        Ok(Some(Self { metadata: object.metadata.clone(), node: spec.node_name, addresses, ports }))
     }
 
     fn equals(&self, other: &Self) -> bool {
         self.node == other.node
             && self.addresses == other.addresses
             && self.ports == other.ports
-            && self.head.labels == other.head.labels
+            && self.metadata.labels == other.metadata.labels
     }
 }
 
@@ -112,8 +112,8 @@ pub(super) struct PolicyIndex {
     sets: BTreeMap<String, Set>,
 }
 
-fn key(head: &ObjectMeta) -> Key {
-    (head.namespace.clone(), head.name.clone())
+fn key(metadata: &ObjectMeta) -> Key {
+    (metadata.namespace.clone(), metadata.name.clone())
 }
 
 impl PolicyIndex {
@@ -121,8 +121,12 @@ impl PolicyIndex {
     ///
     /// # Errors
     /// If the object cannot be decoded. The pod is removed then, so that it has no traffic.
-    pub(super) fn update_pod(&mut self, object: &Object, gone: bool) -> (NodeNames, Result<(), serde_json::Error>) {
-        let (new, read) = match (gone, Pod::read(object)) {
+    pub(super) fn update_pod(
+        &mut self,
+        object: &Object,
+        is_deleted: bool,
+    ) -> (NodeNames, Result<(), serde_json::Error>) {
+        let (new, result) = match (is_deleted, Pod::read(object)) {
             (true, _) => (None, Ok(())),
             (false, Ok(pod)) => (pod, Ok(())),
             (false, Err(e)) => (None, Err(e)),
@@ -134,8 +138,8 @@ impl PolicyIndex {
         };
         let mut nodes = NodeNames::new();
         match (&old, &new) {
-            (None, None) => return (nodes, read),
-            (Some(old), Some(new)) if old.equals(new) => return (nodes, read),
+            (None, None) => return (nodes, result),
+            (Some(old), Some(new)) if old.equals(new) => return (nodes, result),
             _ => {}
         }
         if let Some(pod) = &old {
@@ -150,24 +154,24 @@ impl PolicyIndex {
             }
             nodes.insert(pod.node.clone());
         }
-        let users = self.refresh(&key, old.as_ref(), new.as_ref());
+        let users = self.update_memberships(&key, old.as_ref(), new.as_ref());
         self.add_nodes_of(&users, &mut nodes);
-        (nodes, read)
+        (nodes, result)
     }
 
     /// Updates or removes a namespace, and returns the nodes whose view may have changed.
-    pub(super) fn update_namespace(&mut self, object: &Object, gone: bool) -> NodeNames {
+    pub(super) fn update_namespace(&mut self, object: &Object, is_deleted: bool) -> NodeNames {
         let name = object.metadata.name.clone();
         let pods: Vec<Pod> = in_namespace(&self.pods, &name).map(|(_, p)| p.clone()).collect();
         let before: Vec<Memberships> = pods.iter().map(|pod| self.memberships(pod)).collect();
-        match gone {
+        match is_deleted {
             true => self.namespaces.remove(&name),
             false => self.namespaces.insert(name, object.metadata.clone()),
         };
         let mut users = BTreeSet::new();
-        for (pod, had) in pods.iter().zip(before) {
-            let has = self.memberships(pod);
-            users.append(&mut self.replace_members(had, has));
+        for (pod, old_memberships) in pods.iter().zip(before) {
+            let new_memberships = self.memberships(pod);
+            users.append(&mut self.replace_members(old_memberships, new_memberships));
         }
         let mut nodes = NodeNames::new();
         self.add_nodes_of(&users, &mut nodes);
@@ -179,20 +183,20 @@ impl PolicyIndex {
     ///
     /// # Errors
     /// If the policy cannot be decoded. Then all traffic of its pods is denied.
-    pub(super) fn update_policy(&mut self, object: &Object, gone: bool) -> (NodeNames, Result<(), String>) {
+    pub(super) fn update_policy(&mut self, object: &Object, is_deleted: bool) -> (NodeNames, Result<(), String>) {
         let key = key(&object.metadata);
-        let known = self.policies.get(&key).map_or(0, |p| p.revision);
+        let indexed_revision = self.policies.get(&key).map_or(0, |p| p.revision);
         let mut nodes = NodeNames::new();
-        if known > object.revision || (known == object.revision && !gone) {
+        if indexed_revision > object.revision || (indexed_revision == object.revision && !is_deleted) {
             return (nodes, Ok(()));
         }
         for set in self.policies.remove(&key).into_iter().flat_map(|p| p.sets.into_keys()) {
             self.remove_set_user(&set, &key);
         }
-        let mut read = Ok(());
-        if !gone {
+        let mut result = Ok(());
+        if !is_deleted {
             let policy = Policy::read(object).unwrap_or_else(|e| {
-                read = Err(e);
+                result = Err(e);
                 Policy::deny_all(object)
             });
             for (id, def) in &policy.sets {
@@ -201,7 +205,7 @@ impl PolicyIndex {
             self.policies.insert(key.clone(), policy);
         }
         self.add_nodes_of(&BTreeSet::from([key]), &mut nodes);
-        (nodes, read)
+        (nodes, result)
     }
 
     /// Returns the policies and address sets for a node.
@@ -211,7 +215,7 @@ impl PolicyIndex {
             let Some(pod) = self.pods.get(key) else { continue };
             let mut names = Vec::new();
             for (_, policy) in in_namespace(&self.policies, &key.0) {
-                if policy.selector.matches(pod.head.as_ref()) {
+                if policy.selector.matches(pod.metadata.as_ref()) {
                     names.push(policy.rules.name.clone());
                     self.add_policy_to(policy, &mut view);
                 }
@@ -246,28 +250,28 @@ impl PolicyIndex {
         found.filter(|(_, elements)| !elements.is_empty()).collect()
     }
 
-    fn refresh(&mut self, key: &Key, old: Option<&Pod>, new: Option<&Pod>) -> BTreeSet<Key> {
-        let of = |pod: Option<&Pod>| pod.map(|p| self.memberships(p)).unwrap_or_default();
-        let (had, mut has) = (of(old), of(new));
+    fn update_memberships(&mut self, key: &Key, old: Option<&Pod>, new: Option<&Pod>) -> BTreeSet<Key> {
+        let memberships_of = |pod: Option<&Pod>| pod.map(|p| self.memberships(p)).unwrap_or_default();
+        let (old_memberships, mut new_memberships) = (memberships_of(old), memberships_of(new));
         let shared =
             old.into_iter().flat_map(|pod| &pod.addresses).filter_map(|a| self.pods_by_address.get(a)).flatten();
         let others = shared.filter(|other| *other != key).filter_map(|other| self.pods.get(other));
-        has.extend(others.flat_map(|pod| self.memberships(pod)));
-        self.replace_members(had, has)
+        new_memberships.extend(others.flat_map(|pod| self.memberships(pod)));
+        self.replace_members(old_memberships, new_memberships)
     }
 
     /// Replaces elements of sets, and returns the policies that use a changed set.
-    fn replace_members(&mut self, had: Memberships, has: Memberships) -> BTreeSet<Key> {
+    fn replace_members(&mut self, old_memberships: Memberships, new_memberships: Memberships) -> BTreeSet<Key> {
         let mut users = BTreeSet::new();
-        if had == has {
+        if old_memberships == new_memberships {
             return users;
         }
-        for (elements, leaving) in [(had, true), (has, false)] {
+        for (elements, is_removal) in [(old_memberships, true), (new_memberships, false)] {
             for (id, elements) in elements {
                 let Some(set) = self.sets.get_mut(&id) else { continue };
                 let members = Arc::make_mut(&mut set.members);
                 for element in elements {
-                    if leaving {
+                    if is_removal {
                         members.remove(&element)
                     } else {
                         members.insert(element)
@@ -283,19 +287,20 @@ impl PolicyIndex {
         if pod.addresses.is_empty() {
             return Vec::new();
         }
-        let inside = match &def.scope {
-            NamespaceScope::One(namespace) => *namespace == pod.head.namespace,
+        let is_in_scope = match &def.scope {
+            NamespaceScope::One(namespace) => *namespace == pod.metadata.namespace,
             NamespaceScope::Matching(selector) => {
-                self.namespaces.get(&pod.head.namespace).is_some_and(|n| selector.matches(n.as_ref()))
+                self.namespaces.get(&pod.metadata.namespace).is_some_and(|n| selector.matches(n.as_ref()))
             }
         };
-        if !inside || !def.pods.matches(pod.head.as_ref()) {
+        if !is_in_scope || !def.pods.matches(pod.metadata.as_ref()) {
             return Vec::new();
         }
-        let each = |port: u16| pod.addresses.iter().map(move |a| (*a, port));
-        let Some(named) = &def.port else { return each(0).collect() };
-        let fits = |p: &&Port| p.name == named.name && (p.protocol == named.protocol || p.protocol.is_empty());
-        pod.ports.iter().filter(fits).flat_map(|p| each(p.container_port)).collect()
+        let with_port = |port: u16| pod.addresses.iter().map(move |a| (*a, port));
+        let Some(named_port) = &def.port else { return with_port(0).collect() };
+        let matches_port =
+            |p: &&Port| p.name == named_port.name && (p.protocol == named_port.protocol || p.protocol.is_empty());
+        pod.ports.iter().filter(matches_port).flat_map(|p| with_port(p.container_port)).collect()
     }
 
     fn add_set_user(&mut self, id: &str, def: &SetDef, user: &Key) {
@@ -317,11 +322,11 @@ impl PolicyIndex {
     }
 }
 
-fn remove_key<K: Ord>(map: &mut BTreeMap<K, BTreeSet<Key>>, place: &K, key: &Key) {
-    if let Some(keys) = map.get_mut(place) {
+fn remove_key<K: Ord>(map: &mut BTreeMap<K, BTreeSet<Key>>, map_key: &K, key: &Key) {
+    if let Some(keys) = map.get_mut(map_key) {
         keys.remove(key);
         if keys.is_empty() {
-            map.remove(place);
+            map.remove(map_key);
         }
     }
 }

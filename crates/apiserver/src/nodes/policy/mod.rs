@@ -50,22 +50,22 @@ impl PolicyStreams {
         kinds: &Arc<Kinds>,
         tasks: &Tasks,
     ) -> (mpsc::Receiver<PolicyUpdate>, impl Future<Output = ()> + Send + use<>) {
-        let hub = self.0.get_or_init(|| PolicyDispatcher::start(&transport, kinds.clone(), tasks)).clone();
+        let dispatcher = self.0.get_or_init(|| PolicyDispatcher::start(&transport, kinds.clone(), tasks)).clone();
         let (out, updates) = mpsc::channel(QUEUE_LENGTH);
-        (updates, hub.stream_updates(node.into(), out))
+        (updates, dispatcher.stream_updates(node.into(), out))
     }
 }
 
 impl PolicyDispatcher {
     fn start(transport: &Arc<dyn Transport>, kinds: Arc<Kinds>, tasks: &Tasks) -> Arc<Self> {
-        let hub =
+        let dispatcher =
             Arc::new(Self { index: Mutex::default(), streams: Mutex::default(), ready: watch::Sender::new(false) });
         let informers = [("", "pods"), ("", "namespaces"), (GROUP, "networkpolicies")].map(|(group, plural)| {
             let resource = Resource::new(group, "v1", plural);
             Informer::start(transport.clone(), resource, Selection::default(), None, tasks.stop.clone())
         });
-        tasks.spawn_until_stop(hub.clone().run(informers, kinds));
-        hub
+        tasks.spawn_until_stop(dispatcher.clone().run(informers, kinds));
+        dispatcher
     }
 
     async fn run(self: Arc<Self>, informers: [Arc<Informer>; 3], lister: Arc<Kinds>) {
@@ -109,9 +109,9 @@ impl PolicyDispatcher {
         }
     }
 
-    fn apply_policy(&self, object: &Object, gone: bool) {
-        let (nodes, read) = self.index.lock().update_policy(object, gone);
-        if let Err(e) = read {
+    fn apply_policy(&self, object: &Object, is_deleted: bool) {
+        let (nodes, result) = self.index.lock().update_policy(object, is_deleted);
+        if let Err(e) = result {
             tracing::error!(policy = %object.metadata.key(), "cannot decode the policy; denying all traffic in its namespace: {e}");
         }
         self.notify_nodes(&nodes);
@@ -125,8 +125,8 @@ impl PolicyDispatcher {
                 self.apply_policy(&policy, false);
             }
         }
-        let (nodes, read) = self.index.lock().update_pod(&item.object, delta.new.is_none());
-        if let Err(e) = read {
+        let (nodes, result) = self.index.lock().update_pod(&item.object, delta.new.is_none());
+        if let Err(e) = result {
             tracing::error!(pod = %item.object.metadata.key(), "cannot decode the pod; it has no network: {e}");
         }
         self.notify_nodes(&nodes);
@@ -138,9 +138,9 @@ impl PolicyDispatcher {
     }
 
     async fn stream_updates(self: Arc<Self>, node: SmolStr, out: mpsc::Sender<PolicyUpdate>) {
-        let told = Arc::new(Notify::new());
-        self.streams.lock().entry(node.clone()).or_default().push(told.clone());
-        let _leave = StreamGuard { hub: self.clone(), node: node.clone(), notify: told.clone() };
+        let notify = Arc::new(Notify::new());
+        self.streams.lock().entry(node.clone()).or_default().push(notify.clone());
+        let _guard = StreamGuard { dispatcher: self.clone(), node: node.clone(), notify: notify.clone() };
         // The sender is a field of self, so this cannot fail.
         self.ready.subscribe().wait_for(|ready| *ready).await.ok();
         let mut sent: Option<NodePolicies> = None;
@@ -158,7 +158,7 @@ impl PolicyDispatcher {
             }
             sent = Some(view);
             tokio::select! {
-                () = told.notified() => {}
+                () = notify.notified() => {}
                 () = out.closed() => return,
             }
         }
@@ -167,14 +167,14 @@ impl PolicyDispatcher {
 
 /// Removes a stream from the list when it ends.
 struct StreamGuard {
-    hub: Arc<PolicyDispatcher>,
+    dispatcher: Arc<PolicyDispatcher>,
     node: SmolStr,
     notify: Arc<Notify>,
 }
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        let mut streams = self.hub.streams.lock();
+        let mut streams = self.dispatcher.streams.lock();
         if let Some(all) = streams.get_mut(&self.node) {
             all.retain(|s| !Arc::ptr_eq(s, &self.notify));
             if all.is_empty() {

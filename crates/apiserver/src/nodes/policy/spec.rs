@@ -61,7 +61,7 @@ impl Policy {
     pub(super) fn read(object: &Object) -> Result<Self, String> {
         let tree = object.tree().map_err(|e| e.to_string())?;
         let spec = tree::at(&tree, "spec").ok_or("there is no spec")?;
-        let mut reader = PolicyParser {
+        let mut parser = PolicyParser {
             namespace: object.metadata.namespace.clone(),
             selector: pod_selector(spec)?,
             sets: BTreeMap::new(),
@@ -75,12 +75,12 @@ impl Policy {
             ..PolicyRules::default()
         };
         if rules.ingress {
-            rules.from = reader.parse_rules(spec, "ingress", "from")?;
+            rules.from = parser.parse_rules(spec, "ingress", "from")?;
         }
         if rules.egress {
-            rules.to = reader.parse_rules(spec, "egress", "to")?;
+            rules.to = parser.parse_rules(spec, "egress", "to")?;
         }
-        Ok(Self { revision: object.revision, selector: reader.selector, rules: Arc::new(rules), sets: reader.sets })
+        Ok(Self { revision: object.revision, selector: parser.selector, rules: Arc::new(rules), sets: parser.sets })
     }
 
     /// Returns a policy that denies all traffic in the namespace, for policies that cannot be decoded.
@@ -96,8 +96,8 @@ impl Policy {
 }
 
 /// Parses a pod selector. A missing one selects all pods, in a policy as in a peer.
-fn pod_selector(holder: &Value) -> Result<Selector, String> {
-    match tree::at(holder, "podSelector") {
+fn pod_selector(parent: &Value) -> Result<Selector, String> {
+    match tree::at(parent, "podSelector") {
         None | Some(Value::Null) => Ok(Selector::everything()),
         found => Selector::from_object(found),
     }
@@ -110,51 +110,56 @@ struct PolicyParser {
 }
 
 impl PolicyParser {
-    fn parse_rules(&mut self, spec: &Value, direction: &str, peers: &str) -> Result<Vec<PolicyRule>, String> {
+    fn parse_rules(&mut self, spec: &Value, direction: &str, peers_field: &str) -> Result<Vec<PolicyRule>, String> {
         let mut out = Vec::new();
         for rule in tree::list(spec, direction) {
-            self.parse_rule(rule, peers, &mut out)?;
+            self.parse_rule(rule, peers_field, &mut out)?;
         }
         Ok(out)
     }
 
-    fn parse_rule(&mut self, rule: &Value, side: &str, out: &mut Vec<PolicyRule>) -> Result<(), String> {
-        let mut numbered = PolicyRule { any_port: tree::list(rule, "ports").is_empty(), ..PolicyRule::default() };
-        let peers = tree::list(rule, side);
-        numbered.anybody = peers.is_empty();
+    fn parse_rule(&mut self, rule: &Value, peers_field: &str, out: &mut Vec<PolicyRule>) -> Result<(), String> {
+        let mut parsed = PolicyRule { any_port: tree::list(rule, "ports").is_empty(), ..PolicyRule::default() };
+        let peers = tree::list(rule, peers_field);
+        parsed.anybody = peers.is_empty();
         let mut selected = Vec::new();
         for peer in peers {
             match tree::at(peer, "ipBlock").filter(|b| !b.is_null()) {
-                Some(block) => numbered.blocks.push(ip_block(block)),
+                Some(block) => parsed.blocks.push(ip_block(block)),
                 None => {
                     let def = self.parse_peer(peer)?;
-                    numbered.sets.push(self.add_set(def.clone()));
+                    parsed.sets.push(self.add_set(def.clone()));
                     selected.push(def);
                 }
             }
         }
         for port in tree::list(rule, "ports") {
             match named_port(port) {
-                None => numbered.ports.push(port_range(port)),
+                None => parsed.ports.push(port_range(port)),
                 // For ingress, the name refers to a port of the selected pods.
-                Some(port) if side == "from" => {
+                Some(port) if peers_field == "from" => {
                     let scope = NamespaceScope::One(self.namespace.clone());
-                    let own = SetDef { scope, pods: self.selector.clone(), port: Some(port) };
-                    numbered.ports.push(self.add_named_port(own));
+                    let target_pods = SetDef { scope, pods: self.selector.clone(), port: Some(port) };
+                    parsed.ports.push(self.add_named_port(target_pods));
                 }
                 // For egress, the name refers to a port of each peer, so the set contains both the peers and
                 // their port numbers.
-                Some(port) => out.extend(self.named_peers(&numbered, &selected, &port)),
+                Some(port) => out.extend(self.named_port_egress_rule(&parsed, &selected, &port)),
             }
         }
-        if numbered.any_port || !numbered.ports.is_empty() {
-            out.push(numbered);
+        if parsed.any_port || !parsed.ports.is_empty() {
+            out.push(parsed);
         }
         Ok(())
     }
 
     /// Returns `None` if the peers are only address blocks, which have no named ports.
-    fn named_peers(&mut self, rule: &PolicyRule, selected: &[SetDef], port: &NamedPort) -> Option<PolicyRule> {
+    fn named_port_egress_rule(
+        &mut self,
+        rule: &PolicyRule,
+        selected: &[SetDef],
+        port: &NamedPort,
+    ) -> Option<PolicyRule> {
         let all = SetDef {
             scope: NamespaceScope::Matching(Selector::everything()),
             pods: Selector::everything(),
@@ -189,7 +194,7 @@ impl PolicyParser {
 fn protocol(port: &Value) -> &str {
     match tree::text(port, "protocol") {
         "" => "TCP",
-        set => set,
+        name => name,
     }
 }
 

@@ -41,21 +41,21 @@ struct Step {
 fn object(tree: &Value, revision: u64) -> Object {
     let text = |key: &str| tree["metadata"][key].as_str().unwrap_or_default().into();
     let labels = tree["metadata"]["labels"].as_object().into_iter().flatten();
-    let head = ObjectMeta {
+    let metadata = ObjectMeta {
         name: text("name"),
         namespace: text("namespace"),
         labels: labels.map(|(k, v)| (k.into(), v.as_str().expect("text").into())).collect(),
         ..ObjectMeta::default()
     };
-    Object { metadata: Arc::new(head), revision, bytes: tree.to_string().into() }
+    Object { metadata: Arc::new(metadata), revision, bytes: tree.to_string().into() }
 }
 
-fn take(world: &mut PolicyIndex, tree: &Value, gone: bool, revision: u64) -> Vec<String> {
+fn apply_object(index: &mut PolicyIndex, tree: &Value, is_deleted: bool, revision: u64) -> Vec<String> {
     let object = object(tree, revision);
     let nodes = match tree["kind"].as_str() {
-        Some("Pod") => world.update_pod(&object, gone).0,
-        Some("Namespace") => world.update_namespace(&object, gone),
-        Some("NetworkPolicy") => world.update_policy(&object, gone).0,
+        Some("Pod") => index.update_pod(&object, is_deleted).0,
+        Some("Namespace") => index.update_namespace(&object, is_deleted),
+        Some("NetworkPolicy") => index.update_policy(&object, is_deleted).0,
         other => panic!("a case has a {other:?}"),
     };
     nodes.into_iter().map(String::from).collect()
@@ -89,11 +89,11 @@ impl ReceivedState {
     }
 
     fn members(&self, id: &str) -> String {
-        let shown = |(address, port): &(IpAddr, u32)| match port {
+        let format_member = |(address, port): &(IpAddr, u32)| match port {
             0 => address.to_string(),
             port => format!("{address}:{port}"),
         };
-        let all: Vec<String> = self.sets[id].iter().map(shown).collect();
+        let all: Vec<String> = self.sets[id].iter().map(format_member).collect();
         format!("[{}]", all.join(" "))
     }
 
@@ -120,8 +120,8 @@ impl ReceivedState {
         format!("{}: {ports}", words.join(", "))
     }
 
-    fn shown(&self) -> Value {
-        let rules = |on: bool, rules: &[PolicyRule]| match on {
+    fn to_json(&self) -> Value {
+        let rules = |is_enabled: bool, rules: &[PolicyRule]| match is_enabled {
             true => Value::from(rules.iter().map(|r| self.rule(r)).collect::<Vec<_>>()),
             false => Value::Null,
         };
@@ -130,8 +130,8 @@ impl ReceivedState {
             out.insert(pod.clone(), policies.clone().into());
         }
         for p in self.policies.values() {
-            let shown = serde_json::json!({ "in": rules(p.ingress, &p.from), "out": rules(p.egress, &p.to) });
-            out.insert(format!("policy {}", p.name), shown);
+            let policy_rules = serde_json::json!({ "in": rules(p.ingress, &p.from), "out": rules(p.egress, &p.to) });
+            out.insert(format!("policy {}", p.name), policy_rules);
         }
         out.into()
     }
@@ -142,46 +142,46 @@ fn cases() {
     let text = include_str!("../../../cases/network-policy.yaml");
     let file: File = serde_saphyr::from_str(text).expect("cases");
     for case in file.cases {
-        let (mut world, mut revision) = (PolicyIndex::default(), 0);
+        let (mut index, mut revision) = (PolicyIndex::default(), 0);
         for tree in file.world.iter().chain(&case.world) {
             revision += 1;
-            take(&mut world, tree, false, revision);
+            apply_object(&mut index, tree, false, revision);
         }
-        let mut told = ReceivedState::default();
-        let mut view = world.node_policies("n1");
-        told.apply(view.diff(&NodePolicies::default()).unwrap_or_default());
-        assert_eq!(told.shown(), case.want, "{}", case.name);
+        let mut received = ReceivedState::default();
+        let mut view = index.node_policies("n1");
+        received.apply(view.diff(&NodePolicies::default()).unwrap_or_default());
+        assert_eq!(received.to_json(), case.want, "{}", case.name);
         for (n, step) in case.then.iter().enumerate() {
             let mut nodes = Vec::new();
-            for (trees, gone) in [(&step.set, false), (&step.delete, true)] {
+            for (trees, is_deleted) in [(&step.set, false), (&step.delete, true)] {
                 for tree in trees {
                     revision += 1;
-                    nodes.append(&mut take(&mut world, tree, gone, revision));
+                    nodes.append(&mut apply_object(&mut index, tree, is_deleted, revision));
                 }
             }
-            let next = world.node_policies("n1");
+            let next = index.node_policies("n1");
             let update = next.diff(&view);
             assert!(update.is_none() || nodes.iter().any(|n| n == "n1"), "{}, step {n}: no notification", case.name);
-            told.apply(update.unwrap_or_default());
-            assert_eq!((told.shown(), nodes), (step.want.clone(), step.told.clone()), "{}, step {n}", case.name);
+            received.apply(update.unwrap_or_default());
+            assert_eq!((received.to_json(), nodes), (step.want.clone(), step.told.clone()), "{}, step {n}", case.name);
             view = next;
         }
     }
 }
 
 #[test]
-fn an_older_state_of_a_policy_is_left_out() {
+fn older_revision_of_a_policy_is_ignored() {
     let policy = |types: &str| {
         serde_json::json!({ "kind": "NetworkPolicy", "metadata": { "name": "p", "namespace": "a" },
         "spec": { "podSelector": {}, "policyTypes": [types] } })
     };
     let pod = serde_json::json!({ "kind": "Pod", "metadata": { "name": "x", "namespace": "a" },
         "spec": { "nodeName": "n1" } });
-    let mut world = PolicyIndex::default();
-    take(&mut world, &pod, false, 1);
-    take(&mut world, &policy("Egress"), false, 9);
-    let view = world.node_policies("n1");
-    take(&mut world, &policy("Ingress"), false, 5);
-    take(&mut world, &policy("Ingress"), true, 5);
-    assert!(world.node_policies("n1").diff(&view).is_none());
+    let mut index = PolicyIndex::default();
+    apply_object(&mut index, &pod, false, 1);
+    apply_object(&mut index, &policy("Egress"), false, 9);
+    let view = index.node_policies("n1");
+    apply_object(&mut index, &policy("Ingress"), false, 5);
+    apply_object(&mut index, &policy("Ingress"), true, 5);
+    assert!(index.node_policies("n1").diff(&view).is_none());
 }

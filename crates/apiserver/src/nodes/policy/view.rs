@@ -34,9 +34,9 @@ impl NodePolicies {
         update.policies = changed(&old.policies, &self.policies).map(|(_, p)| p.as_ref().clone()).collect();
         for (id, (with_ports, new)) in &self.sets {
             match old.sets.get(id) {
-                Some((_, had)) if Arc::ptr_eq(had, new) => {}
-                Some((_, had)) if had == new => {}
-                had => update.sets.push(diff_set(id, *with_ports, had.map(|(_, m)| m.as_ref()), new)),
+                Some((_, old_members)) if Arc::ptr_eq(old_members, new) => {}
+                Some((_, old_members)) if old_members == new => {}
+                old_members => update.sets.push(diff_set(id, *with_ports, old_members.map(|(_, m)| m.as_ref()), new)),
             }
         }
         (update != PolicyUpdate::default()).then_some(update)
@@ -60,12 +60,12 @@ fn diff_set(id: &str, with_ports: bool, old: Option<&Members>, new: &Members) ->
         IpAddr::V6(a) => SetMember { address: 0, port: (*port).into(), address6: Bytes::copy_from_slice(&a.octets()) },
     };
     let empty = Members::new();
-    let had = old.unwrap_or(&empty);
+    let old_members = old.unwrap_or(&empty);
     AddressSet {
         id: id.to_owned(),
         with_ports,
         fresh: old.is_none(),
-        add: new.difference(had).map(member).collect(),
-        remove: had.difference(new).map(member).collect(),
+        add: new.difference(old_members).map(member).collect(),
+        remove: old_members.difference(new).map(member).collect(),
     }
 }

@@ -19,22 +19,22 @@ pub(super) fn chunks(channel: Channel) -> BoxStream<'static, Bytes> {
     futures::stream::unfold(channel, next).boxed()
 }
 
-/// Reads a body until it has more than `most` bytes. In that case, also returns the rest.
-pub(super) async fn read_up_to(mut body: Incoming, most: usize) -> Result<(Bytes, Option<Incoming>), hyper::Error> {
-    let mut all = BytesMut::new();
+/// Reads a body until it has more than `limit` bytes. In that case, also returns the rest.
+pub(super) async fn read_up_to(mut body: Incoming, limit: usize) -> Result<(Bytes, Option<Incoming>), hyper::Error> {
+    let mut buffer = BytesMut::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
-            all.extend_from_slice(&data);
+            buffer.extend_from_slice(&data);
         }
-        if all.len() > most {
-            return Ok((all.freeze(), Some(body)));
+        if buffer.len() > limit {
+            return Ok((buffer.freeze(), Some(body)));
         }
     }
-    Ok((all.freeze(), None))
+    Ok((buffer.freeze(), None))
 }
 
 /// Returns a body that consists of the bytes that were already read and the rest.
-pub(super) fn resume_body(read: Bytes, rest: Incoming) -> Body {
-    let first = futures::stream::iter([Ok(Frame::data(read))]);
+pub(super) fn resume_body(prefix: Bytes, rest: Incoming) -> Body {
+    let first = futures::stream::iter([Ok(Frame::data(prefix))]);
     Body::from_body(StreamBody::new(first.chain(rest.into_data_stream().map(|b| b.map(Frame::data)))))
 }

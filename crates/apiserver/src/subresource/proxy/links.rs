@@ -30,32 +30,32 @@ pub(super) fn rewrite_link(link: &str, base: &str, authority: &str) -> Option<St
         .iter()
         .find_map(|scheme| link.strip_prefix(scheme)?.strip_prefix(authority))
         .or_else(|| Some(link).filter(|l| l.starts_with('/') && !l.starts_with("//")))?;
-    let below = path.is_empty() || path.starts_with(['/', '?', '#']);
-    (below && !path.starts_with(base)).then(|| format!("{base}{path}"))
+    let is_same_authority = path.is_empty() || path.starts_with(['/', '?', '#']);
+    (is_same_authority && !path.starts_with(base)).then(|| format!("{base}{path}"))
 }
 
 /// Returns the page with its links rewritten and everything else unchanged.
 pub(super) fn rewrite_page(page: &[u8], base: &str, authority: &str) -> Vec<u8> {
-    let mut scan = HtmlScanner { page, at: 0, copied: 0, out: Vec::with_capacity(page.len() + page.len() / 8) };
-    while let Some(name) = scan.tag() {
-        while let Some((attribute, from, to)) = scan.attribute() {
+    let mut scanner = HtmlScanner { page, offset: 0, copied: 0, out: Vec::with_capacity(page.len() + page.len() / 8) };
+    while let Some(name) = scanner.tag() {
+        while let Some((attribute, from, to)) = scanner.attribute() {
             let is_link = URL_ATTRIBUTES.iter().any(|u| attribute.eq_ignore_ascii_case(u));
             let text = std::str::from_utf8(&page[from..to]).ok().filter(|_| is_link);
             if let Some(link) = text.and_then(|t| rewrite_link(t, base, authority)) {
-                scan.replace(from, to, link.as_bytes());
+                scanner.replace(from, to, link.as_bytes());
             }
         }
         if let Some(raw) = RAW_TEXT_ELEMENTS.iter().find(|r| name.eq_ignore_ascii_case(r)) {
-            scan.skip_raw(raw);
+            scanner.skip_raw(raw);
         }
     }
-    scan.out.extend_from_slice(&page[scan.copied..]);
-    scan.out
+    scanner.out.extend_from_slice(&page[scanner.copied..]);
+    scanner.out
 }
 
 struct HtmlScanner<'a> {
     page: &'a [u8],
-    at: usize,
+    offset: usize,
     /// Number of bytes of the page that are in `out`.
     copied: usize,
     out: Vec<u8>,
@@ -63,22 +63,22 @@ struct HtmlScanner<'a> {
 
 impl<'a> HtmlScanner<'a> {
     fn peek(&self) -> Option<u8> {
-        self.page.get(self.at).copied()
+        self.page.get(self.offset).copied()
     }
     fn take_while(&mut self, take: impl Fn(u8) -> bool) -> &'a [u8] {
-        let from = self.at;
+        let from = self.offset;
         while self.peek().is_some_and(&take) {
-            self.at += 1;
+            self.offset += 1;
         }
-        &self.page[from..self.at]
+        &self.page[from..self.offset]
     }
     /// Advances to the next opening tag and returns its name.
     fn tag(&mut self) -> Option<&'a [u8]> {
         loop {
             self.take_while(|b| b != b'<');
             self.peek()?;
-            self.at += 1;
-            if self.page[self.at..].starts_with(b"!--") {
+            self.offset += 1;
+            if self.page[self.offset..].starts_with(b"!--") {
                 self.skip_to(b"-->");
             } else if self.peek()?.is_ascii_alphabetic() {
                 return Some(self.take_while(|b| b.is_ascii_alphanumeric() || b == b'-'));
@@ -98,30 +98,30 @@ impl<'a> HtmlScanner<'a> {
             if self.peek()? != b'=' {
                 // An attribute without a name or a value is skipped.
                 if name.is_empty() {
-                    self.at += 1;
+                    self.offset += 1;
                 }
                 continue;
             }
-            self.at += 1;
+            self.offset += 1;
             self.take_while(|b| b.is_ascii_whitespace());
             let quote = self.peek().filter(|q| matches!(q, b'"' | b'\''));
-            self.at += usize::from(quote.is_some());
-            let from = self.at;
+            self.offset += usize::from(quote.is_some());
+            let from = self.offset;
             self.take_while(|b| quote.map_or(!b.is_ascii_whitespace() && b != b'>', |q| b != q));
-            let to = self.at;
-            self.at = (self.at + usize::from(quote.is_some())).min(self.page.len());
+            let to = self.offset;
+            self.offset = (self.offset + usize::from(quote.is_some())).min(self.page.len());
             return Some((name, from, to));
         }
     }
-    fn replace(&mut self, from: usize, to: usize, by: &[u8]) {
+    fn replace(&mut self, from: usize, to: usize, replacement: &[u8]) {
         self.out.extend_from_slice(&self.page[self.copied..from]);
-        self.out.extend_from_slice(by);
+        self.out.extend_from_slice(replacement);
         self.copied = to;
     }
     fn skip_to(&mut self, end: &[u8]) {
-        let rest = &self.page[self.at..];
+        let rest = &self.page[self.offset..];
         let found = rest.windows(end.len()).position(|w| w.eq_ignore_ascii_case(end));
-        self.at += found.map_or(rest.len(), |p| p + end.len());
+        self.offset += found.map_or(rest.len(), |p| p + end.len());
     }
     fn skip_raw(&mut self, name: &[u8]) {
         self.skip_to(&[b"</", name].concat());
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn links_to_the_same_place_go_through_the_proxy() {
+    fn links_to_the_same_host_go_through_the_proxy() {
         let cases = [
             ("/x", Some("/x")),
             ("/", Some("/")),
@@ -152,24 +152,24 @@ mod tests {
             ("#here", None),
             ("/api/v1/namespaces/a/pods/b:80/proxy/x", None),
         ];
-        for (link, want) in cases {
-            assert_eq!(rewrite_link(link, BASE, "10.0.0.1:80"), want.map(|w| format!("{BASE}{w}")), "{link}");
+        for (link, expected) in cases {
+            assert_eq!(rewrite_link(link, BASE, "10.0.0.1:80"), expected.map(|w| format!("{BASE}{w}")), "{link}");
         }
     }
 
     #[test]
-    fn pages_keep_everything_but_their_links() {
+    fn only_the_links_of_a_page_are_rewritten() {
         let page = "<!doctype html><!-- <a href=\"/no\"> --><A class=x HREF='/a'>/b</A><img src=/c><script>\
                     if (a < b) '<a href=\"/no\">'</script><form action = \"/d\" disabled><a href=e>";
-        let want = page
+        let expected = page
             .replace("'/a'", &format!("'{BASE}/a'"))
             .replace("=/c", &format!("={BASE}/c"))
             .replace("\"/d\"", &format!("\"{BASE}/d\""));
-        assert_eq!(rewritten(page), want);
+        assert_eq!(rewritten(page), expected);
     }
 
     #[test]
-    fn broken_pages_pass() {
+    fn malformed_pages_do_not_panic() {
         for page in [
             "<",
             "<a",

@@ -68,12 +68,12 @@ async fn proxy_to_kubelet(
 ) -> Result<Response<Body>, Status> {
     let (parts, body) = request.into_parts();
     let query = parts.uri.query().map(|q| format!("?{q}")).unwrap_or_default();
-    let asked = pb::Http {
+    let node_request = pb::Http {
         method: parts.method.to_string(),
         path: format!("{}{query}", auth.subpath),
         body: read_body(body, server.config.max_body).await?,
     };
-    let opened = server.connections.nodes.open(node, What::Http(asked)).await?;
+    let opened = server.connections.nodes.open(node, What::Http(node_request)).await?;
     if let Some(location) = &opened.opened.location {
         return redirect(location);
     }
@@ -104,7 +104,7 @@ impl ProxyRequest<'_> {
         let drain = self.server.tasks.drain.clone();
         self.server.tasks.spawn(async move {
             tokio::select! {
-                ended = connection.with_upgrades() => if let Err(error) = ended {
+                result = connection.with_upgrades() => if let Err(error) = result {
                     tracing::debug!(%error, "a proxied connection broke off");
                 },
                 () = drain.cancelled() => {}
@@ -162,24 +162,24 @@ impl ProxyRequest<'_> {
     /// Rewrites redirects and the links of pages, so that they lead through the proxy.
     async fn rewrite_response(&self, mut response: Response<hyper::body::Incoming>) -> Result<Response<Body>, Status> {
         if let Some(location) = response.headers().get(header::LOCATION).and_then(|l| l.to_str().ok()) {
-            let here = links::rewrite_link(location, &self.base, &self.address.authority());
-            if let Some(Ok(here)) = here.map(HeaderValue::try_from) {
-                response.headers_mut().insert(header::LOCATION, here);
+            let rewritten = links::rewrite_link(location, &self.base, &self.address.authority());
+            if let Some(Ok(rewritten)) = rewritten.map(HeaderValue::try_from) {
+                response.headers_mut().insert(header::LOCATION, rewritten);
             }
         }
         let kind = response.headers().get(header::CONTENT_TYPE).and_then(|k| k.to_str().ok()).unwrap_or_default();
         let encoded = response.headers().contains_key(header::CONTENT_ENCODING);
         let length = response.headers().get(header::CONTENT_LENGTH).and_then(|l| l.to_str().ok()?.parse().ok());
-        let page = kind.starts_with("text/html") && !encoded;
-        if !page || length.is_some_and(|l: usize| l > links::MAX_PAGE) {
+        let is_page = kind.starts_with("text/html") && !encoded;
+        if !is_page || length.is_some_and(|l: usize| l > links::MAX_PAGE) {
             return Ok(response.map(Body::from_body));
         }
         let (mut parts, body) = response.into_parts();
-        let (read, rest) = body::read_up_to(body, links::MAX_PAGE).await.map_err(unreachable)?;
+        let (prefix, rest) = body::read_up_to(body, links::MAX_PAGE).await.map_err(unreachable)?;
         // A longer page is forwarded unchanged.
         let body = match rest {
-            Some(rest) => body::resume_body(read, rest),
-            None => Body::full(links::rewrite_page(&read, &self.base, &self.address.authority())),
+            Some(rest) => body::resume_body(prefix, rest),
+            None => Body::full(links::rewrite_page(&prefix, &self.base, &self.address.authority())),
         };
         parts.headers.remove(header::CONTENT_LENGTH);
         Ok(Response::from_parts(parts, body))
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_without_its_slash_is_redirected() {
+    fn path_without_a_trailing_slash_is_redirected() {
         let uri: Uri = "/api/v1/namespaces/a/pods/b/proxy?x=1".parse().expect("uri");
         let response = redirect(&with_slash(&uri)).expect("redirect");
         assert_eq!(response.status(), 301);

@@ -33,7 +33,7 @@ struct SchemeNamePort<'a> {
 }
 
 impl<'a> SchemeNamePort<'a> {
-    fn of(text: &'a str, what: &str) -> Result<Self, Status> {
+    fn of(text: &'a str, kind: &str) -> Result<Self, Status> {
         let parts: Vec<&str> = text.split(':').collect();
         let (scheme, name, port) = match parts[..] {
             [name] => ("", name, ""),
@@ -42,11 +42,11 @@ impl<'a> SchemeNamePort<'a> {
             _ => ("?", "", ""),
         };
         if name.is_empty() || !matches!(scheme, "" | "http" | "https") {
-            return Err(Status::bad_request(format!("invalid {what} request \"{text}\"")));
+            return Err(Status::bad_request(format!("invalid {kind} request \"{text}\"")));
         }
         Ok(Self { tls: scheme == "https", name, port })
     }
-    fn number(&self) -> Result<u16, Status> {
+    fn port_number(&self) -> Result<u16, Status> {
         let number = self.port.parse().ok().filter(|p| *p > 0);
         number.ok_or_else(|| Status::bad_request(format!("invalid port \"{}\"", self.port)))
     }
@@ -63,20 +63,20 @@ pub(super) async fn find_target(
 ) -> Result<ProxyTarget, Status> {
     server.storage.read_barrier().await?;
     let plural = resource.def().plural.as_str();
-    let asked = SchemeNamePort::of(auth.name(), plural.trim_end_matches('s'))?;
-    let object = get::read_current(&server.storage, resource, auth.namespace(), asked.name)?;
+    let target = SchemeNamePort::of(auth.name(), plural.trim_end_matches('s'))?;
+    let object = get::read_current(&server.storage, resource, auth.namespace(), target.name)?;
     match plural {
-        "pods" => pod(&view(&object)?, &asked).map(ProxyTarget::Address),
+        "pods" => pod(&decode(&object)?, &target).map(ProxyTarget::Address),
         "services" => {
             let network = &server.connections.network;
-            network.endpoint_of(&object, asked.port, asked.tls).map(ProxyTarget::Address)
+            network.endpoint_of(&object, target.port, target.tls).map(ProxyTarget::Address)
         }
-        "nodes" => node(&object, &asked),
+        "nodes" => node(&object, &target),
         _ => Err(no_such_path()),
     }
 }
 
-fn view<T: DeserializeOwned>(object: &Object) -> Result<T, Status> {
+fn decode<T: DeserializeOwned>(object: &Object) -> Result<T, Status> {
     object.deserialize().map_err(|e| Status::internal(e.to_string()))
 }
 
@@ -110,10 +110,10 @@ struct PodStatus {
 }
 
 /// Returns a pod's address. Without a port it uses the first one that a container declares.
-fn pod(pod: &Pod, asked: &SchemeNamePort<'_>) -> Result<Address, Status> {
+fn pod(pod: &Pod, target: &SchemeNamePort<'_>) -> Result<Address, Status> {
     let first = || pod.spec.containers.iter().flat_map(|c| &c.ports).map(|p| p.container_port).next();
-    let port = if asked.port.is_empty() { first().unwrap_or(asked.default_port()) } else { asked.number()? };
-    Ok(Address { node: pod.spec.node_name.clone(), ip: proxyable_address(&pod.status.pod_ip)?, port, tls: asked.tls })
+    let port = if target.port.is_empty() { first().unwrap_or(target.default_port()) } else { target.port_number()? };
+    Ok(Address { node: pod.spec.node_name.clone(), ip: proxyable_address(&pod.status.pod_ip)?, port, tls: target.tls })
 }
 
 #[derive(Deserialize, Default)]
@@ -133,17 +133,17 @@ struct NodeAddress {
     address: String,
 }
 
-fn node(object: &Object, asked: &SchemeNamePort<'_>) -> Result<ProxyTarget, Status> {
-    let node = asked.name.to_owned();
-    let port = if asked.port.is_empty() { KUBELET_PORT } else { asked.number()? };
+fn node(object: &Object, target: &SchemeNamePort<'_>) -> Result<ProxyTarget, Status> {
+    let node = target.name.to_owned();
+    let port = if target.port.is_empty() { KUBELET_PORT } else { target.port_number()? };
     if port == KUBELET_PORT {
         return Ok(ProxyTarget::Kubelet(node));
     }
-    let addresses = view::<Node>(object)?.status.addresses;
+    let addresses = decode::<Node>(object)?.status.addresses;
     let internal = addresses.iter().find(|a| a.kind == "InternalIP");
     let missing = || Status::new(Reason::ServiceUnavailable, format!("node \"{node}\" has no address yet"));
     let internal = internal.ok_or_else(missing)?;
-    Ok(ProxyTarget::Address(Address { node, ip: proxyable_address(&internal.address)?, port, tls: asked.tls }))
+    Ok(ProxyTarget::Address(Address { node, ip: proxyable_address(&internal.address)?, port, tls: target.tls }))
 }
 
 #[cfg(test)]
@@ -153,33 +153,33 @@ mod tests {
 
     #[test]
     fn names_may_carry_a_scheme_and_a_port() {
-        let asked = |text| SchemeNamePort::of(text, "pod").map_err(|s| s.message);
-        let want = |tls, name, port| Ok(SchemeNamePort { tls, name, port });
-        assert_eq!(asked("web"), want(false, "web", ""));
-        assert_eq!(asked("web:8080"), want(false, "web", "8080"));
-        assert_eq!(asked("https:web:"), want(true, "web", ""));
-        assert_eq!(asked("http:web:http"), want(false, "web", "http"));
+        let parse = |text| SchemeNamePort::of(text, "pod").map_err(|s| s.message);
+        let expected = |tls, name, port| Ok(SchemeNamePort { tls, name, port });
+        assert_eq!(parse("web"), expected(false, "web", ""));
+        assert_eq!(parse("web:8080"), expected(false, "web", "8080"));
+        assert_eq!(parse("https:web:"), expected(true, "web", ""));
+        assert_eq!(parse("http:web:http"), expected(false, "web", "http"));
         for wrong in ["", ":80", "ftp:web:21", "a:b:c:d"] {
-            assert_eq!(asked(wrong), Err(format!("invalid pod request \"{wrong}\"")));
+            assert_eq!(parse(wrong), Err(format!("invalid pod request \"{wrong}\"")));
         }
     }
 
     #[test]
     fn a_pod_is_reached_at_its_address_and_first_port() {
-        let of = |name: &str, ip: &str| {
-            let it: Value = json!({"spec": {"nodeName": "n1", "containers": [{}, {"ports": [{"containerPort": 8080}]}]},
+        let resolve = |name: &str, ip: &str| {
+            let object: Value = json!({"spec": {"nodeName": "n1", "containers": [{}, {"ports": [{"containerPort": 8080}]}]},
                 "status": {"podIP": ip}});
-            let asked = SchemeNamePort::of(name, "pod").expect("a name");
-            pod(&from_value(it).expect("a pod"), &asked).map(|a| a.authority()).map_err(|s| (s.code, s.message))
+            let target = SchemeNamePort::of(name, "pod").expect("a name");
+            pod(&from_value(object).expect("a pod"), &target).map(|a| a.authority()).map_err(|s| (s.code, s.message))
         };
-        assert_eq!(of("web", "10.42.0.7"), Ok("10.42.0.7:8080".into()));
-        assert_eq!(of("web:81", "fd00::7"), Ok("[fd00::7]:81".into()));
-        let refused = Err((400, "address not allowed".into()));
+        assert_eq!(resolve("web", "10.42.0.7"), Ok("10.42.0.7:8080".into()));
+        assert_eq!(resolve("web:81", "fd00::7"), Ok("[fd00::7]:81".into()));
+        let rejected = Err((400, "address not allowed".into()));
         for ip in
             ["", "127.0.0.1", "169.254.169.254", "::1", "fe80::1", "0.0.0.0", "::ffff:127.0.0.1", "::ffff:a9fe:a9fe"]
         {
-            assert_eq!(of("web", ip), refused, "{ip}");
+            assert_eq!(resolve("web", ip), rejected, "{ip}");
         }
-        assert_eq!(of("web:http", "10.42.0.7"), Err((400, "invalid port \"http\"".into())));
+        assert_eq!(resolve("web:http", "10.42.0.7"), Err((400, "invalid port \"http\"".into())));
     }
 }

@@ -6,16 +6,16 @@ use serde_json::Value;
 /// Converts the `fieldSelector` of `resourceAttributes`. Requirements that a field selector cannot express
 /// (more than one value, existence) are ignored, so the answer applies to the wider request.
 pub(super) fn field(attributes: &Value) -> Result<String, Status> {
-    text(attributes, "fieldSelector", |key, operator, values| match (operator, values) {
-        ("In", [one]) => Some(format!("{key}={one}")),
-        ("NotIn", [one]) => Some(format!("{key}!={one}")),
+    selector_string(attributes, "fieldSelector", |key, operator, values| match (operator, values) {
+        ("In", [value]) => Some(format!("{key}={value}")),
+        ("NotIn", [value]) => Some(format!("{key}!={value}")),
         _ => None,
     })
 }
 
 /// Converts the `labelSelector` of `resourceAttributes`.
 pub(super) fn label(attributes: &Value) -> Result<String, Status> {
-    text(attributes, "labelSelector", |key, operator, values| {
+    selector_string(attributes, "labelSelector", |key, operator, values| {
         Some(match operator {
             "In" => format!("{key} in ({})", values.join(",")),
             "NotIn" => format!("{key} notin ({})", values.join(",")),
@@ -25,17 +25,17 @@ pub(super) fn label(attributes: &Value) -> Result<String, Status> {
     })
 }
 
-fn text(
+fn selector_string(
     attributes: &Value,
     field: &str,
-    write: impl Fn(&str, &str, &[&str]) -> Option<String>,
+    format_requirement: impl Fn(&str, &str, &[&str]) -> Option<String>,
 ) -> Result<String, Status> {
     let selector = &attributes[field];
     if selector.is_null() {
         return Ok(String::new());
     }
-    let at = format!("spec.resourceAttributes.{field}");
-    let bad = |what: &str| Status::bad_request(format!("{at}{what}"));
+    let field_path = format!("spec.resourceAttributes.{field}");
+    let bad = |suffix: &str| Status::bad_request(format!("{field_path}{suffix}"));
     let raw = selector["rawSelector"].as_str().unwrap_or_default();
     let requirements = selector["requirements"].as_array().map(Vec::as_slice).unwrap_or_default();
     match (raw, requirements) {
@@ -46,29 +46,29 @@ fn text(
     }
     let mut terms = Vec::new();
     for (i, requirement) in requirements.iter().enumerate() {
-        let word = |name: &str| requirement[name].as_str().unwrap_or_default();
+        let string_field = |name: &str| requirement[name].as_str().unwrap_or_default();
         let values: Vec<&str> =
             requirement["values"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        let (key, operator) = (word("key"), word("operator"));
+        let (key, operator) = (string_field("key"), string_field("operator"));
         if key.is_empty() {
             return Err(bad(&format!(".requirements[{i}].key: Required value: must be specified")));
         }
         match (operator, values.is_empty()) {
             ("In" | "NotIn", false) | ("Exists" | "DoesNotExist", true) => {}
             ("In" | "NotIn", true) => {
-                let why = "must be specified when `operator` is 'In' or 'NotIn'";
-                return Err(bad(&format!(".requirements[{i}].values: Required value: {why}")));
+                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+                return Err(bad(&format!(".requirements[{i}].values: Required value: {detail}")));
             }
             ("Exists" | "DoesNotExist", false) => {
-                let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-                return Err(bad(&format!(".requirements[{i}].values: Forbidden: {why}")));
+                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+                return Err(bad(&format!(".requirements[{i}].values: Forbidden: {detail}")));
             }
             _ => {
-                let why = format!("Invalid value: \"{operator}\": not a valid selector operator");
-                return Err(bad(&format!(".requirements[{i}].operator: {why}")));
+                let detail = format!("Invalid value: \"{operator}\": not a valid selector operator");
+                return Err(bad(&format!(".requirements[{i}].operator: {detail}")));
             }
         }
-        terms.extend(write(key, operator, &values));
+        terms.extend(format_requirement(key, operator, &values));
     }
     Ok(terms.join(","))
 }
@@ -79,8 +79,8 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn selectors_are_written_as_requests_carry_them() {
-        let of =
+    fn selectors_are_converted_to_their_query_form() {
+        let requirement =
             |key: &str, operator: &str, values: &[&str]| json!({"key": key, "operator": operator, "values": values});
         let with = |field: &str, selector: Value| json!({field: selector});
         let fields = |list: Value| field(&with("fieldSelector", json!({"requirements": list}))).map_err(|s| s.message);
