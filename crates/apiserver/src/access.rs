@@ -1,4 +1,4 @@
-//! Decides who may send which requests and how many at a time, and records them.
+//! Access control for API requests: authentication, authorization, flow control and audit logging.
 
 pub(crate) mod external_calls;
 mod impersonation;
@@ -13,10 +13,10 @@ use kybern_authn::{AuthOutcome, Authenticator, Credentials, is_health_path};
 use kybern_rbac::{Authorizer, Decision};
 use std::sync::Arc;
 
-/// Maximum number of external calls for one decision: one issuer, and every webhook.
+/// Maximum number of external calls for one decision: enough for one token issuer and every webhook.
 const MAX_EXTERNAL_CALLS: usize = kybern_rbac::config::MAX_WEBHOOKS + 2;
 
-/// Authentication, authorization, flow control and audit logging.
+/// The server's authenticator, authorizer, flow controller and auditor.
 pub(crate) struct Access {
     pub(crate) authenticator: Arc<dyn Authenticator>,
     pub(crate) authorizer: Arc<dyn Authorizer>,
@@ -32,19 +32,19 @@ impl Access {
     /// Authenticates a request.
     ///
     /// # Errors
-    /// 401; 500 ServerTimeout before the server has recovered.
+    /// 401 if authentication fails; 500 ServerTimeout if the server has not finished recovering.
     pub(crate) async fn authenticate(&self, credentials: Credentials<'_>) -> Result<UserInfo, Status> {
         if !is_health_path(credentials.path) {
             self.storage.recovery.wait().await?;
         }
         let outcome = match self.run_authenticators(&credentials).await {
-            // The account may just have been written on another server. Unauthenticated clients can trigger
-            // this barrier, so it is rate-limited.
+            // The service account may have just been created through another server. Unauthenticated clients can
+            // trigger this read barrier, so it is rate-limited.
             AuthOutcome::NotFound(_) => {
                 self.storage.shared_cache_barrier().await?;
                 self.authenticator.authenticate(&credentials, self.storage.kinds.as_ref())
             }
-            o => o,
+            other => other,
         };
         match outcome {
             AuthOutcome::Authenticated(user) => Ok(user),
@@ -56,7 +56,7 @@ impl Access {
         }
     }
 
-    /// Returns the authenticators' result after the external calls that it needs.
+    /// Runs the authenticators, makes any external calls that they need, and returns the final outcome.
     pub(crate) async fn run_authenticators(&self, credentials: &Credentials<'_>) -> AuthOutcome {
         let objects = self.storage.kinds.as_ref();
         let mut outcome = self.authenticator.authenticate(credentials, objects);
@@ -70,7 +70,7 @@ impl Access {
         outcome
     }
 
-    /// Returns the authoriser's decision after all external authorisers have answered.
+    /// Returns the authorizer's decision, after calling any authorization webhooks that it needs.
     pub(crate) async fn authorize(&self, attributes: &Attributes) -> Decision {
         let objects = self.storage.kinds.as_ref();
         for _ in 0..MAX_EXTERNAL_CALLS {
@@ -82,8 +82,8 @@ impl Access {
         Decision::NoOpinion("the external authorizers have not answered".into())
     }
 
-    /// Asks the authoriser, and again after a read barrier before access is refused. Returns the reason for
-    /// allowing it.
+    /// Authorizes a request and returns the reason for allowing it. If the authorizer has no opinion, retries once
+    /// after a read barrier before it denies the request.
     pub(crate) async fn check_access(&self, attributes: &Attributes) -> Result<String, Status> {
         match self.authorize(attributes).await {
             Decision::Allow(reason) => return Ok(reason),
@@ -107,10 +107,10 @@ fn escape_html(text: &str) -> String {
 
 /// Returns 403 with Kubernetes' message.
 fn forbidden(a: &Attributes, reason: &str) -> Status {
-    let because = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+    let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     if !a.is_resource() {
         let message = format!("forbidden: User \"{}\" cannot {} path \"{}\"", a.user.name, a.verb, a.path);
-        return Status::new(Reason::Forbidden, escape_html(&message) + &because);
+        return Status::new(Reason::Forbidden, escape_html(&message) + &suffix);
     }
     let resource =
         if a.subresource.is_empty() { a.resource.clone() } else { format!("{}/{}", a.resource, a.subresource) };
@@ -118,9 +118,9 @@ fn forbidden(a: &Attributes, reason: &str) -> Status {
         "" => "at the cluster scope".to_owned(),
         ns => format!("in the namespace \"{ns}\""),
     };
-    let reason = format!(
+    let message = format!(
         "User \"{}\" cannot {} resource \"{resource}\" in API group \"{}\" {scope}",
         a.user.name, a.verb, a.group
     );
-    Status::forbidden(&a.group, &a.resource, &a.name, &(escape_html(&reason) + &because))
+    Status::forbidden(&a.group, &a.resource, &a.name, &(escape_html(&message) + &suffix))
 }

@@ -1,8 +1,8 @@
 //! OpenAPI v2 (JSON and protobuf) and v3 documents, generated from the kind definitions and the schema table.
 //!
-//! A document is built on the first request and kept in compressed form; an idle server holds none. The v2
-//! document, which contains all kinds, is joined from parts, so that a change of a custom resource only affects
-//! its own part.
+//! A document is built on the first request and cached in compressed form, so an idle server holds none. The v2
+//! document, which contains all kinds, is assembled from parts, so that a change to a custom resource only rebuilds the
+//! part for that resource.
 
 mod definitions;
 pub mod descriptions;
@@ -35,7 +35,7 @@ use v2::{Format, Part};
 
 /// Content type of the v2 document in protobuf.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-/// The name in clients' Accept headers. It is not a valid media type, so responses have [`V2_PROTOBUF`].
+/// The type that clients send in Accept headers. It is not a valid media type, so responses use [`V2_PROTOBUF`].
 const V2_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
 /// Returns true if the Accept header requests the v2 document in protobuf.
@@ -47,7 +47,7 @@ pub fn wants_protobuf(accept: &str) -> bool {
 /// A compressed document.
 #[derive(Debug)]
 pub struct Document {
-    /// The body in gzip, in chunks that documents with common parts share.
+    /// The gzip-compressed body, in chunks that can be shared with other documents.
     pub gzip: Vec<Bytes>,
     /// Content type of the body.
     pub content_type: &'static str,
@@ -65,21 +65,21 @@ impl Document {
 fn decompress(gzip: &[Bytes]) -> Bytes {
     let mut body = Vec::new();
     let result = GzDecoder::new(gzip.concat().as_slice()).read_to_end(&mut body);
-    debug_assert!(result.is_ok(), "the document was compressed here");
+    debug_assert!(result.is_ok(), "this module produced the gzip stream");
     Bytes::from(body)
 }
 
-/// A kind in the documents.
+/// A kind that the documents describe.
 #[derive(Debug, Clone)]
 pub struct ServedKind {
     /// The kind.
     pub def: Arc<KindDef>,
-    /// Uid and generation of the CustomResourceDefinition that declares the kind; empty for a built-in one.
+    /// UID and generation of the CustomResourceDefinition that declares the kind; empty for a built-in kind.
     pub declared: SmolStr,
 }
 
 impl ServedKind {
-    /// Returns a text that changes whenever the documents' content for the kind changes.
+    /// Returns a string that changes whenever the kind's content in the documents changes.
     fn identity(&self) -> String {
         let def = &self.def;
         let subresources: Vec<&str> = def.subresources.iter().map(|sub| sub.name.as_str()).collect();
@@ -98,11 +98,11 @@ impl ServedKind {
 /// Caches documents and their parts until they are outdated.
 #[derive(Debug, Default)]
 pub struct DocumentCache {
-    /// By path or format. Their ETags are hashes of their sources.
+    /// Keyed by path (v3) or format (v2). Each ETag is the hash of the document's inputs.
     documents: Mutex<HashMap<String, Arc<Document>>>,
-    /// By the identity of their kind, which is empty for the part of all built-in kinds.
+    /// Keyed by the identity of the kind. The part that holds all built-in kinds has an empty identity.
     parts: Mutex<HashMap<(String, Format), Arc<Part>>>,
-    /// Held while a document is built, because many clients request the same one after a change of the kinds.
+    /// Held while a document is built, because many clients request the same document after the kinds change.
     building: Mutex<()>,
 }
 
@@ -116,7 +116,7 @@ pub struct OpenApi {
 }
 
 impl OpenApi {
-    /// Creates the documents of these kinds, except withheld ones. Reuses the content of `cache`.
+    /// Creates the documents of these kinds, except kinds that are not served. Reuses the content of `cache`.
     pub fn new(kinds: Vec<ServedKind>, cache: Arc<DocumentCache>) -> Self {
         Self { kinds, remote: Vec::new(), cache }
     }
@@ -131,7 +131,7 @@ impl OpenApi {
         if self.cache.documents.lock().is_empty() && self.cache.parts.lock().is_empty() {
             return;
         }
-        let (kinds, current) = (self.defs(), Hashes::of(&self.kinds, &self.remote));
+        let (kinds, current) = (self.defs(), Hashes::new(&self.kinds, &self.remote));
         let mut paths: HashSet<String> = v3_paths(&kinds).into_iter().map(|(path, _)| path).collect();
         paths.extend([Format::Json, Format::Protobuf].map(|format| cache_key(format).to_owned()));
         let is_current = |key: &str, etag: &str| paths.contains(key) && etag == quoted(&current.get(key));
@@ -141,7 +141,7 @@ impl OpenApi {
         self.cache.parts.lock().retain(|(identity, _), _| identity.is_empty() || identities.contains(identity));
     }
 
-    /// Returns the document of `/openapi/v2` as JSON, or with `protobuf` as `openapi.v2.Document`.
+    /// Returns the `/openapi/v2` document as JSON, or as an `openapi.v2.Document` if `protobuf` is true.
     pub fn v2(&self, protobuf: bool) -> Arc<Document> {
         let (format, media) =
             if protobuf { (Format::Protobuf, V2_PROTOBUF) } else { (Format::Json, "application/json") };
@@ -167,7 +167,7 @@ impl OpenApi {
             self.part(String::new(), format, || Part::of_built_in(&built_in, format)),
             Arc::new(Part::of_groups(&built_in, &custom_defs, format)),
         ];
-        let part = |kind: &&ServedKind| self.part(kind.identity(), format, || Part::of_custom(&kind.def, format));
+        let part = |kind: &&ServedKind| self.part(kind.identity(), format, || Part::for_custom(&kind.def, format));
         parts.extend(custom.iter().map(part));
         parts
     }
@@ -184,7 +184,7 @@ impl OpenApi {
 
     /// Returns the document of `/openapi/v3`, which lists the other documents.
     pub fn v3_index(&self) -> Value {
-        let hashes = Hashes::of(&self.kinds, &self.remote);
+        let hashes = Hashes::new(&self.kinds, &self.remote);
         let entry = |(path, _): (String, _)| {
             let url = format!("/openapi/v3/{path}?hash={}", hashes.get(&path));
             (path, json!({"serverRelativeURL": url}))
@@ -206,7 +206,7 @@ impl OpenApi {
                     paths.add_version(&kinds, group, version);
                     let custom_defs = kinds.iter().filter(|def| def.is_custom() && def.group == group);
                     let custom_defs = custom_defs.filter(|def| def.version(version).is_some());
-                    custom.extend(custom_defs.flat_map(|def| definitions::of_custom(def, SpecVersion::V3)));
+                    custom.extend(custom_defs.flat_map(|def| definitions::custom_resource(def, SpecVersion::V3)));
                 }
                 Subject::Discovery(discovery_path, operation) => {
                     paths.add(discovery_path, std::slice::from_ref(&*operation))
@@ -218,9 +218,9 @@ impl OpenApi {
         }))
     }
 
-    /// Returns the hash of a document's sources, for which the document need not be built.
+    /// Returns the hash of a document's inputs without building the document.
     pub fn hash(&self, key: &str) -> String {
-        Hashes::of(&self.kinds, &self.remote).get(key)
+        Hashes::new(&self.kinds, &self.remote).get(key)
     }
 
     fn defs(&self) -> Vec<&KindDef> {
@@ -251,7 +251,7 @@ struct Hashes<'a> {
 }
 
 impl<'a> Hashes<'a> {
-    fn of(kinds: &'a [ServedKind], remote: &'a [Arc<RemoteSpec>]) -> Self {
+    fn new(kinds: &'a [ServedKind], remote: &'a [Arc<RemoteSpec>]) -> Self {
         let (custom, built_in): (Vec<&ServedKind>, _) = kinds.iter().partition(|kind| kind.def.is_custom());
         let mut hasher = Sha256::new_with_prefix(env!("KYBERN_OPENAPI_BUILD"));
         built_in.iter().for_each(|kind| hasher.update(kind.identity()));
@@ -289,7 +289,7 @@ fn quoted(hash: &str) -> String {
 enum Subject<'a> {
     /// A group version.
     Version(&'a str, &'a str),
-    /// A path above the versions, with its operation.
+    /// A discovery path outside any group version, such as `/apis/` or `/version/`, with its operation.
     Discovery(String, Box<Operation>),
 }
 

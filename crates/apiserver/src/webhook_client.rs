@@ -1,4 +1,4 @@
-//! Sends requests to webhooks: HTTP over TLS, through the nodes to a Service or straight to a URL.
+//! Sends HTTPS requests to webhooks, either to a Service through the nodes or directly to a URL.
 
 pub(crate) mod connections;
 
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Maximum size of a response in bytes: an object and as much again.
+/// Maximum size of a response in bytes: twice the maximum size of an object.
 const RESPONSE_MAX: usize = 6 << 20;
 
 /// Sends requests to webhooks. Each webhook has its own connections.
@@ -36,10 +36,10 @@ impl WebhookClient {
         Self { network, clock, tasks }
     }
 
-    /// Sends a review and returns the response's body, within the webhook's time limit.
+    /// Sends a review and returns the response body. The webhook's timeout applies.
     ///
     /// # Errors
-    /// The messages follow Go's, since users search for them.
+    /// If the call fails or times out. The messages match those of Go's HTTP client, because users search for them.
     pub(crate) async fn post(
         &self,
         connections: &WebhookConnections,
@@ -62,15 +62,15 @@ impl WebhookClient {
         let status = response.status();
         let collected = Limited::new(response.into_body(), RESPONSE_MAX).collect().await;
         let collected = collected.map_err(|e| failed(e.to_string()))?;
-        connections.keep(sender, self.clock.monotonic());
+        connections.return_to_pool(sender, self.clock.monotonic());
         if status.is_success() {
             return Ok(collected.to_bytes());
         }
         Err(format!("the server rejected our request for an unknown reason: status {status}"))
     }
 
-    /// Sends a request over an idle connection or a new one. Retries only a request of which nothing was sent,
-    /// since the webhook may have acted on any other.
+    /// Sends a request over an idle connection or a new one. Retries only if no part of the request was sent, because
+    /// the webhook may otherwise have acted on it.
     async fn send(
         &self,
         connections: &WebhookConnections,
@@ -117,7 +117,7 @@ impl WebhookClient {
             }
         };
         let (sender, connection) = handshake(TokioIo::new(io)).await.map_err(|e| e.to_string())?;
-        // The requests on a connection report how it ended.
+        // The result is ignored, because connection errors are reported to the requests.
         self.tasks.spawn_until_drain(connection);
         Ok(sender)
     }
@@ -134,7 +134,7 @@ fn request(hook: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>
         .map_err(|e| e.to_string())
 }
 
-/// Returns host (with the port, if one is given) and path.
+/// Returns the host (with the port, if there is one) and the path.
 fn address(client: &WebhookClientConfig) -> (String, String) {
     match client {
         WebhookClientConfig::Service { namespace, name, port, path } => {

@@ -13,12 +13,12 @@ pub(crate) struct ExternalCalls<'a> {
 }
 
 impl<'a> ExternalCalls<'a> {
-    /// Returns the authenticators and authorizers that decide.
+    /// Returns the server's authenticator and authorizer.
     pub(crate) fn access(&self) -> &'a Access {
         self.access
     }
 
-    /// Returns the authoriser's decision on an access beyond the request's own verb.
+    /// Runs an additional authorization check. If the decision is pending, queues the external call that resolves it.
     pub(crate) fn decision(&self, attributes: &Attributes) -> Decision {
         let decision = self.access.authorizer.authorize(attributes, self.access.storage.kinds.as_ref());
         if decision == Decision::Pending {
@@ -30,7 +30,7 @@ impl<'a> ExternalCalls<'a> {
         decision
     }
 
-    /// True when the access is allowed. An unknown decision counts as denied until the calls have run.
+    /// Returns true if the access is allowed. A pending decision counts as denied until the calls have run.
     pub(crate) fn is_allowed(&self, attributes: &Attributes) -> bool {
         matches!(self.decision(attributes), Decision::Allow(_))
     }
@@ -52,7 +52,7 @@ impl<'a> ExternalCalls<'a> {
 }
 
 impl Access {
-    /// Makes a decision, and repeats it after external calls as long as it adds new ones.
+    /// Calls `decide`, runs the external calls that it queued, and repeats until it queues no new calls.
     pub(crate) async fn resolve_decision<T>(&self, mut decide: impl FnMut(&ExternalCalls<'_>) -> T) -> T {
         let calls = ExternalCalls { access: self, pending: Mutex::default() };
         for _ in 0..MAX_EXTERNAL_CALLS {

@@ -1,4 +1,4 @@
-//! Impersonation through `Impersonate-*` headers, each authorised like a request of its own.
+//! Handles the `Impersonate-*` headers. Each impersonated attribute is authorized separately.
 
 use super::Access;
 use http::HeaderMap;
@@ -20,7 +20,7 @@ impl Access {
     /// Returns the effective user of a request: the caller, or the user that the headers name.
     ///
     /// # Errors
-    /// 400 when the headers name no user, 403 when the caller may not impersonate it.
+    /// 400 if groups, a UID or extra fields are requested without a user; 403 if the caller lacks permission.
     pub(crate) async fn impersonate(&self, caller: UserInfo, headers: &HeaderMap) -> Result<UserInfo, Status> {
         let Some(target) = requested_user(headers)? else { return Ok(caller) };
         for attributes in impersonation_requests(&caller, &target) {
@@ -58,7 +58,7 @@ fn requested_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
     Err(Status::bad_request("requested groups, uid or extra fields without impersonating a user"))
 }
 
-/// Returns one access request for each impersonated attribute.
+/// Returns one authorization request for each impersonated attribute.
 fn impersonation_requests(caller: &UserInfo, target: &UserInfo) -> Vec<Attributes> {
     let request = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
         user: caller.clone(),
@@ -90,8 +90,8 @@ fn service_account(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')
 }
 
-/// Adds the groups that follow from the name. Every user is authenticated or not; a user that the headers
-/// declare unauthenticated stays so.
+/// Adds the groups that the user name implies: the service account groups, and `system:authenticated` or
+/// `system:unauthenticated`. A user who is already in `system:unauthenticated` is not marked as authenticated.
 fn add_implied_groups(mut user: UserInfo) -> UserInfo {
     if user.groups.is_empty()
         && let Some((namespace, name)) = service_account(&user.name)
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn groups_without_a_user_are_rejected() {
         assert_eq!(requested_user(&headers(&[(GROUP, "dev")])).expect_err("no user").code, 400);
-        assert_eq!(requested_user(&headers(&[])).expect("nothing asked"), None);
+        assert_eq!(requested_user(&headers(&[])).expect("no impersonation headers"), None);
     }
 
     #[test]

@@ -12,8 +12,8 @@ use kybern_rbac::Decision;
 use serde_json::Value;
 
 impl AdmissionPipeline<'_> {
-    /// Returns true if a webhook's match conditions are true. If one cannot be evaluated, the request is refused,
-    /// or the webhook is skipped if its failure policy is Ignore.
+    /// Returns true if all match conditions of a webhook are true. If a condition cannot be evaluated, rejects the
+    /// request, or skips the webhook if its failure policy is Ignore.
     pub(super) async fn meets_conditions(&self, webhook: &Webhook, review: &ReviewRequest) -> Result<bool, Status> {
         let hook = &webhook.hook;
         if hook.conditions.is_empty() {
@@ -35,7 +35,7 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    /// Returns the access that `authorizer.requestResource` checks.
+    /// Returns the attributes that the CEL variable `authorizer.requestResource` checks.
     pub(super) fn request_resource(&self, name: &str) -> authorizer::AccessAttributes {
         authorizer::AccessAttributes {
             group: self.def.group.to_string(),
@@ -48,7 +48,8 @@ impl AdmissionPipeline<'_> {
     }
 }
 
-/// Checks the access of the request's user. Until an authorization webhook has answered, the access counts as denied.
+/// Runs the CEL `authorizer` checks for the request's user. A check that is waiting for an authorization webhook counts
+/// as denied.
 pub(super) struct RequestAuthorizer<'a, 'c> {
     pub(super) admission: &'a AdmissionPipeline<'a>,
     pub(super) calls: &'a ExternalCalls<'c>,

@@ -9,12 +9,13 @@ use kybern_extensions::webhook::{EXEMPT_RESOURCES, GROUP, MatchAttributes, Match
 use serde_json::Value;
 
 impl AdmissionPipeline<'_> {
-    /// Returns true for requests about webhooks or policies themselves, which must always be removable.
+    /// Returns true for requests on webhook configurations and policies. They are exempt so that they can always be
+    /// deleted.
     pub(super) fn is_exempt(&self) -> bool {
         self.def.group == GROUP && EXEMPT_RESOURCES.contains(&self.def.plural.as_str())
     }
 
-    /// Returns the version of the resource that a rule names; None when the request does not match.
+    /// Returns the resource in the version that matches a rule, or `None` if the request does not match.
     pub(super) fn match_resource(
         &self,
         matches: &MatchResources,

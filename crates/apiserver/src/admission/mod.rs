@@ -1,9 +1,9 @@
 //! Admission control: built-in plugins, policies and webhooks.
 //!
-//! A request passes `steps`, which documents their order. `webhooks` calls webhooks and `policies` evaluates policies;
-//! `webhook_cache` keeps those of all configurations. `matching` finds those that match a request, `review` writes
-//! AdmissionReviews and reads their responses, and `object` converts the object under admission and patches it.
-//! `reinvocation` decides which mutating webhooks and policies are called twice.
+//! `steps` runs the admission steps and documents their order. `webhooks` calls webhooks and `policies` evaluates
+//! policies. `webhook_cache` caches the compiled webhooks, and `matching` finds the webhooks and policies that match a
+//! request. `review` encodes AdmissionReviews and decodes their responses, and `object` converts and patches the object
+//! under admission. `reinvocation` decides which mutating webhooks and policies are called twice.
 
 mod conditions;
 mod matching;
@@ -22,7 +22,7 @@ use policies::cache::PolicyCache;
 use std::sync::Arc;
 use webhook_cache::WebhookCache;
 
-/// The built-in admission plugins, and what is compiled from the stored policies and webhook configurations.
+/// The built-in admission plugins, and the caches of compiled policies and webhooks.
 pub(crate) struct Admission {
     /// The built-in plugins, in order.
     pub(crate) plugins: Arc<Chain>,
@@ -32,7 +32,7 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Creates empty caches.
+    /// Creates the admission state with empty caches.
     pub(crate) fn new(plugins: Arc<Chain>) -> Self {
         Self {
             plugins,

@@ -13,13 +13,13 @@ use kybern_api::kind::{KindDef, Subresource};
 use kybern_api::schema;
 use serde_json::Value;
 
-/// Returns the subresource if its requests contain another kind than the resource's own, such as Scale, Eviction
-/// or PodExecOptions.
+/// Returns the subresource if its request body has a different kind than the resource, such as Scale, Eviction or
+/// PodExecOptions.
 pub(super) fn other_kind<'r>(def: &'r KindDef, subresource: &str) -> Option<&'r Subresource> {
     def.subresource(subresource).filter(|sub| sub.kind != def.kind)
 }
 
-/// Returns the object for webhooks, for kinds that need no conversion webhook.
+/// Returns the object in the form that is sent to admission webhooks. Only for kinds without a conversion webhook.
 fn to_review_object(resource: &Resource, subresource: &str, mut tree: Value) -> Value {
     let def = resource.def();
     let Some(sub) = other_kind(def, subresource) else { return codec::served_tree(def, resource.served(), tree) };
@@ -47,8 +47,8 @@ impl AdmissionPipeline<'_> {
         objects: [Option<&Value>; 2],
     ) -> Result<[Value; 2], Status> {
         let Some(conversion) = self.conversion() else {
-            let reviewed = |tree: &Value| to_review_object(matched, self.subresource, tree.clone());
-            return Ok(objects.map(|tree| tree.map(reviewed).unwrap_or_default()));
+            let convert = |tree: &Value| to_review_object(matched, self.subresource, tree.clone());
+            return Ok(objects.map(|tree| tree.map(convert).unwrap_or_default()));
         };
         let request_version = self.resource.api_version();
         let complete = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
@@ -79,8 +79,7 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    /// Replaces the object by a patched one, which is in the matched version. Returns false if the object has not
-    /// changed.
+    /// Replaces `obj` with `patched`, which is in the matched version. Returns false if the object has not changed.
     ///
     /// # Errors
     /// 500 if the patched object cannot be converted.
@@ -100,7 +99,7 @@ impl AdmissionPipeline<'_> {
         Ok(changed)
     }
 
-    /// Returns a patched object in the version of the request.
+    /// Converts a patched object back to the version of the request.
     async fn convert_from_webhook(&self, matched: &Resource, tree: Value) -> Result<Value, Status> {
         let (request_version, matched_version) = (self.resource.api_version(), matched.api_version());
         let Some(conversion) = self.conversion().filter(|_| matched_version != request_version) else {
@@ -132,8 +131,7 @@ impl AdmissionPipeline<'_> {
     }
 }
 
-/// Decodes a patched object of another kind than the resource's own. The options of connect requests have no
-/// schema.
+/// Decodes a patched object of a subresource that has its own kind. The options of connect requests have no schema.
 fn decode_subresource_object(sub: &Subresource, mut tree: Value, validation: FieldValidation) -> Result<Value, Status> {
     let definition = definition_of(&sub.group, &sub.version, &sub.kind);
     if schema::node(&definition).is_none() {

@@ -1,4 +1,4 @@
-//! The request that passes admission.
+//! The context that all admission steps of a request share.
 
 use crate::registry::kinds::Resource;
 use crate::request::authorized::AuthorizedRequest;
@@ -11,7 +11,7 @@ use serde_json::Value;
 pub struct AdmissionPipeline<'a> {
     /// The server.
     pub server: &'a ServerState,
-    /// The authorised request.
+    /// The authorized request.
     pub auth: &'a AuthorizedRequest,
     /// The resource, in the version of the request.
     pub resource: &'a Resource,
@@ -37,7 +37,7 @@ impl std::fmt::Debug for AdmissionPipeline<'_> {
 }
 
 impl<'a> AdmissionPipeline<'a> {
-    /// Creates the pipeline for a request about the object in its path.
+    /// Creates the pipeline for the object that the request path names.
     pub fn new(server: &'a ServerState, auth: &'a AuthorizedRequest, resource: &'a Resource) -> Self {
         Self {
             server,

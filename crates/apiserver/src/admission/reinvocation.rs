@@ -5,14 +5,14 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Identifies the call of a policy in both rounds of mutating admission: the names of policy, binding and parameter.
+/// Identifies a policy invocation across both rounds, by the names of the policy, the binding and the parameter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PolicyCall(pub(super) [String; 3]);
 
 /// The rounds of mutating admission of one request.
 #[derive(Default)]
 pub(crate) struct MutationRounds {
-    /// The webhooks, the same ones in both rounds.
+    /// The webhooks. They are loaded once, so that both rounds use the same list.
     pub(super) webhooks: Option<Arc<[Webhook]>>,
     /// The calls of webhooks, which are identified by their indexes.
     pub(super) webhook_calls: Reinvocation<usize>,
@@ -26,7 +26,7 @@ impl MutationRounds {
     }
 }
 
-/// The rounds of all webhooks or of all policies. `K` identifies a webhook or a policy.
+/// Tracks which webhooks or policies must be called again in the second round. `K` identifies a webhook or a policy.
 pub(super) struct Reinvocation<K> {
     /// Number of rounds that have started.
     rounds: usize,
@@ -46,7 +46,8 @@ impl<K> Default for Reinvocation<K> {
 }
 
 impl<K: Ord> Reinvocation<K> {
-    /// Starts a round with the object as the previous steps have left it.
+    /// Starts a round. If other steps have changed the object since the previous round, the reinvocable webhooks are
+    /// due again.
     pub(super) fn begin_round(&mut self, obj: Option<&Value>) {
         if self.output.take().is_some_and(|output| Some(&output) != obj) {
             self.due.append(&mut self.called);
@@ -59,13 +60,12 @@ impl<K: Ord> Reinvocation<K> {
         self.rounds.saturating_sub(1)
     }
 
-    /// Returns true if the current round calls this webhook, provided that it matches.
+    /// Returns true if the current round should call this webhook when it matches the request.
     pub(super) fn is_due(&self, webhook: &K) -> bool {
         self.round() == 0 || self.due.contains(webhook)
     }
 
-    /// Records a call. After a change, all webhooks that were called before are due again, but not the one that
-    /// made the change.
+    /// Records a call. If it changed the object, the reinvocable webhooks that were called before it are due again.
     pub(super) fn add_call(&mut self, webhook: K, is_reinvocable: bool, changed: bool) {
         if changed {
             self.require_called();
@@ -75,13 +75,13 @@ impl<K: Ord> Reinvocation<K> {
         }
     }
 
-    /// Requires a second round with all reinvocable webhooks that were called.
+    /// Schedules a second round for all reinvocable webhooks that have been called so far.
     pub(super) fn require_called(&mut self) {
         self.is_needed = true;
         self.due.append(&mut self.called);
     }
 
-    /// Ends a round. Keeps the object if a webhook may have to be called again after later changes.
+    /// Ends a round. After the first round, saves the object so that `begin_round` can detect later changes.
     pub(super) fn end_round(&mut self, obj: Option<&Value>) {
         if self.round() == 0 && !self.called.is_empty() {
             self.output = obj.cloned();

@@ -1,4 +1,4 @@
-//! Writes AdmissionReviews and reads their responses.
+//! Encodes AdmissionReview requests and decodes their responses.
 
 use super::object::other_kind;
 use crate::admission::pipeline::AdmissionPipeline;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Returns the name of an operation in reviews.
+/// Returns the name of an operation as it appears in an AdmissionReview.
 pub(super) fn operation(operation: Operation) -> &'static str {
     match operation {
         Operation::Create => "CREATE",
@@ -66,12 +66,12 @@ impl ReviewRequest {
         Ok(Self { object, old_object, attributes })
     }
 
-    /// Returns the object's name, or an empty text.
+    /// Returns the object's name, or an empty string.
     pub(super) fn name(&self) -> &str {
         self.attributes["name"].as_str().unwrap_or_default()
     }
 
-    /// Returns the documents for expressions.
+    /// Returns the values of the CEL variables `object`, `oldObject`, `request`, `params` and `namespaceObject`.
     pub(super) fn documents<'a>(&'a self, parameter: &'a Value, namespace: &'a Value) -> [&'a Value; 5] {
         [&self.object, &self.old_object, &self.attributes, parameter, namespace]
     }
@@ -101,7 +101,7 @@ impl ReviewRequest {
     }
 }
 
-/// The review requests of an object that no longer changes, one for each version in which it is reviewed.
+/// Caches the review requests for the final object, one for each version in which it is reviewed.
 #[derive(Default)]
 pub(crate) struct Reviews(Vec<(Resource, Arc<ReviewRequest>)>);
 
@@ -110,7 +110,7 @@ impl Reviews {
     ///
     /// # Errors
     /// 500 if the objects cannot be converted to that version.
-    pub(super) async fn of(
+    pub(super) async fn get_or_create(
         &mut self,
         pipeline: &AdmissionPipeline<'_>,
         matched: &Resource,
@@ -163,7 +163,7 @@ fn options(pipeline: &AdmissionPipeline<'_>, operation: Operation) -> Value {
     options
 }
 
-/// A webhook's response, checked.
+/// A validated webhook response.
 #[derive(Debug)]
 pub(super) struct Response {
     allowed: bool,
@@ -281,7 +281,7 @@ impl Response {
         })
     }
 
-    /// Returns the Status for the client if the webhook has refused the request.
+    /// Returns the Status for the client if the webhook denied the request.
     pub(super) fn denial(&self, webhook: &str) -> Option<Status> {
         if self.allowed {
             return None;
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn malformed_responses_are_rejected() {
         assert!(read("v1", json!({"uid": "1", "allowed": true}), false).is_ok());
-        let error = read("v1", json!({"uid": "2", "allowed": true}), false).expect_err("another uid");
+        let error = read("v1", json!({"uid": "2", "allowed": true}), false).expect_err("the uid does not match");
         assert_eq!(error, r#"received invalid webhook response: expected response.uid="1", got "2""#);
         assert!(read("v1beta1", json!({"allowed": true}), false).is_ok());
         assert!(Response::read(b"<html>", "1", "v1", false).is_err());
@@ -334,7 +334,7 @@ mod tests {
         assert!(read_patch("{}").is_err_and(|error| error.starts_with("received undecodable patch")));
         let numbers = json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": operation.as_bytes()});
         assert_eq!(read("v1", numbers, true).map(|response| response.patch), read_patch(operation));
-        assert!(read("v1", patched(operation), false).is_err(), "a validating webhook changes nothing");
+        assert!(read("v1", patched(operation), false).is_err(), "a validating webhook must not return a patch");
         assert!(read("v1beta1", patched(operation), false).is_ok_and(|response| response.patch.is_none()));
     }
 
@@ -342,7 +342,7 @@ mod tests {
     fn denial_contains_the_status_of_the_webhook() {
         let denial = |status: Value| {
             let response = read("v1", json!({"uid": "1", "allowed": false, "status": status}), false);
-            let status = response.expect("a response").denial("a.b.c").expect("a refusal");
+            let status = response.expect("a response").denial("a.b.c").expect("a denial");
             (status.code, status.message)
         };
         let denied = |suffix: &str| format!("admission webhook \"a.b.c\" denied the request{suffix}");

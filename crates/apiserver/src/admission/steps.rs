@@ -1,4 +1,4 @@
-//! Runs the steps of admission. `mutate_once` and `validate_object` have them in this order:
+//! Runs the admission steps. `mutate_once` and `validate_object` run them in this order:
 //!
 //! 1. mutating built-in plugins
 //! 2. MutatingAdmissionPolicies
@@ -10,8 +10,8 @@
 //! 8. validating webhooks
 //! 9. (`writer`: quotas)
 //!
-//! If a request is refused because of other objects, it is checked again after a read barrier, since another server may
-//! just have written them.
+//! If a request is rejected because of other objects, it is checked again after a read barrier, because those objects
+//! may have just been written through another server.
 
 use super::pipeline::AdmissionPipeline;
 use super::reinvocation::MutationRounds;
@@ -26,8 +26,8 @@ use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Number of times that the plugins run while they await an object that a controller is about to create. With the
-/// delay, this is as long as Kubernetes waits for the service account of a new namespace.
+/// Maximum number of plugin runs while waiting for an object that a controller is about to create. The total wait
+/// matches how long Kubernetes waits for the service account of a new namespace.
 const AWAIT_OBJECT_ATTEMPTS: usize = 10;
 /// Pause between two of these attempts.
 const AWAIT_OBJECT_DELAY: Duration = Duration::from_millis(150);
@@ -47,7 +47,7 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Runs mutating admission, and repeats it once if a policy or a webhook has changed the object. Returns true in
-    /// that case: the object may then have any content.
+    /// that case, because the object may then contain arbitrary content.
     pub async fn mutate(
         &self,
         operation: Operation,
@@ -144,10 +144,10 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Runs a stage of the built-in plugins, and repeats it after the external calls that it depends on. Sets
-    /// `awaits_object` if a plugin has refused the request because of an object that will exist soon.
+    /// `awaits_object` if a plugin rejected the request because an object that will exist soon is still missing.
     ///
     /// # Errors
-    /// The refusal of a plugin.
+    /// If a plugin rejects the request.
     async fn run_plugins_once(
         &self,
         mut stage: impl FnMut(&Chain, &AdmissionContext<'_>) -> Result<(), Status>,
@@ -192,13 +192,13 @@ impl AdmissionPipeline<'_> {
     }
 }
 
-/// Returns the request for webhooks and policies, in which a creation has no old object. Plugins receive the pod
-/// of an Eviction as the old object.
+/// Returns the request as webhooks and policies see it: a create request has no old object. Only the built-in plugins
+/// receive the pod of an Eviction as the old object.
 fn request_for_review<'r>(request: &Request<'r>) -> Request<'r> {
     Request { old: request.old.filter(|_| request.operation != Operation::Create), ..*request }
 }
 
-/// Returns true if an object that another server has just written may be the reason for the refusal.
+/// Returns true if the rejection may be caused by a cache that lacks a recent write through another server.
 fn may_be_caused_by_stale_cache(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::Forbidden | Reason::Invalid)
 }

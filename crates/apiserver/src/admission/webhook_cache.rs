@@ -16,12 +16,12 @@ pub(super) struct Webhook {
 
 type Compiled = (u64, Arc<[Webhook]>);
 
-/// The webhooks, by the resource of their configurations.
+/// The compiled webhooks, keyed by the resource name of their configurations (mutating or validating).
 #[derive(Default)]
 pub(crate) struct WebhookCache(Mutex<HashMap<&'static str, Compiled>>);
 
 impl WebhookCache {
-    /// Returns the webhooks of all configurations of one kind, by the configurations' names.
+    /// Returns the webhooks of all configurations of one kind, sorted by configuration name.
     pub(super) fn load(&self, kinds: &Kinds, configurations: &'static str) -> Arc<[Webhook]> {
         let revision = kinds.last_revision(GROUP, configurations);
         let mut cache = self.0.lock();

@@ -99,7 +99,7 @@ impl AdmissionPipeline<'_> {
         Ok(changed)
     }
 
-    /// Calls all matching validating webhooks concurrently, and waits for all of them. Returns the first refusal.
+    /// Calls all matching validating webhooks concurrently, and waits for all of them. Returns the first denial.
     pub(crate) async fn call_validating_webhooks(
         &self,
         request: &Request<'_>,
@@ -113,7 +113,7 @@ impl AdmissionPipeline<'_> {
         let mut matching = Vec::new();
         for webhook in webhooks.iter() {
             let Some(matched) = self.match_resource(&webhook.hook.matches, request, obj) else { continue };
-            let review = reviews.of(self, &matched, request, obj).await?;
+            let review = reviews.get_or_create(self, &matched, request, obj).await?;
             if self.meets_conditions(webhook, &review).await? {
                 matching.push((webhook, review));
             }

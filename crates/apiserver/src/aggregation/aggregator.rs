@@ -19,15 +19,15 @@ pub(super) type RemoteDocuments = HashMap<String, Arc<RemoteDocument>>;
 /// The documents of an extension API server for one group version.
 #[derive(Clone, Default)]
 pub(crate) struct RemoteDocument {
-    /// The resources, in the format of aggregated discovery. `None` until they have been read.
+    /// The resources, in the format of aggregated discovery. `None` until they have been fetched.
     pub(super) resources: Option<Vec<Value>>,
     /// True if the last request for the resources succeeded.
     pub(super) is_current: bool,
     /// The group version's part of the OpenAPI v2 document.
     pub(super) spec: Option<Arc<RemoteSpec>>,
-    /// The ETag of the OpenAPI v2 document that was read last.
+    /// The ETag of the most recently fetched OpenAPI v2 document.
     pub(super) spec_etag: Option<HeaderValue>,
-    /// Path and query of the OpenAPI v3 document; `None` if the server only has version 2.
+    /// Path and query of the OpenAPI v3 document; `None` if the server only serves OpenAPI v2.
     pub(super) v3_url: Option<String>,
 }
 
@@ -36,13 +36,13 @@ impl RemoteDocument {
         self.resources.iter().flatten().find(|entry| entry["resource"] == name)
     }
 
-    /// Returns true if the resource is known not to have a verb.
+    /// Returns true if discovery lists the resource, but without this verb.
     pub(super) fn lacks_verb(&self, resource: &str, verb: &str) -> bool {
         let verbs = self.resource(resource).map(|found| found["verbs"].as_array().into_iter().flatten());
         verbs.is_some_and(|mut verbs| !verbs.any(|supported| supported == verb))
     }
 
-    /// Returns true if the resource and subresource of a request are known, or the request is for a path.
+    /// Returns true if discovery lists the request's resource and subresource, or if it is a non-resource request.
     pub(crate) fn lists(&self, request: &Attributes) -> bool {
         let Some(found) = self.resource(&request.resource) else { return !request.is_resource() };
         let mut subresources = found["subresources"].as_array().into_iter().flatten();
@@ -59,7 +59,7 @@ pub(crate) struct Aggregator {
 }
 
 impl Aggregator {
-    /// Creates the state before any APIService is known.
+    /// Creates an aggregator with no APIServices.
     pub(crate) fn new(connector: Connector) -> Self {
         Self {
             connector,

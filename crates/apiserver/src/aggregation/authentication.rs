@@ -20,7 +20,7 @@ use std::time::Duration;
 const FRONT_PROXY_CA: &str = "requestheader-client-ca-file";
 /// The last line of a certificate.
 const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
-/// Pause after a failure before the next attempt.
+/// Delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maintains the ConfigMap. Does nothing if there is no front proxy.

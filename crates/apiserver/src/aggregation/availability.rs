@@ -29,9 +29,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Interval of the checks of an available server, and the maximum backoff after a failure.
+/// Interval between the checks of an available server. Also the maximum backoff after a failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Backoff after the first failure. It doubles with each further one.
+/// Backoff after the first failure. It doubles with each further failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// Number of concurrent requests in a check. One response is sufficient.
 const ATTEMPTS: usize = 5;
@@ -61,7 +61,7 @@ impl Availability {
     }
 }
 
-/// The running checks of an APIService. They end when this is dropped.
+/// A handle to the task that checks an APIService. Dropping it stops the task.
 struct RunningCheck {
     spec: APIServiceSpec,
     changed: Arc<Notify>,
@@ -80,7 +80,7 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
             continue;
         };
         match checks.get(&name).filter(|check| check.spec == spec) {
-            // The status updates of the checks must not trigger further checks.
+            // The status updates that a check writes must not trigger another check.
             Some(_) if is_status_change(&delta) => {}
             Some(check) => check.changed.notify_one(),
             None => _ = checks.insert(name.clone(), Check::start(server, client, name, spec, term)),
@@ -88,7 +88,7 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
     }
 }
 
-/// Returns false for a local APIService that has its condition.
+/// Returns false for a local APIService whose `Available` condition is already correct.
 fn needs_check(service: &APIService) -> bool {
     let is_local = service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
     !is_local || !condition(service).is_some_and(|condition| Availability::local().matches_condition(&condition))
@@ -226,8 +226,8 @@ impl Check {
                 let is_ok = status.is_success() || status.is_redirection();
                 if is_ok { Ok(()) } else { Err(format!("bad status from {url}: {}", status.as_u16())) }
             };
-            // Remaining requests are not cancelled: a broken connection would cause an error in the log of their
-            // server.
+            // The remaining requests are not cancelled after the first success, because the extension API server would
+            // log each broken connection as an error.
             self.server.tasks.spawn_until_stop(request)
         };
         let mut responses: FuturesUnordered<_> = (0..ATTEMPTS).map(probe).collect();

@@ -26,12 +26,12 @@ use tokio_rustls::TlsConnector;
 
 /// Maximum number of idle connections.
 const MAX_CONNECTIONS: usize = 32;
-/// Time that a connection is kept after the start of its last request. Servers usually close idle connections
-/// after 90 seconds.
+/// How long a connection is reused after the start of its last request. Servers usually close idle connections after 90
+/// seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of the requests that this server makes for itself.
+/// Timeout for this server's own requests, as opposed to proxied requests.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of a document in bytes. Kubernetes' own OpenAPI document has 4 MB.
+/// Maximum size of a document in bytes. Kubernetes' own OpenAPI document is 4 MB.
 const MAX_DOCUMENT: usize = 32 << 20;
 const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
@@ -74,7 +74,7 @@ pub(super) struct ExtensionServer {
 struct Connection {
     sender: SendRequest<Body>,
     last_used: Instant,
-    /// The client certificate authorities at the time of the connection.
+    /// The client certificate authorities that were current when the connection was opened.
     authorities: Option<Arc<ClientAuthorities>>,
 }
 
@@ -116,10 +116,10 @@ impl ExtensionServer {
         format!("https://{}:{}{path}", self.host(), self.port)
     }
 
-    /// Sends a request over an idle connection or a new one. Retries a request only if nothing of it was sent.
+    /// Sends a request over an idle connection or a new one. Retries only if no part of the request was sent.
     ///
     /// # Errors
-    /// The reason for the missing response.
+    /// If the request fails without a response.
     pub(super) async fn send(
         &self,
         connector: &Connector,
@@ -145,10 +145,10 @@ impl ExtensionServer {
         Ok(response)
     }
 
-    /// Requests a document as the aggregator's user.
+    /// Fetches a document on behalf of `user`.
     ///
     /// # Errors
-    /// The reason for the missing response.
+    /// If the request fails or times out, or the document is too large.
     pub(super) async fn get(
         &self,
         connector: &Connector,
@@ -185,7 +185,7 @@ impl ExtensionServer {
         Some(connection)
     }
 
-    /// Keeps a connection for further requests. Connections above the limit are closed after their response.
+    /// Returns a connection to the pool. If the pool is full, the connection is closed after its response.
     fn return_to_pool(&self, connection: Connection) {
         let mut connections = self.connections.lock();
         if connections.len() < MAX_CONNECTIONS {
@@ -201,7 +201,7 @@ impl ExtensionServer {
         let io = io.map_err(|status| status.message)?;
         let stream = TlsConnector::from(tls).connect(name, io).await.map_err(|e| connection_error(&e))?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-        // The requests on a connection report how it ended.
+        // The result is ignored, because connection errors are reported to the requests.
         connector.tasks.spawn_until_drain(connection.with_upgrades());
         Ok(Connection { sender, last_used: connector.clock.monotonic(), authorities })
     }

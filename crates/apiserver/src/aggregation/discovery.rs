@@ -175,9 +175,9 @@ pub(super) fn aggregated_resources(services: &ApiServices, documents: &RemoteDoc
         known_versions.insert(group_version(&api.group, &api.version));
         for resource in resources {
             let verbs = resource["verbs"].as_array().into_iter().flatten();
-            let supports = |verb: &str| verbs.clone().any(|known| known == verb);
+            let supports = |verb: &str| verbs.clone().any(|supported| supported == verb);
             let name = resource["resource"].as_str().unwrap_or_default();
-            let is_duplicate = found.iter().any(|known| known.group == api.group && known.plural == name);
+            let is_duplicate = found.iter().any(|other| other.group == api.group && other.plural == name);
             if resource["scope"] == "Namespaced" && supports("list") && supports("delete") && !is_duplicate {
                 found.push(Resource::new(&api.group, &api.version, name));
             }

@@ -1,4 +1,4 @@
-//! Reads the discovery and OpenAPI documents of extension API servers, whenever an APIService changes and once a
+//! Fetches the discovery and OpenAPI documents of extension API servers whenever an APIService changes, and once a
 //! minute.
 
 use super::aggregator::{Aggregator, RemoteDocument, RemoteDocuments};
@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval of the refresh. Extension API servers do not announce changes of their documents.
+/// Polling interval. Extension API servers do not announce changes to their documents.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps the documents of all extension API servers up to date.
@@ -69,7 +69,7 @@ async fn read(connector: &Connector, api: &RemoteApi, previous: &RemoteDocument)
     }
 }
 
-/// Requests a JSON document. Returns `None` if it does not exist, or if it still has this ETag.
+/// Fetches a JSON document. Returns `None` if it does not exist, or if its ETag still equals `etag`.
 async fn get(
     connector: &Connector,
     target: &ExtensionServer,
@@ -103,9 +103,9 @@ async fn read_spec(
         return Ok((previous.spec.clone(), previous.spec_etag.clone()));
     };
     let spec = RemoteSpec::read(&document.body, path).map_err(|e| e.to_string())?;
-    // Keeps the known object if its content is equal, so that the merged document stays cached.
-    let previous = previous.spec.as_ref().filter(|previous| previous.hash == spec.hash).cloned();
-    Ok((Some(previous.unwrap_or_else(|| Arc::new(spec))), document.headers.get(header::ETAG).cloned()))
+    // Reuse the previous `Arc` if the content is unchanged, so that the merged document stays cached.
+    let unchanged = previous.spec.as_ref().filter(|old| old.hash == spec.hash).cloned();
+    Ok((Some(unchanged.unwrap_or_else(|| Arc::new(spec))), document.headers.get(header::ETAG).cloned()))
 }
 
 async fn read_v3_url(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Option<String>, String> {

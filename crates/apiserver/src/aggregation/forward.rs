@@ -12,8 +12,8 @@ use crate::state::ServerState;
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, Version, header};
 use std::time::Duration;
 
-/// Redirects are refused, because a client that follows one would send its credentials to a host of the server's
-/// choice.
+/// The error message for redirects. They are rejected because a client that follows one would send its credentials to a
+/// host that the extension API server chooses.
 const REDIRECT_REJECTED: &str = "the backend attempted to redirect this request, which is not permitted";
 /// Timeout of discovery requests, which clients send before all others.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ async fn exchange(
     Ok(switch_protocols(response, client, &server.tasks))
 }
 
-/// Converts a client's request to a request of the front proxy.
+/// Rewrites a client's request into the request that the front proxy sends.
 fn prepare(
     request: &mut Request<Body>,
     auth: &AuthorizedRequest,

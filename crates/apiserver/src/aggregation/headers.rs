@@ -11,7 +11,8 @@ pub(super) const EXTRA_PREFIX: &str = "X-Remote-Extra-";
 
 /// Prefixes of headers that are removed from clients' requests, because they identify the user.
 const REMOVED_PREFIXES: [&str; 2] = ["x-remote-", "impersonate-"];
-/// Characters that are escaped in header names: all that are not allowed there, and the percent sign.
+/// Characters that are percent-encoded in header names: every character that is not allowed there, and the percent
+/// sign.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'!')
     .remove(b'#')

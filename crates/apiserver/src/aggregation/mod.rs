@@ -1,9 +1,9 @@
-//! Aggregated APIs (`apiregistration.k8s.io`): extension API servers serve some group versions.
+//! Aggregated APIs (`apiregistration.k8s.io`): group versions that are served by extension API servers.
 //!
-//! `services` caches the APIServices. `forward` forwards clients' requests over the connections of `client`, and
-//! `requests` those of this process's own components. `documents` reads the discovery and OpenAPI documents of
-//! extension API servers; `discovery` and `openapi` merge them with the server's own. `aggregator` holds all of this
-//! state.
+//! `services` caches the APIServices, and `client` manages the connections. `forward` proxies the requests of clients,
+//! and `requests` sends the requests of in-process components. `documents` fetches the discovery and OpenAPI documents
+//! of extension API servers; `discovery` and `openapi` merge them with this server's documents. `aggregator` holds all
+//! of this state.
 //!
 //! `tasks` starts the background tasks. The leader checks the servers' availability (`availability`), registers the
 //! group versions of custom resources (`registration`) and publishes the CAs that extension API servers trust
@@ -31,7 +31,7 @@ use kybern_api::attributes::UserInfo;
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 const PLURAL: &str = "apiservices";
 
-/// Returns the user of this server's own requests to extension API servers.
+/// Returns the identity that this server uses for its own requests to extension API servers.
 fn aggregator_user() -> UserInfo {
     UserInfo { name: "system:kube-aggregator".into(), groups: vec!["system:masters".into()], ..UserInfo::default() }
 }

@@ -1,4 +1,4 @@
-//! Merges the OpenAPI v3 documents of extension API servers with the server's own.
+//! Merges the OpenAPI v3 documents of extension API servers with this server's documents.
 
 use super::aggregator::Aggregator;
 use super::aggregator_user;
@@ -36,8 +36,8 @@ static RESPONSE_HEADERS: [header::HeaderName; 7] = [
     header::VARY,
 ];
 
-/// Returns the OpenAPI v2 document from which this server makes version 3. `None` if the extension API server has its
-/// own version 3.
+/// Returns the OpenAPI v2 document that this server must convert to v3, or `None` if the extension API server serves v3
+/// itself.
 pub(crate) fn convertible_spec(aggregator: &Aggregator, api: &RemoteApi) -> Option<Arc<RemoteSpec>> {
     let document = aggregator.document(api);
     document.spec.clone().filter(|_| document.v3_url.is_none())

@@ -34,7 +34,7 @@ const BUILT_IN_GROUPS: [(&str, i32); 21] = [
 const CUSTOM_GROUP: i32 = 1_000;
 /// The priority of the metrics API's group, as the metrics server registers it.
 const METRICS_GROUP: i32 = 100;
-/// The priority of each version of these groups.
+/// The priority of every version of a group that is not built in.
 const CUSTOM_VERSION: i32 = 100;
 
 /// Returns the priority of a group.

@@ -1,8 +1,8 @@
 //! Creates local APIServices for the group versions that the API server serves itself.
 //!
-//! Those of built-in kinds are created and corrected once when a server starts, so that users can change them
-//! afterwards. Those of custom resources are created and deleted with their definitions. An APIService without the
-//! label belongs to a user.
+//! APIServices for built-in kinds are created and reconciled only once, at server start, so that users can change them
+//! afterwards. APIServices for custom resources are created and deleted with their CRDs. An APIService without the
+//! `automanaged` label belongs to a user and is left alone.
 
 use super::priorities::{group_priority, version_priority};
 use super::{GROUP, PLURAL};
@@ -21,11 +21,11 @@ use std::time::Duration;
 
 /// The label of automatically managed APIServices.
 const LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
-/// Value of the label: synced once at each start.
+/// Label value for APIServices that are synced once at each start.
 const ON_START: &str = "onstart";
-/// Value of the label: always kept in sync.
+/// Label value for APIServices that are always kept in sync.
 const ALWAYS: &str = "true";
-/// Pause after a failure before the next attempt.
+/// Delay before a failed sync is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A group and one of its versions.
@@ -36,8 +36,8 @@ pub(super) async fn register_built_in(storage: &Storage, client: &dyn Transport,
     let served: BTreeSet<GroupVersion> = table()
         .iter()
         .filter(|def| storage.kinds.resource(&def.group, &def.plural).is_some())
-        // APIServices themselves are always served. An installed metrics server creates its own APIService for the
-        // other group.
+        // The APIService group is always served locally. For the metrics group, an installed metrics server creates its
+        // own APIService.
         .filter(|def| def.group != GROUP && def.group != metrics::GROUP)
         .flat_map(|def| def.served.iter().map(|served| (def.group.to_string(), served.version.to_string())))
         .collect();
@@ -79,7 +79,7 @@ struct Registration<'a> {
 
 impl Registration<'_> {
     async fn sync_custom(&self) -> Result<(), Status> {
-        // Otherwise the APIService of a definition that is not known yet would be deleted.
+        // Wait until all CRDs are loaded. Otherwise the APIService of a CRD that is not loaded yet would be deleted.
         self.storage.wait_for_definitions().await?;
         let custom = self.storage.kinds.all().into_iter().filter(|kind| kind.def.is_custom());
         let versions = custom.flat_map(|kind| {
@@ -89,7 +89,7 @@ impl Registration<'_> {
         self.sync(&versions.collect()).await
     }
 
-    /// Creates, corrects and deletes APIServices.
+    /// Creates, updates and deletes APIServices so that they match `served`.
     async fn sync(&self, served: &BTreeSet<GroupVersion>) -> Result<(), Status> {
         for version in served {
             self.register(version).await?;
@@ -130,7 +130,7 @@ impl Registration<'_> {
         self.write(&metadata.name, Write::Delete(options.to_json().to_string().into())).await
     }
 
-    /// Writes an APIService, unless it was changed or deleted meanwhile.
+    /// Writes an APIService. Ignores NotFound and Conflict, which mean that it was deleted or changed concurrently.
     async fn write(&self, name: &str, write: Write) -> Result<(), Status> {
         let target = Target {
             resource: Resource::new(GROUP, "v1", PLURAL),
@@ -147,7 +147,7 @@ impl Registration<'_> {
     }
 }
 
-/// Returns the patch that gives an APIService the spec of a local one, or `None` if it already has it.
+/// Returns the patch that resets an APIService to the local `spec`, or `None` if it already matches.
 fn reset_patch(item: &Item, mut spec: Value) -> Option<Value> {
     let stored = item.object.deserialize::<APIService>().ok()?.spec?;
     let is_local = stored.service.is_none()

@@ -1,4 +1,4 @@
-//! Requests of this process's own components (controllers, autoscaling) to extension API servers.
+//! Sends the requests of in-process components (controllers, autoscaling) to extension API servers.
 
 use super::aggregator::Aggregator;
 use super::client::Connector;
@@ -27,10 +27,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response in bytes.
 const MAX_RESPONSE: usize = 64 << 20;
 
-/// Sends an authorised request to an extension API server.
+/// Sends an authorized request to an extension API server.
 ///
 /// # Errors
-/// The server's Status; 405 for a watch, which no component needs.
+/// The Status that the extension API server returned; 405 for a watch, which no component needs.
 pub(crate) async fn send_request(
     aggregator: &Aggregator,
     api: &RemoteApi,
@@ -40,7 +40,7 @@ pub(crate) async fn send_request(
     let a = &auth.attributes;
     let client = RemoteClient { connector: &aggregator.connector, api, user: &a.user };
     let resource = Resource::new(&a.group, &a.version, &a.resource);
-    // The name of a list request is the one that its field selector requires.
+    // In a list request, the name comes from the field selector and must not be part of the path.
     let name = if auth.verb == Verb::List { "" } else { &a.name };
     let mut path = object_path(&resource, &a.namespace, name, &a.subresource);
     push_query(&mut path, auth.query.pairs());
@@ -149,7 +149,7 @@ impl RemoteClient<'_> {
     }
 }
 
-/// Returns true if the server lacks the object or collection, or the method for it.
+/// Returns true if the server does not have the object or collection, or does not support the method on it.
 fn is_unsupported(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::MethodNotAllowed)
 }

@@ -35,7 +35,7 @@ pub(crate) struct ApiServices {
     revision: u64,
     /// The group, version, group priority and version priority of each APIService.
     priorities: Vec<(String, String, i32, i32)>,
-    /// The name of each APIService, and true if it is available.
+    /// The name of each APIService, and whether it is available.
     availability: Vec<(String, bool)>,
     remote: Vec<Arc<RemoteApi>>,
 }
@@ -46,7 +46,7 @@ impl ApiServices {
         &self.remote
     }
 
-    /// Returns the name of each APIService, and true if it is available.
+    /// Returns the name of each APIService, and whether it is available.
     pub(crate) fn availability(&self) -> &[(String, bool)] {
         &self.availability
     }
@@ -56,7 +56,7 @@ impl ApiServices {
         self.remote.iter().find(|api| api.group == group && api.version == version)
     }
 
-    /// Returns the priority of a group: the highest one of its APIServices.
+    /// Returns the priority of a group, which is the highest priority among its APIServices.
     pub(super) fn group_priority(&self, group: &str) -> i32 {
         let configured = self.priorities.iter().filter(|(name, ..)| name == group).map(|(_, _, priority, _)| *priority);
         configured.max().filter(|_| group != GROUP).unwrap_or_else(|| group_priority(group))
@@ -87,7 +87,7 @@ impl ApiServices {
         let Some(spec) = service.spec else { return };
         let (group, version) = (spec.group.clone().unwrap_or_default(), spec.version.clone().unwrap_or_default());
         self.priorities.push((group.clone(), version.clone(), spec.group_priority_minimum, spec.version_priority));
-        // This server always serves the core group and the group of the APIServices itself.
+        // The core group and the APIService group are always served locally.
         let Some(server) = ExtensionServer::new(&spec).filter(|_| !group.is_empty() && group != GROUP) else { return };
         let reusable = previous.find(&group, &version).filter(|api| api.server.is_same(&server));
         let server = reusable.map_or_else(|| Arc::new(server), |api| Arc::clone(&api.server));
@@ -116,7 +116,7 @@ impl ApiServiceCache {
     }
 }
 
-/// Returns group and version of a request below `/apis/GROUP/VERSION`.
+/// Returns the group and version of a request under `/apis/GROUP/VERSION`.
 pub(super) fn group_version(attributes: &Attributes) -> Option<(&str, &str)> {
     if attributes.is_resource() {
         return Some((&attributes.group, &attributes.version));

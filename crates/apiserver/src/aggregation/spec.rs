@@ -1,4 +1,4 @@
-//! The parts of an extension API server's OpenAPI v2 document.
+//! Extracts one group version from an extension API server's OpenAPI v2 document, merges it and converts it to v3.
 
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -59,8 +59,8 @@ impl RemoteSpec {
         }
     }
 
-    /// Returns new names for definitions that differ from an existing one with the same name, and for those that
-    /// refer to them.
+    /// Returns new names for the definitions that conflict with an existing definition of the same name. A definition
+    /// also conflicts if it is identical but refers to a renamed definition.
     fn new_names(&self, existing: &Map<String, Value>) -> BTreeMap<String, String> {
         let mut names = BTreeMap::new();
         loop {

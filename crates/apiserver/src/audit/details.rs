@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Annotations from admission, and the identity of the object in the request's body. Clones share them.
+/// Annotations from admission, and the identity of the object in the request body. Clones share the same data.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuditDetails(Arc<Mutex<Details>>);
 
@@ -16,7 +16,7 @@ struct Details {
     object: ObjectIdentity,
 }
 
-/// The identity of an object, as far as it is known. The other parts are empty.
+/// The identity of an object. Fields that are not known are empty.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ObjectIdentity {
     pub(super) name: String,
@@ -39,7 +39,7 @@ impl AuditDetails {
         self.0.lock().object = identity;
     }
 
-    /// Sets the name that a new object has received, unless the client has named it.
+    /// Records the generated name of a new object, unless the client has provided a name.
     pub(super) fn set_created_name(&self, name: &str) {
         let object = &mut self.0.lock().object;
         if object.name.is_empty() {

@@ -13,11 +13,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Maximum size of an object in bytes. A larger one is omitted, and an annotation says so.
+/// Maximum size of a logged object in bytes. A larger object is omitted, and the event is annotated as truncated.
 const MAX_OBJECT: usize = 100 << 10;
-/// Maximum length of text from the client, in characters. The rest is cut off.
+/// Maximum length of client-supplied text, in characters. Longer text is truncated.
 const MAX_TEXT: usize = 1024;
-/// Maximum length of an annotation from admission, in bytes. The rest is cut off.
+/// Maximum length of an annotation from admission, in bytes. Longer values are truncated.
 const MAX_ANNOTATION: usize = 100 << 10;
 
 /// The data of a request at one stage.
@@ -134,7 +134,7 @@ impl Event {
     }
 }
 
-/// Writes the event without building a tree, because there is one for nearly every request.
+/// Serializes the event directly, without building a `Value`, because nearly every request produces an event.
 impl Serialize for Event {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (object, mut annotations) = (self.details.object(), self.annotations());
@@ -169,7 +169,7 @@ impl Serialize for Event {
     }
 }
 
-/// The fields of an event. Here and in the other types below, they are in alphabetical order, as in a JSON tree.
+/// The fields of an event. The fields of this and the following types are in alphabetical order, like a `Value`'s keys.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct EventFields<'a> {
@@ -252,7 +252,7 @@ enum ResponseStatus {
 #[derive(Serialize)]
 struct NoMetadata {}
 
-/// Returns the beginning of a text from the client.
+/// Truncates client-supplied text to `MAX_TEXT` characters.
 fn truncate(text: &str) -> &str {
     if text.len() <= MAX_TEXT {
         return text;

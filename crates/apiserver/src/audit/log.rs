@@ -19,9 +19,9 @@ use std::time::Duration;
 /// Maximum memory of queued events. If the disk blocks for longer than it takes to fill the queue, events are
 /// lost, but requests continue.
 const QUEUE_BYTES: usize = 8 << 20;
-/// Memory that a buffer keeps after it was written.
+/// Capacity in bytes that the write buffer retains between writes.
 const RETAINED_BYTES: usize = 256 << 10;
-/// Initial capacity in bytes, which is enough for most events without objects.
+/// Initial capacity of a line buffer in bytes, which is enough for most events without objects.
 const LINE_CAPACITY: usize = 1 << 10;
 /// Time that the thread waits for further events after the first one, so that they share one wake-up and one
 /// write.
@@ -63,7 +63,7 @@ struct Shared {
     metrics: Metrics,
 }
 
-/// The log as a sink. Dropping it writes the queued events.
+/// The sink that writes to the audit log file. Dropping it flushes the queued events.
 #[derive(Debug)]
 pub struct Log {
     shared: Arc<Shared>,
@@ -113,7 +113,7 @@ impl Drop for Log {
 
 impl Sink for Log {
     fn push(&self, event: Event) {
-        // Encoded here, since memory is released faster by the thread that has allocated it.
+        // Encode on the calling thread, because memory is freed faster by the thread that allocated it.
         let mut line = Vec::with_capacity(LINE_CAPACITY);
         // Serialising an event into memory cannot fail.
         let result = serde_json::to_writer(&mut line, &event);

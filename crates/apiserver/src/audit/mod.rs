@@ -2,8 +2,8 @@
 //!
 //! An `AuditRecord` is created when a request's user is authenticated or rejected, and emits an event for each stage of
 //! the request. If it is dropped without a response, the last event shows that the client disconnected or the handler
-//! panicked. For requests with credentials (kinds that are encrypted at rest, tokens and their reviews) only
-//! metadata is logged, regardless of the policy.
+//! panicked. For requests that may contain credentials (kinds that are encrypted at rest, tokens and token reviews),
+//! only metadata is logged, regardless of the policy.
 
 mod details;
 mod event;
@@ -49,7 +49,7 @@ impl std::fmt::Debug for Audit {
     }
 }
 
-/// Requests with a kind of this group contain credentials. Subresources can have such a kind too: the body of
+/// Objects of this API group contain credentials. A subresource can use such an object too: the body of
 /// `serviceaccounts/token` is a TokenRequest.
 const CREDENTIALS_GROUP: &str = "authentication.k8s.io";
 /// Status code of a request whose client disconnected before the response.
@@ -68,7 +68,7 @@ pub(crate) struct Auditor {
 /// The metadata of a request for its audit events, in addition to its user and attributes.
 #[derive(Debug, Default)]
 pub(crate) struct RequestMetadata {
-    /// The request's id. If empty, a new one is generated.
+    /// The request ID. If empty, a new ID is generated.
     pub(crate) id: String,
     /// Path and query as sent. If empty, the URI is derived from the request's attributes.
     pub(crate) uri: String,
@@ -85,7 +85,7 @@ impl Auditor {
         Self { audit, clock, kinds, ids: RequestIds::new(ids) }
     }
 
-    /// Returns a new request id.
+    /// Returns a new request ID.
     pub(crate) fn next_id(&self) -> String {
         self.ids.next()
     }
@@ -228,8 +228,8 @@ impl AuditRecord {
     }
 }
 
-/// Holds the record of a request whose connection continues in another protocol after the response. The request
-/// is complete when the last clone is dropped.
+/// Holds the record of a request whose connection is upgraded to another protocol. The request is complete when the
+/// last clone is dropped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecordSlot(Arc<Mutex<Option<AuditRecord>>>);
 
@@ -256,7 +256,7 @@ impl Drop for AuditRecord {
     }
 }
 
-/// Generates request ids that are unique across servers and restarts: a random prefix and a counter.
+/// Generates request IDs that are unique across servers and restarts: a random prefix and a counter.
 struct RequestIds {
     prefix: String,
     counter: AtomicU64,

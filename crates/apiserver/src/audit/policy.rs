@@ -21,7 +21,7 @@ pub enum Level {
 impl Level {
     const ALL: [Self; 4] = [Self::None, Self::Metadata, Self::Request, Self::RequestResponse];
 
-    /// Returns the name in policies and events.
+    /// Returns the name that policies and events use.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::None => "None",
@@ -49,7 +49,7 @@ pub enum Stage {
 impl Stage {
     const ALL: [Self; 4] = [Self::RequestReceived, Self::ResponseStarted, Self::ResponseComplete, Self::Panic];
 
-    /// Returns the name in policies and events.
+    /// Returns the name that policies and events use.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::RequestReceived => "RequestReceived",
@@ -135,7 +135,7 @@ struct RuleFile {
     omit_managed_fields: Option<bool>,
 }
 
-/// A policy file is invalid. Contains the path of the field and the reason.
+/// The error for an invalid policy file. Contains the field path and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PolicyError(String);
@@ -146,7 +146,7 @@ impl Policy {
     /// Parses and validates a policy file.
     ///
     /// # Errors
-    /// The first invalid field.
+    /// If the policy is invalid. The error names the first invalid field.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
         let file: PolicyFile = serde_saphyr::from_str(text).map_err(|e| PolicyError(e.to_string()))?;
         if file.api_version != API_VERSION || file.kind != "Policy" {
@@ -170,7 +170,7 @@ impl Policy {
         Self::parse(include_str!("default-policy.yaml"))
     }
 
-    /// Returns the settings of the first matching rule. Without one, the request is not logged.
+    /// Returns the settings of the first matching rule. If no rule matches, the request is not logged.
     pub fn evaluate(&self, a: &Attributes) -> RequestAuditConfig {
         let none = RequestAuditConfig { level: Level::None, omit_stages: self.omit_stages, omit_managed_fields: false };
         self.rules.iter().find(|rule| rule.matches(a)).map_or(none, |rule| rule.config)
@@ -346,7 +346,7 @@ mod tests {
                     continue;
                 }
             };
-            assert!(case.refused.is_empty(), "{}: taken", case.name);
+            assert!(case.refused.is_empty(), "{}: the invalid policy was accepted", case.name);
             for (line, expected) in case.requests {
                 let config = policy.evaluate(&attributes(&line));
                 let mut actual = config.level.as_str().to_owned();

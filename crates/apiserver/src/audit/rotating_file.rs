@@ -17,7 +17,7 @@ pub(super) struct RotatingFile {
     /// Device and inode of the file.
     identity: (u64, u64),
     size: u64,
-    /// True after an incomplete write: the next line needs a newline before it.
+    /// True if the file may end with an incomplete line, so that the next write must start with a newline.
     needs_newline: bool,
 }
 
@@ -44,12 +44,12 @@ impl RotatingFile {
     /// # Errors
     /// If a file cannot be created or written.
     pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
-        // Others may move, delete or cut the file, as logrotate does.
+        // Another process, such as logrotate, may have moved, deleted or truncated the file.
         match std::fs::metadata(&self.settings.path) {
             Ok(metadata) if identity(&metadata) == self.identity => self.size = metadata.len(),
             _ => self.reopen()?,
         }
-        // Near the limit the lines are written one by one, so that a burst cannot exceed it.
+        // Write in chunks that fit into the file, so that a burst cannot exceed the size limit.
         for chunk in split_lines(lines, self.settings.max_size.saturating_sub(self.size), self.settings.max_size) {
             if self.size > 0 && self.size + chunk.len() as u64 > self.settings.max_size {
                 self.rotate()?;
@@ -91,7 +91,7 @@ impl RotatingFile {
         Ok(())
     }
 
-    /// Deletes rotated files that exceed the maximum age or number. The log continues if this fails.
+    /// Deletes rotated files that exceed the maximum age or number. Failures are only logged.
     fn prune(&self) {
         let log_error = |error: &io::Error| tracing::warn!(%error, "cannot delete old files of the audit log");
         let mut backups = list_backups(&self.settings.path).inspect_err(log_error).unwrap_or_default();
@@ -110,8 +110,8 @@ impl RotatingFile {
     }
 }
 
-/// Splits the text at line ends into a first part of at most `first` bytes and further parts of at most `rest`
-/// bytes. A longer line is a part of its own.
+/// Splits the text at line ends into a first chunk of at most `first` bytes and further chunks of at most `rest` bytes.
+/// A line that exceeds the limit gets its own chunk.
 fn split_lines(lines: &[u8], first: u64, rest: u64) -> Vec<&[u8]> {
     let (mut out, mut start, mut limit) = (Vec::new(), 0, first);
     let mut end = 0;
@@ -215,10 +215,10 @@ mod tests {
         clock.advance(Duration::from_secs(25 * 3600));
         drop(log);
         let mut log = files(dir.path(), &clock);
-        assert_eq!(sizes(dir.path()).len(), 1, "old files go, also at a start");
+        assert_eq!(sizes(dir.path()).len(), 1, "expired files are also deleted at startup");
         log.append(b"x\n").expect("written");
         let text = std::fs::read_to_string(dir.path().join("logs/audit.log")).expect("text");
-        assert!(text.ends_with("123456789\n\nx\n"), "a restart begins with a new line: {text:?}");
+        assert!(text.ends_with("123456789\n\nx\n"), "the first write after a restart starts a new line: {text:?}");
     }
 
     #[test]
@@ -237,11 +237,11 @@ mod tests {
         assert_eq!(append("3\n"), "3\n");
         std::fs::remove_dir_all(&logs).expect("deleted with its directory");
         assert_eq!(append("4\n"), "4\n");
-        File::create(&path).expect("cut");
+        File::create(&path).expect("truncated");
         assert_eq!(append("5\n"), "5\n");
 
         std::fs::remove_file(&path).expect("deleted");
-        log.rotate().expect("nothing to move");
+        log.rotate().expect("rotation succeeds without a file");
         assert_eq!(log.size, 0);
     }
 
@@ -250,7 +250,7 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
         drop(files(dir.path(), &clock()));
-        let mode = |path: &str| std::fs::metadata(dir.path().join(path)).expect("there").permissions().mode() & 0o777;
+        let mode = |path: &str| std::fs::metadata(dir.path().join(path)).expect("exists").permissions().mode() & 0o777;
         assert_eq!((mode("logs"), mode("logs/audit.log")), (0o700, 0o600));
     }
 

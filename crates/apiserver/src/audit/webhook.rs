@@ -19,7 +19,7 @@ const BATCH_MAX_EVENTS: usize = 400;
 const BATCH_MAX_BYTES: usize = 1 << 20;
 /// Time to wait for further events after the first one.
 const BATCH_MAX_WAIT: Duration = Duration::from_secs(1);
-/// Number of attempts for a batch. The pause between them doubles each time.
+/// Maximum number of attempts to send a batch. The delay between attempts doubles each time.
 const MAX_ATTEMPTS: u32 = 5;
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -43,7 +43,7 @@ impl Queue {
     }
 }
 
-/// The webhook as a sink.
+/// The sink that posts events to the audit webhook.
 pub struct Webhook {
     url: String,
     client: Arc<dyn HttpClient>,
@@ -61,7 +61,7 @@ impl std::fmt::Debug for Webhook {
 
 impl Webhook {
     /// Creates a sink that posts to `url`. [`Self::run`] sends the events.
-    pub fn new(url: &str, way: Arc<dyn HttpClient>, metrics: &mut Registry) -> Arc<Self> {
+    pub fn new(url: &str, client: Arc<dyn HttpClient>, metrics: &mut Registry) -> Arc<Self> {
         let (sent, dropped) = (Counter::default(), Counter::default());
         metrics.register("apiserver_audit_webhook_event", "Audit events accepted by the webhook.", sent.clone());
         metrics.register(
@@ -69,11 +69,11 @@ impl Webhook {
             "Audit events not accepted by the webhook.",
             dropped.clone(),
         );
-        let (queue, news) = (Mutex::default(), Notify::new());
-        Arc::new(Self { url: url.to_owned(), client: way, queue, not_empty: news, sent, dropped })
+        let (queue, not_empty) = (Mutex::default(), Notify::new());
+        Arc::new(Self { url: url.to_owned(), client, queue, not_empty, sent, dropped })
     }
 
-    /// Sends events until `cancel` is cancelled, then sends the remaining ones once.
+    /// Sends events until `cancel` is cancelled, then makes one attempt to send the remaining events.
     pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
         while cancel.run_until_cancelled(self.not_empty.notified()).await.is_some() {
             cancel.run_until_cancelled(tokio::time::sleep(BATCH_MAX_WAIT)).await;
@@ -155,7 +155,7 @@ mod tests {
     use kybern_api::external::HttpFuture;
     use serde_json::{Value, json};
 
-    /// Records the number of events in each batch. Rejects the first `failures` requests.
+    /// Records the number of events in each batch. Fails the first `failures` requests.
     #[derive(Default)]
     struct FakeEndpoint {
         failures: Mutex<u32>,
@@ -206,11 +206,11 @@ mod tests {
         let (endpoint, webhook, cancel, task) = start(4);
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!((endpoint.batches.lock().len(), webhook.sent.get()), (1, 1), "the fifth try was taken");
+        assert_eq!((endpoint.batches.lock().len(), webhook.sent.get()), (1, 1), "the fifth attempt succeeds");
         *endpoint.failures.lock() = 5;
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!((webhook.sent.get(), webhook.dropped.get()), (1, 1), "five tries, and no more");
+        assert_eq!((webhook.sent.get(), webhook.dropped.get()), (1, 1), "the batch is dropped after five attempts");
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(webhook.sent.get(), 2, "later events are not delayed");

@@ -9,12 +9,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum size in bytes of the recently used objects. Up to the same size of older objects is also kept.
+/// Maximum size in bytes of the recently used objects. The previous generation, of up to the same size, is also kept.
 const MAX_BYTES: usize = 16 << 20;
-/// Approximate memory of an object besides its JSON, in bytes.
+/// Approximate memory overhead of an object in addition to its JSON, in bytes.
 const OVERHEAD: usize = 512;
 
-/// Identifies the state of an object in one version.
+/// Identifies one revision of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Key {
     /// The kind's number, which changes with its definition.
@@ -69,7 +69,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Waits for the end of the call. Its objects are then in the cache if there is space.
+    /// Waits for the call to finish. Its objects are then in the cache, unless they have already been evicted.
     ///
     /// # Errors
     /// The error of the call, so that waiting requests do not call a failed webhook again.
@@ -79,8 +79,8 @@ impl Call {
     }
 }
 
-/// Objects that one request converts for all others. If this is dropped without a result, the others convert them
-/// themselves.
+/// The objects that one request converts on behalf of all requests. If the claim is dropped without a result, the
+/// waiting requests convert the objects themselves.
 pub(super) struct Claim<'c> {
     cache: &'c ConversionCache,
     call: Arc<Call>,
@@ -90,7 +90,7 @@ pub(super) struct Claim<'c> {
 }
 
 impl ConversionCache {
-    /// Fills in the cached objects, and claims those that no other request is converting.
+    /// Fills `converted` from the cache, and claims the missing objects that no other request is converting.
     pub(super) fn claim(&self, keys: &[Key], converted: &mut [Option<Object>]) -> Claim<'_> {
         let call = Arc::<Call>::default();
         let mut claim = Claim { cache: self, call, keys: Vec::new(), indexes: Vec::new(), other_call: None };
@@ -125,15 +125,15 @@ impl Claim<'_> {
         self.other_call.clone()
     }
 
-    /// Passes the result to this request and all that wait for it.
+    /// Stores the result in `converted` and in the cache, and wakes the requests that wait for it.
     pub(super) fn finish(
         self,
-        made: Result<Vec<Object>, Status>,
+        result: Result<Vec<Object>, Status>,
         converted: &mut [Option<Object>],
     ) -> Result<(), Status> {
-        let made = made.inspect_err(|status| drop(self.call.failure.set(status.clone())))?;
+        let objects = result.inspect_err(|status| drop(self.call.failure.set(status.clone())))?;
         let mut state = self.cache.0.lock();
-        for ((key, index), object) in self.keys.iter().zip(&self.indexes).zip(made) {
+        for ((key, index), object) in self.keys.iter().zip(&self.indexes).zip(objects) {
             converted[*index] = Some(object.clone());
             state.insert(key.clone(), object);
         }
@@ -173,7 +173,7 @@ mod tests {
         let cache = ConversionCache::default();
         let (mut first, mut second) = (vec![None, None], vec![None]);
         let claim = cache.claim(&[key(1), key(1)], &mut first);
-        assert_eq!(claim.indexes(), [0], "an object that is wanted twice is converted once");
+        assert_eq!(claim.indexes(), [0], "an object that is requested twice is converted once");
         let waiting = cache.claim(&[key(1)], &mut second);
         let call = waiting.other_call().expect("the first call");
         drop(waiting);

@@ -1,4 +1,4 @@
-//! Lists of converted objects. Selectors apply to the version of the request.
+//! Lists objects that need conversion. Selectors are evaluated on the converted objects.
 
 use super::Converter;
 use crate::cache::kind::Snapshot;
@@ -31,7 +31,7 @@ pub(crate) async fn list_page(
         ListPage { revision: snapshot.revision, items: Vec::new(), continue_token: None, remaining_item_count: None };
     let (mut index, mut last_index) = (0, 0);
     while index < stored.len() {
-        // One object more than the limit shows whether there is another page.
+        // Convert one object more than the limit to find out whether there is another page.
         let batch = &stored[index..stored.len().min(index.saturating_add(limit).saturating_add(1))];
         for object in converter.convert_objects(resource, batch.to_vec()).await? {
             if selector.matches(&object.metadata) {

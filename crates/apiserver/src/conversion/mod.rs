@@ -1,4 +1,4 @@
-//! Converts custom resources between versions by their conversion webhooks.
+//! Converts custom resources between versions by calling their conversion webhooks.
 //!
 //! Stored objects keep the version in which they were written. They are converted when a request reads or writes
 //! them in another version. All steps in between use the version of the request. Kinds without a conversion
@@ -25,7 +25,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use webhook::Conversion;
 
-/// Maximum number of objects in a call. Webhooks take some milliseconds for each.
+/// Maximum number of objects in a call. Webhooks take a few milliseconds per object.
 const MAX_OBJECTS: usize = 500;
 /// Maximum total size of the objects in a call, in bytes. A larger object has its own call. A response may be
 /// several times as large.
@@ -51,7 +51,8 @@ impl Converter {
         Self { client, ids, cache: ConversionCache::default() }
     }
 
-    /// Converts prepared objects, each of which contains its version. Returns them in the same order.
+    /// Converts objects to `api_version`, and returns them in the same order. Each object must contain its
+    /// `apiVersion`.
     ///
     /// # Errors
     /// The message for the client if the webhook fails or its response is invalid.
@@ -164,7 +165,7 @@ impl Converter {
     }
 }
 
-/// Divides objects into calls, in the same order.
+/// Splits objects into batches, one for each webhook call, and preserves their order.
 fn split_into_calls(objects: Vec<Object>) -> Vec<Vec<Object>> {
     let mut calls: Vec<Vec<Object>> = Vec::new();
     let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! Watches in the version of their request, to which selectors apply.
+//! Converts watch events to the version of the request. Selectors are evaluated on the converted objects.
 
 use super::Converter;
 use crate::cache::selector::Selector;
@@ -60,7 +60,7 @@ pub(crate) struct WatchConversion {
 }
 
 impl WatchConversion {
-    /// Replaces the events of all stored objects by those of this watch.
+    /// Converts the objects in `events`, and removes the events that do not match this watch's selector.
     ///
     /// # Errors
     /// 500 if an object cannot be converted.
@@ -83,8 +83,8 @@ impl WatchConversion {
         Ok(())
     }
 
-    /// Returns false if the selector requires another name. Such an object needs no conversion, because names are
-    /// the same in all versions.
+    /// Returns false if the selector requires a different name. Such an event can be dropped without conversion,
+    /// because names are the same in all versions.
     fn matches_name(&self, event: &WatcherEvent) -> bool {
         let Some(name) = self.selector.name() else { return true };
         match event {
@@ -107,7 +107,7 @@ impl WatchConversion {
                 let is_same = changed_objects(&change)
                     .zip(current.iter().chain(&previous))
                     .all(|(stored, object)| Arc::ptr_eq(&stored.metadata, &object.metadata));
-                // An unchanged event shares its frames with other watches.
+                // An event that conversion did not change can share its encoded frames with other watches.
                 let change = match is_same {
                     true => change,
                     false => Arc::new(Change::new(change.suffix.clone(), current, previous, change.revision)),
@@ -119,7 +119,7 @@ impl WatchConversion {
     }
 }
 
-/// Returns the states after and before a change.
+/// Returns the current and the previous object of a change, in that order.
 fn changed_objects(change: &Change) -> impl Iterator<Item = &Object> {
     change.current.iter().chain(&change.previous)
 }

@@ -16,12 +16,12 @@ pub(crate) struct Conversion {
 }
 
 impl Conversion {
-    /// Creates the conversion of a webhook. `previous` is its former conversion, whose connections are kept.
+    /// Creates the conversion for a webhook. Reuses the connections of `previous`, the conversion that it replaces.
     pub(crate) fn new(webhook: ConversionWebhook, previous: Option<&Self>) -> Self {
         Self { webhook, connections: previous.map(|old| old.connections.clone()).unwrap_or_default() }
     }
 
-    /// Returns the definition's settings for the webhook and the versions.
+    /// Returns the CRD's webhook and version settings.
     pub(crate) fn webhook(&self) -> &ConversionWebhook {
         &self.webhook
     }
@@ -31,10 +31,10 @@ impl Conversion {
         &self.connections
     }
 
-    /// Prepares an object for a review. Its version is the one in its tree, or otherwise `api_version`.
+    /// Prepares an object for a ConversionReview. Sets its `apiVersion` to `api_version` if it has none.
     ///
     /// # Errors
-    /// If its version is no longer declared.
+    /// If the CRD no longer declares the object's version.
     pub(crate) fn complete(&self, api_version: &str, tree: &Value) -> Result<Value, String> {
         let mut tree = tree.clone();
         codec::expand_managed_fields(&mut tree);

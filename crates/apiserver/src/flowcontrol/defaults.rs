@@ -29,9 +29,9 @@ pub fn objects() -> Vec<Value> {
 
 /// Returns the default objects in their typed form.
 pub(super) fn built_in() -> (Vec<PriorityLevelConfiguration>, Vec<FlowSchema>) {
-    let read = "the default objects are of their kinds";
+    let message = "the default objects are valid";
     let (levels, schemas) = (Value::Array(levels()), Value::Array(schemas()));
-    (serde_json::from_value(levels).expect(read), serde_json::from_value(schemas).expect(read))
+    (serde_json::from_value(levels).expect(message), serde_json::from_value(schemas).expect(message))
 }
 
 fn object(kind: &str, name: &str, spec: Value) -> Value {
@@ -153,7 +153,7 @@ mod tests {
     fn requests_are_classified_as_in_kubernetes() {
         let (configurations, schemas) = built_in();
         assert!(allocate_seats(configurations, 600).iter().all(|l| l.exempt || l.nominal > 0));
-        let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::of).collect();
+        let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::from_api).collect();
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
         let classify = |user: &str, groups: &[&str], verb: &str, resource: &str, namespace: &str| {
             let request = Attributes {

@@ -1,5 +1,5 @@
-//! Priority levels: the number of requests that each may run concurrently (API reference,
-//! PriorityLevelConfiguration v1).
+//! Priority levels: how many requests each level may run concurrently. See PriorityLevelConfiguration v1 in the API
+//! reference.
 
 use k8s_openapi::api::flowcontrol::v1::PriorityLevelConfiguration;
 
@@ -24,7 +24,7 @@ pub(super) struct PriorityLevel {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Queuing {
     pub(super) queues: usize,
-    /// Number of queues for one flow.
+    /// Number of queues that shuffle sharding assigns to each flow.
     pub(super) hand_size: usize,
     /// Maximum number of requests in one queue.
     pub(super) queue_length_limit: usize,
@@ -39,7 +39,7 @@ struct Shares {
 }
 
 impl Shares {
-    fn of(configuration: PriorityLevelConfiguration) -> Option<Self> {
+    fn from_api(configuration: PriorityLevelConfiguration) -> Option<Self> {
         let spec = configuration.spec?;
         let number = |n: Option<i32>, default: usize| n.and_then(|n| usize::try_from(n).ok()).unwrap_or(default);
         let mut level = PriorityLevel {
@@ -74,7 +74,7 @@ impl Shares {
 
 /// Distributes `capacity` seats among the priority levels.
 pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, capacity: usize) -> Vec<PriorityLevel> {
-    let shares: Vec<Shares> = configurations.into_iter().filter_map(Shares::of).collect();
+    let shares: Vec<Shares> = configurations.into_iter().filter_map(Shares::from_api).collect();
     let total: usize = shares.iter().map(|s| s.shares).sum::<usize>().max(1);
     let seats = |s: Shares| {
         let nominal = capacity.saturating_mul(s.shares).div_ceil(total);

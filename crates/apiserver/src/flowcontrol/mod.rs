@@ -1,7 +1,7 @@
 //! API Priority and Fairness (KEP-1040): decides which requests run, wait or are rejected under overload.
 //!
 //! FlowSchemas and PriorityLevelConfigurations are read from this server's cache, and take effect immediately.
-//! This module does not know how requests are handled.
+//! This module is independent of how requests are handled.
 
 mod defaults;
 mod level;
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const SCHEMAS: &str = "flowschemas";
 const LEVELS: &str = "prioritylevelconfigurations";
-/// Maximum time that a request waits for a seat. Its own deadline may be earlier.
+/// Maximum time that a request waits for a seat. The request's own deadline may expire earlier.
 const REQUEST_WAIT_LIMIT: Duration = Duration::from_secs(15);
 static SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 static LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
@@ -36,7 +36,7 @@ static LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-priority
 /// The priority levels and flow schemas at one revision.
 #[derive(Debug, Default)]
 struct Rules {
-    /// The revisions of the last change of both kinds.
+    /// The revisions at which the FlowSchemas and the PriorityLevelConfigurations last changed.
     revisions: (u64, u64),
     /// Ordered by precedence.
     schemas: Vec<Schema>,
@@ -47,7 +47,7 @@ impl Rules {
     fn read(lister: &dyn Lister, revisions: (u64, u64), capacity: usize) -> Self {
         let mut configurations: Vec<PriorityLevelConfiguration> = list_all(lister, LEVELS);
         let mut schemas: Vec<FlowSchema> = list_all(lister, SCHEMAS);
-        // The default objects apply until they are stored. The mandatory ones also apply after they were
+        // Use the built-in defaults until they have been stored. The mandatory objects apply even if they have been
         // deleted.
         let is_uninitialized = configurations.is_empty() || schemas.is_empty();
         let (default_levels, default_schemas) = defaults::built_in();
@@ -64,7 +64,7 @@ impl Rules {
             }
         }
         let levels = level::allocate_seats(configurations, capacity);
-        let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::of).collect();
+        let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::from_api).collect();
         // Schemas without an existing priority level are ignored.
         schemas.retain(|s| levels.iter().any(|l| l.name == s.level));
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
@@ -77,7 +77,7 @@ impl Rules {
     }
 }
 
-/// Returns all objects of a kind. Those that cannot be decoded are logged and ignored.
+/// Returns all objects of a kind. Objects that cannot be decoded are logged and ignored.
 fn list_all<T: DeserializeOwned>(lister: &dyn Lister, resource: &str) -> Vec<T> {
     let read = |object: kybern_api::object::Object| match object.deserialize() {
         Ok(decoded) => Some(decoded),
@@ -89,12 +89,12 @@ fn list_all<T: DeserializeOwned>(lister: &dyn Lister, resource: &str) -> Vec<T> 
     lister.list(GROUP, resource, None).into_iter().filter_map(read).collect()
 }
 
-/// The flow schema and priority level of a request, which the response's headers contain.
+/// The flow schema and priority level of a request, which are reported in the response headers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Classification {
     flow_schema_uid: String,
     priority_level_uid: String,
-    /// The time for which the request waited for a seat.
+    /// How long the request waited for a seat.
     pub(crate) queue_time: Duration,
 }
 
@@ -109,7 +109,7 @@ impl Classification {
     }
 }
 
-/// A request that would have to wait too long for a seat.
+/// The error for a request that cannot get a seat in time.
 #[derive(Debug)]
 pub(crate) struct Rejected;
 
@@ -151,7 +151,7 @@ impl FlowController {
         flow: &mut Classification,
     ) -> Result<Option<Seat>, Rejected> {
         let rules = self.rules(lister);
-        // The mandatory schema matches all remaining requests, so there always is one.
+        // The mandatory catch-all schema matches every request, so there is always a match.
         let Some((schema, level)) = rules.find(user, request) else { return Ok(None) };
         flow.flow_schema_uid.clone_from(&schema.uid);
         flow.priority_level_uid.clone_from(&level.uid);
@@ -174,7 +174,7 @@ impl FlowController {
         }
     }
 
-    /// Returns the name, seats, running and waiting requests of each priority level.
+    /// Returns each priority level's name, nominal seats, and numbers of running and waiting requests.
     pub(crate) fn counts(&self) -> Vec<(String, usize, usize, usize)> {
         self.seats.counts()
     }

@@ -12,7 +12,7 @@ const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SortKey {
     precedence: i32,
-    /// The name, which decides between schemas with the same precedence.
+    /// Breaks ties between schemas with the same precedence.
     pub(super) name: String,
 }
 
@@ -28,8 +28,8 @@ pub(super) struct Schema {
 }
 
 impl Schema {
-    /// Converts a FlowSchema. Returns `None` without a spec, because it would match nothing.
-    pub(super) fn of(schema: FlowSchema) -> Option<Self> {
+    /// Converts a FlowSchema. Returns `None` if it has no spec, because it would match nothing.
+    pub(super) fn from_api(schema: FlowSchema) -> Option<Self> {
         let spec = schema.spec?;
         Some(Self {
             sort_key: SortKey {
@@ -66,15 +66,15 @@ impl Schema {
 }
 
 fn matches_subject(subject: &Subject, user: &UserInfo) -> bool {
-    if let Some(named) = &subject.user {
-        return named.name == ALL || named.name == user.name;
+    if let Some(subject_user) = &subject.user {
+        return subject_user.name == ALL || subject_user.name == user.name;
     }
     if let Some(group) = &subject.group {
         return group.name == ALL || user.is_in(&group.name);
     }
     let Some(account) = &subject.service_account else { return false };
-    let named = user.name.strip_prefix(SERVICE_ACCOUNT).and_then(|n| n.split_once(':'));
-    named.is_some_and(|(ns, name)| ns == account.namespace && (account.name == ALL || name == account.name))
+    let parsed = user.name.strip_prefix(SERVICE_ACCOUNT).and_then(|n| n.split_once(':'));
+    parsed.is_some_and(|(ns, name)| ns == account.namespace && (account.name == ALL || name == account.name))
 }
 
 fn contains_or_all(list: &[String], value: &str) -> bool {
@@ -114,7 +114,7 @@ mod tests {
     fn schema(rules: &Value) -> Schema {
         let object =
             json!({"metadata": {"name": "s"}, "spec": {"priorityLevelConfiguration": {"name": "l"}, "rules": [rules]}});
-        Schema::of(from_value(object).expect("a schema")).expect("a spec")
+        Schema::from_api(from_value(object).expect("a schema")).expect("a spec")
     }
 
     fn user(name: &str) -> UserInfo {

@@ -1,8 +1,8 @@
-//! The seats of this server and the waiting requests. Each priority level has fair queues with shuffle
-//! sharding, and levels lend each other unused seats.
+//! Tracks this server's seats (concurrency slots) and the requests that wait for them. Each priority level has fair
+//! queues with shuffle sharding, and levels lend each other unused seats.
 //!
-//! A level's reserved seats are always available to it, the other seats to any level. When a seat becomes free,
-//! levels below their nominal number come first, starting with the one that uses the smallest part of it.
+//! A level's reserved seats are always available to it; the remaining seats are available to any level. When a seat
+//! becomes free, levels that use fewer than their nominal seats go first, starting with the least utilized level.
 
 use super::level::{PriorityLevel, Queuing};
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// A request's permission to run. It is returned when it is dropped.
+/// A request's permission to run. Dropping it releases the seat.
 #[derive(Debug)]
 pub(crate) struct Seat {
     seats: Arc<Seats>,
@@ -31,7 +31,7 @@ pub(super) enum SeatDecision {
     Run(Seat),
     /// The request waits. Dropping the receiver removes it from the queue.
     Wait(oneshot::Receiver<Seat>),
-    /// The request is rejected, for this reason in Kubernetes' metrics.
+    /// The request is rejected. The reason is the label value that Kubernetes' metrics use.
     Reject(&'static str),
 }
 
@@ -64,7 +64,7 @@ struct QueueSet {
 #[derive(Debug, Default)]
 struct Queue {
     requests: VecDeque<oneshot::Sender<Seat>>,
-    /// Number of served requests in virtual time. The queue with the lowest value is served next.
+    /// The virtual time of the next dispatch, which grows with each served request. The lowest value is served next.
     next_dispatch: u64,
 }
 
@@ -207,7 +207,8 @@ impl Seats {
         self.dispatch();
     }
 
-    /// Gives free seats to waiting requests. A seat whose request has gone is returned by its drop.
+    /// Gives free seats to waiting requests. If a request has been cancelled, dropping its seat releases the seat
+    /// again.
     fn dispatch(self: &Arc<Self>) {
         loop {
             let Some((level, request)) = self.state.lock().next_request(self.capacity) else { return };
@@ -219,7 +220,7 @@ impl Seats {
         }
     }
 
-    /// Returns the name, seats, running and waiting requests of each priority level, for metrics.
+    /// Returns each priority level's name, nominal seats, and numbers of running and waiting requests, for metrics.
     pub(super) fn counts(&self) -> Vec<(String, usize, usize, usize)> {
         let mut state = self.state.lock();
         state.drop_removed_levels();
@@ -237,7 +238,7 @@ fn hash(flow: (&str, &str)) -> u64 {
     hasher.finish()
 }
 
-/// Selects different queues for a flow (shuffle sharding, KEP-1040).
+/// Deals a flow its hand of distinct queue indexes (shuffle sharding, KEP-1040).
 fn deal(mut flow: u64, queues: usize, hand_size: usize) -> Vec<usize> {
     let mut dealt: Vec<usize> = Vec::with_capacity(hand_size);
     for remaining in ((queues - hand_size + 1)..=queues).rev() {
@@ -274,7 +275,7 @@ mod tests {
     fn wait(decision: SeatDecision) -> oneshot::Receiver<Seat> {
         match decision {
             SeatDecision::Wait(receiver) => receiver,
-            other => panic!("it does not wait: {other:?}"),
+            other => panic!("the request is not queued: {other:?}"),
         }
     }
 
@@ -328,7 +329,7 @@ mod tests {
             let hand = |flow: &str| deal(hash(("s", flow)), 8, 2);
             !hand(name).iter().any(|q| hand("loud").contains(q))
         });
-        let mut quiet = wait(seats.request_seat("a", ("s", &quiet.expect("a flow of other queues"))));
+        let mut quiet = wait(seats.request_seat("a", ("s", &quiet.expect("a flow with disjoint queues"))));
         drop(first);
         let mut served = 0;
         while quiet.try_recv().is_err() {
@@ -363,10 +364,10 @@ mod tests {
         seats.configure_levels(&[level("b", 1, 1, 9)]);
         assert!(matches!(seats.request_seat("c", ("s", "x")), SeatDecision::Reject(_)));
         drop(one);
-        let last = waiting.try_recv().expect("it continues to wait for its turn");
+        let last = waiting.try_recv().expect("requests of a removed level stay queued");
         let levels = || seats.counts().into_iter().map(|counts| counts.0).collect::<BTreeSet<_>>();
         assert!(levels().iter().eq(["a", "b"]));
         drop(last);
-        assert!(levels().iter().eq(["b"]), "a removed level goes with its last request");
+        assert!(levels().iter().eq(["b"]), "a removed level is dropped after its last request");
     }
 }

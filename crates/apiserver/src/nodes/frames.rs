@@ -45,7 +45,7 @@ pub(crate) fn from_body(channel: u64, body: FrameBody) -> FromNode {
     FromNode { channel, frame: Some(frame) }
 }
 
-/// Returns the error with which a node rejected a channel: a Status as JSON, or a text.
+/// Parses the error with which a node rejected a channel: either a Status in JSON or plain text.
 pub(crate) fn close_reason(text: &str) -> Status {
     Status::from_json(500, text.as_bytes()).unwrap_or_else(|| Status::internal(text))
 }

@@ -1,4 +1,4 @@
-//! The nodes' reverse streams: the connected nodes, and the channels to them.
+//! Tracks the reverse streams that nodes open to this server, and opens channels to the nodes over them.
 //!
 //! A node keeps a stream to every server. If this server has no stream to a node (yet), it opens the channel
 //! through another server ([`Peers`]).
@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 pub(crate) use frames::from_body;
 pub use peers::Peers;
 
-/// Timeout for opening a channel. A busy container runtime needs less for an exec.
+/// Timeout for opening a channel. Even a busy container runtime starts an exec in less time.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A channel that the node has accepted.
@@ -37,7 +37,7 @@ pub struct NodeChannel {
 }
 
 impl NodeChannel {
-    /// Returns the data of the channel's only stream. It ends after an error.
+    /// Returns the data of the channel's only stream. The stream ends after the first error.
     pub(crate) fn bytes(self) -> impl Stream<Item = Result<Bytes, ChannelError>> + Send + 'static {
         // Keeps the sender alive: without it the channel would be closed.
         futures::stream::unfold(Some(self.channel), |channel| async move {
@@ -86,15 +86,15 @@ impl Nodes {
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
         self.peers.set(peers).ok();
     }
-    /// Returns the names of the connected nodes in order.
+    /// Returns the sorted names of the connected nodes.
     pub fn connected(&self) -> Vec<String> {
         let mut names: Vec<String> = self.local.lock().keys().cloned().collect();
         names.sort();
         names
     }
-    /// Registers a node's new stream, which replaces its former one. Messages from the receiver must be sent to
-    /// the node, and messages of the node passed to [`NodeLink::deliver`]. Call [`Nodes::detach`] when the
-    /// stream ends.
+    /// Registers a node's new stream, which replaces its previous stream. The caller must send the messages from the
+    /// returned receiver to the node, pass the node's messages to [`NodeLink::deliver`], and call [`Nodes::detach`]
+    /// when the stream ends.
     pub fn attach(&self, node: &str) -> (Arc<NodeLink>, mpsc::UnboundedReceiver<ToNode>) {
         let (out, queue) = mpsc::unbounded_channel();
         let link = NodeLink::new(out);
@@ -194,14 +194,14 @@ impl NodeLink {
     pub(crate) async fn open(&self, request: open::What) -> Result<NodeChannel, OpenError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let channel = self.link.register(id).ok_or(OpenError::Lost)?;
-        let (answer, answered) = oneshot::channel();
-        self.pending.lock().insert(id, answer);
+        let (sender, receiver) = oneshot::channel();
+        self.pending.lock().insert(id, sender);
         let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { what: Some(request) })) };
         let sent = self.out.send(frame).is_ok() && !self.link.is_closed();
-        let answer =
-            if sent { tokio::time::timeout(OPEN_TIMEOUT, answered).await } else { Ok(Ok(Err(ChannelError::Lost))) };
+        let result =
+            if sent { tokio::time::timeout(OPEN_TIMEOUT, receiver).await } else { Ok(Ok(Err(ChannelError::Lost))) };
         self.pending.lock().remove(&id);
-        match answer {
+        match result {
             Ok(Ok(Ok(opened))) => Ok(NodeChannel { opened, channel }),
             Ok(Ok(Err(ChannelError::Remote(text)))) => Err(OpenError::Refused(close_reason(&text))),
             Ok(_) => Err(OpenError::Lost),

@@ -20,10 +20,10 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 #[async_trait::async_trait]
 pub trait Peers: Send + Sync {
     /// Opens a channel through a server that is connected to the node. Returns `None` if there is none.
-    async fn open(&self, node: &str, what: open::What) -> Result<Option<NodeChannel>, Status>;
+    async fn open(&self, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status>;
 }
 
-/// Returns a connection to a server's API address, opened on demand, with this server's certificate.
+/// A function that returns a lazily opened connection to a server's API address, using this server's certificate.
 pub type Connect = Arc<dyn Fn(&str) -> Channel + Send + Sync>;
 
 /// Uses the `Relay` service of other servers.
@@ -35,12 +35,12 @@ pub struct GrpcPeers {
 }
 
 impl GrpcPeers {
-    /// Creates the peers. `own_id` is this server's id among `servers`.
+    /// Creates the peers. `own_id` is this server's ID in `servers`.
     pub fn new(own_id: u64, servers: watch::Receiver<Vec<Server>>, connect: Connect) -> Self {
         Self { own_id, servers, connect, channels: Mutex::new(HashMap::new()) }
     }
 
-    /// Uses new connections from now on. Open channels are kept.
+    /// Makes future channels use new connections. Open channels are not affected.
     pub fn reconnect(&self) {
         self.channels.lock().clear();
     }
@@ -73,7 +73,7 @@ impl Peers for GrpcPeers {
     }
 }
 
-/// Opens one channel through one server, on its own link.
+/// Opens a channel through another server, on a dedicated link.
 async fn relay(channel: Channel, node: &str, request: open::What) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
     let link = NodeLink::new(out);
@@ -85,8 +85,8 @@ async fn relay(channel: Channel, node: &str, request: open::What) -> Result<Opti
         match RelayClient::new(channel).open(frames).await {
             Ok(response) => {
                 let (mut response, link) = (response.into_inner(), link.clone());
-                // The task ends with the channel, because the other server then ends its response, or when that
-                // server is lost.
+                // The task ends when the channel closes, because the other server then ends its response, or when the
+                // connection to that server is lost.
                 tokio::spawn(async move {
                     while let Ok(Some(frame)) = response.message().await {
                         link.deliver(frame);

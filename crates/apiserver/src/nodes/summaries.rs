@@ -1,4 +1,4 @@
-//! The current usage of nodes and pods, as the nodes report it.
+//! Fetches and caches the resource usage that nodes report for themselves and their pods.
 
 use super::Nodes;
 use kybern_api::error::Status;
@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time for which a summary is cached.
+/// How long a summary is cached.
 const CACHE_TTL: Duration = Duration::from_secs(5);
-/// Timeout of a node's answer.
+/// Timeout for a node's response.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a summary in bytes. A node with several hundred pods uses a tenth of it.
 const MAX_SUMMARY: usize = 8 << 20;
@@ -64,18 +64,18 @@ pub(crate) struct PodRef {
 pub(crate) struct SummaryCache(Mutex<HashMap<String, (Instant, Arc<Summary>)>>);
 
 impl SummaryCache {
-    /// Returns a node's summary; None when it does not answer.
+    /// Returns a node's summary, or `None` if the node does not respond.
     pub(crate) async fn summary(&self, nodes: &Nodes, node: &str) -> Option<Arc<Summary>> {
-        let known =
+        let cached =
             self.0.lock().get(node).filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL).map(|(_, s)| s.clone());
-        if known.is_some() {
-            return known;
+        if cached.is_some() {
+            return cached;
         }
         let result = tokio::time::timeout(NODE_TIMEOUT, fetch_summary(nodes, node)).await;
         let summary = match result {
             Ok(Ok(summary)) => Arc::new(summary),
             Ok(Err(status)) => {
-                tracing::debug!(node, %status, "no statistics");
+                tracing::debug!(node, %status, "cannot fetch the node's statistics");
                 return None;
             }
             Err(_) => {
@@ -83,9 +83,9 @@ impl SummaryCache {
                 return None;
             }
         };
-        let mut known = self.0.lock();
-        known.retain(|_, (fetched_at, _)| fetched_at.elapsed() < CACHE_TTL);
-        known.insert(node.to_owned(), (Instant::now(), summary.clone()));
+        let mut cache = self.0.lock();
+        cache.retain(|_, (fetched_at, _)| fetched_at.elapsed() < CACHE_TTL);
+        cache.insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
     }
 }

@@ -50,7 +50,7 @@ async fn rejected_channel_returns_the_status_of_the_node() {
             link.deliver(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) });
         }
     });
-    let status = nodes.open("n1", dial()).await.expect_err("refused");
+    let status = nodes.open("n1", dial()).await.expect_err("rejected");
     assert_eq!((status.code, status.message.as_str()), (400, "container \"c\" is waiting to start"));
 }
 
@@ -63,7 +63,7 @@ async fn new_stream_replaces_the_old_stream() {
     let (_new, _queue) = nodes.attach("n1");
     assert_eq!(channel.receiver.recv().await, Err(ChannelError::Lost));
     nodes.detach("n1", &old);
-    assert_eq!(nodes.connected(), ["n1"], "the end of the old stream leaves the new one");
+    assert_eq!(nodes.connected(), ["n1"], "detaching the old stream keeps the new stream");
     echo.abort();
 }
 
@@ -71,6 +71,6 @@ async fn new_stream_replaces_the_old_stream() {
 async fn unresponsive_node_times_out() {
     let nodes = Nodes::new();
     let (_link, _queue) = nodes.attach("n1");
-    let status = nodes.open("n1", dial()).await.expect_err("no answer");
+    let status = nodes.open("n1", dial()).await.expect_err("no response");
     assert_eq!(status.code, 504);
 }

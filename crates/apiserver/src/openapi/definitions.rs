@@ -59,7 +59,7 @@ pub(super) fn with_references(
 }
 
 /// Returns the definitions of a custom resource: the resource and its list.
-pub(super) fn of_custom(def: &KindDef, spec_version: SpecVersion) -> Map<String, Value> {
+pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map<String, Value> {
     let served = &def.served[0];
     let schema = served.custom.as_ref().map(|custom| custom.openapi(spec_version == SpecVersion::V3));
     let refer = |name: &str| {
@@ -95,7 +95,7 @@ pub(super) fn list_of(def: &KindDef, served: &ServedVersion) -> String {
     }
 }
 
-/// Adds the descriptions of fields that many kinds share.
+/// Adds the descriptions of the fields that many kinds share.
 fn add_shared_descriptions(
     texts: &mut BTreeMap<&str, String>,
     definition: &Definition,
@@ -145,7 +145,7 @@ fn object(
     } else {
         json!({"type": "object"})
     };
-    let values = FieldValues::of(&definition.name);
+    let values = FieldValues::for_definition(&definition.name);
     let properties: Map<String, Value> = definition
         .fields
         .iter()
@@ -216,7 +216,7 @@ fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, todo:
     }
     let patch = &rules.patch;
     let strategies = [(patch.merge, "merge"), (patch.retain_keys, "retainKeys"), (patch.replace, "replace")];
-    let strategy: Vec<&str> = strategies.iter().filter(|(on, _)| *on).map(|(_, name)| *name).collect();
+    let strategy: Vec<&str> = strategies.iter().filter(|(is_set, _)| *is_set).map(|(_, name)| *name).collect();
     if !strategy.is_empty() {
         body["x-kubernetes-patch-strategy"] = strategy.join(",").into();
     }

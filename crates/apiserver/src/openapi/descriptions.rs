@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
 use std::sync::LazyLock;
 
-/// Descriptions by definition and field, unpacked for one use and dropped after it.
+/// Descriptions by definition and field. They are decompressed for each use and dropped afterwards.
 pub(super) struct Descriptions {
     text: String,
 }
@@ -54,16 +54,16 @@ const SCALE_FIELDS: [(&str, &str); 2] =
 pub fn of_column<'a>(def: &KindDef, help: &'a ColumnHelp) -> &'a str {
     match help {
         ColumnHelp::Text(text) => text,
-        ColumnHelp::Field(path) => find_field(def, path).map_or("", |place| cached_description(&place)),
+        ColumnHelp::Field(path) => find_field(def, path).map_or("", |field| cached_description(&field)),
     }
 }
 
-/// Returns the description of a field of every object's metadata.
+/// Returns the description of an ObjectMeta field.
 pub fn of_metadata(field: &str) -> &'static str {
     cached_description(&(OBJECT_META.into(), field.into()))
 }
 
-/// Returns the descriptions of a Scale's desired and present replicas.
+/// Returns the descriptions of a Scale's desired and current replicas.
 pub fn of_scale() -> [&'static str; 2] {
     SCALE_FIELDS.map(|(definition, field)| cached_description(&(definition.into(), field.into())))
 }
@@ -84,7 +84,7 @@ fn find_field(def: &KindDef, path: &str) -> Option<FieldId> {
     definition.field(field).map(|field| (definition.name.clone(), field.name.clone()))
 }
 
-/// Returns the description of a field that a column shows. Only these are kept unpacked.
+/// Returns the description of a field that a column shows. Only these descriptions stay in memory uncompressed.
 fn cached_description(field: &FieldId) -> &'static str {
     static COLUMN_FIELDS: LazyLock<HashMap<FieldId, Box<str>>> = LazyLock::new(|| {
         let column_fields = |def: &'static KindDef| {

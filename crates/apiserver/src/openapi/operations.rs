@@ -1,4 +1,4 @@
-//! Paths and operations of the served resources. Their ids match Kubernetes', since client generators derive
+//! Paths and operations of the served resources. The operation IDs match Kubernetes', because client generators derive
 //! function names from them.
 
 use super::definitions::list_of;
@@ -17,25 +17,25 @@ struct Action {
     method: &'static str,
     /// The value of `x-kubernetes-action`.
     action: &'static str,
-    /// The prefix of operation ids.
+    /// The prefix of operation IDs.
     id_prefix: &'static str,
     /// The prefix of descriptions.
     description_prefix: &'static str,
     query: &'static [Parameter],
-    /// The HTTP codes of success.
+    /// The HTTP status codes of successful responses.
     success_codes: &'static [&'static str],
 }
 
-const CREATE: Action = action(["create", "post", "post", "create", "Makes"], WRITE, &["200", "201", "202"]);
+const CREATE: Action = action(["create", "post", "post", "create", "Creates"], WRITE, &["200", "201", "202"]);
 const COLLECTION_ACTIONS: [Action; 3] = [
     action(["list", "get", "list", "list", "Lists or watches"], LIST, &["200"]),
     CREATE,
-    action(["deletecollection", "delete", "deletecollection", "delete", "Deletes any"], DELETE_COLLECTION, &["200"]),
+    action(["deletecollection", "delete", "deletecollection", "delete", "Deletes all"], DELETE_COLLECTION, &["200"]),
 ];
 const OBJECT_ACTIONS: [Action; 4] = [
     action(["get", "get", "get", "read", "Reads"], &[], &["200"]),
     action(["update", "put", "put", "replace", "Replaces"], WRITE, &["200", "201"]),
-    action(["patch", "patch", "patch", "patch", "Changes parts of"], PATCH, &["200", "201"]),
+    action(["patch", "patch", "patch", "patch", "Patches"], PATCH, &["200", "201"]),
     action(["delete", "delete", "delete", "delete", "Deletes"], DELETE, &["200", "202"]),
 ];
 
@@ -104,7 +104,7 @@ impl Paths {
     }
 }
 
-/// Returns the discovery paths above the versions of these groups, each with its one operation.
+/// Returns the discovery paths outside any group version, each with its single operation.
 pub(super) fn discovery(groups: &[&str]) -> Vec<(String, Operation)> {
     let fixed = [
         ("/api/", "getCoreAPIVersions", "core", Some("APIVersions")),
@@ -148,12 +148,12 @@ impl KindVersion<'_> {
         actions.iter().filter(|action| self.allows(action.verb)).map(|action| self.operation(action)).collect()
     }
 
-    /// Returns the word for the kind's scope in operation ids.
+    /// Returns the word for the kind's scope in operation IDs.
     fn scope(&self) -> &'static str {
         if self.def.namespaced() { "Namespaced" } else { "" }
     }
 
-    /// Builds an operation id; `middle` precedes the kind.
+    /// Builds an operation ID. `middle` goes between the version and the kind.
     fn id(&self, prefix: &str, middle: &str, suffix: &str) -> String {
         let (group, version) = (capitalize(&self::group_name(&self.def.group)), capitalize(&self.served.version));
         format!("{prefix}{group}{version}{middle}{}{suffix}", self.def.kind)
@@ -194,7 +194,7 @@ impl KindVersion<'_> {
         Operation {
             action: Some(action),
             id: self.id("watch", middle, suffix),
-            description: format!("Watches {}; outdated, lists have the parameter watch", self.def.kind),
+            description: format!("Watches {}; deprecated, use a list with the watch parameter", self.def.kind),
             response: meta("WatchEvent"),
             ..self.operation(&COLLECTION_ACTIONS[0])
         }

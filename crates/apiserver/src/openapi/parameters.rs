@@ -14,7 +14,7 @@ const FORCE: Parameter = ("force", "boolean", "Apply takes over fields that othe
 
 const GRACE: Parameter =
     ("gracePeriodSeconds", "integer", "Seconds before the object is deleted; 0 deletes it immediately.");
-const ORPHAN: Parameter = ("orphanDependents", "boolean", "Outdated; see propagationPolicy.");
+const ORPHAN: Parameter = ("orphanDependents", "boolean", "Deprecated; use propagationPolicy.");
 const PROPAGATION: Parameter =
     ("propagationPolicy", "string", "Orphan, Background or Foreground: the handling of dependents.");
 
@@ -62,7 +62,7 @@ pub(super) fn subresource_parameters(name: &str) -> &'static [Parameter] {
             ("sinceSeconds", "integer", "Returns only lines that are no older than this number of seconds."),
             ("stream", "string", "All, Stdout or Stderr."),
             ("tailLines", "integer", "Returns only this number of lines from the end."),
-            ("timestamps", "boolean", "Each line begins with its time."),
+            ("timestamps", "boolean", "Prefixes each line with its timestamp."),
         ],
         _ => &[],
     }

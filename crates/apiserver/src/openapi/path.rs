@@ -20,7 +20,7 @@ pub(super) struct Operation {
     /// The tag that groups operations.
     pub(super) tag: String,
     pub(super) query: &'static [Parameter],
-    /// The HTTP codes of success.
+    /// The HTTP status codes of successful responses.
     pub(super) success_codes: &'static [&'static str],
     /// The definition of the request's body.
     pub(super) body: Option<String>,
@@ -33,14 +33,14 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    /// Creates a discovery operation; `response` is the short name of the response's definition.
+    /// Creates a discovery operation. `response` is the short name of the response's definition.
     pub(super) fn discovery(id: String, tag: String, response: Option<&str>) -> Self {
         let package = |name| if name == "Info" { "version" } else { "apis.meta.v1" };
         Self {
             method: "get",
             action: None,
             id,
-            description: "Lists what the server offers".to_owned(),
+            description: "Returns discovery information".to_owned(),
             tag,
             query: &[],
             success_codes: &["200"],
@@ -65,7 +65,7 @@ impl Operation {
     /// Returns the media types of the response.
     fn produces(&self) -> &'static [&'static str] {
         match (self.action, &self.response) {
-            // The version and the token keys.
+            // `/version` and the OpenID documents are only available as JSON.
             (None, response) if response.as_ref().is_none_or(|a| a.ends_with(".Info")) => &[JSON],
             (Some("watch" | "watchlist"), _) if self.is_custom => &[JSON, "application/json;stream=watch"],
             _ if self.is_custom => &[JSON, "application/yaml"],
@@ -83,7 +83,7 @@ impl Operation {
     }
 }
 
-/// Builds the item of a path and adds the definitions that it refers to to `roots`.
+/// Builds the Path Item object of a path, and adds the definitions that it references to `roots`.
 pub(super) fn path_item(
     path: &str,
     operations: &[Operation],

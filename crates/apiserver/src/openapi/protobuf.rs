@@ -14,7 +14,7 @@ enum FieldType {
     Text,
     /// A boolean.
     Flag,
-    /// One message per item of a list of strings, or the strings themselves.
+    /// A list of strings, as a repeated field.
     TextList,
     /// One `Any` per item of a list, written as YAML.
     AnyList,
@@ -24,7 +24,7 @@ enum FieldType {
     Messages(&'static Message),
     /// A map, as one `{name = 1, value = 2}` message per entry in field 1 of a wrapper.
     Entries(&'static Message),
-    /// As `Entries`, in another field of the wrapper.
+    /// Like `Entries`, but in the given field of the wrapper.
     EntriesIn(u32, &'static Message),
     /// A type name or a list of them: `TypeItem`.
     Types,

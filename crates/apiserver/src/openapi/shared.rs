@@ -24,7 +24,7 @@ impl SpecVersion {
     }
 }
 
-/// Returns the group versions that shared definitions list.
+/// Returns the built-in group versions, under which shared definitions such as DeleteOptions are listed.
 pub(super) fn built_in_versions<'a>(kinds: &[&'a KindDef]) -> Vec<(&'a str, &'a str)> {
     let built_in: Vec<&KindDef> = kinds.iter().copied().filter(|def| !def.is_custom()).collect();
     group_versions(&built_in)

@@ -155,7 +155,7 @@ fn v2_has_every_served_path_and_operation_once() {
     assert!(options["x-kubernetes-group-version-kind"].as_array().unwrap().len() > 10);
 }
 
-/// Client generators derive function names from the ids.
+/// Client generators derive function names from the operation IDs.
 #[test]
 fn operation_ids_match_kubernetes() {
     let document = json_of(&openapi().v2(false));

@@ -52,13 +52,13 @@ impl Part {
     }
 
     /// Builds the part of a custom resource.
-    pub(super) fn of_custom(def: &KindDef, format: Format) -> Self {
+    pub(super) fn for_custom(def: &KindDef, format: Format) -> Self {
         let mut paths = Paths::new(SpecVersion::V2);
         paths.add_kind(def, &def.served[0]);
-        Self::new(paths.items, definitions::of_custom(def, SpecVersion::V2), format)
+        Self::new(paths.items, definitions::custom_resource(def, SpecVersion::V2), format)
     }
 
-    /// Builds the extension API servers' part. `local_json` is the server's own document in JSON.
+    /// Builds the extension API servers' part. `local_json` is this server's own document in JSON.
     pub(super) fn of_remote(local_json: &[u8], specs: &[Arc<RemoteSpec>], format: Format) -> Self {
         let mut document: Value = serde_json::from_slice(local_json).unwrap_or_default();
         let names = |document: &Value, field: &str| -> HashSet<String> {
@@ -93,7 +93,7 @@ impl Part {
     }
 }
 
-/// Joins the parts into the document, in gzip.
+/// Joins the parts into the gzip-compressed document.
 pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
     let head = json!({
         "swagger": "2.0",

@@ -1,10 +1,10 @@
-//! Defaults and allowed values of the built-in definitions' fields, which only their descriptions use.
+//! Defaults and allowed values of the fields of built-in definitions. They are only used in the OpenAPI documents.
 //!
-//! In `values.txt` a line `=DEFINITION` is followed by one line per field: its name, then parts, each after a
-//! tab. `d:` is the default in JSON, or `-` for none; `e:` the values of a field, `i:` those of its items. The
-//! line without a name describes the definition itself: `u:` names a discriminator, which may be empty, and the
-//! fields it selects. Without an entry the default of a required scalar is its zero value, and that of
-//! `metadata` is `{}`.
+//! In `values.txt`, a line `=DEFINITION` is followed by one line per field: the field's name, then tab-separated parts.
+//! `d:` is the default in JSON, or `-` for none. `e:` lists the field's allowed values, and `i:` the allowed values of
+//! its items. The line without a name describes the definition itself: `u:` names a discriminator, which may be empty,
+//! and the fields that it selects. If there is no entry, a required scalar defaults to its zero value, and `metadata`
+//! defaults to `{}`.
 
 use super::shared::capitalize;
 use kybern_api::schema::{Field, Type};
@@ -17,7 +17,7 @@ static TEXT: &str = include_str!("values.txt");
 pub(super) struct FieldValues(&'static str);
 
 impl FieldValues {
-    pub(super) fn of(definition: &str) -> Self {
+    pub(super) fn for_definition(definition: &str) -> Self {
         let heading = format!("\n={definition}\n");
         let lines = TEXT.find(&heading).map_or("", |start| &TEXT[start + heading.len()..]);
         Self(lines.split("\n=").next().unwrap_or_default())

@@ -40,7 +40,8 @@ pub(crate) async fn bind(
 ) -> Result<VerbOutput, Status> {
     let options = WriteOptions::parse(&auth.query, &auth.user_agent, "CreateOptions")?;
     let def = resource.def();
-    // Admission sees a pod's binding also when the Binding was posted to the collection of bindings.
+    // Admission always sees the `pods/binding` subresource, even if the Binding was posted to the `bindings`
+    // collection.
     let pipeline = AdmissionPipeline {
         subresource: "binding",
         dry_run: options.dry_run,
@@ -80,7 +81,7 @@ fn validate_binding<'b>(
     }
 }
 
-/// Returns the reason for which the pod cannot be bound.
+/// Returns the reason why the pod cannot be bound, if any.
 fn binding_conflict(pod: &Value, name: &str) -> Option<String> {
     let node = tree::text(pod, "spec.nodeName");
     if metadata::is_deleting(pod) {
@@ -112,7 +113,7 @@ fn apply_binding(stored: &StoredObject, binding: &Value, node: &str, now: jiff::
         }
     }
     pod["spec"]["nodeName"] = node.into();
-    // The nomination is obsolete.
+    // The node nomination is obsolete once the pod is bound.
     if let Some(status) = pod.get_mut("status") {
         tree::remove(status, "nominatedNodeName");
     }
@@ -120,8 +121,8 @@ fn apply_binding(stored: &StoredObject, binding: &Value, node: &str, now: jiff::
     pod
 }
 
-/// Sets one of status.conditions, as observed at the object's generation. Its transition time changes only with
-/// its status.
+/// Sets a condition in `status.conditions`, with the object's generation as `observedGeneration`. The transition time
+/// changes only when the condition's status changes.
 pub(crate) fn set_condition(
     obj: &mut Value,
     kind: &str,

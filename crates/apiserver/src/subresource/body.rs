@@ -1,4 +1,4 @@
-//! The bodies of subresources that have a kind of their own.
+//! Decodes the request bodies of subresources that have their own kind.
 
 use crate::error::no_such_path;
 use crate::registry::kinds::Resource;
@@ -13,7 +13,7 @@ use kybern_api::codec::{self, Decoded, ExpectedType};
 use kybern_api::error::Status;
 use serde_json::{Value, json};
 
-/// Decodes a body of the kind that the resource's definition states for the subresource.
+/// Decodes the request body as the kind that the resource's definition declares for the subresource.
 pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
     let def = resource.def();
     let sub = def.subresource(&auth.attributes.subresource).ok_or_else(no_such_path)?;
@@ -30,7 +30,7 @@ pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &Re
     Ok(tree)
 }
 
-/// Returns the answer to a Binding or an Eviction that has been carried out.
+/// Returns the response to a successful Binding or Eviction.
 pub(super) fn created() -> VerbOutput {
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     VerbOutput::Tree(status, 201)

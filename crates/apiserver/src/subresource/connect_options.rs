@@ -1,4 +1,4 @@
-//! The options of a connection (PodExecOptions and the like), which admission sees as an object.
+//! The options of a connect request (PodExecOptions and the like), which admission receives as an object.
 
 use super::portforward;
 use crate::request::authorized::AuthorizedRequest;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 const STREAMS: [&str; 4] = ["stdin", "stdout", "stderr", "tty"];
 
-/// Returns the options in a request's parameters. Like Go's types, they omit false and empty values.
+/// Builds the options from the query parameters. As in Kubernetes' Go types, false and empty values are omitted.
 ///
 /// # Errors
 /// 400 for an invalid port.
@@ -36,7 +36,7 @@ pub(super) fn read(auth: &AuthorizedRequest) -> Result<Value, Status> {
     Ok(options.into())
 }
 
-/// Converts the options back into parameters.
+/// Converts the options back into query parameters.
 pub(super) fn to_query(options: &Value) -> Query {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let mut pairs = Vec::new();
@@ -50,8 +50,7 @@ pub(super) fn to_query(options: &Value) -> Query {
     Query::from_pairs(pairs)
 }
 
-/// Returns the path that a proxy requests, as admission has left it. A slash at the end of the path that the client
-/// sent stays.
+/// Returns the path to proxy to, after any changes by admission. Preserves a trailing slash in the client's path.
 pub(super) fn proxied_path(options: &Value, client_path: &str) -> String {
     let mut path = tree::text(options, "path").to_owned();
     if !path.is_empty() && !path.starts_with('/') {

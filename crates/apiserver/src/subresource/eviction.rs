@@ -25,7 +25,7 @@ use serde_json::Value;
 /// Group, version and resource of the budgets.
 const BUDGETS: (&str, &str, &str) = ("policy", "v1", "poddisruptionbudgets");
 
-/// Maximum number of evictions that a budget's controller has not processed yet; further ones are refused.
+/// Maximum number of evictions that a budget's controller has not processed yet. Further evictions are rejected.
 const MAX_DISRUPTED_PODS: usize = 2000;
 /// Maximum number of attempts for a pod that changes concurrently.
 const MAX_ATTEMPTS: usize = 20;
@@ -69,7 +69,7 @@ pub(crate) async fn run(
     Err(retry_later())
 }
 
-/// The reason for which a pod was not evicted.
+/// The reason why a pod was not evicted.
 enum EvictionError {
     Status(Status),
     /// The pod changed after the check. Holds the name of the budget that exempted it, if any.
@@ -92,22 +92,23 @@ impl EvictionError {
     }
 }
 
-/// The decision of a pod's budgets about its eviction.
+/// The result of checking an eviction against the pod's disruption budgets.
 enum BudgetDecision {
     /// No budget covers the pod, or its budget has been charged.
     Allowed,
-    /// The pod may be evicted in its current state, since the budget (its name) does not count it as healthy.
+    /// The pod may be evicted as long as it does not change, because it is pending or unhealthy. Holds the name of the
+    /// budget that exempted it, if any.
     AllowedIfUnchanged(Option<String>),
 }
 
-/// Checks, marks and deletes one state of the pod.
+/// Checks the budgets, adds the DisruptionTarget condition and deletes the pod. Makes one attempt.
 async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOptions) -> Result<(), EvictionError> {
     let decision = match budget_exemption(&pod.tree) {
         Some(BudgetExemption::Terminating) => BudgetDecision::Allowed,
         Some(BudgetExemption::WhilePending) => BudgetDecision::AllowedIfUnchanged(None),
         None => check_budgets(writer, &pod).await?,
     };
-    // Deletes the pod that was checked, not another one that has taken its name since.
+    // Delete only the pod that was checked, not a new pod with the same name.
     let mut options = options.clone();
     options.uid.get_or_insert_with(|| pod.object.metadata.uid.to_string());
     let name = &pod.object.metadata.name.clone();
@@ -124,7 +125,7 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
             }
         }
     };
-    // The client's revision has been checked; it was that before the mark.
+    // The client's revision precondition has already been checked, and adding the condition changed the revision.
     options.revision = options.revision.map(|_| marked_revision.to_string());
     if let BudgetDecision::AllowedIfUnchanged(_) = decision {
         options.revision = Some(marked_revision.to_string());
@@ -138,11 +139,11 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
     }
 }
 
-/// The reason for which no budget is charged.
+/// The reason why an eviction is not charged to a budget.
 enum BudgetExemption {
     /// The pod has finished or is being deleted.
     Terminating,
-    /// The pod does not run yet, but may start at any moment.
+    /// The pod is not running yet, but may start at any moment.
     WhilePending,
 }
 
@@ -162,7 +163,7 @@ fn with_disruption_target(pod: &Value, now: jiff::Timestamp) -> Value {
     pod
 }
 
-/// Marks the current state of the pod and returns the new revision.
+/// Adds the DisruptionTarget condition to the current pod, and returns the new revision.
 async fn add_disruption_target(writer: &ObjectWriter<'_>, name: &str) -> Result<u64, Status> {
     let mut change = |stored: Option<&StoredObject>| {
         let def = writer.resource.def();
@@ -210,7 +211,7 @@ fn is_ready(pod: &Value) -> bool {
     tree::list(pod, "status.conditions").iter().any(|c| c["type"] == "Ready" && c["status"] == "True")
 }
 
-/// True when unhealthy pods may be evicted without being charged.
+/// Returns true if unhealthy pods may be evicted without charging the budget.
 fn allows_unhealthy(budget: &Value) -> bool {
     let number = |path| tree::int(budget, path).unwrap_or(0);
     let (current_healthy, desired_healthy) = (number("status.currentHealthy"), number("status.desiredHealthy"));
@@ -255,7 +256,7 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
         return Err(with_cause(Status::new(Reason::TooManyRequests, VIOLATED), message));
     }
     let mut next = budget.clone();
-    // A writer whose guard fails reads the budget again.
+    // No precondition: on a conflict, the writer reads the budget again and retries.
     tree::remove(&mut next["metadata"], "resourceVersion");
     next["status"]["disruptionsAllowed"] = (allowed - 1).into();
     next["status"]["disruptedPods"][pod] = metadata::time(now).into();
@@ -265,7 +266,7 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
     Ok(next)
 }
 
-/// Returns the refusal while the budget's controller has not processed its latest generation.
+/// Returns the error for a budget whose latest generation its controller has not processed yet.
 fn budget_pending(budget: &str) -> Status {
     let message = format!("The disruption budget {budget} is still being processed by the server.");
     with_cause(Status::too_many_requests(VIOLATED, 10), message)
@@ -297,7 +298,7 @@ mod tests {
 
         let mut unobserved = budget.clone();
         unobserved["metadata"]["generation"] = 2.into();
-        let error = check_and_decrement(&unobserved, "q", now).expect_err("its controller has not seen it");
+        let error = check_and_decrement(&unobserved, "q", now).expect_err("the generation has not been observed");
         let details = error.details.expect("details");
         assert_eq!((error.code, details.retry_after_seconds), (429, Some(10)));
         let mut broken = budget;

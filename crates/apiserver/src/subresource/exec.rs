@@ -1,4 +1,4 @@
-//! Commands in containers, and the streams of their main processes: exec and attach.
+//! `pods/exec` and `pods/attach`: run a command in a container, or attach to its main process.
 
 use crate::audit::RecordSlot;
 use crate::nodes::NodeChannel;
@@ -49,7 +49,7 @@ pub(crate) async fn run(
     };
     let accepted = negotiate::remote_command(request.headers()).map_err(not_upgradable)?;
     let upgrade = hyper::upgrade::on(&mut request);
-    // The node's refusal is returned as an HTTP response, so the channel is opened before the upgrade.
+    // Open the channel before the upgrade, so that an error from the node can be returned as an HTTP response.
     let channel = server.connections.nodes.open(node, open_request).await?;
     let Upgrade { framing, headers } = accepted;
     let (drain, record) = (server.tasks.drain.clone(), RecordSlot::default());
@@ -99,7 +99,7 @@ async fn relay_streams(session: Session, channel: NodeChannel) {
     session.close().await;
 }
 
-/// Returns the final status for the oldest protocols: a text, which is empty after success.
+/// Converts the final status to the plain text that the oldest protocols use. The text is empty on success.
 fn plain_text(status: &[u8]) -> Bytes {
     #[derive(serde::Deserialize)]
     struct FinalStatus {

@@ -85,7 +85,7 @@ fn options(query: &Query, pod: &TargetPod) -> Result<pb::Logs, Status> {
     if let Some(time) = &since_time
         && time.parse::<jiff::Timestamp>().is_err()
     {
-        return Err(Status::bad_request(format!("sinceTime: \"{time}\" is no RFC 3339 time")));
+        return Err(Status::bad_request(format!("sinceTime: \"{time}\" is not an RFC 3339 timestamp")));
     }
     let stream = query.get("stream").unwrap_or("All");
     if !matches!(stream, "All" | "Stdout" | "Stderr") {
@@ -139,7 +139,7 @@ mod tests {
             ("limitBytes=0", "limitBytes: Invalid value: 0: must be greater than 0"),
             ("sinceSeconds=0", "sinceSeconds: Invalid value: 0: must be greater than 0"),
             ("sinceSeconds=1&sinceTime=2024-01-01T00:00:00Z", "at most one of"),
-            ("sinceTime=yesterday", "is no RFC 3339 time"),
+            ("sinceTime=yesterday", "is not an RFC 3339 timestamp"),
             ("tailLines=x", "is no integer"),
             ("stream=Stdin", "Unsupported value: \"Stdin\""),
             ("container=x", "container x is not valid for pod web"),

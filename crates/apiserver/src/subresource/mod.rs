@@ -26,8 +26,8 @@ use kybern_admission::Operation;
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
 
-/// Serves a connection. A GET that becomes a connection needs more than read permission, since it can run
-/// commands.
+/// Handles a streaming subresource: log, exec, attach, portforward or proxy. A GET of exec, attach or portforward also
+/// needs the `create` permission, because it can run commands.
 pub(crate) async fn connect(
     server: &ServerState,
     resource: &Resource,
@@ -48,7 +48,7 @@ pub(crate) async fn connect(
     let mut options = connect_options::read(&auth)?;
     let pipeline = AdmissionPipeline::new(server, &auth, resource);
     pipeline.admit(Operation::Connect, auth.name(), Some(&mut options), None).await?;
-    // The options as admission has changed them. The parameters of a proxied request are for its target.
+    // Apply any changes that admission made to the options. The query of a proxied request belongs to its target.
     if subresource == "proxy" {
         auth.subpath = connect_options::proxied_path(&options, &auth.subpath);
     } else {

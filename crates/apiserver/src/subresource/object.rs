@@ -10,7 +10,7 @@ use crate::state::ServerState;
 use crate::verbs::{get, patch, update};
 use kybern_api::error::Status;
 
-/// Handles a request in the same way as one for the object.
+/// Handles the request in the same way as a request for the object itself.
 pub(super) async fn run(
     server: &ServerState,
     resource: &Resource,

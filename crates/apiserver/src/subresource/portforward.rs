@@ -84,7 +84,7 @@ fn ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> {
     Ok(ports)
 }
 
-/// Serves connections until the client disconnects, which ends them.
+/// Serves forwarded connections until the client disconnects, which aborts all of them.
 async fn serve(mut forwarder: Forwarder, nodes: Arc<Nodes>, pod: Arc<TargetPod>) -> Result<(), Error> {
     let mut connections = JoinSet::new();
     while let Some(forward) = forwarder.accept().await? {
@@ -152,7 +152,7 @@ async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
         end_streams([&mut error.send, &mut to_client]).await;
     };
     tokio::pin!(client_to_pod, pod_to_client);
-    // The pod may answer long after the client has finished sending.
+    // The pod may respond long after the client has finished sending.
     tokio::select! {
         () = &mut client_to_pod => pod_to_client.await,
         () = &mut pod_to_client => {}

@@ -30,7 +30,7 @@ const MAX_AUDIENCES: usize = 64;
 /// Computes the status of a review from its spec.
 type ReviewHandler = fn(&ExternalCalls<'_>, &AuthorizedRequest, &Value) -> Result<Value, Status>;
 
-/// The handler of each kind. Other kinds that can only be created have none.
+/// The handler of each review kind. Binding, the other create-only kind, has none.
 const REVIEW_HANDLERS: [(&str, &str, ReviewHandler); 6] = [
     ("authentication.k8s.io", "selfsubjectreviews", self_subject),
     ("authentication.k8s.io", "tokenreviews", review_token),
@@ -40,7 +40,7 @@ const REVIEW_HANDLERS: [(&str, &str, ReviewHandler); 6] = [
     ("authorization.k8s.io", "localsubjectaccessreviews", review_access),
 ];
 
-/// Handles POST of such a kind.
+/// Handles a POST of a create-only kind.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,
@@ -98,7 +98,7 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
         let credentials = Credentials { bearer: Some(bearer), audiences, now, ..Credentials::default() };
         access.authenticator.authenticate(&credentials, access.storage.kinds.as_ref())
     };
-    // Each audience is checked separately, so that the answer lists those that the token is valid for.
+    // Each audience is checked separately, so that the response lists the audiences that the token is valid for.
     let candidates = if requested.is_empty() { server_audiences } else { &requested };
     let mut authenticated_user = None;
     let mut audiences = Vec::new();
@@ -165,8 +165,8 @@ fn access_status(calls: &ExternalCalls<'_>, user: UserInfo, obj: &Value) -> Resu
     })
 }
 
-/// Returns the attributes that a review asks about. The kind's validation ensures that it has exactly one of
-/// them.
+/// Returns the attributes that a review checks. Validation ensures that the spec has exactly one of
+/// `resourceAttributes` and `nonResourceAttributes`.
 fn review_attributes(user: UserInfo, spec: &Value) -> Result<Attributes, Status> {
     let text = |v: &Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
     Ok(match spec.get("resourceAttributes").filter(|v| v.is_object()) {

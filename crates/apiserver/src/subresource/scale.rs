@@ -98,7 +98,7 @@ fn requested_scale(
 const SCALE: ExpectedType<'_> =
     ExpectedType { definition: "io.k8s.api.autoscaling.v1.Scale", api_version: Some("autoscaling/v1"), kind: "Scale" };
 
-/// Patches the current Scale, and validates the result like any body.
+/// Patches the current Scale, and validates the result like any request body.
 fn patch_scale(
     def: &KindDef,
     auth: &AuthorizedRequest,
@@ -117,7 +117,7 @@ fn patch_scale(
     Ok(decoded.tree)
 }
 
-/// Applies a Scale to the object. The manager then owns the replicas, like any field of a configuration.
+/// Applies a Scale with server-side apply. The field manager then owns the replicas field.
 fn apply_scale(
     resource: &Resource,
     auth: &AuthorizedRequest,

@@ -1,4 +1,4 @@
-//! Resolves the pod, node and container of a connection.
+//! Resolves the pod, node and container that a log, exec, attach or port-forward request targets.
 
 use crate::registry::kinds::Resource;
 use crate::request::authorized::AuthorizedRequest;
@@ -7,7 +7,7 @@ use crate::verbs::get;
 use kybern_api::error::Status;
 use serde::Deserialize;
 
-/// The properties of a pod that connections need.
+/// The properties of a pod that these requests need.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TargetPod {
     pub(crate) namespace: String,
@@ -83,8 +83,8 @@ struct PodView {
 }
 
 impl TargetPod {
-    /// Returns the pod that a request names, after a barrier: it may just have been created through another
-    /// server.
+    /// Returns the pod that a request names. Waits for a read barrier first, because the pod may have just been created
+    /// through another server.
     pub(crate) async fn find(
         server: &ServerState,
         resource: &Resource,
@@ -127,7 +127,7 @@ impl TargetPod {
             }
         }
     }
-    /// Refuses a container that has not started yet, since it has no log.
+    /// Returns an error if the container has not started yet, because it has no log.
     pub(crate) fn check_started(&self, container: &str) -> Result<(), Status> {
         let Some((_, reason)) = self.waiting.iter().find(|(name, _)| name == container) else { return Ok(()) };
         let detail = match reason.as_str() {

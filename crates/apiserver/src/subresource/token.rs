@@ -36,7 +36,7 @@ pub(crate) async fn run(
     let issuer = server.access.issuer.as_ref().ok_or_else(|| {
         Status::new(Reason::ServiceUnavailable, "cannot issue a token: this server has no token issuer")
     })?;
-    // The pod that the token is bound to may just have been created through another server.
+    // The pod that the token is bound to may have just been created through another server.
     server.storage.cache_barrier().await?;
     if tree::int(&request, "spec.expirationSeconds").is_none() {
         request["spec"]["expirationSeconds"] = DEFAULT_LIFETIME.into();

@@ -1,4 +1,4 @@
-//! The connections to one webhook that are kept between requests.
+//! The pool of connections to one webhook.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of idle connections.
 const IDLE_MAX: usize = 8;
-/// Time that an idle connection is kept. Webhooks usually close idle connections after 90 seconds, and a
-/// request sent at that moment is lost.
+/// How long an idle connection is kept. Webhooks usually close idle connections after 90 seconds, and a request sent at
+/// that moment would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) type Sender = SendRequest<Full<Bytes>>;
@@ -46,7 +46,7 @@ impl WebhookConnections {
         idle.pop().map(|(sender, _)| sender)
     }
 
-    /// Keeps a connection for further requests.
+    /// Returns a connection to the pool, or closes it if the pool is full.
     pub(super) fn return_to_pool(&self, sender: Sender, now: Instant) {
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {

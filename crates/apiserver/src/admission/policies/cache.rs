@@ -27,10 +27,10 @@ pub(super) struct BoundPolicy<P> {
     pub(super) bindings: Vec<Binding>,
 }
 
-/// The last revisions of the policies and of the bindings, and the policies that were compiled from them.
+/// The compiled policies, with the revisions of the policies and bindings that they were compiled from.
 type Compiled<P> = ((u64, u64), Arc<[BoundPolicy<P>]>);
 
-/// Caches the compiled policies of a kind that have bindings. They are compiled again when a policy or binding changes.
+/// Caches the compiled policies of one kind that have bindings. Recompiles them when a policy or binding changes.
 pub(crate) struct PolicyCache<P>(Mutex<Option<Compiled<P>>>);
 
 impl<P> Default for PolicyCache<P> {

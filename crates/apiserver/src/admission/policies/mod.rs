@@ -44,14 +44,15 @@ struct ConfigurationError<'p> {
 }
 
 impl AdmissionPipeline<'_> {
-    /// Returns true for policies themselves, which must always be removable, and for resources that are never stored.
+    /// Returns true for policies and bindings, so that they can always be deleted, and for resources that are never
+    /// stored.
     fn is_exempt_from_policies(&self) -> bool {
         let is_policy = self.is_exempt() && !self.def.plural.ends_with("webhookconfigurations");
         is_policy || REVIEWS.contains(&(self.def.group.as_str(), self.def.plural.as_str()))
     }
 
-    /// Returns the policies that match the request, with their parameters, in the order of their evaluation. The
-    /// configuration errors of policies whose `failurePolicy` is `Fail` are in their places.
+    /// Returns the policies that match the request, with their parameters, in evaluation order. A misconfigured policy
+    /// or binding yields an `Err` at its position, unless the `failurePolicy` is `Ignore`.
     async fn find_invocations<'p, P: AdmissionPolicy>(
         &self,
         bound: &'p [BoundPolicy<P>],
@@ -148,7 +149,7 @@ impl AdmissionPipeline<'_> {
         };
         let mut objects = find();
         if objects.is_empty() && param_ref.deny_if_not_found {
-            // The cache may not contain parameters yet that were written just now.
+            // A parameter that was just written may not be in the cache yet.
             storage.cache_barrier().await.map_err(|status| status.message)?;
             objects = find();
         }

@@ -32,7 +32,7 @@ impl AdmissionPolicy for MutatingPolicy {
     }
 }
 
-/// Returns the call of a policy for one of its bindings and parameters.
+/// Returns the key that identifies an invocation across both rounds.
 fn policy_call(invocation: &Invocation<'_, MutatingPolicy>) -> PolicyCall {
     let parameter_field = |field| text(&invocation.parameter, field);
     let parameter = format!("{}/{}", parameter_field("metadata.namespace"), parameter_field("metadata.name"));
@@ -41,9 +41,9 @@ fn policy_call(invocation: &Invocation<'_, MutatingPolicy>) -> PolicyCall {
 
 /// The reason why a mutation was not applied.
 enum MutationError {
-    /// The policy's failure policy decides whether the request is refused.
+    /// The policy's failure policy decides whether the request is rejected.
     Policy(String),
-    /// The request is refused in any case.
+    /// The request is rejected regardless of the failure policy.
     Request(Status),
 }
 
@@ -62,9 +62,9 @@ impl From<Status> for MutationError {
 /// The state of a round, in which all matching policies are applied.
 struct PolicyRound<'r> {
     calls: &'r mut Reinvocation<PolicyCall>,
-    /// The namespace of the request.
+    /// The Namespace object of the request.
     namespace: Value,
-    /// The reasons to refuse the request.
+    /// The message and reason of each denial so far.
     denials: Vec<(String, Reason)>,
     /// True after any mutation, even one that changed nothing.
     has_mutated: bool,
@@ -99,12 +99,13 @@ impl AdmissionPipeline<'_> {
         let current;
         let mut matching = self.find_invocations(&bound, request, Some(obj)).await;
         if matching.iter().any(Result::is_err) {
-            // Another server may just have written a missing parameter.
+            // A missing parameter may have just been written through another server.
             self.server.storage.cache_barrier().await?;
             current = load();
             matching = self.find_invocations(&current, request, Some(obj)).await;
         }
-        // As in Kubernetes, all configuration errors come before those of mutations, unlike for validation.
+        // As in Kubernetes, all configuration errors are listed before mutation errors. Validating policies differ
+        // here.
         let (mut invocations, mut denials) = (Vec::new(), Vec::new());
         for invocation in matching {
             match invocation {
@@ -239,7 +240,7 @@ impl AdmissionPipeline<'_> {
         self.server.access.resolve_decision(decide).await
     }
 
-    /// Returns the schema with which configurations are merged.
+    /// Returns the schema that is used to merge apply configurations into the object.
     fn merge_schema(&self, resource: &Resource) -> Result<MergeSchema, Status> {
         let (def, served) = (resource.def(), resource.served());
         let Some(sub) = other_kind(def, self.subresource) else {
@@ -255,7 +256,7 @@ impl AdmissionPipeline<'_> {
         Ok(MergeSchema { definition, node })
     }
 
-    /// Refuses the request for the first of these reasons, if there are any.
+    /// Rejects the request if there are denials. The first denial sets the message, and all are listed as causes.
     fn reject_if_denied(&self, name: &str, denials: Vec<(String, Reason)>) -> Result<(), Status> {
         let Some((message, reason)) = denials.first().cloned() else { return Ok(()) };
         let mut status = Status::forbidden(&self.def.group, &self.def.plural, name, "");
@@ -267,7 +268,7 @@ impl AdmissionPipeline<'_> {
 }
 
 struct MergeSchema {
-    /// The name of the definition.
+    /// The name of the OpenAPI definition.
     definition: String,
     node: SchemaNode,
 }

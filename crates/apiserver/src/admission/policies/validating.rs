@@ -30,7 +30,7 @@ impl AdmissionPolicy for ValidatingPolicy {
 }
 
 impl AdmissionPipeline<'_> {
-    /// Refuses requests that violate a policy.
+    /// Rejects the request if it violates a policy.
     pub(crate) async fn enforce_policies(
         &self,
         request: &Request<'_>,
@@ -42,7 +42,7 @@ impl AdmissionPipeline<'_> {
         }
         let mut report = self.evaluate_policies(request, obj, reviews).await?;
         if report.denial.is_some() {
-            // Another server may just have changed a policy, a parameter or the namespace.
+            // A policy, a parameter or the namespace may have just been changed through another server.
             self.server.storage.cache_barrier().await?;
             report = self.evaluate_policies(request, obj, reviews).await?;
         }
@@ -64,7 +64,7 @@ impl AdmissionPipeline<'_> {
             let invocation_denial = match invocation {
                 Err(error) => Some(report.configuration_denial(error)),
                 Ok(Invocation { policy, binding, matched, parameter }) => {
-                    let review = reviews.of(self, matched, request, obj).await?;
+                    let review = reviews.get_or_create(self, matched, request, obj).await?;
                     let decision = match self.evaluate(policy, &review, parameter, &namespace).await {
                         Err(_) if policy.policy.ignores_failure => continue,
                         result => result.unwrap_or_else(PolicyDecision::failed),
@@ -121,7 +121,7 @@ impl<'a> PolicyReport<'a> {
         }
     }
 
-    /// Adds the warnings and audit annotations of a policy's decision, and returns the first refusal.
+    /// Records the warnings and audit annotations of a policy's decision, and returns the first denial.
     fn record(&mut self, policy: &Policy, binding: &Binding, decision: PolicyDecision) -> Option<Status> {
         for (key, value) in decision.audit_annotations.into_iter().filter(|(_, value)| !value.is_empty()) {
             let values = self.annotations.entry(format!("{}/{key}", policy.name)).or_default();
@@ -148,7 +148,7 @@ impl<'a> PolicyReport<'a> {
         })
     }
 
-    /// Applies the binding's actions to a violation. Returns the Status for the client if the request is refused.
+    /// Applies the binding's actions to a violation. Returns the Status for the client if the request is denied.
     fn enforce(&mut self, policy: &Policy, binding: &Binding, message: &str, reason: &str) -> Option<Status> {
         let names = names(policy, binding);
         if binding.warns {
@@ -160,7 +160,7 @@ impl<'a> PolicyReport<'a> {
         Some(self.denial(&names, message, reason))
     }
 
-    /// Returns the Status for a request to which policies cannot be applied, regardless of the binding's actions.
+    /// Returns the denial for a misconfigured policy or binding. It applies regardless of the binding's actions.
     fn configuration_denial(&self, error: &ConfigurationError<'_>) -> Status {
         let names = match error.binding {
             Some(binding) => names(error.policy, binding),
@@ -185,7 +185,7 @@ impl<'a> PolicyReport<'a> {
         status
     }
 
-    /// Adds the warnings and audit annotations to the response and the audit event. Returns the refusal.
+    /// Adds the warnings to the response and the annotations to the audit event. Returns the denial, if any.
     fn finish(self) -> Result<(), Status> {
         self.admission.auth.warn(self.warnings);
         if !self.audit_violations.is_empty() {

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 type Key = (SmolStr, SmolStr);
-/// Set ids with a pod's elements in each set.
+/// The IDs of the sets that contain a pod, each with the pod's elements in that set.
 type Memberships = Vec<(String, Vec<(IpAddr, u16)>)>;
 /// Names of nodes.
 pub(super) type NodeNames = BTreeSet<SmolStr>;
@@ -71,7 +71,7 @@ struct Ip {
 }
 
 impl Pod {
-    /// Returns `None` for pods in the node's network, to which policies do not apply.
+    /// Returns `None` for host-network pods, to which policies do not apply.
     fn read(object: &Object) -> Result<Option<Self>, serde_json::Error> {
         let PodView { spec, status } = object.deserialize()?;
         if spec.host_network {
@@ -105,7 +105,7 @@ struct Set {
 pub(super) struct PolicyIndex {
     pods: BTreeMap<Key, Pod>,
     pods_by_node: BTreeMap<SmolStr, BTreeSet<Key>>,
-    /// Pods by address. A terminating pod may still have an address that was already assigned to another one.
+    /// Pods by address. A terminating pod may still have an address that was already assigned to another pod.
     pods_by_address: BTreeMap<IpAddr, BTreeSet<Key>>,
     namespaces: BTreeMap<SmolStr, Arc<ObjectMeta>>,
     policies: BTreeMap<Key, Policy>,
@@ -120,7 +120,7 @@ impl PolicyIndex {
     /// Updates or removes a pod, and returns the nodes whose view may have changed.
     ///
     /// # Errors
-    /// If the object cannot be decoded. The pod is removed then, so that it has no traffic.
+    /// If the object cannot be decoded. The pod is then removed from the index, so that all its traffic is blocked.
     pub(super) fn update_pod(
         &mut self,
         object: &Object,
@@ -178,11 +178,11 @@ impl PolicyIndex {
         nodes
     }
 
-    /// Updates or removes a policy, and returns the nodes whose view may have changed. Ignores older revisions
-    /// than the known one.
+    /// Updates or removes a policy, and returns the nodes whose view may have changed. Ignores revisions that are older
+    /// than the indexed revision.
     ///
     /// # Errors
-    /// If the policy cannot be decoded. Then all traffic of its pods is denied.
+    /// If the policy cannot be decoded. All traffic in its namespace is then denied.
     pub(super) fn update_policy(&mut self, object: &Object, is_deleted: bool) -> (NodeNames, Result<(), String>) {
         let key = key(&object.metadata);
         let indexed_revision = self.policies.get(&key).map_or(0, |p| p.revision);

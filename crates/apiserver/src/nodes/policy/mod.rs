@@ -1,8 +1,8 @@
-//! Network policies for the nodes. A node only receives the policies for its own pods and the addresses in
-//! these policies, and no other data about pods, namespaces and policies.
+//! Distributes network policies to the nodes. A node receives only the policies that select its own pods and the
+//! addresses that those policies refer to, and no other data about pods, namespaces or policies.
 //!
-//! Each server has one [`PolicyIndex`] that follows the three kinds. When the view of a node may have changed,
-//! the node's stream is notified and sends the differences.
+//! Each server has one [`PolicyIndex`], which is fed by watches on those three kinds. When the view of a node may have
+//! changed, the node's stream is notified and sends the differences.
 
 mod index;
 mod spec;
@@ -28,7 +28,7 @@ use view::NodePolicies;
 const QUEUE_LENGTH: usize = 1;
 const GROUP: &str = "networking.k8s.io";
 
-/// The policies, which are followed once the first node has connected.
+/// Streams policy updates to nodes. The informers start when the first node subscribes.
 #[derive(Debug, Default)]
 pub(crate) struct PolicyStreams(OnceLock<Arc<PolicyDispatcher>>);
 
@@ -41,8 +41,8 @@ struct PolicyDispatcher {
 }
 
 impl PolicyStreams {
-    /// Returns the updates for a node, and the task that creates them until the receiver is dropped. The first call
-    /// starts to follow the policies through `transport`.
+    /// Returns the updates for a node, and the task that produces them until the receiver is dropped. The first call
+    /// starts the informers, which use `transport`.
     pub(crate) fn subscribe(
         &self,
         node: &str,
@@ -117,7 +117,7 @@ impl PolicyDispatcher {
         self.notify_nodes(&nodes);
     }
 
-    /// Applies all earlier policies before a new pod, because policies arrive through another watch.
+    /// Applies a pod change. For a new pod, first applies its namespace's stored policies, whose watch may lag behind.
     fn handle_pod(&self, delta: &Delta, lister: &dyn Lister) {
         let Some(item) = delta.latest() else { return };
         if delta.old.is_none() && *self.ready.borrow() {

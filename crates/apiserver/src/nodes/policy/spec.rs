@@ -17,7 +17,7 @@ pub(super) enum NamespaceScope {
     Matching(Selector),
 }
 
-/// The addresses of the selected pods. With `port`, only pods with this port are included, with its number.
+/// Defines a set of pod addresses. If `port` is set, it contains only the pods with that named port, with its number.
 #[derive(Debug, Clone)]
 pub(super) struct SetDef {
     pub(super) scope: NamespaceScope,
@@ -33,7 +33,7 @@ pub(super) struct NamedPort {
 }
 
 impl SetDef {
-    /// Returns an id that is the same for equal definitions in different policies.
+    /// Returns an ID that is the same for equal definitions in different policies.
     fn id(&self) -> String {
         let scope = match &self.scope {
             NamespaceScope::One(namespace) => format!("={namespace}"),
@@ -57,7 +57,7 @@ impl Policy {
     /// Parses a policy.
     ///
     /// # Errors
-    /// Description of the invalid part.
+    /// If the policy is invalid. The error describes the invalid part.
     pub(super) fn read(object: &Object) -> Result<Self, String> {
         let tree = object.tree().map_err(|e| e.to_string())?;
         let spec = tree::at(&tree, "spec").ok_or("there is no spec")?;
@@ -95,7 +95,7 @@ impl Policy {
     }
 }
 
-/// Parses a pod selector. A missing one selects all pods, in a policy as in a peer.
+/// Parses the pod selector of a policy or a peer. A missing selector selects all pods.
 fn pod_selector(parent: &Value) -> Result<Selector, String> {
     match tree::at(parent, "podSelector") {
         None | Some(Value::Null) => Ok(Selector::everything()),
@@ -153,7 +153,7 @@ impl PolicyParser {
         Ok(())
     }
 
-    /// Returns `None` if the peers are only address blocks, which have no named ports.
+    /// Returns the egress rule for a named port, or `None` if all peers are IP blocks, which have no named ports.
     fn named_port_egress_rule(
         &mut self,
         rule: &PolicyRule,

@@ -56,7 +56,7 @@ fn apply_object(index: &mut PolicyIndex, tree: &Value, is_deleted: bool, revisio
         Some("Pod") => index.update_pod(&object, is_deleted).0,
         Some("Namespace") => index.update_namespace(&object, is_deleted),
         Some("NetworkPolicy") => index.update_policy(&object, is_deleted).0,
-        other => panic!("a case has a {other:?}"),
+        other => panic!("unsupported kind in a case: {other:?}"),
     };
     nodes.into_iter().map(String::from).collect()
 }

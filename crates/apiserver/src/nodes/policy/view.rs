@@ -15,7 +15,7 @@ pub struct NodePolicies {
     /// The names of the policies that select each pod.
     pub(super) pods: BTreeMap<String, Vec<String>>,
     pub(super) policies: BTreeMap<String, Arc<PolicyRules>>,
-    /// Sets by id. The flag is true for sets with ports.
+    /// Sets by ID. The flag is true for sets with ports.
     pub(super) sets: BTreeMap<String, (bool, Arc<Members>)>,
 }
 

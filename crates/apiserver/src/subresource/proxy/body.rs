@@ -11,7 +11,7 @@ use kybern_stream::mux::Channel;
 
 /// Returns the data of a channel as chunks of a body.
 pub(super) fn chunks(channel: Channel) -> BoxStream<'static, Bytes> {
-    // Keeps the sender, since a channel without one counts as abandoned.
+    // Keep the whole channel alive, because dropping its sender would close it.
     let next = |mut channel: Channel| async move {
         let data = channel.receiver.recv().await.ok()??;
         Some((data.bytes, channel))
@@ -19,7 +19,7 @@ pub(super) fn chunks(channel: Channel) -> BoxStream<'static, Bytes> {
     futures::stream::unfold(channel, next).boxed()
 }
 
-/// Reads a body until it has more than `limit` bytes. In that case, also returns the rest.
+/// Reads a body to its end, or until it exceeds `limit` bytes. In the second case, also returns the unread rest.
 pub(super) async fn read_up_to(mut body: Incoming, limit: usize) -> Result<(Bytes, Option<Incoming>), hyper::Error> {
     let mut buffer = BytesMut::new();
     while let Some(frame) = body.frame().await {

@@ -1,9 +1,9 @@
-//! Rewrites the links of proxied pages: those to the same host get the proxy's path.
+//! Rewrites the links in proxied HTML pages, so that links to the same host go through the proxy.
 
 /// Maximum size in bytes of a page whose links are rewritten.
 pub(super) const MAX_PAGE: usize = 4 << 20;
 
-/// Attributes that hold a URL (HTML, index of attributes).
+/// Attributes that hold a URL, according to the index of attributes in the HTML specification.
 const URL_ATTRIBUTES: [&[u8]; 15] = [
     b"href",
     b"src",
@@ -56,7 +56,7 @@ pub(super) fn rewrite_page(page: &[u8], base: &str, authority: &str) -> Vec<u8> 
 struct HtmlScanner<'a> {
     page: &'a [u8],
     offset: usize,
-    /// Number of bytes of the page that are in `out`.
+    /// Number of bytes of the page that have been copied to `out`.
     copied: usize,
     out: Vec<u8>,
 }

@@ -1,5 +1,5 @@
-//! Forwards requests to pods, services and nodes (`.../proxy/PATH`). Redirects and the links of pages are rewritten, so
-//! that they lead through the proxy.
+//! Forwards requests to pods, services and nodes (`.../proxy/PATH`). Redirects and HTML links are rewritten to go
+//! through the proxy.
 
 mod body;
 mod links;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Returns the address with a slash at the end of its path. Relative links only work below such a path.
+/// Returns the URI with a trailing slash added to its path. Relative links only resolve correctly with that slash.
 fn with_slash(uri: &Uri) -> String {
     let query = uri.query().map(|q| format!("?{q}")).unwrap_or_default();
     format!("{}/{query}", uri.path())
@@ -91,7 +91,7 @@ struct ProxyRequest<'a> {
     server: &'a ServerState,
     /// The path of the proxy itself.
     base: String,
-    /// The path at the address.
+    /// The path to request from the target.
     subpath: &'a str,
     address: Address,
 }
@@ -105,7 +105,7 @@ impl ProxyRequest<'_> {
         self.server.tasks.spawn(async move {
             tokio::select! {
                 result = connection.with_upgrades() => if let Err(error) = result {
-                    tracing::debug!(%error, "a proxied connection broke off");
+                    tracing::debug!(%error, "a proxied connection was interrupted");
                 },
                 () = drain.cancelled() => {}
             }
@@ -115,7 +115,7 @@ impl ProxyRequest<'_> {
         self.prepare(&mut request, upgrade)?;
         let mut response = sender.send_request(request).await.map_err(unreachable)?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let Some(client) = client else { return Err(unreachable("it switches protocols unasked")) };
+            let Some(client) = client else { return Err(unreachable("unexpected protocol switch")) };
             return Ok(switch_protocols(response, client, &self.server.tasks));
         }
         remove_hop_by_hop(response.headers_mut());
@@ -123,7 +123,7 @@ impl ProxyRequest<'_> {
         self.rewrite_response(response).await
     }
 
-    /// Prepares the request for its address.
+    /// Rewrites the request's URI and headers for the target.
     fn prepare(&self, request: &mut Request<Body>, upgrade: Option<HeaderValue>) -> Result<(), Status> {
         let bad = |e: &dyn std::fmt::Display| Status::bad_request(e.to_string());
         let (path, query) = (request.uri().path().to_owned(), request.uri().query().map(str::to_owned));
@@ -142,7 +142,7 @@ impl ProxyRequest<'_> {
         for name in headers.keys().filter(impersonating).cloned().collect::<Vec<_>>() {
             headers.remove(name);
         }
-        // The links of a compressed page could not be rewritten.
+        // Request an uncompressed response, because links cannot be rewritten in a compressed page.
         headers.remove(header::ACCEPT_ENCODING);
         headers.insert(header::HOST, HeaderValue::try_from(self.address.authority()).map_err(|e| bad(&e))?);
         headers.insert("x-forwarded-uri", HeaderValue::try_from(path).map_err(|e| bad(&e))?);
@@ -159,7 +159,7 @@ impl ProxyRequest<'_> {
         Ok(())
     }
 
-    /// Rewrites redirects and the links of pages, so that they lead through the proxy.
+    /// Rewrites redirects and HTML links to go through the proxy.
     async fn rewrite_response(&self, mut response: Response<hyper::body::Incoming>) -> Result<Response<Body>, Status> {
         if let Some(location) = response.headers().get(header::LOCATION).and_then(|l| l.to_str().ok()) {
             let rewritten = links::rewrite_link(location, &self.base, &self.address.authority());

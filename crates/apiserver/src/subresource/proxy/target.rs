@@ -12,7 +12,7 @@ use kybern_api::object::Object;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// Requests without a port or with this one go to the agent's own paths.
+/// Node requests with this port, or with no port, are served by the node's agent itself.
 const KUBELET_PORT: u16 = 10250;
 
 /// The target of a request.
@@ -33,7 +33,7 @@ struct SchemeNamePort<'a> {
 }
 
 impl<'a> SchemeNamePort<'a> {
-    fn of(text: &'a str, kind: &str) -> Result<Self, Status> {
+    fn parse(text: &'a str, kind: &str) -> Result<Self, Status> {
         let parts: Vec<&str> = text.split(':').collect();
         let (scheme, name, port) = match parts[..] {
             [name] => ("", name, ""),
@@ -63,7 +63,7 @@ pub(super) async fn find_target(
 ) -> Result<ProxyTarget, Status> {
     server.storage.read_barrier().await?;
     let plural = resource.def().plural.as_str();
-    let target = SchemeNamePort::of(auth.name(), plural.trim_end_matches('s'))?;
+    let target = SchemeNamePort::parse(auth.name(), plural.trim_end_matches('s'))?;
     let object = get::read_current(&server.storage, resource, auth.namespace(), target.name)?;
     match plural {
         "pods" => pod(&decode(&object)?, &target).map(ProxyTarget::Address),
@@ -109,7 +109,7 @@ struct PodStatus {
     pod_ip: String,
 }
 
-/// Returns a pod's address. Without a port it uses the first one that a container declares.
+/// Returns a pod's address. If the request has no port, uses the first port that a container declares.
 fn pod(pod: &Pod, target: &SchemeNamePort<'_>) -> Result<Address, Status> {
     let first = || pod.spec.containers.iter().flat_map(|c| &c.ports).map(|p| p.container_port).next();
     let port = if target.port.is_empty() { first().unwrap_or(target.default_port()) } else { target.port_number()? };
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn names_may_carry_a_scheme_and_a_port() {
-        let parse = |text| SchemeNamePort::of(text, "pod").map_err(|s| s.message);
+        let parse = |text| SchemeNamePort::parse(text, "pod").map_err(|s| s.message);
         let expected = |tls, name, port| Ok(SchemeNamePort { tls, name, port });
         assert_eq!(parse("web"), expected(false, "web", ""));
         assert_eq!(parse("web:8080"), expected(false, "web", "8080"));
@@ -169,7 +169,7 @@ mod tests {
         let resolve = |name: &str, ip: &str| {
             let object: Value = json!({"spec": {"nodeName": "n1", "containers": [{}, {"ports": [{"containerPort": 8080}]}]},
                 "status": {"podIP": ip}});
-            let target = SchemeNamePort::of(name, "pod").expect("a name");
+            let target = SchemeNamePort::parse(name, "pod").expect("a name");
             pod(&from_value(object).expect("a pod"), &target).map(|a| a.authority()).map_err(|s| (s.code, s.message))
         };
         assert_eq!(resolve("web", "10.42.0.7"), Ok("10.42.0.7:8080".into()));

@@ -1,10 +1,10 @@
-//! Converts the selectors of a SubjectAccessReview to the text form of a request.
+//! Converts the selectors of a SubjectAccessReview to the string form that query parameters use.
 
 use kybern_api::error::Status;
 use serde_json::Value;
 
-/// Converts the `fieldSelector` of `resourceAttributes`. Requirements that a field selector cannot express
-/// (more than one value, existence) are ignored, so the answer applies to the wider request.
+/// Converts the `fieldSelector` of `resourceAttributes`. Requirements that a field selector cannot express (more than
+/// one value, existence) are ignored, so the review checks a broader request.
 pub(super) fn field(attributes: &Value) -> Result<String, Status> {
     selector_string(attributes, "fieldSelector", |key, operator, values| match (operator, values) {
         ("In", [value]) => Some(format!("{key}={value}")),
