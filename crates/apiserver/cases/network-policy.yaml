@@ -1,6 +1,6 @@
-# The world of every case: two namespaces; `web` and `db` run on n1, `far` on n2, `other` in another
-# namespace on n2, `host` in the node's own network.
-world:
+# Objects of every case: two namespaces; `web` and `db` run on n1, `far` on n2, `other` in another
+# namespace on n2, `host` in the host network.
+objects:
 - {kind: Namespace, metadata: {name: a, labels: {team: red}}}
 - {kind: Namespace, metadata: {name: b, labels: {team: blue}}}
 - kind: Pod
@@ -28,12 +28,12 @@ cases:
   want: {a/db: [], a/web: []}
 
 - name: another namespace's policies are none of this node's
-  world:
+  objects:
   - {kind: NetworkPolicy, metadata: {name: p, namespace: b}, spec: {podSelector: {}, policyTypes: [Ingress]}}
   want: {a/db: [], a/web: []}
 
 - name: deny in one direction, and in both
-  world:
+  objects:
   - {kind: NetworkPolicy, metadata: {name: i, namespace: a}, spec: {podSelector: {}, policyTypes: [Ingress]}}
   - {kind: NetworkPolicy, metadata: {name: e, namespace: a}, spec: {podSelector: {matchLabels: {app: db}}, policyTypes: [Egress]}}
   want:
@@ -43,7 +43,7 @@ cases:
     policy a/e: {in: null, out: []}
 
 - name: an empty rule allows everything; rules of a direction that is not listed say nothing
-  world:
+  objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
     spec: {podSelector: {matchLabels: {app: db}}, policyTypes: [Ingress], ingress: [{}], egress: [{ports: [{port: 1}]}]}
@@ -53,7 +53,7 @@ cases:
     policy a/p: {in: ["anybody: all"], out: null}
 
 - name: peers of every kind
-  world:
+  objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
     spec:
@@ -77,7 +77,7 @@ cases:
       out: null
 
 - name: a port's name is the selected pods' on the way in and the peers' on the way out
-  world:
+  objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
     spec:
@@ -101,7 +101,7 @@ cases:
       - "anybody: UDP [10.42.1.3:80]"
 
 - name: changes reach the nodes that they concern
-  world:
+  objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
     spec:
@@ -118,7 +118,7 @@ cases:
       metadata: {name: new, namespace: b}
       spec: {nodeName: n2, containers: []}
       status: {podIPs: [{ip: 10.42.1.9}]}
-    told: [n1, n2]
+    notified: [n1, n2]
     want:
       a/db: [a/p]
       a/web: []
@@ -129,26 +129,26 @@ cases:
       metadata: {name: new, namespace: b}
       spec: {nodeName: n2, containers: []}
       status: {phase: Succeeded, podIPs: [{ip: 10.42.1.9}]}
-    told: [n1, n2]
+    notified: [n1, n2]
     want:
       a/db: [a/p]
       a/web: []
       policy a/p: {in: ["[10.42.1.3]: all"], out: null}
   - set: [{kind: Namespace, metadata: {name: a, labels: {team: blue}}}]
-    told: [n1, n2]
+    notified: [n1, n2]
     want:
       a/db: [a/p]
       a/web: []
       policy a/p: {in: ["[10.42.0.2 10.42.0.3 10.42.1.2 10.42.1.3]: all"], out: null}
   - set: [{kind: Namespace, metadata: {name: b, labels: {team: red, x: z}}}]
-    told: [n1, n2]
+    notified: [n1, n2]
     want:
       a/db: [a/p]
       a/web: []
       policy a/p: {in: ["[10.42.0.2 10.42.0.3 10.42.1.2]: all"], out: null}
   - delete:
     - {kind: Pod, metadata: {name: far, namespace: a}}
-    told: [n1, n2]
+    notified: [n1, n2]
     want:
       a/db: [a/p]
       a/web: []
@@ -159,23 +159,23 @@ cases:
       metadata: {name: web, namespace: a, labels: {app: db}}
       spec: {nodeName: n1, containers: []}
       status: {podIPs: [{ip: 10.42.0.2}]}
-    told: [n1]
+    notified: [n1]
     want:
       a/db: [a/p]
       a/web: [a/p]
       policy a/p: {in: ["[10.42.0.2 10.42.0.3]: all"], out: null}
   - delete:
     - {kind: NetworkPolicy, metadata: {name: p, namespace: a}}
-    told: [n1]
+    notified: [n1]
     want: {a/db: [], a/web: []}
   - set:
     # seen before it has an address
     - {kind: Pod, metadata: {name: late, namespace: a}, spec: {nodeName: n1}}
-    told: [n1]
+    notified: [n1]
     want: {a/db: [], a/late: [], a/web: []}
 
 - name: an address that one pod still has and another has already
-  world:
+  objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
     spec:
@@ -192,21 +192,21 @@ cases:
       metadata: {name: next, namespace: a, labels: {app: web}}
       spec: {nodeName: n2, containers: []}
       status: {podIPs: [{ip: 10.42.1.2}]}
-    told: [n1, n2]
+    notified: [n1, n2]
     want:
       a/db: [a/p]
       a/web: []
       policy a/p: {in: ["[10.42.0.2 10.42.1.2]: all"], out: null}
   - delete:
     - {kind: Pod, metadata: {name: far, namespace: a}}
-    told: [n2]
+    notified: [n2]
     want:
       a/db: [a/p]
       a/web: []
       policy a/p: {in: ["[10.42.0.2 10.42.1.2]: all"], out: null}
 
 - name: a pod counts with both its addresses
-  world:
+  objects:
   - kind: Pod
     metadata: {name: both, namespace: a, labels: {app: both}}
     spec: {nodeName: n2, containers: [{ports: [{name: sql, containerPort: 5432}]}]}

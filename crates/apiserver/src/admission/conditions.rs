@@ -56,23 +56,23 @@ pub(super) struct RequestAuthorizer<'a, 'c> {
 }
 
 impl Authorizer for RequestAuthorizer<'_, '_> {
-    fn check(&self, check: &authorizer::AccessAttributes, verb: &str) -> authorizer::Decision {
-        let user = match &check.service_account {
+    fn check(&self, access: &authorizer::AccessAttributes, verb: &str) -> authorizer::Decision {
+        let user = match &access.service_account {
             Some((namespace, name)) => UserInfo::service_account(namespace, name),
             None => self.admission.auth.attributes.user.clone(),
         };
         let attributes = Attributes {
             user,
             verb: verb.to_owned(),
-            group: check.group.clone(),
+            group: access.group.clone(),
             version: "*".to_owned(),
-            resource: check.resource.clone(),
-            subresource: check.subresource.clone(),
-            namespace: check.namespace.clone(),
-            name: check.name.clone(),
-            path: check.path.clone().unwrap_or_default(),
-            field_selector: check.field_selector.clone(),
-            label_selector: check.label_selector.clone(),
+            resource: access.resource.clone(),
+            subresource: access.subresource.clone(),
+            namespace: access.namespace.clone(),
+            name: access.name.clone(),
+            path: access.path.clone().unwrap_or_default(),
+            field_selector: access.field_selector.clone(),
+            label_selector: access.label_selector.clone(),
         };
         match self.calls.decision(&attributes) {
             Decision::Allow(reason) => authorizer::Decision { allowed: true, reason: reason.to_string(), error: None },

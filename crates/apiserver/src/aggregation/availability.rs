@@ -251,7 +251,12 @@ impl Check {
         if stored.as_ref().is_some_and(|condition| availability.matches_condition(condition)) {
             return Ok(());
         }
-        let mut new = json!({"type": AVAILABLE, "status": availability.status, "reason": availability.reason, "message": availability.message});
+        let mut new = json!({
+            "type": AVAILABLE,
+            "status": availability.status,
+            "reason": availability.reason,
+            "message": availability.message,
+        });
         if stored.as_ref().is_none_or(|condition| condition.status != availability.status) {
             new["lastTransitionTime"] = time::rfc3339(self.server.clock.now()).into();
         }

@@ -131,14 +131,13 @@ pub(super) fn read_resources(body: &[u8]) -> Result<Vec<Value>, serde_json::Erro
     let mut resources: Vec<Map<String, Value>> = Vec::new();
     for entry in &list.resources {
         let (name, subresource) = entry.name.split_once('/').map_or((&*entry.name, None), |(a, b)| (a, Some(b)));
-        let index =
-            resources.iter().position(|resource_entry| resource_entry["resource"] == name).unwrap_or_else(|| {
-                // Some servers list subresources without their parent resource.
-                let empty = json!({"group": "", "version": "", "kind": ""});
-                let parent = json!({"resource": name, "responseKind": empty, "scope": entry.scope(), "verbs": []});
-                resources.extend(parent.as_object().cloned());
-                resources.len() - 1
-            });
+        let index = resources.iter().position(|other| other["resource"] == name).unwrap_or_else(|| {
+            // Some servers list subresources without their parent resource.
+            let empty = json!({"group": "", "version": "", "kind": ""});
+            let parent = json!({"resource": name, "responseKind": empty, "scope": entry.scope(), "verbs": []});
+            resources.extend(parent.as_object().cloned());
+            resources.len() - 1
+        });
         let resource = &mut resources[index];
         if let Some(subresource) = subresource {
             let entry =
@@ -199,7 +198,10 @@ mod tests {
             {"name": "pods/requests", "singularName": "", "namespaced": true, "kind": "MetricValueList", "verbs": ["get"]},
         ]});
         let kind = |kind: &str| json!({"group": "", "version": "", "kind": kind});
-        let subresource = |name: &str, kind_name: &str| json!([{"subresource": name, "responseKind": kind(kind_name), "verbs": ["get"]}]);
+        let subresource = |name: &str, kind_name: &str| {
+            let response_kind = kind(kind_name);
+            json!([{"subresource": name, "responseKind": response_kind, "verbs": ["get"]}])
+        };
         let expected = json!([
             {"resource": "flunders", "responseKind": kind("Flunder"), "scope": "Namespaced", "singularResource": "flunder",
              "verbs": ["list"], "shortNames": ["fl"], "subresources": subresource("status", "Flunder")},

@@ -66,7 +66,7 @@ pub(crate) async fn run(
         let credentials = Credentials { bearer, now: auth.now.as_second(), ..Credentials::default() };
         server.access.run_authenticators(&credentials).await;
     }
-    obj["status"] = server.access.resolve_decision(|calls| answer(calls, &auth, &obj)).await?;
+    obj["status"] = server.access.resolve_decision(|calls| handler(calls, &auth, &obj)).await?;
     obj["metadata"]["creationTimestamp"] = metadata::time(auth.now).into();
     Ok(VerbOutput::Tree(codec::served_tree(def, resource.served(), obj), 201))
 }

@@ -109,7 +109,7 @@ fn patch_scale(
     let node = schema::node(SCALE.definition).ok_or_else(|| Status::internal("no schema of Scale"))?;
     let mut current = scale_from_object(def, &stored.object)?;
     tree::remove(&mut current["metadata"], "resourceVersion");
-    let Patched { tree, strict_errors: strict_errors } = apply_patch(kind, current, &payload.bytes, &node)?;
+    let Patched { tree, strict_errors } = apply_patch(kind, current, &payload.bytes, &node)?;
     let bytes = tree.to_string();
     let decoded = codec::decode_definition(BodyType::Json, bytes.as_bytes(), SCALE, validation.lenient())
         .map_err(|status| patch::invalid_patch(&status.message))?;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 #[derive(Deserialize)]
 struct File {
-    world: Vec<Value>,
+    objects: Vec<Value>,
     cases: Vec<Case>,
 }
 
@@ -21,7 +21,7 @@ struct File {
 struct Case {
     name: String,
     #[serde(default)]
-    world: Vec<Value>,
+    objects: Vec<Value>,
     want: Value,
     #[serde(default)]
     then: Vec<Step>,
@@ -34,7 +34,7 @@ struct Step {
     #[serde(default)]
     delete: Vec<Value>,
     /// The notified nodes.
-    told: Vec<String>,
+    notified: Vec<String>,
     want: Value,
 }
 
@@ -143,7 +143,7 @@ fn cases() {
     let file: File = serde_saphyr::from_str(text).expect("cases");
     for case in file.cases {
         let (mut index, mut revision) = (PolicyIndex::default(), 0);
-        for tree in file.world.iter().chain(&case.world) {
+        for tree in file.objects.iter().chain(&case.objects) {
             revision += 1;
             apply_object(&mut index, tree, false, revision);
         }
@@ -163,7 +163,12 @@ fn cases() {
             let update = next.diff(&view);
             assert!(update.is_none() || nodes.iter().any(|n| n == "n1"), "{}, step {n}: no notification", case.name);
             received.apply(update.unwrap_or_default());
-            assert_eq!((received.to_json(), nodes), (step.want.clone(), step.told.clone()), "{}, step {n}", case.name);
+            assert_eq!(
+                (received.to_json(), nodes),
+                (step.want.clone(), step.notified.clone()),
+                "{}, step {n}",
+                case.name
+            );
             view = next;
         }
     }

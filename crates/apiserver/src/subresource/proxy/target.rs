@@ -149,7 +149,7 @@ fn node(object: &Object, target: &SchemeNamePort<'_>) -> Result<ProxyTarget, Sta
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, from_value, json};
+    use serde_json::{from_value, json};
 
     #[test]
     fn names_may_carry_a_scheme_and_a_port() {
@@ -167,10 +167,10 @@ mod tests {
     #[test]
     fn a_pod_is_reached_at_its_address_and_first_port() {
         let resolve = |name: &str, ip: &str| {
-            let object: Value = json!({"spec": {"nodeName": "n1", "containers": [{}, {"ports": [{"containerPort": 8080}]}]},
+            let tree = json!({"spec": {"nodeName": "n1", "containers": [{}, {"ports": [{"containerPort": 8080}]}]},
                 "status": {"podIP": ip}});
             let target = SchemeNamePort::parse(name, "pod").expect("a name");
-            pod(&from_value(object).expect("a pod"), &target).map(|a| a.authority()).map_err(|s| (s.code, s.message))
+            pod(&from_value(tree).expect("a pod"), &target).map(|a| a.authority()).map_err(|s| (s.code, s.message))
         };
         assert_eq!(resolve("web", "10.42.0.7"), Ok("10.42.0.7:8080".into()));
         assert_eq!(resolve("web:81", "fd00::7"), Ok("[fd00::7]:81".into()));

@@ -87,22 +87,28 @@ mod tests {
         let labels = |list: Value| label(&with("labelSelector", json!({"requirements": list}))).map_err(|s| s.message);
         assert_eq!(field(&json!({})).unwrap(), "");
         assert_eq!(field(&with("fieldSelector", json!({"rawSelector": "a=b"}))).unwrap(), "a=b");
-        assert_eq!(fields(json!([of("a", "In", &["b"]), of("c", "NotIn", &["d"])])), Ok("a=b,c!=d".into()));
-        assert_eq!(fields(json!([of("a", "In", &["b", "c"]), of("d", "Exists", &[])])), Ok(String::new()));
+        assert_eq!(
+            fields(json!([requirement("a", "In", &["b"]), requirement("c", "NotIn", &["d"])])),
+            Ok("a=b,c!=d".into())
+        );
+        assert_eq!(
+            fields(json!([requirement("a", "In", &["b", "c"]), requirement("d", "Exists", &[])])),
+            Ok(String::new())
+        );
         let all = json!([
-            of("a", "In", &["b", "c"]),
-            of("d", "NotIn", &["e"]),
-            of("f", "Exists", &[]),
-            of("g", "DoesNotExist", &[])
+            requirement("a", "In", &["b", "c"]),
+            requirement("d", "NotIn", &["e"]),
+            requirement("f", "Exists", &[]),
+            requirement("g", "DoesNotExist", &[])
         ]);
         assert_eq!(labels(all), Ok("a in (b,c),d notin (e),f,!g".into()));
         for wrong in [
             json!({}),
-            json!({"rawSelector": "a=b", "requirements": [of("a", "In", &["b"])]}),
-            json!({"requirements": [of("", "In", &["b"])]}),
-            json!({"requirements": [of("a", "In", &[])]}),
-            json!({"requirements": [of("a", "Exists", &["b"])]}),
-            json!({"requirements": [of("a", "Like", &["b"])]}),
+            json!({"rawSelector": "a=b", "requirements": [requirement("a", "In", &["b"])]}),
+            json!({"requirements": [requirement("", "In", &["b"])]}),
+            json!({"requirements": [requirement("a", "In", &[])]}),
+            json!({"requirements": [requirement("a", "Exists", &["b"])]}),
+            json!({"requirements": [requirement("a", "Like", &["b"])]}),
         ] {
             assert_eq!(label(&with("labelSelector", wrong.clone())).map_err(|s| s.code), Err(400), "{wrong}");
         }
