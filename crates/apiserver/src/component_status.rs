@@ -29,16 +29,16 @@ pub(crate) async fn run(
     resource: &Resource,
     auth: &AuthorizedRequest,
 ) -> Result<VerbOutput, Status> {
-    let (def, a) = (resource.def(), &auth.attributes);
+    let (def, attributes) = (resource.def(), &auth.attributes);
     let all = statuses(storage).await;
     match auth.verb {
         Verb::Get => {
-            let found = all.into_iter().find(|o| o.metadata.name == a.name);
-            let missing = || Status::not_found(&def.group, &def.plural, &a.name);
+            let found = all.into_iter().find(|o| o.metadata.name == attributes.name);
+            let missing = || Status::not_found(&def.group, &def.plural, &attributes.name);
             found.map(|o| VerbOutput::Object(o, 200)).ok_or_else(missing)
         }
         Verb::List => {
-            let selector = Selector::parse(def, &a.label_selector, &a.field_selector)?;
+            let selector = Selector::parse(def, &attributes.label_selector, &attributes.field_selector)?;
             let items = all.into_iter().filter(|o| selector.matches(&o.metadata)).collect();
             Ok(VerbOutput::List(ListPage {
                 revision: storage.caches.applied(),
@@ -52,28 +52,28 @@ pub(crate) async fn run(
 }
 
 async fn statuses(storage: &Storage) -> Vec<Object> {
-    let store = storage.read_barrier().await.map(drop).map_err(|status| status.message);
+    let store_health = storage.read_barrier().await.map(drop).map_err(|status| status.message);
     // Without a quorum no server can lead, whatever the Leases say.
-    let leading = LEADER_COMPONENTS
+    let components = LEADER_COMPONENTS
         .iter()
-        .map(|(name, lease)| (*name, store.clone().and_then(|()| check_leader(storage, lease))));
-    leading.chain([(ETCD_NAME, store.clone())]).filter_map(|(name, health)| status(name, health)).collect()
+        .map(|(name, lease)| (*name, store_health.clone().and_then(|()| check_leader(storage, lease))));
+    components.chain([(ETCD_NAME, store_health.clone())]).filter_map(|(name, health)| status(name, health)).collect()
 }
 
 /// The holder of the Lease is the server that runs the component.
 fn check_leader(storage: &Storage, lease: &str) -> Result<(), String> {
     let leases = storage.kinds.resource("coordination.k8s.io", "leases");
-    let held = leases.and_then(|kind| {
+    let lease_object = leases.and_then(|kind| {
         let keys = kind.cache.keys();
         kind.cache.get(&keys.suffix_of(&keys.object("kube-system", lease)))
     });
-    held.map(drop).ok_or_else(|| format!("no server has taken the lease kube-system/{lease}"))
+    lease_object.map(drop).ok_or_else(|| format!("no server has taken the lease kube-system/{lease}"))
 }
 
 fn status(name: &str, health: Result<(), String>) -> Option<Object> {
     let condition = match health {
         Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
-        Err(why) => json!({"type": "Healthy", "status": "False", "error": why}),
+        Err(error) => json!({"type": "Healthy", "status": "False", "error": error}),
     };
     let object = json!({"metadata": {"name": name}, "conditions": [condition]});
     kybern_client::codec::parse_object(object.to_string().as_bytes()).ok()

@@ -21,7 +21,7 @@ pub fn wants_aggregated(accept: &str) -> bool {
     accept.split(',').any(|media| {
         let mut parts = media.split(';').map(str::trim);
         let is_json = matches!(parts.next(), Some("application/json" | "application/*" | "*/*"));
-        is_json && parameters.iter().all(|p| parts.clone().any(|given| given == *p))
+        is_json && parameters.iter().all(|p| parts.clone().any(|part| part == *p))
     })
 }
 
@@ -115,14 +115,14 @@ fn groups<'a>(kinds: &[&'a KindDef]) -> Vec<&'a str> {
 /// Returns the versions of a group in the order in which its kinds list them, preferred first.
 fn versions<'a>(kinds: &[&'a KindDef], group: &str) -> Vec<&'a str> {
     let mut versions: Vec<&str> = Vec::new();
-    let mut by_choice: Vec<&KindDef> = served(kinds, group).collect();
+    let mut group_kinds: Vec<&KindDef> = served(kinds, group).collect();
     // The kinds with the most versions determine the order.
-    by_choice.sort_by_key(|def| std::cmp::Reverse(def.served.len()));
+    group_kinds.sort_by_key(|def| std::cmp::Reverse(def.served.len()));
     // Custom resources have a definition for each version.
-    if by_choice.iter().any(|def| def.is_custom()) {
-        by_choice.sort_by_cached_key(|def| version_priority(&def.served[0].version));
+    if group_kinds.iter().any(|def| def.is_custom()) {
+        group_kinds.sort_by_cached_key(|def| version_priority(&def.served[0].version));
     }
-    for served in by_choice.iter().flat_map(|def| &def.served) {
+    for served in group_kinds.iter().flat_map(|def| &def.served) {
         if !versions.contains(&served.version.as_str()) {
             versions.push(&served.version);
         }

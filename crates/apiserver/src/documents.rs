@@ -26,7 +26,7 @@ const JSON: &str = "application/json";
 /// Returns the OpenAPI documents of the served kinds.
 fn openapi(server: &ServerState, services: &ApiServices) -> OpenApi {
     let served = |kind: Arc<Kind>| ServedKind { def: kind.def.clone(), declared: kind.declared.clone() };
-    let kinds = own_kinds(&server.storage.kinds, services).map(served).collect();
+    let kinds = local_kinds(&server.storage.kinds, services).map(served).collect();
     OpenApi::new(kinds, server.documents.clone()).with_remote(server.connections.aggregator.specs(services))
 }
 
@@ -66,8 +66,8 @@ pub(crate) async fn serve(
         }
         return v3(openapi(server, &services), path.to_owned(), parts).await;
     }
-    let own: Vec<Arc<Kind>> = own_kinds(&server.storage.kinds, &services).collect();
-    let kinds: Vec<&KindDef> = own.iter().map(|kind| &*kind.def).collect();
+    let local: Vec<Arc<Kind>> = local_kinds(&server.storage.kinds, &services).collect();
+    let kinds: Vec<&KindDef> = local.iter().map(|kind| &*kind.def).collect();
     if discovery::wants_aggregated(&header_text(parts, header::ACCEPT)) && matches!(path, "api" | "apis") {
         let mut body = discovery::aggregated(&kinds, path == "api");
         if path == "apis" {
@@ -85,19 +85,19 @@ pub(crate) async fn serve(
 }
 
 /// Encodes a document in the negotiated format.
-fn encode_document(mut body: Value, n: &Negotiated) -> Result<Bytes, Status> {
+fn encode_document(mut body: Value, negotiated: &Negotiated) -> Result<Bytes, Status> {
     // Protobuf messages are selected by their version, which some documents lack.
-    if n.media == MediaType::Protobuf && body.get("apiVersion").is_none() {
+    if negotiated.media == MediaType::Protobuf && body.get("apiVersion").is_none() {
         body["apiVersion"] = "v1".into();
     }
-    encode(body.to_string().into(), n)
+    encode(body.to_string().into(), negotiated)
 }
 
 /// Returns the kinds that this server serves itself, without those of extension API servers.
-fn own_kinds(kinds: &Kinds, services: &ApiServices) -> impl Iterator<Item = Arc<Kind>> {
-    let is_own =
+fn local_kinds(kinds: &Kinds, services: &ApiServices) -> impl Iterator<Item = Arc<Kind>> {
+    let is_local =
         |kind: &Arc<Kind>| kind.def.served.iter().any(|v| services.find(&kind.def.group, &v.version).is_none());
-    kinds.all().into_iter().filter(is_own)
+    kinds.all().into_iter().filter(is_local)
 }
 
 /// Returns a discovery document. `address` is the address of this server for clients outside of pods.
@@ -142,8 +142,8 @@ async fn v2(openapi: OpenApi, parts: &Parts) -> Result<Response<Body>, Status> {
 }
 
 async fn v3(openapi: OpenApi, path: String, parts: &Parts) -> Option<Result<Response<Body>, Status>> {
-    let (wanted, hash) = (path.clone(), openapi.hash(&path));
-    let document = match run_blocking(move || openapi.v3(&wanted)).await {
+    let (task_path, hash) = (path.clone(), openapi.hash(&path));
+    let document = match run_blocking(move || openapi.v3(&task_path)).await {
         Ok(document) => document?,
         Err(status) => return Some(Err(status)),
     };
@@ -158,19 +158,20 @@ fn versioned_response(
     parts: &Parts,
     document: impl FnOnce() -> Response<Body>,
 ) -> Response<Body> {
-    let asked = parts.uri.query().and_then(|q| form_urlencoded::parse(q.as_bytes()).find(|(k, _)| k == "hash"));
-    let Some((_, asked)) = asked else { return document() };
-    if asked == hash {
-        let mut answer = document();
-        let forever = HeaderValue::from_static("public, immutable, max-age=31536000");
-        answer.headers_mut().insert(header::CACHE_CONTROL, forever);
-        return answer;
+    let requested_hash =
+        parts.uri.query().and_then(|q| form_urlencoded::parse(q.as_bytes()).find(|(k, _)| k == "hash"));
+    let Some((_, requested_hash)) = requested_hash else { return document() };
+    if requested_hash == hash {
+        let mut response = document();
+        let cache_forever = HeaderValue::from_static("public, immutable, max-age=31536000");
+        response.headers_mut().insert(header::CACHE_CONTROL, cache_forever);
+        return response;
     }
-    let mut answer = response(StatusCode::MOVED_PERMANENTLY, JSON, Body::empty());
+    let mut response = response(StatusCode::MOVED_PERMANENTLY, JSON, Body::empty());
     if let Ok(location) = HeaderValue::from_str(&format!("/openapi/v3/{path}?hash={hash}")) {
-        answer.headers_mut().insert(header::LOCATION, location);
+        response.headers_mut().insert(header::LOCATION, location);
     }
-    answer
+    response
 }
 
 /// Runs `work` on a separate thread, because building a document takes a while.
@@ -183,39 +184,39 @@ fn document_response(document: &Document, parts: &Parts) -> Response<Body> {
         return with_etag(response(StatusCode::NOT_MODIFIED, document.content_type, Body::empty()), &document.etag);
     }
     if !header_text(parts, header::ACCEPT_ENCODING).contains("gzip") {
-        let answer = response(StatusCode::OK, document.content_type, Body::full(document.plain()));
-        return with_etag(answer, &document.etag);
+        let response = response(StatusCode::OK, document.content_type, Body::full(document.plain()));
+        return with_etag(response, &document.etag);
     }
-    let mut answer =
+    let mut response =
         response(StatusCode::OK, document.content_type, Body::frames(stream::iter(document.gzip.clone()).boxed()));
-    answer.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    with_etag(answer, &document.etag)
+    response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    with_etag(response, &document.etag)
 }
 
 /// Returns 304 if the client already has the document.
 fn conditional_response(body: impl Into<Bytes>, media: &'static str, parts: &Parts) -> Response<Body> {
     let body = body.into();
     let etag = discovery::etag(&body);
-    let answer = if etag_matches(parts, &etag) {
+    let response = if etag_matches(parts, &etag) {
         response(StatusCode::NOT_MODIFIED, media, Body::empty())
     } else {
         response(StatusCode::OK, media, Body::full(body))
     };
-    with_etag(answer, &etag)
+    with_etag(response, &etag)
 }
 
-fn with_etag(mut answer: Response<Body>, etag: &str) -> Response<Body> {
+fn with_etag(mut response: Response<Body>, etag: &str) -> Response<Body> {
     if let Ok(value) = HeaderValue::from_str(etag) {
-        answer.headers_mut().insert(header::ETAG, value);
+        response.headers_mut().insert(header::ETAG, value);
     }
-    answer.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
-    answer
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
+    response
 }
 
 fn etag_matches(parts: &Parts, etag: &str) -> bool {
     header_text(parts, header::IF_NONE_MATCH)
         .split(',')
-        .any(|given| matches!(given.trim(), "*") || given.trim() == etag)
+        .any(|candidate| matches!(candidate.trim(), "*") || candidate.trim() == etag)
 }
 
 /// Returns all values of a header, joined.
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_mean_documents() {
+    fn paths_map_to_discovery_documents() {
         let kind = |path: &str| {
             let address = ([127, 0, 0, 1], 6443).into();
             let body = discovery_body(&kinds(), &ApiServices::default(), address, path)?;
@@ -255,29 +256,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_document_is_sent_once_and_a_wrong_hash_is_redirected() {
+    async fn matching_etag_gets_304_and_stale_hash_is_redirected() {
         let served = |def: &KindDef| ServedKind { def: Arc::new(def.clone()), declared: Default::default() };
-        let (kinds, built) = (kinds().into_iter().map(served).collect::<Vec<_>>(), Arc::<DocumentCache>::default());
-        let openapi = || OpenApi::new(kinds.clone(), built.clone());
+        let (kinds, cache) = (kinds().into_iter().map(served).collect::<Vec<_>>(), Arc::<DocumentCache>::default());
+        let openapi = || OpenApi::new(kinds.clone(), cache.clone());
         let request = |uri: &str, etag: &str| {
             let request =
                 http::Request::get(uri).header(header::ACCEPT_ENCODING, "gzip").header(header::IF_NONE_MATCH, etag);
             request.body(()).unwrap().into_parts().0
         };
-        let ask = async |uri: &str, etag: &str| {
+        let get = async |uri: &str, etag: &str| {
             v3(openapi(), "apis/node.k8s.io/v1".into(), &request(uri, etag)).await.unwrap().unwrap()
         };
-        let first = ask("/x", "").await;
+        let first = get("/x", "").await;
         assert_eq!(
             (first.status(), &first.headers()[header::CONTENT_ENCODING]),
             (StatusCode::OK, &"gzip".parse().unwrap())
         );
         let etag = first.headers()[header::ETAG].to_str().unwrap().to_owned();
-        assert_eq!(ask("/x", &etag).await.status(), StatusCode::NOT_MODIFIED);
-        let moved = ask("/x?hash=old", "").await;
-        assert_eq!(moved.status(), StatusCode::MOVED_PERMANENTLY);
-        let right = moved.headers()[header::LOCATION].to_str().unwrap().to_owned();
-        assert_eq!(ask(&right, "").await.status(), StatusCode::OK);
+        assert_eq!(get("/x", &etag).await.status(), StatusCode::NOT_MODIFIED);
+        let redirect = get("/x?hash=old", "").await;
+        assert_eq!(redirect.status(), StatusCode::MOVED_PERMANENTLY);
+        let location = redirect.headers()[header::LOCATION].to_str().unwrap().to_owned();
+        assert_eq!(get(&location, "").await.status(), StatusCode::OK);
         assert!(v3(openapi(), "apis/none/v1".into(), &request("/x", "")).await.is_none());
     }
 }

@@ -24,14 +24,14 @@ const HOP_BY_HOP: [&str; 8] = [
 
 /// Removes the hop-by-hop headers, including those that `Connection` names.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let named: Vec<String> = headers
+    let listed: Vec<String> = headers
         .get_all(header::CONNECTION)
         .iter()
         .filter_map(|v| v.to_str().ok())
         .flat_map(|v| v.split(','))
         .map(|n| n.trim().to_ascii_lowercase())
         .collect();
-    for name in HOP_BY_HOP.into_iter().chain(named.iter().map(String::as_str)) {
+    for name in HOP_BY_HOP.into_iter().chain(listed.iter().map(String::as_str)) {
         headers.remove(name);
     }
 }
@@ -50,27 +50,27 @@ pub(crate) fn confine_to_path(headers: &mut HeaderMap) {
 /// Returns the response to a client whose connection no longer speaks HTTP, and joins the connection with that of the
 /// other server. The request's audit record is complete when they end.
 pub(crate) fn switch_protocols(mut response: Response<Incoming>, client: OnUpgrade, tasks: &Tasks) -> Response<Body> {
-    let far = hyper::upgrade::on(&mut response);
+    let backend = hyper::upgrade::on(&mut response);
     let (drain, record) = (tasks.drain.clone(), RecordSlot::default());
     response.extensions_mut().insert(record.clone());
     tasks.spawn(async move {
-        join(client, far, drain).await;
+        join(client, backend, drain).await;
         drop(record);
     });
     response.map(|_| Body::empty())
 }
 
 /// Joins two connections that no longer speak HTTP.
-async fn join(client: OnUpgrade, far: OnUpgrade, drain: CancellationToken) {
-    let joined = async {
-        let (client, far) = tokio::try_join!(client, far)?;
-        tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(far))
+async fn join(client: OnUpgrade, backend: OnUpgrade, drain: CancellationToken) {
+    let copy = async {
+        let (client, backend) = tokio::try_join!(client, backend)?;
+        tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend))
             .await
             .map_err(BoxError::from)?;
         Ok::<(), BoxError>(())
     };
     tokio::select! {
-        ended = joined => if let Err(error) = ended {
+        result = copy => if let Err(error) = result {
             tracing::debug!(%error, "a proxied connection broke off");
         },
         () = drain.cancelled() => {}
@@ -83,7 +83,7 @@ mod tests {
     use http::{HeaderName, HeaderValue};
 
     #[test]
-    fn what_concerns_one_connection_is_not_passed_on() {
+    fn hop_by_hop_headers_are_removed() {
         let mut headers = HeaderMap::new();
         for (name, value) in [("connection", "close, X-Mine"), ("te", "trailers"), ("x-mine", "1"), ("accept", "*/*")] {
             headers.insert(name, HeaderValue::from_static(value));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_controls_only_its_own_path() {
+    fn origin_wide_headers_are_removed() {
         let mut headers = HeaderMap::new();
         for (name, value) in [("service-worker-allowed", "/"), ("clear-site-data", "*"), ("etag", "1")] {
             headers.insert(name, HeaderValue::from_static(value));

@@ -49,17 +49,17 @@ impl HandshakeLimiter {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let greeted = timeout(limit, LazyConfigAcceptor::new(Acceptor::default(), stream)).await??;
-        let turn = timeout(QUEUE_TIMEOUT, self.permits.acquire()).await?.map_err(io::Error::other)?;
-        let accepted = greeted.into_stream(config);
-        tokio::pin!(accepted);
-        let whole = async {
-            if let Ok(done) = timeout(PERMIT_TIMEOUT, accepted.as_mut()).await {
-                return done;
+        let client_hello = timeout(limit, LazyConfigAcceptor::new(Acceptor::default(), stream)).await??;
+        let permit = timeout(QUEUE_TIMEOUT, self.permits.acquire()).await?.map_err(io::Error::other)?;
+        let handshake = client_hello.into_stream(config);
+        tokio::pin!(handshake);
+        let finish = async {
+            if let Ok(result) = timeout(PERMIT_TIMEOUT, handshake.as_mut()).await {
+                return result;
             }
-            drop(turn);
-            accepted.await
+            drop(permit);
+            handshake.await
         };
-        timeout(limit, whole).await?
+        timeout(limit, finish).await?
     }
 }

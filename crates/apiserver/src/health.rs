@@ -31,22 +31,22 @@ const BUILT_IN_CHECKS: [(Check, &str); 4] =
 /// Returns the checks of each path. Liveness does not require a quorum: a restart would not restore it.
 fn checks<'s>(
     root: &str,
-    further: &'s [(&'static str, HealthStatus)],
+    external: &'s [(&'static str, HealthStatus)],
 ) -> impl Iterator<Item = (Check, &'static str)> + 's {
     let all = root != "livez";
-    let further = further.iter().enumerate().map(|(i, (name, _))| (Check::External(i), *name));
-    BUILT_IN_CHECKS.into_iter().chain(further).filter(move |(check, _)| all || *check == Check::Ping)
+    let external = external.iter().enumerate().map(|(i, (name, _))| (Check::External(i), *name));
+    BUILT_IN_CHECKS.into_iter().chain(external).filter(move |(check, _)| all || *check == Check::Ping)
 }
 
 /// Answers a health path; returns None for any other path.
 pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Option<Response<Body>> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let root = parts.next().filter(|r| matches!(*r, "healthz" | "livez" | "readyz"))?;
-    let only = parts.next();
+    let only_check = parts.next();
     let mut report = String::new();
     let mut healthy = true;
     let mut matched = false;
-    for (check, name) in checks(root, &server.health_checks).filter(|(_, name)| only.is_none_or(|o| o == *name)) {
+    for (check, name) in checks(root, &server.health_checks).filter(|(_, name)| only_check.is_none_or(|o| o == *name)) {
         matched = true;
         if query.values("exclude").any(|e| e == name) {
             writeln!(report, "[+]{name} excluded: ok").ok();
@@ -54,8 +54,8 @@ pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Op
         }
         match run_check(server, check).await {
             Ok(()) => writeln!(report, "[+]{name} ok").ok(),
-            Err(why) => {
-                tracing::info!(check = name, why, "health check failed");
+            Err(reason) => {
+                tracing::info!(check = name, reason, "health check failed");
                 healthy = false;
                 writeln!(report, "[-]{name} failed: reason withheld").ok()
             }
@@ -90,7 +90,7 @@ async fn run_check(server: &ServerState, check: Check) -> Result<(), String> {
         Check::Store => {
             let barrier = server.storage.store.read_barrier();
             match tokio::time::timeout(STORE_TIMEOUT, barrier).await {
-                Ok(done) => done.map(drop).map_err(|e| e.to_string()),
+                Ok(result) => result.map(drop).map_err(|e| e.to_string()),
                 Err(_) => Err("no quorum answered within a second".into()),
             }
         }
@@ -98,17 +98,15 @@ async fn run_check(server: &ServerState, check: Check) -> Result<(), String> {
         Check::Caches => Err("the caches have not caught up yet".into()),
         Check::Shutdown if server.tasks.drain.is_cancelled() => Err("the server is stopping".into()),
         Check::Shutdown => Ok(()),
-        Check::External(index) => {
-            server.health_checks.get(index).map_or(Ok(()), |(_, standing)| standing.borrow().clone())
-        }
+        Check::External(index) => server.health_checks.get(index).map_or(Ok(()), |(_, status)| status.borrow().clone()),
     }
 }
 
 /// Returns the result of each check of a health path, by name.
 pub(crate) async fn run_checks(server: &ServerState, root: &str) -> Vec<(&'static str, bool)> {
-    let mut all = Vec::new();
+    let mut results = Vec::new();
     for (check, name) in checks(root, &server.health_checks) {
-        all.push((name, run_check(server, check).await.is_ok()));
+        results.push((name, run_check(server, check).await.is_ok()));
     }
-    all
+    results
 }

@@ -25,9 +25,9 @@ use set::{push_comma, push_string};
 /// Maximum number of Update entries of an object; older ones are merged into one.
 const MAX_UPDATE_ENTRIES: usize = 10;
 /// The manager of the merged entry.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_MANAGER: &str = "ancient-changes";
 /// Initial capacity in bytes, which is enough for most entries without their fields.
-const USUAL_ENTRY: usize = 192;
+const ENTRY_CAPACITY: usize = 192;
 
 /// The manager, subresource, version and time of a write.
 #[derive(Debug, Clone, Copy)]
@@ -217,8 +217,8 @@ pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
         metadata.remove("managedFields");
         return;
     }
-    let fields: usize = entries.iter().map(|entry| entry.fields.as_json().len()).sum();
-    let mut list = String::with_capacity(fields + entries.len() * USUAL_ENTRY);
+    let fields_len: usize = entries.iter().map(|entry| entry.fields.as_json().len()).sum();
+    let mut list = String::with_capacity(fields_len + entries.len() * ENTRY_CAPACITY);
     list.push('[');
     for (i, entry) in entries.iter().enumerate() {
         list.push_str(if i > 0 { "," } else { "" });
@@ -238,9 +238,9 @@ pub fn update_managers(def: &KindDef, node: &SchemaNode, old: Option<&Value>, ne
         put_entries(new, Vec::new());
         return;
     }
-    let sent = take_entries(new).filter(|entries| !entries.is_empty() && writer.subresource.is_empty());
-    let mut entries = match (sent, old) {
-        (Some(sent), _) => sent,
+    let client_entries = take_entries(new).filter(|entries| !entries.is_empty() && writer.subresource.is_empty());
+    let mut entries = match (client_entries, old) {
+        (Some(client_entries), _) => client_entries,
         (None, Some(old)) => read_entries(old),
         (None, None) => Vec::new(),
     };
@@ -256,21 +256,21 @@ pub fn update_managers(def: &KindDef, node: &SchemaNode, old: Option<&Value>, ne
 
 fn ends_tracking(tree: &Value) -> bool {
     let entries = tree::at(tree, "metadata.managedFields").and_then(Value::as_array);
-    matches!(entries.map(Vec::as_slice), Some([Value::Object(only)]) if only.is_empty())
+    matches!(entries.map(Vec::as_slice), Some([Value::Object(entry)]) if entry.is_empty())
 }
 
 /// Assigns the touched fields to the writer and removes touched and removed fields from all other entries.
 fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &Writer<'_>) {
-    let mut own = None;
+    let mut writer_index = None;
     for (index, entry) in entries.iter_mut().enumerate() {
         if entry.belongs_to(writer, Operation::Update) {
-            own = Some(index);
+            writer_index = Some(index);
         } else {
             entry.fields.subtract(&changes.touched);
         }
         entry.fields.subtract(&changes.removed);
     }
-    match own {
+    match writer_index {
         Some(index) if !changes.touched.is_empty() => {
             let entry = &mut entries[index];
             entry.fields.unite(&changes.touched);
@@ -286,20 +286,20 @@ fn cap_managers(entries: &mut Vec<ManagedFieldsEntry>) {
     let updates = |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
     while updates(entries) > MAX_UPDATE_ENTRIES {
         let oldest = (0..entries.len())
-            .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT)
+            .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT_MANAGER)
             .min_by(|a, b| entries[*a].time.cmp(&entries[*b].time));
         let Some(oldest) = oldest else { return };
         let old = entries.remove(oldest);
-        let ancient = entries
-            .iter_mut()
-            .find(|e| e.manager == ANCIENT && e.api_version == old.api_version && e.subresource == old.subresource);
+        let ancient = entries.iter_mut().find(|e| {
+            e.manager == ANCIENT_MANAGER && e.api_version == old.api_version && e.subresource == old.subresource
+        });
         match ancient {
             Some(ancient) => {
                 ancient.fields.unite(&old.fields);
                 ancient.time = ancient.time.clone().max(old.time);
             }
             // Renaming alone does not reduce the number; the next iteration merges into this entry.
-            None => entries.push(ManagedFieldsEntry { manager: ANCIENT.to_owned(), ..old }),
+            None => entries.push(ManagedFieldsEntry { manager: ANCIENT_MANAGER.to_owned(), ..old }),
         }
     }
 }

@@ -33,19 +33,19 @@ pub struct RequestLabels {
 impl RequestLabels {
     /// Returns the labels of a parsed request line.
     pub fn of(info: &RequestInfo) -> Self {
-        let a = &info.attributes;
-        let scope = match (a.name.is_empty(), a.namespace.is_empty()) {
-            _ if !a.is_resource() => "",
+        let attributes = &info.attributes;
+        let scope = match (attributes.name.is_empty(), attributes.namespace.is_empty()) {
+            _ if !attributes.is_resource() => "",
             (false, _) => "resource",
             (true, false) => "namespace",
             (true, true) => "cluster",
         };
         Self {
             verb: info.verb.metric_label(),
-            group: a.group.clone(),
-            version: a.version.clone(),
-            resource: a.resource.clone(),
-            subresource: a.subresource.clone(),
+            group: attributes.group.clone(),
+            version: attributes.version.clone(),
+            resource: attributes.resource.clone(),
+            subresource: attributes.subresource.clone(),
             scope,
         }
     }
@@ -106,7 +106,7 @@ pub struct Metrics {
     registry: Registry,
     requests: Family<ResponseLabels, Counter>,
     durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
-    own_durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
+    sli_durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     terminations: Family<ResponseLabels, Counter>,
     certificates: Histogram,
     api_services: ApiServiceMetrics,
@@ -128,30 +128,30 @@ struct PriorityLevelMetrics {
     executing: Family<LevelLabel, Gauge>,
     waiting: Family<LevelLabel, Gauge>,
     /// The levels of the last scrape.
-    known: Mutex<HashSet<String>>,
+    last_levels: Mutex<HashSet<String>>,
 }
 
 impl PriorityLevelMetrics {
     fn register(registry: &mut Registry) -> Self {
-        let it = Self::default();
+        let metrics = Self::default();
         let mut add = |name: &str, help: &str, family: &Family<LevelLabel, Gauge>| {
             registry.register(format!("apiserver_flowcontrol_{name}"), help, family.clone());
         };
-        add("nominal_limit_seats", "Nominal number of seats of a priority level.", &it.nominal);
-        add("current_executing_requests", "Executing requests of a priority level.", &it.executing);
-        add("current_inqueue_requests", "Queued requests of a priority level.", &it.waiting);
-        it
+        add("nominal_limit_seats", "Nominal number of seats of a priority level.", &metrics.nominal);
+        add("current_executing_requests", "Executing requests of a priority level.", &metrics.executing);
+        add("current_inqueue_requests", "Queued requests of a priority level.", &metrics.waiting);
+        metrics
     }
     fn set(&self, counts: Vec<(String, usize, usize, usize)>) {
-        let mut known = self.known.lock();
+        let mut last_levels = self.last_levels.lock();
         let current: HashSet<String> = counts.iter().map(|(level, ..)| level.clone()).collect();
-        for deleted in known.difference(&current) {
+        for deleted in last_levels.difference(&current) {
             let label = LevelLabel { priority_level: deleted.clone() };
             for family in [&self.nominal, &self.executing, &self.waiting] {
                 family.remove(&label);
             }
         }
-        *known = current;
+        *last_levels = current;
         for (priority_level, nominal, executing, waiting) in counts {
             let label = LevelLabel { priority_level };
             for (family, count) in [(&self.nominal, nominal), (&self.executing, executing), (&self.waiting, waiting)] {
@@ -213,7 +213,7 @@ impl Metrics {
     pub fn new(mut registry: Registry) -> Self {
         let requests = Family::<ResponseLabels, Counter>::default();
         let durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
-        let own_durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
+        let sli_durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
         let terminations = Family::<ResponseLabels, Counter>::default();
         let certificates = Histogram::new(LIFETIME_BUCKETS);
         let inflight = Gauge::default();
@@ -224,7 +224,7 @@ impl Metrics {
             durations.clone(),
         );
         let help = "The same without the time in queues and admission webhooks.";
-        registry.register("apiserver_request_sli_duration_seconds", help, own_durations.clone());
+        registry.register("apiserver_request_sli_duration_seconds", help, sli_durations.clone());
         let help = "Requests that the server ended early because of its load, or because they took too long.";
         registry.register("apiserver_request_terminations", help, terminations.clone());
         let help = "Remaining lifetime of the client certificates with which requests were authenticated.";
@@ -237,7 +237,7 @@ impl Metrics {
             registry,
             requests,
             durations,
-            own_durations,
+            sli_durations,
             terminations,
             certificates,
             api_services,
@@ -253,16 +253,16 @@ impl Metrics {
         InFlight(self.inflight.clone())
     }
 
-    /// Records a completed request. `waited` is the time that it spent in queues and admission webhooks.
-    pub fn observe_request(&self, l: RequestLabels, code: u16, took: Duration, waited: Duration) {
-        self.durations.get_or_create(&l).observe(took.as_secs_f64());
-        self.own_durations.get_or_create(&l).observe(took.saturating_sub(waited).as_secs_f64());
-        self.requests.get_or_create(&ResponseLabels::new(l, code)).inc();
+    /// Records a completed request. `wait_time` is the time that it spent in queues and admission webhooks.
+    pub fn observe_request(&self, labels: RequestLabels, code: u16, duration: Duration, wait_time: Duration) {
+        self.durations.get_or_create(&labels).observe(duration.as_secs_f64());
+        self.sli_durations.get_or_create(&labels).observe(duration.saturating_sub(wait_time).as_secs_f64());
+        self.requests.get_or_create(&ResponseLabels::new(labels, code)).inc();
     }
 
     /// Counts a request that the server ended early, with the code of its answer.
-    pub(crate) fn count_termination(&self, l: RequestLabels, code: StatusCode) {
-        self.terminations.get_or_create(&ResponseLabels::new(l, code.as_u16())).inc();
+    pub(crate) fn count_termination(&self, labels: RequestLabels, code: StatusCode) {
+        self.terminations.get_or_create(&ResponseLabels::new(labels, code.as_u16())).inc();
     }
 
     /// Records the remaining lifetime of the certificate that authenticated a request.
@@ -289,9 +289,9 @@ impl Metrics {
     }
 
     /// Records the result of a health check.
-    pub(crate) fn observe_check(&self, r#type: &'static str, name: &'static str, is_well: bool) {
-        self.checks.last.get_or_create(&CheckLabel { name, r#type }).set(is_well.into());
-        let status = if is_well { "success" } else { "error" };
+    pub(crate) fn observe_check(&self, r#type: &'static str, name: &'static str, is_healthy: bool) {
+        self.checks.last.get_or_create(&CheckLabel { name, r#type }).set(is_healthy.into());
+        let status = if is_healthy { "success" } else { "error" };
         self.checks.total.get_or_create(&OutcomeLabel { name, r#type, status }).inc();
     }
 

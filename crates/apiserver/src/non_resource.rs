@@ -23,15 +23,15 @@ pub(crate) async fn serve(
     parts: &Parts,
 ) -> Result<Response<Body>, Status> {
     let path = parts.uri.path().trim_end_matches('/');
-    let Some(answer) = route(server, &auth, parts, path).await else { return Ok(respond::page_not_found()) };
-    if matches!(parts.method, Method::GET | Method::HEAD) || takes_any_method(path) {
-        return answer;
+    let Some(response) = route(server, &auth, parts, path).await else { return Ok(respond::page_not_found()) };
+    if matches!(parts.method, Method::GET | Method::HEAD) || accepts_any_method(path) {
+        return response;
     }
     Err(Status::new(Reason::MethodNotAllowed, "the server does not allow this method on the requested resource"))
 }
 
 /// Returns true for paths at which Kubernetes accepts any method.
-fn takes_any_method(path: &str) -> bool {
+fn accepts_any_method(path: &str) -> bool {
     let root = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     matches!(path, "" | "/apis") || matches!(root, "healthz" | "livez" | "readyz" | "metrics")
 }
@@ -52,11 +52,11 @@ async fn route(
         "/metrics/slis" => return Some(Ok(check_metrics(server).await)),
         _ => {}
     }
-    if let Some(answer) = health::serve(server, path, &auth.query).await {
-        return Some(Ok(answer));
+    if let Some(response) = health::serve(server, path, &auth.query).await {
+        return Some(Ok(response));
     }
-    if let Some(answer) = serve_issuer(server, path).transpose() {
-        return Some(answer);
+    if let Some(response) = serve_issuer(server, path).transpose() {
+        return Some(response);
     }
     documents::serve(server, parts, &auth.query).await
 }
@@ -64,8 +64,8 @@ async fn route(
 /// Runs the health checks and renders their results.
 async fn check_metrics(server: &ServerState) -> Response<Body> {
     for r#type in ["healthz", "livez", "readyz"] {
-        for (name, is_well) in health::run_checks(server, r#type).await {
-            server.metrics.observe_check(r#type, name, is_well);
+        for (name, is_healthy) in health::run_checks(server, r#type).await {
+            server.metrics.observe_check(r#type, name, is_healthy);
         }
     }
     server.metrics.render_checks()

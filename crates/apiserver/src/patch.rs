@@ -93,7 +93,8 @@ pub fn apply_patch(kind: PatchType, current: Value, patch: &[u8], node: &SchemaN
             if value.is_null() {
                 return Err(Status::bad_request("Invalid JSON Patch"));
             }
-            let patch = object(value).map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
+            let patch =
+                object(value).map_err(|reason| Status::bad_request(format!("error decoding patch: {reason}")))?;
             Ok(Patched { tree: merge::patch(current, Value::Object(patch)), strict_errors: duplicates })
         }
         PatchType::Strategic => {

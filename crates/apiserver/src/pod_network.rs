@@ -55,13 +55,14 @@ impl PodNetwork {
         let dial = pb::Dial { ip: address.ip.to_string(), port: address.port.into() };
         let opened = self.nodes.open(&address.node, What::Dial(dial)).await;
         let channel = opened.map_err(|status| unreachable(status.message))?.channel;
-        let (near, far) = tokio::io::duplex(BUFFER);
-        self.tasks.spawn(relay(far, channel));
+        let (client_end, relay_end) = tokio::io::duplex(BUFFER);
+        self.tasks.spawn(relay(relay_end, channel));
         if !address.tls {
-            return Ok(Box::new(near));
+            return Ok(Box::new(client_end));
         }
         let connector = tokio_rustls::TlsConnector::from(TLS.clone());
-        let stream = connector.connect(ServerName::IpAddress(address.ip.into()), near).await.map_err(unreachable)?;
+        let stream =
+            connector.connect(ServerName::IpAddress(address.ip.into()), client_end).await.map_err(unreachable)?;
         Ok(Box::new(stream))
     }
 
@@ -91,15 +92,15 @@ impl PodNetwork {
 }
 
 /// Returns 503 with Kubernetes' message.
-pub(crate) fn unreachable(why: impl std::fmt::Display) -> Status {
-    Status::new(Reason::ServiceUnavailable, format!("error trying to reach service: {why}"))
+pub(crate) fn unreachable(cause: impl std::fmt::Display) -> Status {
+    Status::new(Reason::ServiceUnavailable, format!("error trying to reach service: {cause}"))
 }
 
 /// Relays bytes in both directions until the remote side has ended.
 async fn relay(io: DuplexStream, channel: Channel) {
     let (mut read, mut write) = tokio::io::split(io);
     let Channel { sender, mut receiver } = channel;
-    let out = async {
+    let outbound = async {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(BUFFER / 2);
@@ -114,7 +115,7 @@ async fn relay(io: DuplexStream, channel: Channel) {
         }
         sender.end(DATA).ok();
     };
-    let back = async {
+    let inbound = async {
         while let Ok(Some(data)) = receiver.recv().await {
             if write.write_all(&data.bytes).await.is_err() {
                 return;
@@ -122,11 +123,11 @@ async fn relay(io: DuplexStream, channel: Channel) {
         }
         write.shutdown().await.ok();
     };
-    tokio::pin!(out, back);
+    tokio::pin!(outbound, inbound);
     // The remote side may answer long after the client has finished sending.
     tokio::select! {
-        () = &mut out => back.await,
-        () = &mut back => {}
+        () = &mut outbound => inbound.await,
+        () = &mut inbound => {}
     }
     sender.close("");
 }

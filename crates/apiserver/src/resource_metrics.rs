@@ -51,19 +51,20 @@ fn measured_kind(storage: &Storage, resource: &Resource) -> Result<Arc<Kind>, St
 
 /// Returns the usage of one node or pod.
 async fn get(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) -> Result<Object, Status> {
-    let (kind, def, a) = (measured_kind(&server.storage, resource)?, resource.def(), &auth.attributes);
+    let (kind, def, attributes) = (measured_kind(&server.storage, resource)?, resource.def(), &auth.attributes);
     server.storage.cache_barrier().await?;
-    let missing = || Status::not_found(&def.group, &def.plural, &a.name);
+    let missing = || Status::not_found(&def.group, &def.plural, &attributes.name);
     let keys = kind.cache.keys();
-    let object = kind.cache.get(&keys.suffix_of(&keys.object(&a.namespace, &a.name))).ok_or_else(missing)?;
+    let object =
+        kind.cache.get(&keys.suffix_of(&keys.object(&attributes.namespace, &attributes.name))).ok_or_else(missing)?;
     collect_metrics(server, &kind, vec![object]).await.pop().ok_or_else(missing)
 }
 
 /// Returns the usage of the selected nodes or pods.
 async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) -> Result<ListPage, Status> {
-    let (kind, a) = (measured_kind(&server.storage, resource)?, &auth.attributes);
+    let (kind, attributes) = (measured_kind(&server.storage, resource)?, &auth.attributes);
     server.storage.cache_barrier().await?;
-    let selector = Selector::parse(&kind.def, &a.label_selector, &a.field_selector)?;
+    let selector = Selector::parse(&kind.def, &attributes.label_selector, &attributes.field_selector)?;
     let snapshot = kind.cache.snapshot(server.storage.caches.applied());
     let prefix = kind.cache.keys().namespace(Some(auth.namespace()));
     let items = collect_metrics(server, &kind, snapshot.selected(&prefix, &selector).cloned().collect()).await;
@@ -72,14 +73,14 @@ async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedReques
 
 /// Returns the usage of these nodes or pods; those without a summary are left out.
 async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>) -> Vec<Object> {
-    let of_pods = kind.def.plural == "pods";
-    let placed: Vec<(Object, String)> = objects
+    let is_pods = kind.def.plural == "pods";
+    let with_nodes: Vec<(Object, String)> = objects
         .into_iter()
-        .map(|o| if of_pods { (node_of(&o), o) } else { (o.metadata.name.to_string(), o) })
+        .map(|o| if is_pods { (node_of(&o), o) } else { (o.metadata.name.to_string(), o) })
         .map(|(node, o)| (o, node))
         .filter(|(_, node)| !node.is_empty())
         .collect();
-    let names: BTreeSet<String> = placed.iter().map(|(_, node)| node.clone()).collect();
+    let names: BTreeSet<String> = with_nodes.iter().map(|(_, node)| node.clone()).collect();
     let summaries: HashMap<String, Arc<Summary>> = futures::stream::iter(names)
         .map(|node| async move {
             server.connections.node_summaries.summary(&server.connections.nodes, &node).await.map(|s| (node, s))
@@ -89,13 +90,13 @@ async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>
         .collect()
         .await;
     let now = time::rfc3339(server.clock.now());
-    let made = placed.iter().filter_map(|(object, node)| {
+    let metrics_objects = with_nodes.iter().filter_map(|(object, node)| {
         let summary = summaries.get(node)?;
-        let head = &object.metadata;
-        let metrics = if of_pods { pod_metrics(head, summary, &now)? } else { node_metrics(head, summary, &now) };
+        let meta = &object.metadata;
+        let metrics = if is_pods { pod_metrics(meta, summary, &now)? } else { node_metrics(meta, summary, &now) };
         kybern_client::codec::parse_object(metrics.to_string().as_bytes()).ok()
     });
-    made.collect()
+    metrics_objects.collect()
 }
 
 fn node_of(pod: &Object) -> String {
@@ -112,12 +113,12 @@ fn node_of(pod: &Object) -> String {
     pod.deserialize().map(|v: View| v.spec.node_name).unwrap_or_default()
 }
 
-fn metadata(head: &ObjectMeta, now: &str) -> Value {
+fn metadata(meta: &ObjectMeta, now: &str) -> Value {
     let labels: serde_json::Map<String, Value> =
-        head.labels.iter().map(|(k, v)| (k.to_string(), v.as_str().into())).collect();
-    let mut metadata = json!({ "name": head.name, "creationTimestamp": now, "labels": labels });
-    if !head.namespace.is_empty() {
-        metadata["namespace"] = head.namespace.as_str().into();
+        meta.labels.iter().map(|(k, v)| (k.to_string(), v.as_str().into())).collect();
+    let mut metadata = json!({ "name": meta.name, "creationTimestamp": now, "labels": labels });
+    if !meta.namespace.is_empty() {
+        metadata["namespace"] = meta.namespace.as_str().into();
     }
     metadata
 }
@@ -129,16 +130,16 @@ fn usage_quantities(used: &ResourceUsage) -> Value {
     })
 }
 
-fn node_metrics(head: &ObjectMeta, summary: &Summary, now: &str) -> Value {
-    json!({ "metadata": metadata(head, now), "timestamp": now, "window": WINDOW, "usage": usage_quantities(&summary.node) })
+fn node_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Value {
+    json!({ "metadata": metadata(meta, now), "timestamp": now, "window": WINDOW, "usage": usage_quantities(&summary.node) })
 }
 
 /// Returns a pod's usage; None when none of its containers runs.
-fn pod_metrics(head: &ObjectMeta, summary: &Summary, now: &str) -> Option<Value> {
-    let pod = summary.pods.iter().find(|p| p.pod_ref.uid == head.uid)?;
+fn pod_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Option<Value> {
+    let pod = summary.pods.iter().find(|p| p.pod_ref.uid == meta.uid)?;
     let containers: Vec<Value> =
         pod.containers.iter().map(|c| json!({ "name": c.name, "usage": usage_quantities(c) })).collect();
-    Some(json!({ "metadata": metadata(head, now), "timestamp": now, "window": WINDOW, "containers": containers }))
+    Some(json!({ "metadata": metadata(meta, now), "timestamp": now, "window": WINDOW, "containers": containers }))
 }
 
 #[cfg(test)]
@@ -153,17 +154,17 @@ mod tests {
                 { "name": "c", "cpu": { "usageNanoCores": 7 }, "memory": { "workingSetBytes": 2048 } }] }],
         }))
         .unwrap();
-        let head = |uid: &str| ObjectMeta {
+        let meta = |uid: &str| ObjectMeta {
             name: "x".into(),
             uid: uid.into(),
             namespace: "ns".into(),
             ..ObjectMeta::default()
         };
-        let node = node_metrics(&head(""), &summary, "T");
+        let node = node_metrics(&meta(""), &summary, "T");
         assert_eq!(node["usage"], json!({ "cpu": "5n", "memory": "4Ki" }));
-        let pod = pod_metrics(&head("u"), &summary, "T").unwrap();
+        let pod = pod_metrics(&meta("u"), &summary, "T").unwrap();
         assert_eq!(pod["containers"], json!([{ "name": "c", "usage": { "cpu": "7n", "memory": "2Ki" } }]));
         assert_eq!((&pod["metadata"]["namespace"], &pod["window"]), (&json!("ns"), &json!("10s")));
-        assert!(pod_metrics(&head("other"), &summary, "T").is_none());
+        assert!(pod_metrics(&meta("other"), &summary, "T").is_none());
     }
 }

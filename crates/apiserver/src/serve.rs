@@ -58,8 +58,8 @@ pub(crate) async fn accept_connections(
             },
             () = shutdown.cancelled() => break,
         };
-        let (owned, tls) = (Arc::clone(server), tls.clone());
-        server.tasks.spawn(async move { serve_connection(&owned, stream, tls).await });
+        let (task_server, tls) = (Arc::clone(server), tls.clone());
+        server.tasks.spawn(async move { serve_connection(&task_server, stream, tls).await });
     }
 }
 
@@ -72,9 +72,9 @@ async fn serve_connection(
     // HTTP/1.1 has no ping, so it needs TCP keepalive.
     let probes = TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_TIMEOUT / 4).with_retries(4);
     SockRef::from(&stream).set_tcp_keepalive(&probes).ok();
-    let own = stream.local_addr().ok().map(|a| a.ip().to_canonical());
+    let local_ip = stream.local_addr().ok().map(|a| a.ip().to_canonical());
     let address = stream.peer_addr().ok().map(|a| a.ip().to_canonical());
-    let address = address.map(|ip| PeerAddress { ip, is_local: ip.is_loopback() || own == Some(ip) });
+    let address = address.map(|ip| PeerAddress { ip, is_local: ip.is_loopback() || local_ip == Some(ip) });
     let Some((config, handshakes)) = tls else {
         return serve_http(server, stream, PeerCertificates::default(), address).await;
     };
@@ -92,25 +92,25 @@ async fn serve_http<S>(server: &Arc<ServerState>, stream: S, chain: PeerCertific
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (owned, client) = (Arc::clone(server), ClientState::default());
+    let (service_server, client) = (Arc::clone(server), ClientState::default());
     let expiry = chain.0.first().and_then(|leaf| validity(leaf).ok()).map(|(_, end)| CertificateExpiry(end));
-    let seen = client.clone();
+    let client_state = client.clone();
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
-        let (server, chain, seen) = (Arc::clone(&owned), chain.clone(), seen.clone());
-        seen.has_requested.cancel();
+        let (server, chain, client_state) = (Arc::clone(&service_server), chain.clone(), client_state.clone());
+        client_state.has_requested.cancel();
         // Boxed, because a connection would otherwise hold the memory of this large future for its whole lifetime.
         Box::pin(async move {
-            let multiplexed = request.version() == http::Version::HTTP_2;
-            let nobody = chain.0.is_empty() && !bearer::has_credentials(request.headers());
+            let is_http2 = request.version() == http::Version::HTTP_2;
+            let is_anonymous = chain.0.is_empty() && !bearer::has_credentials(request.headers());
             request.extensions_mut().insert(chain);
             address.and_then(|a| request.extensions_mut().insert(a));
             expiry.and_then(|e| request.extensions_mut().insert(e));
-            let answer = match grpc::serve(&server, request).await {
-                Ok(answer) => answer,
+            let response = match grpc::serve(&server, request).await {
+                Ok(response) => response,
                 Err(request) => handle(&server, request).await,
             };
-            seen.record_response(&answer, nobody, multiplexed);
-            Ok::<_, Infallible>(answer)
+            client_state.record_response(&response, is_anonymous, is_http2);
+            Ok::<_, Infallible>(response)
         })
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
@@ -137,17 +137,17 @@ where
             () = client.wait_for_last_request(header_timeout) => {}
         }
     };
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
         () = last_request => {
             connection.as_mut().graceful_shutdown();
             tokio::select! {
-                ended = connection => ended,
+                result = connection => result,
                 () = client.wait_for_grace_period(header_timeout) => Ok(()),
             }
         }
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(error, "connection ended");
     }
 }
@@ -164,22 +164,22 @@ struct ClientState {
     limit_reached: CancellationToken,
     /// A call of the node protocol was refused. A joining node retries briefly, because the cluster may have just
     /// started.
-    refused: CancellationToken,
+    grpc_rejected: CancellationToken,
     /// It has read a file of the console, which a browser does several times before its user logs in.
     reads_console: CancellationToken,
 }
 
 impl ClientState {
-    fn record_response<B>(&self, answer: &http::Response<B>, nobody: bool, multiplexed: bool) {
-        if answer.extensions().get::<ConsoleResponse>().is_some() {
+    fn record_response<B>(&self, response: &http::Response<B>, is_anonymous: bool, is_http2: bool) {
+        if response.extensions().get::<ConsoleResponse>().is_some() {
             self.reads_console.cancel();
-        } else if nobody || answer.status() == http::StatusCode::UNAUTHORIZED {
+        } else if is_anonymous || response.status() == http::StatusCode::UNAUTHORIZED {
             // HTTP/2 streams are cheap to open, so an unauthenticated client gets one request per connection.
-            if multiplexed {
+            if is_http2 {
                 self.limit_reached.cancel();
             }
-        } else if answer.headers().get("grpc-status").is_some_and(|code| code == UNAUTHENTICATED) {
-            self.refused.cancel();
+        } else if response.headers().get("grpc-status").is_some_and(|code| code == UNAUTHENTICATED) {
+            self.grpc_rejected.cancel();
         } else {
             self.authenticated.cancel();
         }
@@ -187,13 +187,13 @@ impl ClientState {
 
     /// Waits until the connection should take no further requests.
     async fn wait_for_last_request(&self, header_timeout: Duration) {
-        let silent = async {
+        let silent_or_rejected = async {
             if tokio::time::timeout(header_timeout, self.has_requested.cancelled()).await.is_ok() {
-                self.refused.cancelled().await;
+                self.grpc_rejected.cancelled().await;
                 tokio::time::sleep(header_timeout).await;
             }
         };
-        let reader = async {
+        let console_only = async {
             self.reads_console.cancelled().await;
             tokio::time::sleep(header_timeout).await;
             if self.authenticated.is_cancelled() {
@@ -202,8 +202,8 @@ impl ClientState {
         };
         tokio::select! {
             () = self.limit_reached.cancelled() => {}
-            () = silent => {}
-            () = reader => {}
+            () = silent_or_rejected => {}
+            () = console_only => {}
         }
     }
 

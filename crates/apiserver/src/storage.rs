@@ -77,11 +77,11 @@ impl Storage {
         let (caches, store, stop) = (self.caches.clone(), self.store.clone(), tasks.stop.clone());
         // Before anything is served: a reader that accepts any revision must not find empty caches.
         let loaded = caches.load(store.as_ref());
-        let recovering = recovery::run(self.recovery.clone(), store.clone(), caches.clone());
-        let monitoring = quorum::monitor(self.quorum.clone(), store.clone());
+        let recover = recovery::run(self.recovery.clone(), store.clone(), caches.clone());
+        let monitor_quorum = quorum::monitor(self.quorum.clone(), store.clone());
         tasks.spawn_until_stop(async {
-            recovering.await;
-            monitoring.await;
+            recover.await;
+            monitor_quorum.await;
         });
         tasks.spawn(async move {
             tokio::select! {
@@ -127,10 +127,10 @@ impl Storage {
     pub(crate) async fn wait_for_definitions(&self) -> Result<(), Status> {
         self.cache_barrier().await?;
         let Some(definitions) = self.kinds.resource(GROUP, PLURAL) else { return Ok(()) };
-        let written = definitions.cache.changed_at();
+        let last_change = definitions.cache.changed_at();
         let mut revision = self.custom_kinds.revision.subscribe();
         // After a timeout the request uses the definitions that are known.
-        drop(tokio::time::timeout(DEFINITIONS_TIMEOUT, revision.wait_for(|reached| *reached >= written)).await);
+        drop(tokio::time::timeout(DEFINITIONS_TIMEOUT, revision.wait_for(|served| *served >= last_change)).await);
         Ok(())
     }
 }

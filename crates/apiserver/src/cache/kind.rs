@@ -38,7 +38,7 @@ struct State {
     objects: Objects,
     window: Window,
     /// Revision of the state with which the cache was last filled.
-    filled: u64,
+    filled_at: u64,
 }
 
 /// The cache of one stored kind. Two API groups with a common storage share it.
@@ -64,7 +64,7 @@ impl std::fmt::Debug for KindCache {
 impl KindCache {
     /// Creates an empty cache for the objects under `keys`. `indexed` is the kind's indexed field.
     pub fn new(keys: Keys, indexed: Option<usize>, bounds: Bounds) -> Self {
-        let state = State { objects: Objects::new(indexed), window: Window::new(0, 0, bounds), filled: 0 };
+        let state = State { objects: Objects::new(indexed), window: Window::new(0, 0, bounds), filled_at: 0 };
         Self {
             keys,
             indexed,
@@ -116,18 +116,18 @@ impl KindCache {
         objects
     }
 
-    fn replace_state(&self, s: &mut State, objects: Objects, revision: u64) {
+    fn replace_state(&self, state: &mut State, objects: Objects, revision: u64) {
         // Indexes continue after the positions of all open watchers, so that none confuses the new window with
         // the old one.
-        let first = s.window.end() + 1;
-        *s = State { objects, window: Window::new(revision, first, self.bounds), filled: revision };
+        let first = state.window.end() + 1;
+        *state = State { objects, window: Window::new(revision, first, self.bounds), filled_at: revision };
         self.changed.store(revision, Ordering::Release);
     }
 
     /// Applies the changes of one revision. `now` is the current time in seconds.
     pub(super) fn apply(&self, changes: impl IntoIterator<Item = (Bytes, Option<Object>)>, revision: u64, now: i64) {
         let mut s = self.state.write();
-        if revision <= s.filled {
+        if revision <= s.filled_at {
             return;
         }
         for (suffix, current) in changes {

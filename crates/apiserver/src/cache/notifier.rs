@@ -47,46 +47,47 @@ pub(super) struct Subscription {
 
 impl WatchNotifier {
     pub(super) fn new() -> Arc<Self> {
-        let pace = Mutex::new(Throttle { last_notified: None, scheduled: false });
+        let throttle = Mutex::new(Throttle { last_notified: None, scheduled: false });
         Arc::new(Self {
             immediate: Notify::new(),
             throttled: Notify::new(),
             throttled_count: AtomicUsize::new(0),
-            throttle: pace,
+            throttle,
         })
     }
 
     /// Creates an immediate or a throttled subscription.
-    pub(super) fn subscribe(self: &Arc<Self>, prompt: bool) -> Subscription {
-        if !prompt {
+    pub(super) fn subscribe(self: &Arc<Self>, immediate: bool) -> Subscription {
+        if !immediate {
             self.throttled_count.fetch_add(1, Ordering::Relaxed);
         }
-        Subscription { notifier: Arc::clone(self), immediate: prompt }
+        Subscription { notifier: Arc::clone(self), immediate }
     }
 
     /// Notifies the watchers of changes.
     pub(super) fn notify(self: &Arc<Self>) {
         self.immediate.notify_waiters();
-        let members = u32::try_from(self.throttled_count.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
-        let pause = DELAY_PER_WATCHER.saturating_mul(members).min(MAX_DELAY);
+        let watcher_count = u32::try_from(self.throttled_count.load(Ordering::Relaxed)).unwrap_or(u32::MAX);
+        let delay = DELAY_PER_WATCHER.saturating_mul(watcher_count).min(MAX_DELAY);
         let now = Instant::now();
-        let mut pace = self.throttle.lock();
-        if pace.scheduled {
+        let mut throttle = self.throttle.lock();
+        if throttle.scheduled {
             return;
         }
-        let due = pace.last_notified.filter(|_| pause >= MIN_DELAY).map_or(now, |told| told + pause);
+        let due =
+            throttle.last_notified.filter(|_| delay >= MIN_DELAY).map_or(now, |last_notified| last_notified + delay);
         if due <= now {
-            pace.last_notified = Some(now);
-            drop(pace);
+            throttle.last_notified = Some(now);
+            drop(throttle);
             return self.throttled.notify_waiters();
         }
-        pace.scheduled = true;
-        drop(pace);
-        let news = Arc::clone(self);
+        throttle.scheduled = true;
+        drop(throttle);
+        let notifier = Arc::clone(self);
         tokio::spawn(async move {
             tokio::time::sleep_until(due).await;
-            *news.throttle.lock() = Throttle { last_notified: Some(Instant::now()), scheduled: false };
-            news.throttled.notify_waiters();
+            *notifier.throttle.lock() = Throttle { last_notified: Some(Instant::now()), scheduled: false };
+            notifier.throttled.notify_waiters();
         });
     }
 
@@ -116,47 +117,47 @@ impl Drop for Subscription {
 mod tests {
     use super::*;
 
-    /// Returns the times of notifications for `members` throttled watchers, given the times of `changes`
+    /// Returns the times of notifications for `watcher_count` throttled watchers, given the times of `change_times`
     /// (milliseconds).
-    async fn told_after(members: usize, changes: &[u64]) -> Vec<u64> {
-        let news = WatchNotifier::new();
-        let seats: Vec<Subscription> = (0..members).map(|_| news.subscribe(false)).collect();
-        let began = Instant::now();
-        let ms = |at: Instant| u64::try_from((at - began).as_millis()).expect("a short test");
-        let mut calls = Vec::new();
-        for at in changes {
-            tokio::time::sleep_until(began + Duration::from_millis(*at)).await;
-            let call = seats[0].notified();
-            tokio::pin!(call);
-            call.as_mut().enable();
-            news.notify();
-            call.await;
-            calls.push(ms(Instant::now()));
+    async fn notification_times(watcher_count: usize, change_times: &[u64]) -> Vec<u64> {
+        let notifier = WatchNotifier::new();
+        let subscriptions: Vec<Subscription> = (0..watcher_count).map(|_| notifier.subscribe(false)).collect();
+        let start = Instant::now();
+        let ms = |at: Instant| u64::try_from((at - start).as_millis()).expect("a short test");
+        let mut times = Vec::new();
+        for at in change_times {
+            tokio::time::sleep_until(start + Duration::from_millis(*at)).await;
+            let notified = subscriptions[0].notified();
+            tokio::pin!(notified);
+            notified.as_mut().enable();
+            notifier.notify();
+            notified.await;
+            times.push(ms(Instant::now()));
         }
-        calls
+        times
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_crowd_has_its_pauses_and_few_have_none() {
-        assert_eq!(told_after(2, &[0, 1, 2, 3]).await, [0, 1, 2, 3]);
+    async fn notifications_are_delayed_only_for_many_watchers() {
+        assert_eq!(notification_times(2, &[0, 1, 2, 3]).await, [0, 1, 2, 3]);
         // The first change of a burst is notified immediately, the others after the delay, and one after a
         // pause immediately again.
-        assert_eq!(told_after(1_000, &[0, 1, 2, 100]).await, [0, 20, 40, 100]);
+        assert_eq!(notification_times(1_000, &[0, 1, 2, 100]).await, [0, 20, 40, 100]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_prompt_never_wait_and_seats_are_given_back() {
-        let news = WatchNotifier::new();
-        let crowd: Vec<Subscription> = (0..1_000).map(|_| news.subscribe(false)).collect();
-        let prompt = news.subscribe(true);
+    async fn immediate_watchers_are_never_delayed_and_dropping_unsubscribes() {
+        let notifier = WatchNotifier::new();
+        let throttled: Vec<Subscription> = (0..1_000).map(|_| notifier.subscribe(false)).collect();
+        let immediate = notifier.subscribe(true);
         for _ in 0..3 {
-            let call = prompt.notified();
-            tokio::pin!(call);
-            call.as_mut().enable();
-            news.notify();
-            assert!(futures::poll!(call).is_ready());
+            let notified = immediate.notified();
+            tokio::pin!(notified);
+            notified.as_mut().enable();
+            notifier.notify();
+            assert!(futures::poll!(notified).is_ready());
         }
-        drop(crowd);
-        assert_eq!(news.throttled_count.load(Ordering::Relaxed), 0);
+        drop(throttled);
+        assert_eq!(notifier.throttled_count.load(Ordering::Relaxed), 0);
     }
 }

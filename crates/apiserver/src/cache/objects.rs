@@ -25,11 +25,11 @@ impl ObjectEntry {
 }
 
 fn bloom_bits<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> u64 {
-    labels.fold(0, |marks, label| {
+    labels.fold(0, |bits, label| {
         let mut hasher = DefaultHasher::new();
         label.hash(&mut hasher);
         let hash = hasher.finish();
-        marks | 1 << (hash & 63) | 1 << (hash >> 6 & 63)
+        bits | 1 << (hash & 63) | 1 << (hash >> 6 & 63)
     })
 }
 
@@ -55,12 +55,12 @@ impl Objects {
 
     /// Inserts an object and returns the one that it replaced.
     pub fn insert(&mut self, suffix: Bytes, object: Object) -> Option<Object> {
-        let now = self.indexed_value(&object);
+        let new_value = self.indexed_value(&object);
         let previous = self.all.insert(suffix.clone(), ObjectEntry::new(object)).map(|m| m.object);
-        let before = previous.as_ref().and_then(|o| self.indexed_value(o));
-        if before != now {
-            self.remove_from_index(before, &suffix);
-            if let Some(value) = now {
+        let old_value = previous.as_ref().and_then(|o| self.indexed_value(o));
+        if old_value != new_value {
+            self.remove_from_index(old_value, &suffix);
+            if let Some(value) = new_value {
                 self.by_field.insert((value, suffix));
             }
         }
@@ -98,11 +98,11 @@ impl Objects {
         &'a self,
         prefix: &'a str,
         start: Option<&[u8]>,
-        marks: u64,
+        label_bits: u64,
     ) -> impl Iterator<Item = (&'a Bytes, &'a Object)> + use<'a> {
         let all =
             self.all.range(range_start(prefix, start)..).take_while(move |(k, _)| k.starts_with(prefix.as_bytes()));
-        all.filter(move |(_, m)| m.label_bloom & marks == marks).map(|(k, m)| (k, &m.object))
+        all.filter(move |(_, m)| m.label_bloom & label_bits == label_bits).map(|(k, m)| (k, &m.object))
     }
 
     /// Returns the objects of a range that may match a selector, using the index or the Bloom filters.
@@ -134,31 +134,32 @@ mod tests {
     use std::sync::Arc;
 
     fn pod(node: &str) -> Object {
-        let head = ObjectMeta { selectable_fields: vec![node.into()], ..ObjectMeta::default() };
-        Object { metadata: Arc::new(head), revision: 1, bytes: Bytes::new() }
+        let metadata = ObjectMeta { selectable_fields: vec![node.into()], ..ObjectMeta::default() };
+        Object { metadata: Arc::new(metadata), revision: 1, bytes: Bytes::new() }
     }
 
     #[test]
-    fn a_search_for_labels_misses_none_that_has_them() {
+    fn label_filter_never_skips_a_matching_object() {
         let def = kinds::find("", "configmaps").expect("a kind");
         let mut objects = Objects::new(None);
         for i in 0..1000 {
             let labels = vec![("app".into(), format!("a{}", i % 100).into()), ("tier".into(), "web".into())];
-            let head = Arc::new(ObjectMeta { labels, ..ObjectMeta::default() });
-            objects.insert(format!("n/{i:03}").into(), Object { metadata: head, revision: 1, bytes: Bytes::new() });
+            let metadata = Arc::new(ObjectMeta { labels, ..ObjectMeta::default() });
+            objects.insert(format!("n/{i:03}").into(), Object { metadata, revision: 1, bytes: Bytes::new() });
         }
-        let looked_at = |labels: &str| {
+        let matches_and_candidates = |labels: &str| {
             let selector = Selector::parse(def, labels, "").expect("a selector");
-            let heads: Vec<_> = objects.candidates("n/", None, &selector).map(|(_, o)| o.metadata.clone()).collect();
-            (heads.iter().filter(|h| selector.matches(h)).count(), heads.len())
+            let candidates: Vec<_> =
+                objects.candidates("n/", None, &selector).map(|(_, o)| o.metadata.clone()).collect();
+            (candidates.iter().filter(|m| selector.matches(m)).count(), candidates.len())
         };
-        assert_eq!(looked_at("tier=web"), (1000, 1000));
-        assert_eq!(looked_at("app in (a1,a2)"), (20, 1000));
-        assert_eq!(looked_at("app!=a1,!none"), (990, 1000));
-        let (found, tried) = looked_at("app=a1,tier=web");
-        assert!(found == 10 && tried < 300, "{found} of {tried}");
-        let (found, tried) = looked_at("app=none");
-        assert!(found == 0 && tried < 300, "{tried}");
+        assert_eq!(matches_and_candidates("tier=web"), (1000, 1000));
+        assert_eq!(matches_and_candidates("app in (a1,a2)"), (20, 1000));
+        assert_eq!(matches_and_candidates("app!=a1,!none"), (990, 1000));
+        let (found, examined) = matches_and_candidates("app=a1,tier=web");
+        assert!(found == 10 && examined < 300, "{found} of {examined}");
+        let (found, examined) = matches_and_candidates("app=none");
+        assert!(found == 0 && examined < 300, "{examined}");
     }
 
     #[test]
@@ -166,7 +167,7 @@ mod tests {
         let def = kinds::find("", "pods").expect("a kind");
         assert_eq!(def.indexed_field, Some(0), "pods are searched for by their node");
         let mut objects = Objects::new(def.indexed_field);
-        let on = |objects: &Objects, node: &str, prefix: &str, start: Option<&str>| {
+        let pods_on = |objects: &Objects, node: &str, prefix: &str, start: Option<&str>| {
             let selector = Selector::parse(def, "", &format!("spec.nodeName={node}")).expect("a selector");
             let found = objects.candidates(prefix, start.map(str::as_bytes), &selector);
             found.map(|(suffix, _)| String::from_utf8_lossy(suffix).into_owned()).collect::<Vec<_>>().join(" ")
@@ -175,12 +176,15 @@ mod tests {
             objects.insert(Bytes::from_static(suffix.as_bytes()), pod(node));
         }
         let before = objects.clone();
-        assert_eq!(on(&objects, "n1", "", None), "a/1 a/2 b/1");
-        assert_eq!(on(&objects, "n1", "a/", Some("a/1\0")), "a/2");
-        assert_eq!((on(&objects, "", "", None), on(&objects, "n", "", None)), (String::new(), String::new()));
+        assert_eq!(pods_on(&objects, "n1", "", None), "a/1 a/2 b/1");
+        assert_eq!(pods_on(&objects, "n1", "a/", Some("a/1\0")), "a/2");
+        assert_eq!((pods_on(&objects, "", "", None), pods_on(&objects, "n", "", None)), (String::new(), String::new()));
         objects.remove(&Bytes::from_static(b"a/2"));
         objects.insert(Bytes::from_static(b"b/1"), pod("n2"));
-        assert_eq!((on(&objects, "n1", "", None), on(&objects, "n2", "", None)), ("a/1".into(), "b/1 b/2".into()));
-        assert_eq!(on(&before, "n1", "", None), "a/1 a/2 b/1", "a snapshot stays as it was");
+        assert_eq!(
+            (pods_on(&objects, "n1", "", None), pods_on(&objects, "n2", "", None)),
+            ("a/1".into(), "b/1 b/2".into())
+        );
+        assert_eq!(pods_on(&before, "n1", "", None), "a/1 a/2 b/1", "a snapshot stays as it was");
     }
 }

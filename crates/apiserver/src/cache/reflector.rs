@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Interval in seconds at which all caches drop old changes. A cache does so itself only when its kind changes.
-const FORGET_EVERY: i64 = 30;
+const PRUNE_INTERVAL_SECONDS: i64 = 30;
 
 /// Decodes stored values: decrypts them if the kind is encrypted at rest, and parses their metadata.
 pub trait Decoder: Send + Sync {
@@ -38,12 +38,12 @@ struct PastRevisions(VecDeque<(i64, u64)>);
 impl PastRevisions {
     /// Adds the revision at `now`, and returns one that is older than a change can be in a cache.
     fn add(&mut self, now: i64, revision: u64) -> Option<u64> {
-        let expired = |mark: &(i64, u64)| now - mark.0 > Bounds::default().age;
+        let expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().age;
         self.0.push_back((now, revision));
         while self.0.get(1).is_some_and(expired) {
             self.0.pop_front();
         }
-        self.0.front().filter(|mark| expired(mark)).map(|mark| mark.1)
+        self.0.front().filter(|sample| expired(sample)).map(|sample| sample.1)
     }
 }
 
@@ -68,21 +68,21 @@ impl Caches {
     }
 
     /// Adds the cache of a kind. It is filled when the reflector starts or restarts.
-    pub fn add(&self, cache: Arc<KindCache>, open: Arc<dyn Decoder>) {
-        let fed = Arc::new(CacheEntry { cache, decoder: open });
+    pub fn add(&self, cache: Arc<KindCache>, decoder: Arc<dyn Decoder>) {
+        let entry = Arc::new(CacheEntry { cache, decoder });
         self.table.rcu(|t| {
             let mut t = Table::clone(t);
-            t.insert(fed.cache.keys().prefix().clone(), fed.clone());
+            t.insert(entry.cache.keys().prefix().clone(), entry.clone());
             t
         });
     }
 
     /// Adds the cache of a kind while the reflector is running, and fills it with the kind's existing objects.
-    pub(crate) fn add_filled(&self, cache: Arc<KindCache>, open: Arc<dyn Decoder>, store: &dyn Store) {
-        self.add(cache.clone(), open.clone());
+    pub(crate) fn add_filled(&self, cache: Arc<KindCache>, decoder: Arc<dyn Decoder>, store: &dyn Store) {
+        self.add(cache.clone(), decoder.clone());
         cache.fill(|| {
             let view = store.view();
-            (decoded_objects(&cache, open.as_ref(), view.as_ref()).collect(), view.revision())
+            (decoded_objects(&cache, decoder.as_ref(), view.as_ref()).collect(), view.revision())
         });
     }
 
@@ -91,7 +91,7 @@ impl Caches {
         self.table.rcu(|t| {
             let mut t = Table::clone(t);
             let prefix = cache.keys().prefix();
-            if t.get(prefix).is_some_and(|fed| Arc::ptr_eq(&fed.cache, cache)) {
+            if t.get(prefix).is_some_and(|entry| Arc::ptr_eq(&entry.cache, cache)) {
                 t.remove(prefix);
             }
             t
@@ -146,8 +146,8 @@ impl Caches {
     /// the state that was already served.
     fn fill(&self, view: &dyn View) -> u64 {
         let revision = view.revision();
-        for fed in self.table.load().values() {
-            fed.cache.reset(decoded_objects(&fed.cache, fed.decoder.as_ref(), view), revision);
+        for entry in self.table.load().values() {
+            entry.cache.reset(decoded_objects(&entry.cache, entry.decoder.as_ref(), view), revision);
         }
         self.applied.send_replace(revision);
         revision
@@ -167,7 +167,7 @@ impl Caches {
         };
         // The caches contain the earlier changes, and each has its own window.
         store.release_window();
-        let mut forgotten = self.clock.now().as_second();
+        let mut last_pruned = self.clock.now().as_second();
         let mut past = PastRevisions::default();
         loop {
             let revision = match watch.next().await {
@@ -179,17 +179,17 @@ impl Caches {
                 Err(e) => return e,
             };
             let now = self.clock.now().as_second();
-            if now - forgotten >= FORGET_EVERY {
-                self.table.load().values().for_each(|fed| fed.cache.forget_old(now));
+            if now - last_pruned >= PRUNE_INTERVAL_SECONDS {
+                self.table.load().values().for_each(|entry| entry.cache.forget_old(now));
                 if let Some(expired) = past.add(now, revision) {
                     self.oldest_listed.fetch_max(expired, Ordering::Relaxed);
                 }
-                forgotten = now;
+                last_pruned = now;
             }
             self.applied.send_if_modified(|r| {
-                let moved = revision > *r;
+                let advanced = revision > *r;
                 *r = revision.max(*r);
-                moved
+                advanced
             });
         }
     }
@@ -201,19 +201,19 @@ impl Caches {
         while let Some(first) = rest.first() {
             // Neighbouring events of one kind are applied together. Few transactions change several kinds.
             let prefix = resource_prefix(&first.key);
-            let same = rest.iter().take_while(|e| resource_prefix(&e.key) == prefix).count();
-            let (group, others) = rest.split_at(same);
+            let group_len = rest.iter().take_while(|e| resource_prefix(&e.key) == prefix).count();
+            let (group, others) = rest.split_at(group_len);
             rest = others;
-            let Some(fed) = prefix.and_then(|p| table.get(p)) else { continue };
+            let Some(cache_entry) = prefix.and_then(|p| table.get(p)) else { continue };
             let changes = group.iter().filter_map(|e| {
                 let current = match &e.current {
-                    Some(entry) => Some(fed.decoder.decode(entry)?),
+                    Some(entry) => Some(cache_entry.decoder.decode(entry)?),
                     None => None,
                 };
-                Some((fed.cache.keys().suffix_of(&e.key), current))
+                Some((cache_entry.cache.keys().suffix_of(&e.key), current))
             });
-            fed.cache.apply(changes, revision, now);
-            fed.cache.notifier.notify();
+            cache_entry.cache.apply(changes, revision, now);
+            cache_entry.cache.notifier.notify();
         }
     }
 
@@ -226,12 +226,12 @@ impl Caches {
 /// Returns a kind's objects in a view with their key suffixes.
 fn decoded_objects<'a>(
     cache: &'a KindCache,
-    open: &'a dyn Decoder,
+    decoder: &'a dyn Decoder,
     view: &dyn View,
 ) -> impl Iterator<Item = (Bytes, Object)> + 'a {
     let prefix = cache.keys().prefix();
     let (entries, _) = view.range(prefix, &prefix_range_end(prefix), 0);
-    entries.into_iter().filter_map(|e| Some((cache.keys().suffix_of(&e.key), open.decode(&e)?)))
+    entries.into_iter().filter_map(|e| Some((cache.keys().suffix_of(&e.key), decoder.decode(&e)?)))
 }
 
 /// Returns the first key after all keys that start with `prefix`, which must end with `/`.
@@ -252,16 +252,16 @@ mod tests {
     use kybern_raftstore::memory::MemoryStore;
     use kybern_raftstore::model::{Op, Txn};
 
-    struct Unread;
+    struct NoopDecoder;
 
-    impl Decoder for Unread {
+    impl Decoder for NoopDecoder {
         fn decode(&self, _: &KeyValue) -> Option<Object> {
             None
         }
     }
 
     #[tokio::test]
-    async fn caches_that_fell_behind_begin_again_with_the_present() {
+    async fn caches_that_fell_behind_reload_the_current_state() {
         let store = MemoryStore::with_retention(Retention { bytes: 3_000, age: Duration::from_secs(300) });
         for _ in 0..100 {
             let put =
@@ -271,7 +271,7 @@ mod tests {
         let newest = store.view().revision();
         let caches = Caches::new(Arc::new(SystemClock::default()));
         let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, Bounds::default()));
-        caches.add(pods.clone(), Arc::new(Unread));
+        caches.add(pods.clone(), Arc::new(NoopDecoder));
         caches.load(store.as_ref());
         assert!(pods.oldest() < newest, "clients of a restarted server go on where they were");
         let mut applied = caches.applied.subscribe();

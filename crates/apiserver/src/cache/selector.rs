@@ -51,8 +51,9 @@ impl Selector {
     }
 
     /// Returns true if an object matches.
-    pub fn matches(&self, head: &ObjectMeta) -> bool {
-        self.labels.as_ref().is_none_or(|s| s.matches(head)) && self.fields.as_ref().is_none_or(|s| s.matches(head))
+    pub fn matches(&self, metadata: &ObjectMeta) -> bool {
+        self.labels.as_ref().is_none_or(|s| s.matches(metadata))
+            && self.fields.as_ref().is_none_or(|s| s.matches(metadata))
     }
 
     /// Returns the type of a change for this selector: an object that starts to match is added, one that stops

@@ -85,9 +85,9 @@ impl std::fmt::Debug for Watcher {
 }
 
 /// Interval of bookmarks.
-const BOOKMARK_EVERY: std::time::Duration = std::time::Duration::from_secs(60);
+const BOOKMARK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
 /// Time between the last bookmark and the deadline.
-const LAST_BOOKMARK: std::time::Duration = std::time::Duration::from_secs(2);
+const LAST_BOOKMARK_MARGIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Returns the error for a watch from a revision that was dropped.
 pub fn too_old(requested: u64, oldest: u64) -> Status {
@@ -97,7 +97,7 @@ pub fn too_old(requested: u64, oldest: u64) -> Status {
 impl Watcher {
     /// Starts a watch on `cache`. If its start revision was dropped, the first item is the error.
     pub fn open(caches: Arc<Caches>, cache: Arc<KindCache>, start: WatchStart, options: WatcherOptions) -> Self {
-        let mut refused = None;
+        let mut start_error = None;
         let (initial, position, after) = match start {
             WatchStart::Snapshot(with_objects) => {
                 let (snapshot, position) = cache.snapshot_and_position(caches.applied());
@@ -108,17 +108,17 @@ impl Watcher {
             WatchStart::After(revision) => {
                 let position = cache.position_after(revision);
                 if position.is_none() {
-                    refused = Some(too_old(revision, cache.oldest()));
+                    start_error = Some(too_old(revision, cache.oldest()));
                 }
                 (None, position.unwrap_or_default(), revision)
             }
         };
-        let seat = Arc::new(cache.notifier.subscribe(options.immediate));
-        let bookmark_at = (Instant::now() + BOOKMARK_EVERY).min(options.deadline - LAST_BOOKMARK);
+        let subscription = Arc::new(cache.notifier.subscribe(options.immediate));
+        let bookmark_at = (Instant::now() + BOOKMARK_INTERVAL).min(options.deadline - LAST_BOOKMARK_MARGIN);
         Self {
             caches,
             cache,
-            subscription: seat,
+            subscription,
             options,
             initial,
             position,
@@ -127,7 +127,7 @@ impl Watcher {
             bookmark_at,
             last_bookmark_sent: false,
             scratch: Vec::new(),
-            start_error: refused,
+            start_error,
         }
     }
 
@@ -145,17 +145,17 @@ impl Watcher {
                 self.take_initial(out);
                 return Ok(true);
             }
-            let seat = self.subscription.clone();
-            let news = seat.notified();
-            tokio::pin!(news);
+            let subscription = self.subscription.clone();
+            let notified = subscription.notified();
+            tokio::pin!(notified);
             // Registered before reading, so that changes during the read wake the watcher.
-            news.as_mut().enable();
+            notified.as_mut().enable();
             self.take_changes(out)?;
             if !out.is_empty() {
                 return Ok(true);
             }
             tokio::select! {
-                () = &mut news => {}
+                () = &mut notified => {}
                 () = tokio::time::sleep_until(self.options.deadline) => return Ok(false),
                 () = self.options.stop.cancelled() => return Ok(false),
                 () = self.cache.closed() => return Ok(false),
@@ -194,19 +194,19 @@ impl Watcher {
             if !self.cache.read(self.position, BATCH, &mut changes) {
                 return Err(too_old(self.delivered, self.cache.oldest()));
             }
-            let last = changes.len() < BATCH;
+            let is_last_batch = changes.len() < BATCH;
             self.position += changes.len() as u64;
             for change in changes.drain(..) {
                 if change.revision <= self.after || !change.suffix.starts_with(self.options.prefix.as_bytes()) {
                     continue;
                 }
                 self.delivered = change.revision;
-                if let Some(kind) = self.options.selector.event_type(&change) {
-                    out.push(WatcherEvent::Change(kind, change));
+                if let Some(event_type) = self.options.selector.event_type(&change) {
+                    out.push(WatcherEvent::Change(event_type, change));
                 }
             }
             self.scratch = changes;
-            if last || !out.is_empty() {
+            if is_last_batch || !out.is_empty() {
                 return Ok(());
             }
         }
@@ -217,9 +217,9 @@ impl Watcher {
     fn bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         let applied = self.caches.applied();
         self.take_changes(out)?;
-        let last = self.options.deadline - LAST_BOOKMARK;
+        let last = self.options.deadline - LAST_BOOKMARK_MARGIN;
         self.last_bookmark_sent = self.bookmark_at >= last;
-        self.bookmark_at = (self.bookmark_at + BOOKMARK_EVERY).min(last);
+        self.bookmark_at = (self.bookmark_at + BOOKMARK_INTERVAL).min(last);
         if out.is_empty() {
             out.push(WatcherEvent::Bookmark(applied.max(self.delivered), false));
         }

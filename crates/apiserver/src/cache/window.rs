@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_by_age_and_says_so() {
+    fn drops_changes_by_age_and_reports_them_as_gone() {
         let mut w = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
         for (revision, at) in [(11, 0), (15, 100), (20, 350)] {
             w.push(change(revision), at);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_without_a_new_change() {
+    fn drops_old_changes_without_a_new_change() {
         let mut w = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
         w.push(change(11), 0);
         w.forget_old(300);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_by_bytes() {
+    fn drops_changes_by_size() {
         let mut w = Window::new(0, 0, Bounds { bytes: 600, age: 300 });
         for revision in 1..=5 {
             w.push(change(revision), 0);

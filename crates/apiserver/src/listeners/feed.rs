@@ -39,16 +39,16 @@ pub(super) fn run(
             };
             let Ok(Some(request)) = request else { return };
             match request.request {
-                Some(feed_request::Request::Subscribe(s)) => {
+                Some(feed_request::Request::Subscribe(subscribe)) => {
                     subscriptions.retain(|_, task| !task.is_finished());
                     if subscriptions.len() >= MAX_SUBSCRIPTIONS {
                         let status = Status::too_many_requests("too many subscriptions", 1);
-                        out.send(error_event(s.id, &status)).await.ok();
+                        out.send(error_event(subscribe.id, &status)).await.ok();
                         continue;
                     }
-                    let id = s.id;
+                    let id = subscribe.id;
                     let task = Subscription { transport: transport.clone(), out: out.clone(), id };
-                    subscriptions.insert(id, AbortOnDropHandle::new(tokio::spawn(task.run(s))));
+                    subscriptions.insert(id, AbortOnDropHandle::new(tokio::spawn(task.run(subscribe))));
                 }
                 Some(feed_request::Request::Unsubscribe(id)) => {
                     subscriptions.remove(&id);

@@ -68,14 +68,14 @@ where
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
     let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-    let served = if service == NodeServer::<NodeService>::NAME {
+    let result = if service == NodeServer::<NodeService>::NAME {
         NodeServer::new(NodeService(Arc::clone(server))).max_decoding_message_size(MAX_MESSAGE).call(request).await
     } else if service == RelayServer::<RelayService>::NAME {
         RelayServer::new(RelayService(NodeService(Arc::clone(server)))).call(request).await
     } else {
         return Err(request);
     };
-    let Ok(response) = served;
+    let Ok(response) = result;
     Ok(response.map(Body::from_body))
 }
 
@@ -145,10 +145,10 @@ impl Node for NodeService {
         request: Request<Streaming<FeedRequest>>,
     ) -> Result<Response<Self::FeedStream>, tonic::Status> {
         let user = self.authenticate(&request, "/kybern.node.v1.Node/Feed").await?;
-        let streams = self.0.storage.quorum.stream_token().map_err(to_grpc)?;
+        let quorum_token = self.0.storage.quorum.stream_token().map_err(to_grpc)?;
         let (events, task) = feed::run(LocalTransport::new(Arc::clone(&self.0), user, AGENT), request.into_inner());
         self.spawn(async move {
-            streams.run_until_cancelled(task).await;
+            quorum_token.run_until_cancelled(task).await;
         });
         Ok(Response::new(events.map(Ok).boxed()))
     }
@@ -178,14 +178,14 @@ impl Node for NodeService {
             }
         }
         let (link, queue) = self.0.connections.nodes.attach(&node);
-        let attached = DetachGuard { nodes: self.0.connections.nodes.clone(), node, link };
+        let guard = DetachGuard { nodes: self.0.connections.nodes.clone(), node, link };
         self.spawn(async move {
             while let Ok(Some(frame)) = frames.message().await {
-                attached.link.deliver(frame);
+                guard.link.deliver(frame);
             }
         });
-        let ended = self.0.tasks.drain.clone().cancelled_owned();
-        Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).take_until(ended).boxed()))
+        let drained = self.0.tasks.drain.clone().cancelled_owned();
+        Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).take_until(drained).boxed()))
     }
 
     async fn servers(&self, request: Request<ServersRequest>) -> Result<Response<Self::ServersStream>, tonic::Status> {
@@ -222,7 +222,7 @@ impl Node for NodeService {
         let (kinds, tasks) = (&self.0.storage.kinds, &self.0.tasks);
         let (updates, task) = self.0.connections.policy_streams.subscribe(node, transport, kinds, tasks);
         self.spawn(task);
-        let ended = self.0.tasks.drain.clone().cancelled_owned();
-        Ok(Response::new(ReceiverStream::new(updates).map(Ok).take_until(ended).boxed()))
+        let drained = self.0.tasks.drain.clone().cancelled_owned();
+        Ok(Response::new(ReceiverStream::new(updates).map(Ok).take_until(drained).boxed()))
     }
 }

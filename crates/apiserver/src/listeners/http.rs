@@ -29,22 +29,22 @@ where
     B::Error: Into<BoxError>,
 {
     let started = Instant::now();
-    let label = server.metrics.start_request();
+    let in_flight = server.metrics.start_request();
     let (method, head_only) = (request.method().clone(), request.method() == Method::HEAD);
     let id = request_id(server, request.headers());
     // Futures are moved when they are wrapped, so the large ones here are pinned first.
     let pipeline = pin!(build_response(server, request, id.clone()));
-    let served = AssertUnwindSafe(pipeline).catch_unwind().await;
-    let (mut response, counted) = served.unwrap_or_else(|panic| {
+    let result = AssertUnwindSafe(pipeline).catch_unwind().await;
+    let (mut response, observation) = result.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
         tracing::error!(panic = text.unwrap_or("?"), "a request handler panicked");
         let failure = Status::internal("the request could not be served");
         (respond::error_response(&failure, &Negotiated::default()), None)
     });
-    if let Some((labels, waited)) = counted {
-        server.metrics.observe_request(labels, response.status().as_u16(), started.elapsed(), waited);
+    if let Some((labels, wait_time)) = observation {
+        server.metrics.observe_request(labels, response.status().as_u16(), started.elapsed(), wait_time);
     }
-    drop(label);
+    drop(in_flight);
     if let Ok(id) = HeaderValue::from_str(&id) {
         response.headers_mut().insert(AUDIT_ID.clone(), id);
     }
@@ -54,8 +54,9 @@ where
 
 /// Returns the id that the client has chosen for the request if it is valid, or a new one.
 fn request_id(server: &ServerState, headers: &HeaderMap) -> String {
-    let own = headers.get(&AUDIT_ID).and_then(|v| v.to_str().ok());
-    own.filter(|id| (1..=MAX_AUDIT_ID).contains(&id.len()))
+    let client_id = headers.get(&AUDIT_ID).and_then(|v| v.to_str().ok());
+    client_id
+        .filter(|id| (1..=MAX_AUDIT_ID).contains(&id.len()))
         .map_or_else(|| server.access.auditor.next_id(), str::to_owned)
 }
 
@@ -70,37 +71,37 @@ where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let mut seen = RequestContext { id, ..RequestContext::default() };
-    let mut response = match run_http(server, request, &mut seen).await {
+    let mut context = RequestContext { id, ..RequestContext::default() };
+    let mut response = match run_http(server, request, &mut context).await {
         Ok(response) => response,
         Err(status) => {
-            if let Some(record) = &mut seen.record {
+            if let Some(record) = &mut context.record {
                 record.set_failure(&status);
             }
             if status == deadline_exceeded() {
-                let labels = seen.labels.clone().unwrap_or_default();
+                let labels = context.labels.clone().unwrap_or_default();
                 server.metrics.count_termination(labels, StatusCode::GATEWAY_TIMEOUT);
             }
-            let mut failure = respond::error_response(&status, &Negotiated { gzip: false, ..seen.negotiated });
-            add_warnings(failure.headers_mut(), &seen.feedback.take_warnings());
+            let mut failure = respond::error_response(&status, &Negotiated { gzip: false, ..context.negotiated });
+            add_warnings(failure.headers_mut(), &context.feedback.take_warnings());
             failure
         }
     };
-    seen.flow.add_headers(response.headers_mut());
-    if let Some(mut record) = seen.record.take() {
+    context.flow.add_headers(response.headers_mut());
+    if let Some(mut record) = context.record.take() {
         let code = response.status();
-        let is_stream = seen.long_running && !code.is_client_error() && !code.is_server_error();
+        let is_stream = context.long_running && !code.is_client_error() && !code.is_server_error();
         if is_stream {
             record.start_response(code.as_u16());
         } else {
             record.set_response_code(code.as_u16());
         }
         match response.extensions_mut().remove::<RecordSlot>() {
-            Some(connection) => connection.fill(record),
+            Some(slot) => slot.fill(record),
             None if is_stream => response = response.map(|body| body.with_audit_record(record)),
             None => {}
         }
     }
-    let waited = seen.flow.queue_time + seen.feedback.webhook_time();
-    (response, seen.labels.map(|labels| (labels, waited)))
+    let wait_time = context.flow.queue_time + context.feedback.webhook_time();
+    (response, context.labels.map(|labels| (labels, wait_time)))
 }

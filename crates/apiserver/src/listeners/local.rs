@@ -88,11 +88,16 @@ impl LocalTransport {
     }
 }
 
-/// Returns the request info of a list or watch. `more` are additional query parameters.
-fn collection_info(verb: Verb, resource: &Resource, selection: &Selection, more: &[(&str, &str)]) -> RequestInfo {
+/// Returns the request info of a list or watch. `extra_query` are additional query parameters.
+fn collection_info(
+    verb: Verb,
+    resource: &Resource,
+    selection: &Selection,
+    extra_query: &[(&str, &str)],
+) -> RequestInfo {
     let selectors = [("labelSelector", selection.labels.as_str()), ("fieldSelector", selection.fields.as_str())];
     let selectors = selectors.iter().filter(|(_, selector)| !selector.is_empty());
-    let query = selectors.chain(more).map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    let query = selectors.chain(extra_query).map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     RequestInfo::of_resource(verb, resource, &selection.namespace, "", "", Query::from_pairs(query))
 }
 

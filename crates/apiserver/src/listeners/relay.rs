@@ -22,20 +22,20 @@ impl Relay for RelayService {
 
     async fn open(&self, request: Request<Streaming<RelayFrame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
         // A token's groups are those that its issuer claims, so only a certificate is accepted here.
-        let by_token = request.metadata().contains_key("authorization");
+        let has_token = request.metadata().contains_key("authorization");
         let user = self.0.authenticate(&request, "/kybern.node.v1.Relay/Open").await?;
-        if by_token || !user.is_in(SERVERS) {
+        if has_token || !user.is_in(SERVERS) {
             return Err(tonic::Status::permission_denied("servers only"));
         }
         let mut frames = request.into_inner();
         let first = frames.message().await?.ok_or_else(|| tonic::Status::invalid_argument("no frame"))?;
-        let (id, what) = match first.frame {
+        let (id, target) = match first.frame {
             Some(ToNode { channel, frame: Some(to_node::Frame::Open(open)) }) => (channel, open.what),
             _ => return Err(tonic::Status::invalid_argument("the first frame must open a channel")),
         };
-        let what = what.ok_or_else(|| tonic::Status::invalid_argument("nothing to open"))?;
+        let target = target.ok_or_else(|| tonic::Status::invalid_argument("nothing to open"))?;
         let (out, queue) = mpsc::unbounded_channel();
-        let answer = match self.0.0.connections.nodes.open_local(&first.node, what).await {
+        let node_channel = match self.0.0.connections.nodes.open_local(&first.node, target).await {
             Ok(Some(channel)) => channel,
             Ok(None) => return Err(tonic::Status::not_found("the node is not connected here")),
             // The refusal is sent as the node's own: a close before the channel is open.
@@ -45,10 +45,10 @@ impl Relay for RelayService {
                 return Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).boxed()));
             }
         };
-        out.send(FromNode { channel: id, frame: Some(from_node::Frame::Opened(answer.opened)) }).ok();
+        out.send(FromNode { channel: id, frame: Some(from_node::Frame::Opened(node_channel.opened)) }).ok();
         let link = Link::new(Box::new(move |id, body| out.send(from_body(id, body)).is_ok()));
-        let near = link.register(id).ok_or_else(|| tonic::Status::internal("cannot open the channel"))?;
-        let reading = async move {
+        let peer_channel = link.register(id).ok_or_else(|| tonic::Status::internal("cannot open the channel"))?;
+        let read_frames = async move {
             while let Ok(Some(frame)) = frames.message().await {
                 if let Some(body) = frame.frame.and_then(|f| f.frame).and_then(to_mux_body) {
                     link.deliver(id, body);
@@ -57,12 +57,12 @@ impl Relay for RelayService {
             link.close();
         };
         self.0.spawn(async move {
-            let joined = splice(near, answer.channel);
-            tokio::pin!(joined);
+            let spliced = splice(peer_channel, node_channel.channel);
+            tokio::pin!(spliced);
             tokio::select! {
-                () = &mut joined => {}
+                () = &mut spliced => {}
                 // The other server has disconnected; both directions end.
-                () = reading => joined.await,
+                () = read_frames => spliced.await,
             }
         });
         Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).boxed()))

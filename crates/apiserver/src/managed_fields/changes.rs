@@ -24,7 +24,7 @@ const UNTRACKED_METADATA: &[&str] = &[
 ];
 
 /// Initial capacity in bytes, which is enough for most keys of list items.
-const USUAL_KEY: usize = 48;
+const KEY_CAPACITY: usize = 48;
 
 /// The difference between two trees.
 #[derive(Debug, Default, PartialEq)]
@@ -44,25 +44,26 @@ impl Changes {
 
 /// Compares two objects. `old` is None for a create, which is compared with an empty object.
 pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: OwnershipScope) -> Changes {
-    let mut unset = Value::Object(Map::new());
+    let mut empty_object = Value::Object(Map::new());
     if old.is_none() {
-        codec::normalize_zeros(node, &mut unset);
+        codec::normalize_zeros(node, &mut empty_object);
     }
     let mut walk = Walk::default();
-    let none = Map::new();
-    let (old, new) = (members(Some(old.unwrap_or(&unset))).unwrap_or(&none), members(Some(new)).unwrap_or(&none));
+    let empty = Map::new();
+    let (old, new) =
+        (members(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
     for key in all_keys(old.keys(), new.keys()).filter(|key| scope.covers(key)) {
-        let (node, always) = member(node, key);
+        let (node, always_present) = member(node, key);
         let (a, b) = (old.get(key), new.get(key));
         if key == "metadata" {
-            let (a, b) = (members(a).unwrap_or(&none), members(b).unwrap_or(&none));
+            let (a, b) = (members(a).unwrap_or(&empty), members(b).unwrap_or(&empty));
             let metadata = walk.begin(Element::Field(key));
             for key in all_keys(a.keys(), b.keys()).filter(|k| !UNTRACKED_METADATA.contains(k)) {
                 walk.child(Element::Field(key), node.member(key).unwrap_or(&ANY), a.get(key), b.get(key), false);
             }
             walk.end(metadata);
         } else {
-            walk.child(Element::Field(key), node, a, b, always);
+            walk.child(Element::Field(key), node, a, b, always_present);
         }
     }
     Changes { touched: walk.touched.finish(), removed: walk.removed.finish() }
@@ -72,14 +73,14 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
 pub fn claimed_fields(node: &SchemaNode, config: &Value, scope: OwnershipScope) -> FieldSet {
     let mut set = Map::new();
     for (key, value) in config.as_object().into_iter().flatten().filter(|(key, _)| scope.covers(key)) {
-        let Some(mut below) = claimed_below(node.member(key).unwrap_or(&ANY), value) else { continue };
+        let Some(mut children) = claimed_below(node.member(key).unwrap_or(&ANY), value) else { continue };
         if key == "metadata" {
-            below.retain(|k, _| !UNTRACKED_METADATA.iter().any(|u| k.strip_prefix("f:") == Some(*u)));
-            if below.is_empty() {
+            children.retain(|k, _| !UNTRACKED_METADATA.iter().any(|u| k.strip_prefix("f:") == Some(*u)));
+            if children.is_empty() {
                 continue;
             }
         }
-        set.insert(field(key), Value::Object(below));
+        set.insert(field(key), Value::Object(children));
     }
     FieldSet::from_map(&set)
 }
@@ -127,7 +128,7 @@ impl Walk {
         self.removed.end_nested(removed);
     }
 
-    /// Compares the values of one element. `always` marks structs that Kubernetes' types always contain:
+    /// Compares the values of one element. `always_present` marks structs that Kubernetes' types always contain:
     /// setting one owns its members, not the struct itself.
     fn child(
         &mut self,
@@ -135,10 +136,10 @@ impl Walk {
         node: &SchemaNode,
         old: Option<&Value>,
         new: Option<&Value>,
-        always: bool,
+        always_present: bool,
     ) {
         match (old, new) {
-            (None, Some(new)) if always => {
+            (None, Some(new)) if always_present => {
                 self.touched.begin(element);
                 add_paths_below(&mut self.touched, node, new);
                 self.touched.end();
@@ -166,14 +167,14 @@ impl Walk {
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
                 for key in all_keys(old.keys(), new.keys()) {
-                    let (inner, always) = member(node, key);
-                    self.child(Element::Field(key), inner, old.get(key), new.get(key), always);
+                    let (inner, always_present) = member(node, key);
+                    self.child(Element::Field(key), inner, old.get(key), new.get(key), always_present);
                 }
                 true
             }
             (Value::Array(old), Value::Array(new)) => {
                 let item = node.element().unwrap_or(&ANY);
-                let (old, new) = (by_element(node, old), by_element(node, new));
+                let (old, new) = (items_by_key(node, old), items_by_key(node, new));
                 for key in all_keys(old.keys(), new.keys()) {
                     let (a, b) = (old.get(key).copied(), new.get(key).copied());
                     self.child(Element::Item(key), item, a, b, false);
@@ -193,7 +194,7 @@ fn member<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
     }
 }
 
-fn by_element<'a>(node: &SchemaNode, items: &'a [Value]) -> BTreeMap<String, &'a Value> {
+fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> BTreeMap<String, &'a Value> {
     items.iter().map(|item| (item_key(node, item), item)).collect()
 }
 
@@ -208,7 +209,7 @@ pub fn item_key(list: &SchemaNode, item: &Value) -> String {
             };
             let mut parts: Vec<(&str, Cow<'_, Value>)> = keys.iter().filter_map(|k| Some((&**k, value(k)?))).collect();
             parts.sort_unstable_by_key(|(name, _)| *name);
-            let mut key = String::with_capacity(USUAL_KEY);
+            let mut key = String::with_capacity(KEY_CAPACITY);
             key.push_str("k:{");
             for (i, (name, value)) in parts.into_iter().enumerate() {
                 key.push_str(if i > 0 { ",\"" } else { "\"" });
@@ -220,7 +221,7 @@ pub fn item_key(list: &SchemaNode, item: &Value) -> String {
             key
         }
         _ => {
-            let mut key = String::with_capacity(USUAL_KEY);
+            let mut key = String::with_capacity(KEY_CAPACITY);
             key.push_str("v:");
             push_json(&mut key, item);
             key
@@ -237,11 +238,11 @@ fn push_json(out: &mut String, value: &Value) {
 }
 
 /// Marks an element with children as a member itself. An element without children is a member anyway.
-fn with_self(mut below: Map<String, Value>) -> Value {
-    if !below.is_empty() {
-        below.insert(".".to_owned(), Value::Object(Map::new()));
+fn with_self(mut children: Map<String, Value>) -> Value {
+    if !children.is_empty() {
+        children.insert(".".to_owned(), Value::Object(Map::new()));
     }
-    Value::Object(below)
+    Value::Object(children)
 }
 
 /// Adds an element and every path below its value.
@@ -264,7 +265,7 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
         }
         Value::Array(items) => {
             let item = node.element().unwrap_or(&ANY);
-            for (key, value) in by_element(node, items) {
+            for (key, value) in items_by_key(node, items) {
                 add_paths(set, Element::Item(&key), item, value);
             }
         }
@@ -279,14 +280,14 @@ fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>>
     if node.is_atomic_at(value) {
         return Some(Map::new());
     }
-    let below: Map<String, Value> = match value {
+    let children: Map<String, Value> = match value {
         Value::Object(map) if !map.is_empty() => {
             let inner = |key: &str, value: &Value| {
-                let below = claimed_below(member(node, key).0, value);
+                let children = claimed_below(member(node, key).0, value);
                 if matches!(node.ty, Type::Map(_)) {
-                    Some(with_self(below.unwrap_or_default()))
+                    Some(with_self(children.unwrap_or_default()))
                 } else {
-                    below.map(Value::Object)
+                    children.map(Value::Object)
                 }
             };
             map.iter().filter_map(|(key, value)| Some((field(key), inner(key, value)?))).collect()
@@ -298,5 +299,5 @@ fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>>
         }
         _ => return Some(Map::new()),
     };
-    (!below.is_empty()).then_some(below)
+    (!children.is_empty()).then_some(children)
 }

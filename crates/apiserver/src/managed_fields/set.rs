@@ -17,7 +17,7 @@ const SELF_ELEMENT: &str = r#"".":{}"#;
 const ONLY_SELF: &str = r#"{".":{}}"#;
 const EMPTY: &str = "{}";
 /// Initial capacity in bytes, which is enough for most updates.
-const USUAL_SET: usize = 256;
+const SET_CAPACITY: usize = 256;
 
 /// A set of field paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,9 +59,9 @@ impl FieldSet {
         if other.is_empty() {
             return;
         }
-        let mut united = String::with_capacity(self.0.len() + other.0.len());
-        unite(&mut united, &self.0, &other.0, has_self(&self.0) || has_self(&other.0));
-        self.0 = united;
+        let mut union_json = String::with_capacity(self.0.len() + other.0.len());
+        unite(&mut union_json, &self.0, &other.0, has_self(&self.0) || has_self(&other.0));
+        self.0 = union_json;
     }
     /// Removes all members of `other`.
     pub fn subtract(&mut self, other: &Self) {
@@ -76,7 +76,7 @@ impl FieldSet {
     /// `.spec.containers[name="a"].image`.
     pub fn common_paths(&self, other: &Self) -> Vec<String> {
         let mut found = Vec::new();
-        common(&self.0, &other.0, "", &mut found);
+        collect_common_paths(&self.0, &other.0, "", &mut found);
         found
     }
     /// True when the element that this subtree belongs to is itself a member.
@@ -131,9 +131,9 @@ fn unite(out: &mut String, a: &str, b: &str, is_member: bool) {
                 let has_children = a.value != EMPTY || b.value != EMPTY;
                 unite(out, a.value, b.value, has_children && (owns_itself(a.value) || owns_itself(b.value)));
             }
-            (Some(only), None) | (None, Some(only)) => {
+            (Some(child), None) | (None, Some(child)) => {
                 push_comma(out);
-                out.push_str(only.text);
+                out.push_str(child.text);
             }
             (None, None) => {}
         }
@@ -152,18 +152,18 @@ fn subtract(out: &mut String, a: &str, b: &str, is_member: bool) {
             (Some(a), Some(b)) => {
                 let start = out.len();
                 push_name(out, &a);
-                let value = out.len();
+                let value_start = out.len();
                 subtract(out, a.value, b.value, owns_itself(a.value) && !owns_itself(b.value));
-                if out[value..] == *EMPTY {
+                if out[value_start..] == *EMPTY {
                     out.truncate(start);
-                } else if out[value..] == *ONLY_SELF {
-                    out.truncate(value);
+                } else if out[value_start..] == *ONLY_SELF {
+                    out.truncate(value_start);
                     out.push_str(EMPTY);
                 }
             }
-            (Some(only), None) => {
+            (Some(child), None) => {
                 push_comma(out);
-                out.push_str(only.text);
+                out.push_str(child.text);
             }
             (None, _) => {}
         }
@@ -171,14 +171,14 @@ fn subtract(out: &mut String, a: &str, b: &str, is_member: bool) {
     out.push('}');
 }
 
-fn common(a: &str, b: &str, path: &str, found: &mut Vec<String>) {
+fn collect_common_paths(a: &str, b: &str, path: &str, found: &mut Vec<String>) {
     for pair in pairs(a, b) {
         let (Some(a), Some(b)) = pair else { continue };
         let path = format!("{path}{}", describe_element(&a.name));
         if owns_itself(a.value) && owns_itself(b.value) {
             found.push(path.clone());
         }
-        common(a.value, b.value, &path, found);
+        collect_common_paths(a.value, b.value, &path, found);
     }
 }
 
@@ -244,7 +244,7 @@ pub(super) struct FieldSetBuilder(String);
 
 impl Default for FieldSetBuilder {
     fn default() -> Self {
-        let mut set = String::with_capacity(USUAL_SET);
+        let mut set = String::with_capacity(SET_CAPACITY);
         set.push('{');
         Self(set)
     }
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_are_united_and_subtracted_by_path() {
+    fn union_and_difference_work_by_path() {
         // Columns: two sets, their union, and what remains of the first without the second.
         let cases = [
             (json!({}), json!({"f:a": {}}), json!({"f:a": {}}), json!({})),
@@ -330,16 +330,20 @@ mod tests {
                 json!({"k:{\"n\":\"x\"}": {"f:a": {}}}),
             ),
         ];
-        for (a, b, both, rest) in cases {
-            let (mut united, mut left) = (set(&a), set(&a));
+        for (a, b, expected_union, expected_difference) in cases {
+            let (mut united, mut difference) = (set(&a), set(&a));
             united.unite(&set(&b));
-            left.subtract(&set(&b));
-            assert_eq!((united.as_json(), left.as_json()), (&*both.to_string(), &*rest.to_string()), "{a} {b}");
+            difference.subtract(&set(&b));
+            assert_eq!(
+                (united.as_json(), difference.as_json()),
+                (&*expected_union.to_string(), &*expected_difference.to_string()),
+                "{a} {b}"
+            );
         }
     }
 
     #[test]
-    fn only_sets_are_read() {
+    fn only_well_formed_fields_v1_is_accepted() {
         let sets = [json!({}), json!({".": {}, "f:a": {"k:{}": {}, "v:1": {}}, "i:0": {}})];
         assert!(sets.iter().all(|value| FieldSet::read(value).is_some_and(|set| set.to_value() == *value)));
         let self_with_children = json!({".": {"f:a": {}}});

@@ -35,7 +35,7 @@ pub(crate) fn summary(tree: &Value) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn writes_give_and_take_fields() {
+fn writes_transfer_field_ownership() {
     let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../../cases/managed.yaml")).unwrap();
     let (def, node) = deployment();
     for mut case in cases {
@@ -51,7 +51,7 @@ fn writes_give_and_take_fields() {
 }
 
 #[test]
-fn old_update_entries_are_merged_and_times_say_who_wrote_last() {
+fn oldest_update_entries_are_merged_and_entries_are_sorted_by_time() {
     let (def, node) = deployment();
     let mut tree = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 0}});
     for round in 0..14u32 {

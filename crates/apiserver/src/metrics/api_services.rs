@@ -25,36 +25,36 @@ pub(super) struct ApiServiceMetrics {
     /// A gauge, because the text format allows no counter that has the name of another metric.
     failures: Family<FailureLabels, Gauge>,
     /// The APIServices of the last scrape.
-    known: Mutex<HashSet<String>>,
-    counted: Mutex<HashSet<FailureLabels>>,
+    last_names: Mutex<HashSet<String>>,
+    failure_series: Mutex<HashSet<FailureLabels>>,
 }
 
 impl ApiServiceMetrics {
     pub(super) fn register(registry: &mut Registry) -> Self {
-        let it = Self::default();
+        let metrics = Self::default();
         let name = "aggregator_unavailable_apiservice";
-        registry.register(name, "1 for an APIService that is not available.", it.unavailable.clone());
+        registry.register(name, "1 for an APIService that is not available.", metrics.unavailable.clone());
         let help = "Number of times that an APIService became unavailable, by reason.";
-        registry.register(format!("{name}_total"), help, it.failures.clone());
-        it
+        registry.register(format!("{name}_total"), help, metrics.failures.clone());
+        metrics
     }
 
     /// Counts that an APIService has become unavailable.
     pub(super) fn count_failure(&self, name: &str, reason: &'static str) {
         let labels = FailureLabels { name: name.to_owned(), reason };
         self.failures.get_or_create(&labels).inc();
-        self.counted.lock().insert(labels);
+        self.failure_series.lock().insert(labels);
     }
 
     /// Sets the current APIServices, each with true if it is available.
     pub(super) fn set(&self, services: &[(String, bool)]) {
         let current: HashSet<String> = services.iter().map(|(name, _)| name.clone()).collect();
-        self.counted.lock().retain(|labels| current.contains(&labels.name) || !self.failures.remove(labels));
-        let mut known = self.known.lock();
-        for name in known.difference(&current) {
+        self.failure_series.lock().retain(|labels| current.contains(&labels.name) || !self.failures.remove(labels));
+        let mut last_names = self.last_names.lock();
+        for name in last_names.difference(&current) {
             self.unavailable.remove(&NameLabel { name: name.clone() });
         }
-        *known = current;
+        *last_names = current;
         for (name, is_available) in services {
             self.unavailable.get_or_create(&NameLabel { name: name.clone() }).set((!is_available).into());
         }
@@ -73,7 +73,8 @@ mod tests {
         metrics.count_failure("v1.a.b", "MissingEndpoints");
         metrics.count_failure("v1.c.d", "FailedDiscoveryCheck");
         let scrape = |services: &[(&str, bool)]| {
-            let services: Vec<_> = services.iter().map(|(name, is_well)| ((*name).to_owned(), *is_well)).collect();
+            let services: Vec<_> =
+                services.iter().map(|(name, is_available)| ((*name).to_owned(), *is_available)).collect();
             metrics.set(&services);
             let mut text = String::new();
             encode(&mut text, &registry).expect("text");

@@ -34,23 +34,23 @@ pub fn apply(
     let scope = OwnershipScope::of(def, writer.subresource);
     let claimed = managed_fields::claimed_fields(node, &config, scope);
     let entries = live.map(|live| live_entries(node, live, scope, writer)).unwrap_or_default();
-    let (own, mut others): (Vec<ManagedFieldsEntry>, Vec<ManagedFieldsEntry>) =
+    let (own_entries, mut others): (Vec<ManagedFieldsEntry>, Vec<ManagedFieldsEntry>) =
         entries.into_iter().partition(|e| e.belongs_to(writer, Operation::Apply));
     // The manager has one entry for each version in which it has applied the object.
-    let before = own.into_iter().reduce(|mut all, entry| {
+    let previous = own_entries.into_iter().reduce(|mut all, entry| {
         all.fields.unite(&entry.fields);
         all
     });
 
-    let by_kubectl = last_applied::is_kubectl_apply(writer).then(|| config.clone());
+    let kubectl_config = last_applied::is_kubectl_apply(writer).then(|| config.clone());
     let mut merged = merge_root(node, live, config, scope);
-    if let Some(before) = &before {
-        prune(node, &mut merged, before, &claimed, &others);
+    if let Some(previous) = &previous {
+        prune(node, &mut merged, previous, &claimed, &others);
     }
     let changes = managed_fields::changes(node, live, &merged, scope);
     resolve_conflicts(&mut others, &changes, force, || last_applied::unchanged_fields(def, node, live, writer))?;
-    others.push(applied_entry(writer, claimed, before, &changes));
-    if let Some(config) = by_kubectl {
+    others.push(applied_entry(writer, claimed, previous, &changes));
+    if let Some(config) = kubectl_config {
         last_applied::update_annotation(def, writer, config, &mut merged);
     }
     managed_fields::put_entries(&mut merged, others);
@@ -68,8 +68,12 @@ fn live_entries(
     if !entries.is_empty() {
         return entries;
     }
-    let present = managed_fields::changes(node, None, live, scope).touched;
-    vec![ManagedFieldsEntry::new(&Writer { manager: BEFORE_FIRST_APPLY, ..*writer }, Operation::Update, present)]
+    let existing_fields = managed_fields::changes(node, None, live, scope).touched;
+    vec![ManagedFieldsEntry::new(
+        &Writer { manager: BEFORE_FIRST_APPLY, ..*writer },
+        Operation::Update,
+        existing_fields,
+    )]
 }
 
 /// Returns the writer's new entry. Its time is that of the last apply that changed the object, so that a repeated one
@@ -77,27 +81,27 @@ fn live_entries(
 fn applied_entry(
     writer: &Writer<'_>,
     claimed: FieldSet,
-    before: Option<ManagedFieldsEntry>,
+    previous: Option<ManagedFieldsEntry>,
     changes: &Changes,
 ) -> ManagedFieldsEntry {
     let mut entry = ManagedFieldsEntry::new(writer, Operation::Apply, claimed);
     if changes.is_empty() {
-        entry.time = before.map(|before| before.time).unwrap_or_default();
+        entry.time = previous.map(|previous| previous.time).unwrap_or_default();
     }
     entry
 }
 
 /// Takes the changed fields from the other managers. Without `force` this is a conflict, except for the fields in
-/// `free`.
+/// `exempt_fields`.
 fn resolve_conflicts(
     others: &mut [ManagedFieldsEntry],
     changes: &Changes,
     force: bool,
-    free: impl FnOnce() -> Option<FieldSet>,
+    exempt_fields: impl FnOnce() -> Option<FieldSet>,
 ) -> Result<(), Status> {
     if !force && !conflicts(others, &changes.touched).is_empty() {
         let mut contested = changes.touched.clone();
-        contested.subtract(&free().unwrap_or_default());
+        contested.subtract(&exempt_fields().unwrap_or_default());
         check_conflicts(others, &contested)?;
     }
     for entry in others {
@@ -126,8 +130,8 @@ fn conflict_status(conflicts: &[(&ManagedFieldsEntry, Vec<String>)]) -> Status {
     let mut groups: Vec<(String, &[String])> =
         conflicts.iter().map(|(entry, paths)| (describe_manager(entry), paths.as_slice())).collect();
     groups.sort();
-    let each = || groups.iter().flat_map(|(manager, paths)| paths.iter().map(move |path| (manager, path)));
-    let causes: Vec<Cause> = each()
+    let all_conflicts = || groups.iter().flat_map(|(manager, paths)| paths.iter().map(move |path| (manager, path)));
+    let causes: Vec<Cause> = all_conflicts()
         .map(|(manager, path)| Cause {
             reason: "FieldManagerConflict".into(),
             message: format!("conflict with {manager}"),
@@ -135,7 +139,7 @@ fn conflict_status(conflicts: &[(&ManagedFieldsEntry, Vec<String>)]) -> Status {
         })
         .collect();
     let message = match causes.as_slice() {
-        [only] => format!("Apply failed with 1 conflict: {}: {}", only.message, only.field),
+        [cause] => format!("Apply failed with 1 conflict: {}: {}", cause.message, cause.field),
         many => {
             let mut lines = Vec::new();
             for (manager, paths) in &groups {
@@ -194,93 +198,95 @@ pub(super) fn merge(node: &SchemaNode, live: Option<Value>, config: Value) -> Va
 /// Merges lists: sets are united, and items of keyed lists are merged with the live items that have the same keys.
 fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Value> {
     let item = node.element().unwrap_or(&ANY);
-    let stored = live.len();
+    let stored_len = live.len();
     let mut items: Vec<(String, Value)> = live.into_iter().map(|v| (item_key(node, &v), v)).collect();
-    let mut places: HashMap<String, usize> = HashMap::new();
+    let mut index_by_key: HashMap<String, usize> = HashMap::new();
     for (index, (key, _)) in items.iter().enumerate() {
-        places.entry(key.clone()).or_insert(index);
+        index_by_key.entry(key.clone()).or_insert(index);
     }
-    let mut wanted = Vec::with_capacity(config.len());
+    let mut desired_order = Vec::with_capacity(config.len());
     for value in config {
         let key = item_key(node, &value);
-        match places.get(&key).copied() {
+        match index_by_key.get(&key).copied() {
             Some(index) => {
                 let old = &mut items[index].1;
                 *old = merge(item, Some(old.take()), value);
             }
             None => {
-                places.insert(key.clone(), items.len());
+                index_by_key.insert(key.clone(), items.len());
                 items.push((key.clone(), value));
             }
         }
-        wanted.push(key);
+        desired_order.push(key);
     }
-    arrange(items, stored, &wanted)
+    arrange(items, stored_len, &desired_order)
 }
 
 /// Removes the fields that the manager has applied before but no longer applies, and that no other manager owns.
 fn prune(
     node: &SchemaNode,
     merged: &mut Value,
-    before: &ManagedFieldsEntry,
+    previous: &ManagedFieldsEntry,
     claimed: &FieldSet,
     others: &[ManagedFieldsEntry],
 ) {
     // Most managers apply the same fields again.
-    if before.fields == *claimed {
+    if previous.fields == *claimed {
         return;
     }
-    let mut kept = claimed.clone();
+    let mut still_owned = claimed.clone();
     for other in others {
-        kept.unite(&other.fields);
+        still_owned.unite(&other.fields);
     }
-    let (before, kept) = (before.fields.to_value(), kept.to_value());
-    if let (Some(root), Some(before)) = (merged.as_object_mut(), before.as_object()) {
-        prune_object(node, root, before, kept.as_object());
+    let (previous, still_owned) = (previous.fields.to_value(), still_owned.to_value());
+    if let (Some(root), Some(previous)) = (merged.as_object_mut(), previous.as_object()) {
+        prune_object(node, root, previous, still_owned.as_object());
     }
 }
 
 type Subtree = Map<String, Value>;
 
-fn subtree<'a>(kept: Option<&'a Subtree>, element: &str) -> Option<&'a Subtree> {
-    kept.and_then(|k| k.get(element)).and_then(Value::as_object)
+fn subtree<'a>(still_owned: Option<&'a Subtree>, element: &str) -> Option<&'a Subtree> {
+    still_owned.and_then(|k| k.get(element)).and_then(Value::as_object)
 }
 
-fn prune_object(node: &SchemaNode, object: &mut Subtree, before: &Subtree, kept: Option<&Subtree>) {
-    for (element, dropped) in before {
+fn prune_object(node: &SchemaNode, object: &mut Subtree, previous: &Subtree, still_owned: Option<&Subtree>) {
+    for (element, previously_owned) in previous {
         let Some(name) = element.strip_prefix("f:") else { continue };
         let Some(value) = object.get_mut(name) else { continue };
-        if prune_value(node.member(name).unwrap_or(&ANY), value, dropped, subtree(kept, element)) {
+        if prune_value(node.member(name).unwrap_or(&ANY), value, previously_owned, subtree(still_owned, element)) {
             object.remove(name);
         }
     }
 }
 
 /// Prunes the contents of a value. Returns true if the value itself must be removed.
-fn prune_value(node: &SchemaNode, value: &mut Value, dropped: &Value, kept: Option<&Subtree>) -> bool {
-    let Some(dropped_below) = dropped.as_object() else { return false };
+fn prune_value(node: &SchemaNode, value: &mut Value, previously_owned: &Value, still_owned: Option<&Subtree>) -> bool {
+    let Some(previous_children) = previously_owned.as_object() else { return false };
     // If none of its members are kept, the value itself is only kept if it is atomic.
-    if kept.is_some_and(Subtree::is_empty) && node.is_atomic() {
+    if still_owned.is_some_and(Subtree::is_empty) && node.is_atomic() {
         return false;
     }
-    if kept.is_none() && FieldSet::is_member(dropped) {
+    if still_owned.is_none() && FieldSet::is_member(previously_owned) {
         return true;
     }
     match value {
         Value::Object(object) => {
-            prune_object(node, object, dropped_below, kept);
-            kept.is_none() && object.is_empty()
+            prune_object(node, object, previous_children, still_owned);
+            still_owned.is_none() && object.is_empty()
         }
         Value::Array(items) if matches!(node.ty, Type::List(_)) => {
             let item_node = node.element().unwrap_or(&ANY);
             items.retain_mut(|item| {
                 let element = item_key(node, item);
-                match dropped_below.get(&element) {
-                    Some(dropped) => !prune_value(item_node, item, dropped, subtree(kept, &element)),
+                match previous_children.get(&element) {
+                    Some(previously_owned) => {
+                        !prune_value(item_node, item, previously_owned, subtree(still_owned, &element))
+                    }
                     None => true,
                 }
             });
-            kept.is_none() && items.is_empty()
+            still_owned.is_none() && items.is_empty()
         }
         _ => false,
     }

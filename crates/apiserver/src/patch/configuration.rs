@@ -48,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn lists_with_keys_merge_and_atomic_values_are_refused() {
+    fn keyed_lists_merge_and_atomic_values_are_rejected() {
         let node = schema::node("io.k8s.api.core.v1.Pod").expect("a schema");
         let live = json!({"metadata": {"labels": {"a": "1"}}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
         let config = json!({"metadata": {"labels": {"b": "2"}},
@@ -58,8 +58,8 @@ mod tests {
         assert_eq!(merge_configuration(&node, live.clone(), config), Ok(merged));
         let atomic = json!({"spec": {"containers": [{"name": "a", "args": ["x"]}],
             "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}}}});
-        let why = "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: \
+        let message = "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: \
                    .spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution, .spec.containers[0].args";
-        assert_eq!(merge_configuration(&node, live, atomic), Err(why.into()));
+        assert_eq!(merge_configuration(&node, live, atomic), Err(message.into()));
     }
 }

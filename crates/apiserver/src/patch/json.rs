@@ -60,9 +60,9 @@ enum Failure {
 
 /// Applies the patch.
 pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<Patched, Status> {
-    let (operations, faults) = operations(patch)?;
+    let (operations, strict_errors) = operations(patch)?;
     apply_all(&mut tree, operations).map_err(|_| unprocessable())?;
-    Ok(Patched { tree, strict_errors: faults })
+    Ok(Patched { tree, strict_errors })
 }
 
 /// Applies the patch of an admission policy. Returns `None` if a `test` fails, so that nothing changes.
@@ -87,14 +87,14 @@ pub fn patch_if_tests_hold(mut tree: Value, patch: &Value) -> Result<Option<Valu
 
 /// Applies the operations up to the first one that fails, and returns its index.
 fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize, Failure)> {
-    let (mut copied, mut levels) = (0, DepthEstimate(depth(tree)));
+    let (mut copied, mut depth_estimate) = (0, DepthEstimate(depth(tree)));
     for (index, operation) in operations.into_iter().enumerate() {
-        levels.add(&operation);
-        let is_met = apply(tree, operation, &mut copied).ok_or((index, Failure::Inapplicable))?;
-        if !is_met {
+        depth_estimate.add(&operation);
+        let passed = apply(tree, operation, &mut copied).ok_or((index, Failure::Inapplicable))?;
+        if !passed {
             return Err((index, Failure::Test));
         }
-        if !levels.is_within_limit(tree) {
+        if !depth_estimate.is_within_limit(tree) {
             return Err((index, Failure::Inapplicable));
         }
     }
@@ -103,15 +103,17 @@ fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize,
 
 /// Returns the operations, and the errors that strict validation finds in them.
 fn operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Status> {
-    let cannot = |why: String| Status::bad_request(format!("error decoding patch: {why}"));
-    let Parsed { value, duplicates } = codec::parse(patch).map_err(|e| cannot(e.to_string()))?;
+    let decode_error = |reason: String| Status::bad_request(format!("error decoding patch: {reason}"));
+    let Parsed { value, duplicates } = codec::parse(patch).map_err(|e| decode_error(e.to_string()))?;
     let Value::Array(items) = value else {
         let found = super::type_name(&value);
-        return Err(cannot(format!("json: cannot unmarshal {found} into Go value of type []handlers.jsonPatchOp")));
+        return Err(decode_error(format!(
+            "json: cannot unmarshal {found} into Go value of type []handlers.jsonPatchOp"
+        )));
     };
     if items.len() > MAX_OPERATIONS {
-        let why = format!("The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}", items.len());
-        return Err(Status::new(Reason::RequestEntityTooLarge, format!("Request entity too large: {why}")));
+        let reason = format!("The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}", items.len());
+        return Err(Status::new(Reason::RequestEntityTooLarge, format!("Request entity too large: {reason}")));
     }
     let duplicates = duplicates.into_iter().map(|text| format!("json patch {text}"));
     let members = items.iter().enumerate().flat_map(|(index, item)| {
@@ -120,9 +122,9 @@ fn operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Status> {
     });
     let unknown = members.filter(|(_, key)| !MEMBERS.contains(&key.as_str()));
     let unknown = unknown.map(|(index, key)| format!("json patch unknown field \"[{index}].{key}\""));
-    let faults = duplicates.chain(unknown).take(MAX_PROBLEMS).collect();
+    let strict_errors = duplicates.chain(unknown).take(MAX_PROBLEMS).collect();
     let operations = items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>();
-    Ok((operations.map_err(|e: serde_json::Error| cannot(e.to_string()))?, faults))
+    Ok((operations.map_err(|e: serde_json::Error| decode_error(e.to_string()))?, strict_errors))
 }
 
 /// Returns the error for a failed test, an unknown operation, or a path that does not exist.
@@ -134,7 +136,7 @@ fn unprocessable() -> Status {
 /// the number of bytes that copy operations have added so far.
 fn apply(tree: &mut Value, operation: Operation, copied: &mut usize) -> Option<bool> {
     let Operation { op, path, from, value } = operation;
-    let done = match op?.as_str() {
+    let result = match op?.as_str() {
         "add" => insert(tree, &path?, value),
         "remove" => remove(tree, &path?).map(drop),
         "replace" => replace(tree, &path?, value),
@@ -157,17 +159,17 @@ fn apply(tree: &mut Value, operation: Operation, copied: &mut usize) -> Option<b
         }
         _ => None,
     };
-    done.map(|()| true)
+    result.map(|()| true)
 }
 
 /// Returns the object or list that contains the value at a path, and the path's last key.
 fn find_parent<'t>(tree: &'t mut Value, path: &str) -> Option<(&'t mut Value, String)> {
     let (parents, key) = path.rsplit_once('/')?;
-    let mut holder = tree;
+    let mut parent = tree;
     // Text before the first slash is ignored.
     for part in parents.split('/').skip(1) {
         let part = unescape(part);
-        holder = match holder {
+        parent = match parent {
             Value::Object(map) => map.get_mut(&part)?,
             Value::Array(items) => {
                 let index = list_index(&part, items.len())?;
@@ -176,18 +178,18 @@ fn find_parent<'t>(tree: &'t mut Value, path: &str) -> Option<(&'t mut Value, St
             _ => return None,
         };
     }
-    (holder.is_object() || holder.is_array()).then(|| (holder, unescape(key)))
+    (parent.is_object() || parent.is_array()).then(|| (parent, unescape(key)))
 }
 
 fn unescape(key: &str) -> String {
     key.replace("~1", "/").replace("~0", "~")
 }
 
-/// Returns the index that a key denotes in a list with `places` positions.
-fn list_index(key: &str, places: usize) -> Option<usize> {
+/// Returns the index that a key denotes in a list with `len` positions.
+fn list_index(key: &str, len: usize) -> Option<usize> {
     let index: i64 = key.parse().ok()?;
-    let index = if index < 0 { index.checked_add_unsigned(u64::try_from(places).ok()?)? } else { index };
-    usize::try_from(index).ok().filter(|index| *index < places)
+    let index = if index < 0 { index.checked_add_unsigned(u64::try_from(len).ok()?)? } else { index };
+    usize::try_from(index).ok().filter(|index| *index < len)
 }
 
 /// Returns the value at a path: `None` if the path does not exist, `Some(None)` for a missing member.

@@ -33,9 +33,9 @@ pub(super) fn unchanged_fields(
     let applied = codec::decode_config(text.as_bytes(), def, served, FieldValidation::Ignore).ok()?.tree;
     let scope = OwnershipScope::of(def, writer.subresource);
     let mut fields = managed_fields::claimed_fields(node, &applied, scope);
-    let since = managed_fields::changes(node, Some(&applied), live, scope);
-    fields.subtract(&since.touched);
-    fields.subtract(&since.removed);
+    let later_changes = managed_fields::changes(node, Some(&applied), live, scope);
+    fields.subtract(&later_changes.touched);
+    fields.subtract(&later_changes.removed);
     Some(fields)
 }
 
@@ -44,8 +44,8 @@ pub(super) fn unchanged_fields(
 pub(super) fn update_annotation(def: &KindDef, writer: &Writer<'_>, mut config: Value, merged: &mut Value) {
     let annotations = merged.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|a| a.get(ANNOTATION).is_some_and(|text| text != "")) else { return };
-    if let Some(Value::Object(sent)) = config.pointer_mut("/metadata/annotations") {
-        sent.remove(ANNOTATION);
+    if let Some(Value::Object(config_annotations)) = config.pointer_mut("/metadata/annotations") {
+        config_annotations.remove(ANNOTATION);
     }
     config["kind"] = def.kind.as_str().into();
     config["apiVersion"] = writer.api_version.into();

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// Orders `items` (key and value, in the order of the stored list, new ones last) by `wanted` keys.
+/// Orders `items` (key and value, in the order of the stored list, new ones last) by `desired_order` keys.
 ///
-/// Items that `wanted` does not name keep their position between their neighbours. Each position of an ordered
+/// Items that `desired_order` does not name keep their position between their neighbours. Each position of an ordered
 /// item is taken by the next wanted one, and a new item follows the wanted item before it.
-pub(super) fn arrange<T>(items: Vec<(String, T)>, stored: usize, wanted: &[String]) -> Vec<T> {
-    let position: BTreeMap<&str, usize> = wanted.iter().enumerate().map(|(i, k)| (k.as_str(), i)).collect();
-    let mut held: Vec<Option<T>> = Vec::with_capacity(items.len());
+pub(super) fn arrange<T>(items: Vec<(String, T)>, stored_len: usize, desired_order: &[String]) -> Vec<T> {
+    let position: BTreeMap<&str, usize> = desired_order.iter().enumerate().map(|(i, k)| (k.as_str(), i)).collect();
+    let mut values: Vec<Option<T>> = Vec::with_capacity(items.len());
     let mut ranked: BTreeMap<usize, VecDeque<usize>> = BTreeMap::new();
     let mut is_ranked = Vec::with_capacity(items.len());
     for (index, (key, value)) in items.into_iter().enumerate() {
@@ -18,38 +18,39 @@ pub(super) fn arrange<T>(items: Vec<(String, T)>, stored: usize, wanted: &[Strin
             ranked.entry(rank).or_default().push_back(index);
         }
         is_ranked.push(rank.is_some());
-        held.push(Some(value));
+        values.push(Some(value));
     }
     let mut queue: VecDeque<usize> = ranked.into_values().flatten().collect();
-    let mut order = Vec::with_capacity(held.len());
+    let mut order = Vec::with_capacity(values.len());
     for (index, ranked) in is_ranked.into_iter().enumerate() {
         if !ranked {
             order.push(index);
-        } else if index < stored {
+        } else if index < stored_len {
             // One stored position: the wanted items up to and including the next stored one go here.
             while let Some(next) = queue.pop_front() {
                 order.push(next);
-                if next < stored {
+                if next < stored_len {
                     break;
                 }
             }
         }
     }
     order.extend(queue);
-    order.into_iter().filter_map(|index| held[index].take()).collect()
+    order.into_iter().filter_map(|index| values[index].take()).collect()
 }
 
-/// Orders `items` (key and value) as strategic merge does: items that `wanted` names in its order, the others
+/// Orders `items` (key and value) as strategic merge does: items that `desired_order` names in its order, the others
 /// in theirs. One of the others comes first only when the stored list (`live`, its keys) contains both in that
 /// order, so new items lead.
-pub(super) fn interleave<T>(items: Vec<(String, T)>, live: &[String], wanted: &[String]) -> Vec<T> {
-    let (live, wanted) = (positions(live), positions(wanted));
+pub(super) fn interleave<T>(items: Vec<(String, T)>, live: &[String], desired_order: &[String]) -> Vec<T> {
+    let (live, desired_order) = (positions(live), positions(desired_order));
     let precedes = |a: &str, b: &str| live.get(a).zip(live.get(b)).is_some_and(|(a, b)| a < b);
-    let (mut named, others): (Vec<_>, Vec<_>) = items.into_iter().partition(|(key, _)| wanted.contains_key(&**key));
-    named.sort_by_key(|(key, _)| wanted.get(&**key).copied());
-    let mut ordered = Vec::with_capacity(named.len() + others.len());
+    let (mut listed, others): (Vec<_>, Vec<_>) =
+        items.into_iter().partition(|(key, _)| desired_order.contains_key(&**key));
+    listed.sort_by_key(|(key, _)| desired_order.get(&**key).copied());
+    let mut ordered = Vec::with_capacity(listed.len() + others.len());
     let mut others = others.into_iter().peekable();
-    for (key, item) in named {
+    for (key, item) in listed {
         while let Some((_, other)) = others.next_if(|(other, _)| precedes(other, &key)) {
             ordered.push(other);
         }
@@ -61,7 +62,7 @@ pub(super) fn interleave<T>(items: Vec<(String, T)>, live: &[String], wanted: &[
 
 /// Returns the first position of each key.
 fn positions(keys: &[String]) -> HashMap<&str, usize> {
-    keys.iter().enumerate().rev().map(|(place, key)| (key.as_str(), place)).collect()
+    keys.iter().enumerate().rev().map(|(index, key)| (key.as_str(), index)).collect()
 }
 
 #[cfg(test)]
@@ -69,7 +70,7 @@ mod tests {
     use super::{arrange, interleave};
 
     #[test]
-    fn new_items_lead_unless_the_stored_order_says_otherwise() {
+    fn interleave_puts_new_items_first_and_keeps_the_stored_order() {
         let cases = [
             // Columns: stored, merged, wanted, result.
             ("a", "ab", "b", "ba"),
@@ -80,15 +81,15 @@ mod tests {
             ("", "ab", "ba", "ba"),
         ];
         let keys = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
-        for (stored, merged, wanted, result) in cases {
+        for (stored, merged, desired_order, result) in cases {
             let items = merged.chars().map(|c| (c.to_string(), c)).collect();
-            let ordered: String = interleave(items, &keys(stored), &keys(wanted)).into_iter().collect();
-            assert_eq!(ordered, result, "{merged} by {wanted:?}, stored {stored}");
+            let ordered: String = interleave(items, &keys(stored), &keys(desired_order)).into_iter().collect();
+            assert_eq!(ordered, result, "{merged} by {desired_order:?}, stored {stored}");
         }
     }
 
     #[test]
-    fn wanted_items_take_the_places_of_wanted_items() {
+    fn arrange_reorders_listed_items_around_unlisted_ones() {
         let cases = [
             // Columns: stored, new, wanted, result.
             ("abc", "", "cba", "cba"),
@@ -98,11 +99,11 @@ mod tests {
             ("", "ba", "ab", "ab"),
             ("ab", "", "", "ab"),
         ];
-        for (stored, new, wanted, result) in cases {
+        for (stored, new, desired_order, result) in cases {
             let items = stored.chars().chain(new.chars()).map(|c| (c.to_string(), c)).collect();
-            let wanted: Vec<String> = wanted.chars().map(|c| c.to_string()).collect();
-            let arranged: String = arrange(items, stored.len(), &wanted).into_iter().collect();
-            assert_eq!(arranged, result, "{stored} + {new} by {wanted:?}");
+            let desired_order: Vec<String> = desired_order.chars().map(|c| c.to_string()).collect();
+            let arranged: String = arrange(items, stored.len(), &desired_order).into_iter().collect();
+            assert_eq!(arranged, result, "{stored} + {new} by {desired_order:?}");
         }
     }
 }

@@ -22,13 +22,13 @@ pub(super) fn patch(current: Value, patch: Map<String, Value>, node: &SchemaNode
 }
 
 /// Returns the error for a malformed patch.
-fn malformed(what: &str) -> Status {
-    Status::bad_request(format!("invalid patch format of {what}"))
+fn malformed(directive_name: &str) -> Status {
+    Status::bad_request(format!("invalid patch format of {directive_name}"))
 }
 
 /// Returns the error for a patch that cannot be merged. Kubernetes returns 500 without a reason.
-fn unmergeable(why: String) -> Status {
-    Status::new(Reason::Unknown, why)
+fn unmergeable(message: String) -> Status {
+    Status::new(Reason::Unknown, message)
 }
 
 fn unknown_directive(directive: &Value, patch: Map<String, Value>) -> Status {
@@ -49,10 +49,10 @@ fn merge_object(
     }
     retain_keys(&mut current, &mut patch)?;
     let mut orders = take_lists(&mut patch, ORDER, "setElementOrder list")?;
-    for (field, gone) in take_lists(&mut patch, DELETE_FROM, "primitive list")? {
+    for (field, deleted) in take_lists(&mut patch, DELETE_FROM, "primitive list")? {
         if let Some(Value::Array(items)) = current.get_mut(&field) {
-            let gone: HashSet<Value> = gone.into_iter().collect();
-            items.retain(|item| !gone.contains(item));
+            let deleted: HashSet<Value> = deleted.into_iter().collect();
+            items.retain(|item| !deleted.contains(item));
         }
     }
     for (key, value) in patch {
@@ -75,14 +75,17 @@ fn merge_object(
 
 /// Removes the members that `$retainKeys` does not name. The patch may set none of them.
 fn retain_keys(current: &mut Map<String, Value>, patch: &mut Map<String, Value>) -> Result<(), Status> {
-    let Some(keep) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
-    let keep = keep.as_array().ok_or_else(|| malformed("retainKeys"))?;
-    let keep: HashSet<&str> = keep.iter().filter_map(Value::as_str).collect();
+    let Some(retained_keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
+    let retained_keys = retained_keys.as_array().ok_or_else(|| malformed("retainKeys"))?;
+    let retained_keys: HashSet<&str> = retained_keys.iter().filter_map(Value::as_str).collect();
     let is_list_directive = |key: &str| key.starts_with(ORDER) || key.starts_with(DELETE_FROM);
-    if patch.iter().any(|(key, value)| !value.is_null() && !is_list_directive(key) && !keep.contains(key.as_str())) {
+    if patch
+        .iter()
+        .any(|(key, value)| !value.is_null() && !is_list_directive(key) && !retained_keys.contains(key.as_str()))
+    {
         return Err(malformed("retainKeys"));
     }
-    current.retain(|key, _| keep.contains(key.as_str()));
+    current.retain(|key, _| retained_keys.contains(key.as_str()));
     Ok(())
 }
 
@@ -125,69 +128,69 @@ fn merge_list(
         Some(key) => item.get(key).map(Value::to_string).unwrap_or_default(),
         None => item.to_string(),
     };
-    let named = patch.iter().filter(|item| item.get(PATCH).is_none());
-    let (live, named): (Vec<String>, Vec<String>) = (old.iter().map(id).collect(), named.map(id).collect());
+    let patch_ids = patch.iter().filter(|item| item.get(PATCH).is_none());
+    let (live, patch_ids): (Vec<String>, Vec<String>) = (old.iter().map(id).collect(), patch_ids.map(id).collect());
     let merged = match merge_key {
         Some(key) => merge_items(old, patch, key, node.element().unwrap_or(&ANY))?,
         None => set_union(old, patch),
     };
-    let wanted = match order {
+    let desired_order = match order {
         Some(order) => {
-            let wanted: Vec<String> = order.iter().map(id).collect();
-            check_order(&named, &wanted)?;
-            wanted
+            let desired_order: Vec<String> = order.iter().map(id).collect();
+            check_order(&patch_ids, &desired_order)?;
+            desired_order
         }
-        None => named,
+        None => patch_ids,
     };
-    Ok(interleave(merged.into_iter().map(|item| (id(&item), item)).collect(), &live, &wanted))
+    Ok(interleave(merged.into_iter().map(|item| (id(&item), item)).collect(), &live, &desired_order))
 }
 
 /// Checks that `$setElementOrder` contains the patch's items in the same order.
-fn check_order(named: &[String], order: &[String]) -> Result<(), Status> {
-    let mut places = order.iter();
-    if order.is_empty() || named.iter().all(|item| places.any(|place| place == item)) {
+fn check_order(patch_ids: &[String], order: &[String]) -> Result<(), Status> {
+    let mut remaining = order.iter();
+    if order.is_empty() || patch_ids.iter().all(|item| remaining.any(|id| id == item)) {
         return Ok(());
     }
-    let (named, order) = (named.join(" "), order.join(" "));
-    let text = format!("The order in patch list:\n[{named}]\n doesn't match $setElementOrder list:\n[{order}]\n");
+    let (patch_ids, order) = (patch_ids.join(" "), order.join(" "));
+    let text = format!("The order in patch list:\n[{patch_ids}]\n doesn't match $setElementOrder list:\n[{order}]\n");
     Err(unmergeable(text))
 }
 
 /// Returns the items of both lists, each once.
 fn set_union(old: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
-    let mut known = HashSet::new();
-    old.into_iter().chain(patch).filter(|item| known.insert(item.clone())).collect()
+    let mut seen = HashSet::new();
+    old.into_iter().chain(patch).filter(|item| seen.insert(item.clone())).collect()
 }
 
 /// Merges lists of objects that are identified by `key`; new ones come last.
 fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaNode) -> Result<Vec<Value>, Status> {
-    let (marked, changes): (Vec<Value>, Vec<Value>) = patch.into_iter().partition(|item| item.get(PATCH).is_some());
-    let mut gone = HashSet::new();
-    for item in marked {
+    let (directives, changes): (Vec<Value>, Vec<Value>) = patch.into_iter().partition(|item| item.get(PATCH).is_some());
+    let mut deleted = HashSet::new();
+    for item in directives {
         match item[PATCH].as_str() {
             Some("replace") => old.clear(),
-            Some("delete") => drop(gone.insert(merge_key_of(&item, key)?)),
+            Some("delete") => drop(deleted.insert(merge_key_of(&item, key)?)),
             Some("merge") => return Err(unmergeable("merging lists cannot yet be specified in the patch".into())),
             _ => return Err(unmergeable(format!("unknown patch type: {}", go_text(&item[PATCH])))),
         }
     }
-    let is_gone = |item: &Value| item.get(key).is_some_and(|id| gone.contains(id));
-    let mut items: Vec<Value> = old.into_iter().filter(|item| !is_gone(item)).collect();
+    let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted.contains(id));
+    let mut items: Vec<Value> = old.into_iter().filter(|item| !is_deleted(item)).collect();
     // The first item of each key. The map keeps the merge linear, since a patch may name any number of items.
-    let mut places: HashMap<Value, usize> = HashMap::new();
+    let mut index_by_key: HashMap<Value, usize> = HashMap::new();
     for (index, item) in items.iter().enumerate() {
         if let Some(id) = item.get(key) {
-            places.entry(id.clone()).or_insert(index);
+            index_by_key.entry(id.clone()).or_insert(index);
         }
     }
     for change in changes {
         let id = merge_key_of(&change, key)?;
         let Value::Object(change) = change else { continue };
-        match places.get(&id).map(|index| &mut items[*index]) {
+        match index_by_key.get(&id).map(|index| &mut items[*index]) {
             Some(Value::Object(old)) => *old = merge_object(std::mem::take(old), change, node)?,
             Some(other) => *other = Value::Object(merge_object(Map::new(), change, node)?),
             None => {
-                places.insert(id, items.len());
+                index_by_key.insert(id, items.len());
                 items.push(Value::Object(merge_object(Map::new(), change, node)?));
             }
         }
@@ -218,14 +221,14 @@ fn go_text(value: &Value) -> String {
 fn take_lists(
     patch: &mut Map<String, Value>,
     prefix: &str,
-    what: &str,
+    directive_name: &str,
 ) -> Result<BTreeMap<String, Vec<Value>>, Status> {
     let keys: Vec<String> = patch.keys().filter(|k| k.starts_with(prefix)).cloned().collect();
     keys.into_iter()
         .filter_map(|key| Some((key[prefix.len()..].to_owned(), patch.remove(&key)?)))
         .map(|(field, value)| match value {
             Value::Array(items) => Ok((field, items)),
-            _ => Err(malformed(what)),
+            _ => Err(malformed(directive_name)),
         })
         .collect()
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 #[derive(Deserialize)]
-struct Strategic {
+struct StrategicCase {
     name: String,
     schema: String,
     current: Value,
@@ -20,11 +20,11 @@ struct Strategic {
 
 #[test]
 fn strategic_merge() {
-    let cases: Vec<Strategic> = serde_saphyr::from_str(include_str!("../../cases/strategic.yaml")).unwrap();
+    let cases: Vec<StrategicCase> = serde_saphyr::from_str(include_str!("../../cases/strategic.yaml")).unwrap();
     for case in cases {
         let node = schema::node(&case.schema).unwrap();
         let patch = case.patch.to_string();
-        match (apply_patch(PatchType::Strategic, case.current, patch.as_bytes(), &node), case.error) {
+        match (apply_patch(PatchType::StrategicCase, case.current, patch.as_bytes(), &node), case.error) {
             (Ok(patched), None) => assert_eq!(Some(patched.tree), case.result, "{}", case.name),
             (Err(status), Some(error)) => assert!(status.message.contains(&error), "{}: {status}", case.name),
             (other, _) => panic!("{}: {other:?}", case.name),
@@ -121,16 +121,16 @@ fn json_patch_is_as_lenient_as_in_kubernetes() {
         ("an unknown operation", json!([{"op": "burn", "path": "/a"}]), None),
         ("no path", json!([{"op": "remove"}]), None),
     ];
-    for (what, patch, result) in cases {
+    for (name, patch, result) in cases {
         match json_patch(json!({"a": [1, 2]}), &patch) {
-            Ok(patched) => assert_eq!(Some(patched.tree), result, "{what}"),
-            Err(status) => assert_eq!((status.code, None), (422, result), "{what}"),
+            Ok(patched) => assert_eq!(Some(patched.tree), result, "{name}"),
+            Err(status) => assert_eq!((status.code, None), (422, result), "{name}"),
         }
     }
 }
 
 #[test]
-fn json_patch_is_bounded_and_names_its_faults() {
+fn json_patch_enforces_limits_and_reports_strict_errors() {
     let run = |patch: Value| json_patch(json!({"a": [1, 2]}), &patch);
     assert_eq!(run(json!({"op": "remove"})).unwrap_err().code, 400);
     assert_eq!(run(json!([{"op": "remove", "path": 1}])).unwrap_err().code, 400);
@@ -140,17 +140,17 @@ fn json_patch_is_bounded_and_names_its_faults() {
     assert_eq!(run(Value::Array(doubling)).unwrap_err().code, 422);
     let patch = br#"[{"op":"test","op":"remove","path":"/a","foo":1}]"#;
     let patched = apply_patch(PatchType::Json, json!({"a": 1}), patch, &schema::ANY).unwrap();
-    let faults = [r#"json patch duplicate field "[0].op""#, r#"json patch unknown field "[0].foo""#];
-    assert_eq!((patched.tree, patched.strict_errors), (json!({}), faults.map(str::to_owned).to_vec()));
+    let strict_errors = [r#"json patch duplicate field "[0].op""#, r#"json patch unknown field "[0].foo""#];
+    assert_eq!((patched.tree, patched.strict_errors), (json!({}), strict_errors.map(str::to_owned).to_vec()));
 }
 
 #[test]
 fn patches_that_may_depend_on_managed_fields_are_recognised() {
     let cases = [
         (PatchType::Merge, r#"{"metadata":{"managedFields":[]}}"#, false),
-        (PatchType::Strategic, r#"{"metadata":{"labels":{"a":""}}}"#, false),
-        (PatchType::Strategic, r#"{"metadata":{"$setElementOrder/managedFields":[]}}"#, true),
-        (PatchType::Strategic, r#"{"metadata":{"managed\u0046ields":[]}}"#, true),
+        (PatchType::StrategicCase, r#"{"metadata":{"labels":{"a":""}}}"#, false),
+        (PatchType::StrategicCase, r#"{"metadata":{"$setElementOrder/managedFields":[]}}"#, true),
+        (PatchType::StrategicCase, r#"{"metadata":{"managed\u0046ields":[]}}"#, true),
         (PatchType::Json, r#"[{"op":"add","path":"/metadata/labels/a","value":"b"}]"#, false),
         (PatchType::Json, r#"[{"op":"remove","path":"/metadata/managedFields/0"}]"#, true),
         (PatchType::Json, r#"[{"op":"copy","from":"x/metadata","path":"/spec"}]"#, true),
@@ -163,16 +163,16 @@ fn patches_that_may_depend_on_managed_fields_are_recognised() {
 }
 
 #[test]
-fn a_patch_that_is_null() {
+fn null_patch_is_empty_for_strategic_merge_and_invalid_for_merge() {
     let run = |kind| apply_patch(kind, json!({"a": 1}), b"null", &schema::ANY).map(|p| p.tree).map_err(|s| s.code);
-    assert_eq!(run(PatchType::Strategic), Ok(json!({"a": 1})));
+    assert_eq!(run(PatchType::StrategicCase), Ok(json!({"a": 1})));
     assert_eq!(run(PatchType::Merge), Err(400));
 }
 
 #[test]
-fn content_types_are_listed_when_refused() {
+fn unsupported_content_type_is_rejected_with_the_accepted_types() {
     assert_eq!(PatchType::from_content_type("application/merge-patch+json; charset=utf-8", true), Ok(PatchType::Merge));
     assert_eq!(PatchType::from_content_type("application/json", true).unwrap_err().code, 415);
-    let refused = PatchType::from_content_type("application/strategic-merge-patch+json", false).unwrap_err();
-    assert!(!refused.message.contains("strategic"), "{refused}");
+    let error = PatchType::from_content_type("application/strategic-merge-patch+json", false).unwrap_err();
+    assert!(!error.message.contains("strategic"), "{error}");
 }

@@ -43,8 +43,8 @@ pub(super) fn find_endpoint(
     }
     let (endpoint, port) = found.swap_remove(rand::random_range(0..found.len()));
     // An endpoint without a pod is reachable from any node.
-    let anywhere = || nodes.connected().into_iter().next();
-    let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(anywhere);
+    let any_node = || nodes.connected().into_iter().next();
+    let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(any_node);
     let node = node.ok_or_else(|| unavailable("no node is connected to this server".into()))?;
     let ip = proxyable_address(endpoint.addresses.first().map(String::as_str).unwrap_or_default())?;
     Ok(Address { node, ip, port, tls })
@@ -78,8 +78,9 @@ fn port_name(service: &Service, name: &str, port: &str) -> Result<String, Status
 
 fn endpoints<'a>(slices: &'a [EndpointSlice], port: &str) -> Vec<(&'a Endpoint, u16)> {
     let ready = |e: &&Endpoint| e.is_ready() && !e.addresses.is_empty();
-    let of = |s: &'a EndpointSlice| s.port(port, "TCP").map(|n| s.endpoints.iter().filter(ready).map(move |e| (e, n)));
-    slices.iter().filter_map(of).flatten().collect()
+    let ready_endpoints =
+        |s: &'a EndpointSlice| s.port(port, "TCP").map(|n| s.endpoints.iter().filter(ready).map(move |e| (e, n)));
+    slices.iter().filter_map(ready_endpoints).flatten().collect()
 }
 
 #[cfg(test)]

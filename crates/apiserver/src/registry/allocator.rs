@@ -60,9 +60,9 @@ impl<'a> Owner<'a> {
     ///
     /// # Errors
     /// When the IPAddress resource is not served.
-    pub(super) fn key(&self, storage: &Storage, slot: &AllocationRequest, value: &str) -> Result<Bytes, Status> {
-        match slot.pool {
-            Pool::NodePort => Ok(node_port_key(slot, value)),
+    pub(super) fn key(&self, storage: &Storage, request: &AllocationRequest, value: &str) -> Result<Bytes, Status> {
+        match request.pool {
+            Pool::NodePort => Ok(node_port_key(request, value)),
             Pool::ServiceAddress => {
                 let kind = storage.kinds.resource(GROUP, IP_ADDRESSES);
                 kind.map(|k| k.cache.keys().object("", value)).ok_or_else(not_served)
@@ -74,21 +74,26 @@ impl<'a> Owner<'a> {
     ///
     /// # Errors
     /// When the IPAddress resource is not served.
-    pub(super) fn allocate(&self, server: &ServerState, slot: &AllocationRequest, value: &str) -> Result<Op, Status> {
-        let key = self.key(&server.storage, slot, value)?;
-        if slot.pool == Pool::NodePort {
+    pub(super) fn allocate(
+        &self,
+        server: &ServerState,
+        request: &AllocationRequest,
+        value: &str,
+    ) -> Result<Op, Status> {
+        let key = self.key(&server.storage, request, value)?;
+        if request.pool == Pool::NodePort {
             return Ok(Op::Put { key, value: self.port_owner().into(), revision_offset: None, lease: 0, ttl: None });
         }
         let kind = server.storage.kinds.resource(GROUP, IP_ADDRESSES).ok_or_else(not_served)?;
-        let address = self.ip_address(slot, value, server.ids.uid(), server.clock.now());
+        let address = self.ip_address(request, value, server.ids.uid(), server.clock.now());
         let encoded = codec::encode(&kind.def, &address);
         Ok(Op::Put { key, value: encoded.bytes, revision_offset: Some(encoded.stamp), lease: 0, ttl: None })
     }
 
     /// Returns the IPAddress object that records an address of the owner.
-    fn ip_address(&self, slot: &AllocationRequest, value: &str, uid: String, now: jiff::Timestamp) -> Value {
+    fn ip_address(&self, request: &AllocationRequest, value: &str, uid: String, now: jiff::Timestamp) -> Value {
         let mut address = json!({
-            "metadata": {"name": value, "labels": {IP_FAMILY_LABEL: slot.class, MANAGED_BY_LABEL: IP_ALLOCATOR}},
+            "metadata": {"name": value, "labels": {IP_FAMILY_LABEL: request.class, MANAGED_BY_LABEL: IP_ALLOCATOR}},
             "spec": {"parentRef": {"resource": self.def.plural, "namespace": self.namespace, "name": self.name}},
         });
         metadata::fill_system_fields(&mut address, uid, now, false);
@@ -96,13 +101,13 @@ impl<'a> Owner<'a> {
     }
 
     /// Returns the keys of the slots' values that are recorded for this owner.
-    fn allocated_keys(&self, storage: &Storage, slots: &[AllocationRequest]) -> Vec<Bytes> {
+    fn allocated_keys(&self, storage: &Storage, requests: &[AllocationRequest]) -> Vec<Bytes> {
         let view = storage.store.view();
-        let own = |slot: &AllocationRequest| {
-            let key = self.key(storage, slot, slot.value.as_ref()?).ok()?;
-            view.get(&key).filter(|entry| self.owns(slot.pool, entry)).map(|_| key)
+        let owned_key = |request: &AllocationRequest| {
+            let key = self.key(storage, request, request.value.as_ref()?).ok()?;
+            view.get(&key).filter(|entry| self.owns(request.pool, entry)).map(|_| key)
         };
-        slots.iter().filter_map(own).collect()
+        requests.iter().filter_map(owned_key).collect()
     }
 }
 
@@ -112,12 +117,12 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
         return Vec::new();
     };
     let owner = Owner::of(services, service);
-    let record = |slot: AllocationRequest| {
-        let value = slot.value.as_deref()?;
-        let (key, value, revision_offset) = match slot.pool {
-            Pool::NodePort => (node_port_key(&slot, value), owner.port_owner().into(), None),
+    let record = |request: AllocationRequest| {
+        let value = request.value.as_deref()?;
+        let (key, value, revision_offset) = match request.pool {
+            Pool::NodePort => (node_port_key(&request, value), owner.port_owner().into(), None),
             Pool::ServiceAddress => {
-                let encoded = codec::encode(addresses, &owner.ip_address(&slot, value, ids.uid(), now));
+                let encoded = codec::encode(addresses, &owner.ip_address(&request, value, ids.uid(), now));
                 (Keys::new(GROUP, IP_ADDRESSES, false).object("", value), encoded.bytes, Some(encoded.stamp))
             }
         };
@@ -126,8 +131,8 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
     services.strategy.allocation_requests(service).into_iter().filter_map(record).collect()
 }
 
-fn node_port_key(slot: &AllocationRequest, port: &str) -> Bytes {
-    Bytes::from(format!("{NODE_PORTS_PREFIX}{}/{port}", slot.class))
+fn node_port_key(request: &AllocationRequest, port: &str) -> Bytes {
+    Bytes::from(format!("{NODE_PORTS_PREFIX}{}/{port}", request.class))
 }
 
 fn not_served() -> Status {
@@ -150,14 +155,17 @@ impl<'a> Allocations<'a> {
 
     /// Returns the allocations and releases of a changed object.
     pub fn of_update(storage: &Storage, def: &'a KindDef, obj: &Value, old: &Value) -> Self {
-        let holder = Owner::of(def, obj);
-        let (mut had, mut take) = (def.strategy.allocation_requests(old), def.strategy.allocation_requests(obj));
+        let owner = Owner::of(def, obj);
+        let (mut old_requests, mut allocate) =
+            (def.strategy.allocation_requests(old), def.strategy.allocation_requests(obj));
         let same =
             |a: &AllocationRequest, b: &AllocationRequest| a.pool == b.pool && a.class == b.class && a.value == b.value;
-        let kept: Vec<AllocationRequest> = had.extract_if(.., |h| take.iter().any(|w| same(h, w))).collect();
-        take.retain(|w| w.value.is_none() || !kept.iter().any(|k| same(k, w)));
-        let give = holder.allocated_keys(storage, &had);
-        Self { owner: holder, allocate: take, release: give }
+        let unchanged: Vec<AllocationRequest> = old_requests
+            .extract_if(.., |old_request| allocate.iter().any(|new_request| same(old_request, new_request)))
+            .collect();
+        allocate.retain(|new_request| new_request.value.is_none() || !unchanged.iter().any(|k| same(k, new_request)));
+        let release = owner.allocated_keys(storage, &old_requests);
+        Self { owner, allocate, release }
     }
 
     /// Returns true if no value has to be chosen, so the object stays unchanged.
@@ -167,8 +175,8 @@ impl<'a> Allocations<'a> {
 
     /// Returns the operations that release everything a deleted object holds.
     pub fn release(storage: &Storage, def: &KindDef, old: &Value) -> Vec<Op> {
-        let slots = def.strategy.allocation_requests(old);
-        Owner::of(def, old).allocated_keys(storage, &slots).into_iter().map(Op::Delete).collect()
+        let requests = def.strategy.allocation_requests(old);
+        Owner::of(def, old).allocated_keys(storage, &requests).into_iter().map(Op::Delete).collect()
     }
 
     /// Chooses free values for the open slots, writes them into the object, and returns the guards and
@@ -213,21 +221,22 @@ impl<'a> Allocations<'a> {
 
     fn choose_values(&self, server: &ServerState, obj: &mut Value) -> Result<(Vec<Guard>, Vec<Op>), Status> {
         let view = server.storage.store.view();
-        let (mut guards, mut still_open) = (Vec::with_capacity(self.allocate.len()), Vec::new());
+        let (mut guards, mut range_guards) = (Vec::with_capacity(self.allocate.len()), Vec::new());
         let mut ops: Vec<Op> = self.release.iter().cloned().map(Op::Delete).collect();
-        for slot in &self.allocate {
-            let open = ranges::open_ranges(&server.storage.ranges, &server.storage.kinds, view.as_ref(), slot);
-            let (value, guard) = match &slot.value {
-                Some(value) => (value.clone(), self.range_of(&open, slot, value, obj)?),
-                None => self.find_free(server, view.as_ref(), open, slot, &guards)?,
+        for request in &self.allocate {
+            let open_ranges =
+                ranges::open_ranges(&server.storage.ranges, &server.storage.kinds, view.as_ref(), request);
+            let (value, guard) = match &request.value {
+                Some(value) => (value.clone(), self.range_guard_for(&open_ranges, request, value, obj)?),
+                None => self.find_free(server, view.as_ref(), open_ranges, request, &guards)?,
             };
-            guards.push(Guard::Absent(self.owner.key(&server.storage, slot, &value)?));
-            still_open.extend(guard);
-            set_value(obj, slot, &value);
-            ops.push(self.owner.allocate(server, slot, &value)?);
+            guards.push(Guard::Absent(self.owner.key(&server.storage, request, &value)?));
+            range_guards.extend(guard);
+            set_value(obj, request, &value);
+            ops.push(self.owner.allocate(server, request, &value)?);
         }
         // These come last, since the guards before them are indexed by slot.
-        guards.append(&mut still_open);
+        guards.append(&mut range_guards);
         Ok((guards, ops))
     }
 
@@ -236,33 +245,35 @@ impl<'a> Allocations<'a> {
     /// # Errors
     /// 422 if the object requested this value.
     pub fn check_conflict(&self, index: usize, obj: &Value) -> Result<(), Status> {
-        let Some((slot, value)) = self.allocate.get(index).and_then(|slot| Some((slot, slot.value.as_ref()?))) else {
+        let Some((request, value)) =
+            self.allocate.get(index).and_then(|request| Some((request, request.value.as_ref()?)))
+        else {
             return Ok(());
         };
-        let what = match slot.pool {
+        let value_kind = match request.pool {
             Pool::NodePort => "port",
             Pool::ServiceAddress => "IP",
         };
-        Err(self.invalid(slot, value, obj, &format!("provided {what} is already allocated")))
+        Err(self.invalid(request, value, obj, &format!("provided {value_kind} is already allocated")))
     }
 
-    fn range_of(
+    fn range_guard_for(
         &self,
-        open: &[OpenRange],
-        slot: &AllocationRequest,
+        open_ranges: &[OpenRange],
+        request: &AllocationRequest,
         value: &str,
         obj: &Value,
     ) -> Result<Option<Guard>, Status> {
-        if let Some((_, guard)) = open.iter().find(|(range, _)| range.contains(value)) {
+        if let Some((_, guard)) = open_ranges.iter().find(|(range, _)| range.contains(value)) {
             return Ok(guard.clone());
         }
-        let why = match open {
+        let reason = match open_ranges {
             [(ValueRange::Ports(first, last), _)] => {
                 format!("provided port is not in the valid range. The range of valid ports is {first}-{last}")
             }
             _ => "the provided network does not match the current range".to_owned(),
         };
-        Err(self.invalid(slot, value, obj, &why))
+        Err(self.invalid(request, value, obj, &reason))
     }
 
     /// Returns a free value: searches the dynamic part of each range from a random position, then its reserved
@@ -271,42 +282,43 @@ impl<'a> Allocations<'a> {
         &self,
         server: &ServerState,
         view: &dyn View,
-        open: Vec<OpenRange>,
-        slot: &AllocationRequest,
+        open_ranges: Vec<OpenRange>,
+        request: &AllocationRequest,
         chosen: &[Guard],
     ) -> Result<(SmolStr, Option<Guard>), Status> {
-        for (range, guard) in open {
+        for (range, guard) in open_ranges {
             let reserved = range.reserved();
-            let most = range.size() - reserved;
-            let start = random_below(server, most);
-            let candidates = (0..most).map(|i| reserved + (start + i) % most).chain((0..reserved).rev());
+            let dynamic_size = range.size() - reserved;
+            let start = random_below(server, dynamic_size);
+            let candidates =
+                (0..dynamic_size).map(|i| reserved + (start + i) % dynamic_size).chain((0..reserved).rev());
             for value in candidates.map(|index| range.value(index)) {
-                let key = self.owner.key(&server.storage, slot, &value)?;
+                let key = self.owner.key(&server.storage, request, &value)?;
                 if view.get(&key).is_none() && !chosen.iter().any(|g| *g.key() == key) {
                     return Ok((value, guard));
                 }
             }
         }
-        let what = match slot.pool {
+        let value_kind = match request.pool {
             Pool::NodePort => "nodePort",
             Pool::ServiceAddress => "serviceIP",
         };
-        Err(Status::internal(format!("failed to allocate a {what}: range is full")))
+        Err(Status::internal(format!("failed to allocate a {value_kind}: range is full")))
     }
 
     /// Returns the error for a value that `obj` requests. For addresses it shows the whole list, as Kubernetes
     /// does.
-    fn invalid(&self, slot: &AllocationRequest, value: &str, obj: &Value, why: &str) -> Status {
-        let pointer = slot.pointers.last().map(String::as_str).unwrap_or_default();
-        let (pointer, why) = match slot.pool {
-            Pool::NodePort => (pointer, why.to_owned()),
+    fn invalid(&self, request: &AllocationRequest, value: &str, obj: &Value, reason: &str) -> Status {
+        let pointer = request.pointers.last().map(String::as_str).unwrap_or_default();
+        let (pointer, reason) = match request.pool {
+            Pool::NodePort => (pointer, reason.to_owned()),
             Pool::ServiceAddress => {
                 let list = pointer.rsplit_once('/').map_or(pointer, |(list, _)| list);
-                (list, format!("failed to allocate IP {value}: {why}"))
+                (list, format!("failed to allocate IP {value}: {reason}"))
             }
         };
-        let shown = obj.pointer(pointer).unwrap_or(&Value::Null);
-        let message = format!("Invalid value: {shown}: {why}");
+        let field_value = obj.pointer(pointer).unwrap_or(&Value::Null);
+        let message = format!("Invalid value: {field_value}: {reason}");
         let cause = Cause { reason: "FieldValueInvalid".into(), message, field: field_path(pointer) };
         Status::invalid(&self.owner.def.group, &self.owner.def.kind, &self.owner.name, vec![cause])
     }
@@ -322,9 +334,9 @@ fn field_path(pointer: &str) -> String {
 }
 
 /// Writes a value: ports are JSON numbers, addresses strings. A pointer may name the next element of a list.
-fn set_value(obj: &mut Value, slot: &AllocationRequest, value: &str) {
-    for pointer in &slot.pointers {
-        let json = match slot.pool {
+fn set_value(obj: &mut Value, request: &AllocationRequest, value: &str) {
+    for pointer in &request.pointers {
+        let json = match request.pool {
             Pool::NodePort => value.parse::<u16>().map_or(Value::Null, Value::from),
             Pool::ServiceAddress => Value::from(value),
         };
@@ -353,18 +365,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_go_where_the_pointers_say() {
+    fn values_are_written_at_their_json_pointers() {
         let mut obj = json!({"spec": {"ports": [{"port": 1}], "clusterIPs": []}});
-        let slot = |pool, pointers: &[&str]| AllocationRequest {
+        let request = |pool, pointers: &[&str]| AllocationRequest {
             pool,
             class: SmolStr::default(),
             value: None,
             pointers: pointers.iter().map(|p| (*p).to_owned()).collect(),
         };
-        set_value(&mut obj, &slot(Pool::ServiceAddress, &["/spec/clusterIP", "/spec/clusterIPs/0"]), "10.43.1.2");
-        set_value(&mut obj, &slot(Pool::NodePort, &["/spec/ports/0/nodePort"]), "30001");
-        let want = json!({"spec": {
+        set_value(&mut obj, &request(Pool::ServiceAddress, &["/spec/clusterIP", "/spec/clusterIPs/0"]), "10.43.1.2");
+        set_value(&mut obj, &request(Pool::NodePort, &["/spec/ports/0/nodePort"]), "30001");
+        let expected = json!({"spec": {
             "ports": [{"port": 1, "nodePort": 30001}], "clusterIP": "10.43.1.2", "clusterIPs": ["10.43.1.2"]}});
-        assert_eq!(obj, want);
+        assert_eq!(obj, expected);
     }
 }

@@ -64,12 +64,12 @@ pub enum CommitOutcome {
 /// Proposes the change and waits until it is durable and applied on this server.
 pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) -> Result<CommitOutcome, Status> {
     let def = resource.def();
-    let Proposal { key, expect, change, guards: further, ops: more, term } = proposal;
-    let first = match expect {
+    let Proposal { key, expect, change, guards: extra_guards, ops: extra_ops, term } = proposal;
+    let object_guard = match expect {
         Expect::Absent => Guard::Absent(key.clone()),
         Expect::Revision(revision) => Guard::Revision(key.clone(), revision),
     };
-    let own = match change {
+    let object_op = match change {
         Mutation::Delete => Op::Delete(key.clone()),
         Mutation::Put(encoded) => {
             // An encrypted value gets its revision when it is decrypted.
@@ -78,12 +78,12 @@ pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) 
             Op::Put { key: key.clone(), value, revision_offset: stamp, lease: 0, ttl: def.ttl }
         }
     };
-    let mut guards = Vec::with_capacity(1 + further.len());
-    guards.push(first);
-    guards.extend(further);
-    let mut ops = Vec::with_capacity(1 + more.len());
-    ops.push(own);
-    ops.extend(more);
+    let mut guards = Vec::with_capacity(1 + extra_guards.len());
+    guards.push(object_guard);
+    guards.extend(extra_guards);
+    let mut ops = Vec::with_capacity(1 + extra_ops.len());
+    ops.push(object_op);
+    ops.extend(extra_ops);
     let txn = Txn { guards, ops, term };
     match storage.store.txn(txn).await.map_err(from_store_error)? {
         TxnOutcome::Applied { revision, changed, .. } => {

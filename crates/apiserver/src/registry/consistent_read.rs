@@ -6,8 +6,8 @@ use kybern_api::object::Object;
 
 /// Returns true if a request may have been refused because this server lags behind, so that it checked an older state
 /// of the object.
-pub(super) fn may_be_outdated(refusal: &Status) -> bool {
-    matches!(refusal.reason, Reason::Conflict | Reason::Forbidden | Reason::Invalid)
+pub(super) fn may_be_outdated(error: &Status) -> bool {
+    matches!(error.reason, Reason::Conflict | Reason::Forbidden | Reason::Invalid)
 }
 
 impl ObjectWriter<'_> {
@@ -30,13 +30,17 @@ impl ObjectWriter<'_> {
 
     /// Returns the newest object after a refusal that [`may_be_outdated`]. Returns the refusal when the object is
     /// unchanged.
-    pub(super) async fn read_if_changed(&self, seen: &Object, refusal: Status) -> Result<Option<StoredObject>, Status> {
+    pub(super) async fn read_if_changed(
+        &self,
+        checked: &Object,
+        error: Status,
+    ) -> Result<Option<StoredObject>, Status> {
         self.server.storage.cache_barrier().await?;
-        let fresh = self.read(&seen.metadata.name).await?;
-        if fresh.as_ref().is_some_and(|f| f.object.revision == seen.revision) {
-            return Err(refusal);
+        let latest = self.read(&checked.metadata.name).await?;
+        if latest.as_ref().is_some_and(|f| f.object.revision == checked.revision) {
+            return Err(error);
         }
-        Ok(fresh)
+        Ok(latest)
     }
 
     /// Confirms that a write that changes nothing can be skipped. This requires the newest object, since the

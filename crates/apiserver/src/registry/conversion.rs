@@ -57,8 +57,8 @@ impl ObjectWriter<'_> {
         api_version: &str,
         objects: &[&Value],
     ) -> Result<Vec<Value>, String> {
-        let own_version = self.resource.api_version();
-        let trees = objects.iter().map(|obj| conversion.complete(&own_version, obj)).collect::<Result<_, _>>()?;
+        let request_version = self.resource.api_version();
+        let trees = objects.iter().map(|obj| conversion.complete(&request_version, obj)).collect::<Result<_, _>>()?;
         Box::pin(self.server.converter.convert_trees(conversion, api_version, trees)).await
     }
 
@@ -89,24 +89,25 @@ impl ObjectWriter<'_> {
     /// may have other names.
     pub(super) async fn update_managers_of_other_versions(&self, obj: &mut Value, old: &Value) -> Result<(), Status> {
         let Some(conversion) = &self.resource.kind.conversion else { return Ok(()) };
-        let own_version = self.resource.api_version();
+        let request_version = self.resource.api_version();
         let mut entries = managed_fields::read_entries(obj);
-        let others = entries.iter().map(|entry| entry.api_version.clone()).filter(|version| *version != own_version);
-        let mut others: Vec<String> = others.collect();
-        others.sort_unstable();
-        others.dedup();
+        let other_versions =
+            entries.iter().map(|entry| entry.api_version.clone()).filter(|version| *version != request_version);
+        let mut other_versions: Vec<String> = other_versions.collect();
+        other_versions.sort_unstable();
+        other_versions.dedup();
         // Metadata is the same in all versions.
-        if others.is_empty() || is_same_but_metadata(obj, old) {
+        if other_versions.is_empty() || equal_except_metadata(obj, old) {
             return Ok(());
         }
-        for version in others {
+        for version in other_versions {
             let Some(declared) = conversion.webhook().version(&version) else {
                 entries.retain(|entry| entry.api_version != version);
                 continue;
             };
             let trees = match self.convert_written(conversion, &version, &[old, obj]).await {
                 Ok(trees) => trees,
-                Err(why) if self.options.applied => return Err(conversion_error(why)),
+                Err(error) if self.options.applied => return Err(conversion_error(error)),
                 // As in Kubernetes, a write does not fail because of its managed fields.
                 Err(_) => return Ok(()),
             };
@@ -128,23 +129,23 @@ impl ObjectWriter<'_> {
     ) -> Result<(), Status> {
         let scope = OwnershipScope::of(self.resource.def(), self.subresource);
         let changes = managed_fields::changes(declared.node(), Some(before), after, scope);
-        let (mut theirs, others): (Vec<_>, Vec<_>) =
+        let (mut in_version, others): (Vec<_>, Vec<_>) =
             std::mem::take(entries).into_iter().partition(|entry| entry.api_version == version);
         if self.options.applied && self.options.force != Some(true) {
-            check_conflicts(&theirs, &changes.touched)?;
+            check_conflicts(&in_version, &changes.touched)?;
         }
-        for entry in &mut theirs {
+        for entry in &mut in_version {
             entry.fields.subtract(&changes.touched);
             entry.fields.subtract(&changes.removed);
         }
-        entries.extend(theirs.into_iter().chain(others));
+        entries.extend(in_version.into_iter().chain(others));
         Ok(())
     }
 }
 
-fn is_same_but_metadata(new: &Value, old: &Value) -> bool {
+fn equal_except_metadata(new: &Value, old: &Value) -> bool {
     let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new == old };
-    let rest = |key: &&String| *key != "metadata";
-    new.keys().filter(rest).eq(old.keys().filter(rest))
-        && new.keys().filter(rest).all(|key| new.get(key) == old.get(key))
+    let not_metadata = |key: &&String| *key != "metadata";
+    new.keys().filter(not_metadata).eq(old.keys().filter(not_metadata))
+        && new.keys().filter(not_metadata).all(|key| new.get(key) == old.get(key))
 }

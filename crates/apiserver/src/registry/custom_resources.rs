@@ -50,9 +50,9 @@ impl DefinitionWatcher {
     pub(crate) fn start(server: &ServerState) -> Option<Self> {
         let definitions = server.storage.kinds.resource(GROUP, PLURAL)?;
         let (kinds, store) = (server.storage.kinds.clone(), server.storage.store.clone());
-        let mut follower = Self { kinds, store, definitions, served: BTreeMap::new() };
-        follower.sync_all(server);
-        Some(follower)
+        let mut watcher = Self { kinds, store, definitions, served: BTreeMap::new() };
+        watcher.sync_all(server);
+        Some(watcher)
     }
 
     fn sync_all(&mut self, server: &ServerState) {
@@ -62,8 +62,8 @@ impl DefinitionWatcher {
         for (_, object) in snapshot.range("", None) {
             self.sync_definition(object);
         }
-        let gone: Vec<SmolStr> = self.served.keys().filter(|name| !present.contains(*name)).cloned().collect();
-        gone.iter().for_each(|name| self.remove_definition(name));
+        let deleted: Vec<SmolStr> = self.served.keys().filter(|name| !present.contains(*name)).cloned().collect();
+        deleted.iter().for_each(|name| self.remove_definition(name));
         self.publish(server, snapshot.revision);
     }
 
@@ -111,8 +111,8 @@ impl DefinitionWatcher {
                 object.revision
             }
             WatcherEvent::Change(EventType::Deleted, change) => {
-                if let Some(gone) = &change.previous {
-                    self.remove_definition(&gone.metadata.name);
+                if let Some(deleted) = &change.previous {
+                    self.remove_definition(&deleted.metadata.name);
                 }
                 change.revision
             }
@@ -127,53 +127,53 @@ impl DefinitionWatcher {
     }
 
     fn sync_definition(&mut self, object: &Object) {
-        let head = &object.metadata;
-        let before = self.served.get(&head.name);
-        if before.is_some_and(|known| known.revision == object.revision) {
+        let metadata = &object.metadata;
+        let previous = self.served.get(&metadata.name);
+        if previous.is_some_and(|served| served.revision == object.revision) {
             return;
         }
         let kind = match custom_kind(&object.bytes) {
             Ok(kind) => kind,
             Err(error) => {
-                tracing::error!(name = %head.name, %error, "cannot decode the stored CustomResourceDefinition");
+                tracing::error!(name = %metadata.name, %error, "cannot decode the stored CustomResourceDefinition");
                 return;
             }
         };
-        let Some(kind) = kind else { return self.remove_definition(&head.name) };
+        let Some(kind) = kind else { return self.remove_definition(&metadata.name) };
         // One version represents all of them.
-        let Some(main) = kind.defs.iter().find(|def| def.storage_resource.is_none()) else { return };
-        if self.kinds.resource(&main.group, &main.plural).is_some_and(|kind| !kind.def.is_custom()) {
-            tracing::warn!(name = %head.name, "ignoring a CustomResourceDefinition for a built-in kind");
+        let Some(storage_def) = kind.defs.iter().find(|def| def.storage_resource.is_none()) else { return };
+        if self.kinds.resource(&storage_def.group, &storage_def.plural).is_some_and(|kind| !kind.def.is_custom()) {
+            tracing::warn!(name = %metadata.name, "ignoring a CustomResourceDefinition for a built-in kind");
             return;
         }
-        let deleting = head.deletion_timestamp.is_some();
+        let deleting = metadata.deletion_timestamp.is_some();
         // The start of a deletion increases the generation, but does not affect the objects. A different uid means
         // that another definition has taken the name.
-        let same_objects = before.filter(|known| known.uid == head.uid).is_some_and(|known| {
-            known.generation == head.generation
-                || (deleting && !known.deleting && known.generation + 1 == head.generation)
+        let same_objects = previous.filter(|served| served.uid == metadata.uid).is_some_and(|served| {
+            served.generation == metadata.generation
+                || (deleting && !served.deleting && served.generation + 1 == metadata.generation)
         });
-        let outline = Arc::new(outline(main));
-        let declared = format_smolstr!("{}/{}", head.uid, head.generation);
+        let outline = Arc::new(outline(storage_def));
+        let declared = format_smolstr!("{}/{}", metadata.uid, metadata.generation);
         self.kinds.replace(kind, &declared, same_objects, self.store.as_ref());
-        let known = ServedDefinition {
+        let served = ServedDefinition {
             revision: object.revision,
-            uid: head.uid.clone(),
-            generation: head.generation,
+            uid: metadata.uid.clone(),
+            generation: metadata.generation,
             deleting,
             outline,
         };
-        self.served.insert(head.name.clone(), known);
+        self.served.insert(metadata.name.clone(), served);
     }
 
     fn remove_definition(&mut self, name: &str) {
-        if let Some(known) = self.served.remove(name) {
-            self.kinds.remove(&known.outline.group, &known.outline.plural);
+        if let Some(served) = self.served.remove(name) {
+            self.kinds.remove(&served.outline.group, &served.outline.plural);
         }
     }
 
     fn publish(&self, server: &ServerState, revision: u64) {
-        let kinds: Arc<[Arc<KindDef>]> = self.served.values().map(|known| known.outline.clone()).collect();
+        let kinds: Arc<[Arc<KindDef>]> = self.served.values().map(|served| served.outline.clone()).collect();
         let changed = server.storage.custom_kinds.kinds.send_if_modified(|old| {
             let same = old.len() == kinds.len() && old.iter().zip(kinds.iter()).all(|(a, b)| Arc::ptr_eq(a, b));
             *old = kinds;
@@ -182,10 +182,10 @@ impl DefinitionWatcher {
         if changed {
             drop_outdated(server);
         }
-        server.storage.custom_kinds.revision.send_if_modified(|reached| {
-            let moved = revision > *reached;
-            *reached = revision.max(*reached);
-            moved
+        server.storage.custom_kinds.revision.send_if_modified(|published| {
+            let advanced = revision > *published;
+            *published = revision.max(*published);
+            advanced
         });
     }
 }

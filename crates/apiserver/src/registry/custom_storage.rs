@@ -61,25 +61,25 @@ impl CustomStorage {
         if entry.mod_revision <= self.old_schema_until || !is_current {
             return self.apply_current_schema(entry);
         }
-        Ok(self.shown(&entry.value))
+        Ok(self.for_readers(&entry.value))
     }
 
     /// Returns the object, with its `apiVersion` if a webhook may have to convert it.
-    fn shown(&self, stored: &Bytes) -> Bytes {
+    fn for_readers(&self, stored: &Bytes) -> Bytes {
         if self.format.has_webhook { stored.clone() } else { without_api_version(stored) }
     }
 
     /// Applies the current schema: removes undeclared fields and sets new defaults.
     fn apply_current_schema(&self, entry: &KeyValue) -> Result<Bytes, String> {
         let def = &self.format.def;
-        let Some(custom) = &def.stored_version().custom else { return Ok(self.shown(&entry.value)) };
+        let Some(custom) = &def.stored_version().custom else { return Ok(self.for_readers(&entry.value)) };
         let stored: Value = serde_json::from_slice(&entry.value).map_err(|e| e.to_string())?;
         let mut tree = stored.clone();
         custom.refresh(&mut tree);
         if tree == stored {
-            return Ok(self.shown(&entry.value));
+            return Ok(self.for_readers(&entry.value));
         }
         let bytes = codec::stamp(&self.encode(&tree, &self.format.api_version), entry.mod_revision);
-        Ok(self.shown(&bytes))
+        Ok(self.for_readers(&bytes))
     }
 }

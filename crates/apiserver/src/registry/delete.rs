@@ -11,7 +11,7 @@ use kybern_api::object::Object;
 use serde_json::Value;
 
 /// Maximum number of attempts, each with the newest object.
-const RETRIES: usize = 20;
+const MAX_ATTEMPTS: usize = 20;
 
 /// The effect of a deletion on the current object.
 enum DeletionPlan {
@@ -27,24 +27,24 @@ impl ObjectWriter<'_> {
     /// Deletes one object, or starts its deletion.
     pub async fn delete(&self, name: &str, options: &DeleteOptions) -> Result<WrittenObject, Status> {
         let def = self.resource.def();
-        let gone = || Status::not_found(&def.group, &def.plural, name);
+        let not_found = || Status::not_found(&def.group, &def.plural, name);
         if options.propagation_policy.is_none() {
             self.auth.warn(def.strategy.propagation_warning().map(str::to_owned));
         }
         let mut stored = self.read_existing(name).await?;
         let mut refreshed = false;
-        for _ in 0..RETRIES {
+        for _ in 0..MAX_ATTEMPTS {
             if self.options.dry_run {
                 // The result of a dry run is not stored, so it could not be converted like a stored object.
                 self.convert_stored(&mut stored).await?;
             }
-            let seen = stored.object.clone();
+            let checked = stored.object.clone();
             match self.delete_once(name, stored, options).await {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
-                Ok(WriteAttempt::Conflict(current)) => stored = self.stored(&current.ok_or_else(gone)?)?,
+                Ok(WriteAttempt::Conflict(current)) => stored = self.stored(&current.ok_or_else(not_found)?)?,
                 Err(e) if may_be_outdated(&e) && !refreshed => {
                     refreshed = true;
-                    stored = self.read_if_changed(&seen, e).await?.ok_or_else(gone)?;
+                    stored = self.read_if_changed(&checked, e).await?.ok_or_else(not_found)?;
                 }
                 Err(e) => return Err(e),
             }
@@ -60,13 +60,13 @@ impl ObjectWriter<'_> {
         stored: StoredObject,
         options: &DeleteOptions,
     ) -> Result<WriteAttempt, Status> {
-        let gate = self.admission();
-        if let Some(gate) = &gate {
-            gate.mutate(Operation::Delete, name, None, Some(&stored.tree)).await?;
+        let admission = self.admission();
+        if let Some(admission) = &admission {
+            admission.mutate(Operation::Delete, name, None, Some(&stored.tree)).await?;
         }
         self.check_delete_preconditions(&stored.object, options)?;
-        if let Some(gate) = &gate {
-            gate.validate(Operation::Delete, name, None, Some(&stored.tree)).await?;
+        if let Some(admission) = &admission {
+            admission.validate(Operation::Delete, name, None, Some(&stored.tree)).await?;
         }
         self.resource.def().strategy.check_delete(&stored.tree)?;
         match self.plan(&stored.tree, options)? {
@@ -83,16 +83,19 @@ impl ObjectWriter<'_> {
 
     fn plan(&self, stored: &Value, options: &DeleteOptions) -> Result<DeletionPlan, Status> {
         let strategy = &self.resource.def().strategy;
-        let present = metadata::finalizers(stored);
-        let decided = present.iter().any(|f| *f == metadata::FOREGROUND || *f == metadata::ORPHAN);
-        let policy =
-            options.propagation_policy.as_deref().or_else(|| strategy.default_propagation().filter(|_| !decided));
-        let finalizers = metadata::finalizers_for(policy, stored).filter(|wanted| *wanted != present);
+        let old_finalizers = metadata::finalizers(stored);
+        let has_gc_finalizer = old_finalizers.iter().any(|f| *f == metadata::FOREGROUND || *f == metadata::ORPHAN);
+        let policy = options
+            .propagation_policy
+            .as_deref()
+            .or_else(|| strategy.default_propagation().filter(|_| !has_gc_finalizer));
+        let finalizers = metadata::finalizers_for(policy, stored).filter(|desired| *desired != old_finalizers);
         // As in Kubernetes, a negative grace period means one second.
         let requested = options.grace_period_seconds.map(|g| if g < 0 { 1 } else { g });
         let grace = strategy.grace_period(stored, requested).unwrap_or(0);
-        let waits = !finalizers.as_ref().map_or(present.is_empty(), Vec::is_empty) || strategy.blocks_deletion(stored);
-        if grace == 0 && !waits {
+        let must_wait =
+            !finalizers.as_ref().map_or(old_finalizers.is_empty(), Vec::is_empty) || strategy.blocks_deletion(stored);
+        if grace == 0 && !must_wait {
             return Ok(DeletionPlan::Remove);
         }
         let deleting = metadata::is_deleting(stored);
@@ -108,8 +111,8 @@ impl ObjectWriter<'_> {
         if is_marked {
             return Ok(DeletionPlan::MarkDeleting(obj));
         }
-        let counts = strategy.tracks_generation(self.resource.def()) && !deleting;
-        metadata::mark_deleting(&mut obj, self.auth.now, grace, counts);
+        let bump_generation = strategy.tracks_generation(self.resource.def()) && !deleting;
+        metadata::mark_deleting(&mut obj, self.auth.now, grace, bump_generation);
         if !deleting {
             strategy.mark_terminating(&mut obj);
         }
@@ -122,17 +125,19 @@ impl ObjectWriter<'_> {
     /// 409 if the object has another uid or resource version.
     pub(crate) fn check_delete_preconditions(&self, stored: &Object, options: &DeleteOptions) -> Result<(), Status> {
         let def = self.resource.def();
-        let head = &stored.metadata;
-        let failed = |what: &str, long: &str, want: &str, have: &str| {
-            let why = format!("Precondition failed: {what} in precondition: {want}, {long} in object meta: {have}");
-            Err(Status::conflict(&def.group, &def.plural, &head.name, &why))
+        let meta = &stored.metadata;
+        let failed = |precondition: &str, field: &str, expected: &str, actual: &str| {
+            let message = format!(
+                "Precondition failed: {precondition} in precondition: {expected}, {field} in object meta: {actual}"
+            );
+            Err(Status::conflict(&def.group, &def.plural, &meta.name, &message))
         };
-        if let Some(uid) = options.uid.as_deref().filter(|u| *u != head.uid) {
-            return failed("UID", "UID", uid, &head.uid);
+        if let Some(uid) = options.uid.as_deref().filter(|u| *u != meta.uid) {
+            return failed("UID", "UID", uid, &meta.uid);
         }
-        let have = stored.revision.to_string();
-        match options.revision.as_deref().filter(|r| *r != have) {
-            Some(want) => failed("ResourceVersion", "ResourceVersion", want, &have),
+        let actual = stored.revision.to_string();
+        match options.revision.as_deref().filter(|r| *r != actual) {
+            Some(expected) => failed("ResourceVersion", "ResourceVersion", expected, &actual),
             None => Ok(()),
         }
     }

@@ -58,7 +58,7 @@ impl Encryptor for kybern_authn::seal::KeyRing {
 
 /// Decodes the stored values of one kind.
 pub struct ObjectDecoder {
-    heads: ObjectMetaReader,
+    metadata_reader: ObjectMetaReader,
     encryptor: Arc<dyn Encryptor>,
     custom: Option<CustomStorage>,
 }
@@ -66,7 +66,7 @@ pub struct ObjectDecoder {
 impl ObjectDecoder {
     /// Creates the decoder of a built-in kind.
     pub fn new(def: Arc<KindDef>, encryptor: Arc<dyn Encryptor>) -> Self {
-        Self { heads: ObjectMetaReader::new(def), encryptor, custom: None }
+        Self { metadata_reader: ObjectMetaReader::new(def), encryptor, custom: None }
     }
 
     /// Creates the decoder of a custom resource whose schema has changed at this revision.
@@ -92,7 +92,7 @@ impl ObjectDecoder {
         if let Some(custom) = &self.custom {
             return custom.read(entry);
         }
-        if !self.heads.def().encrypted {
+        if !self.metadata_reader.def().encrypted {
             return Ok(entry.value.clone());
         }
         let plain = self.encryptor.decrypt(&entry.key, &entry.value)?;
@@ -103,21 +103,26 @@ impl ObjectDecoder {
     pub fn is_stale(&self, entry: &KeyValue) -> bool {
         match &self.custom {
             Some(custom) => custom.is_stale(entry),
-            None => self.heads.def().encrypted && self.encryptor.is_stale(&entry.value),
+            None => self.metadata_reader.def().encrypted && self.encryptor.is_stale(&entry.value),
         }
     }
 
     /// Encrypts a value if the kind is encrypted at rest; otherwise returns `plain`.
     pub fn encrypt(&self, key: &[u8], plain: Bytes) -> Result<Bytes, String> {
-        if self.heads.def().encrypted { self.encryptor.encrypt(key, &plain).map(Bytes::from) } else { Ok(plain) }
+        if self.metadata_reader.def().encrypted {
+            self.encryptor.encrypt(key, &plain).map(Bytes::from)
+        } else {
+            Ok(plain)
+        }
     }
 }
 
 impl Decoder for ObjectDecoder {
     fn decode(&self, entry: &KeyValue) -> Option<Object> {
-        let read = self.bytes(entry).and_then(|b| self.heads.read(&b).map(|h| (h, b)).map_err(|e| e.to_string()));
-        match read {
-            Ok((head, bytes)) => Some(Object { metadata: Arc::new(head), revision: entry.mod_revision, bytes }),
+        let result =
+            self.bytes(entry).and_then(|b| self.metadata_reader.read(&b).map(|h| (h, b)).map_err(|e| e.to_string()));
+        match result {
+            Ok((metadata, bytes)) => Some(Object { metadata: Arc::new(metadata), revision: entry.mod_revision, bytes }),
             Err(error) => {
                 let key = String::from_utf8_lossy(&entry.key);
                 tracing::error!(%key, error, "cannot decode the stored object");
@@ -156,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps() {
+    fn revision_is_inserted_and_replaced() {
         let bytes = stamp(br#"{"metadata":{"resourceVersion":"","name":"a"}}"#, 42);
         assert_eq!(bytes, r#"{"metadata":{"resourceVersion":"42","name":"a"}}"#);
         let object = Object { metadata: Arc::default(), revision: 42, bytes };

@@ -55,42 +55,43 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
 /// Returns the pending writes of a kind's objects, by name.
 fn changes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
     let snapshot = kind.cache.snapshot(0);
-    let due = |object: &kybern_api::object::Object| {
+    let pending_write = |object: &kybern_api::object::Object| {
         let stored = codec::decode_stored(&object.bytes, &kind.def).ok()?;
         let name = object.metadata.name.as_str();
-        let own = defaults.iter().find(|own| own["kind"] == *kind.def.kind && own["metadata"]["name"] == name);
-        let write = match own {
-            Some(own) => Write::Update(revised(&kind.def, own, stored).ok()??.to_string().into()),
-            None if is_updated(&stored) == Some(true) => Write::Delete(Bytes::new()),
+        let default =
+            defaults.iter().find(|default| default["kind"] == *kind.def.kind && default["metadata"]["name"] == name);
+        let write = match default {
+            Some(default) => Write::Update(corrected(&kind.def, default, stored).ok()??.to_string().into()),
+            None if auto_update_annotation(&stored) == Some(true) => Write::Delete(Bytes::new()),
             None => return None,
         };
         Some((name.to_owned(), write))
     };
-    snapshot.range("", None).filter_map(|(_, object)| due(object)).collect()
+    snapshot.range("", None).filter_map(|(_, object)| pending_write(object)).collect()
 }
 
 /// Returns the corrected object; None when the stored one needs no change.
-fn revised(def: &KindDef, own: &Value, mut stored: Value) -> Result<Option<Value>, Status> {
-    let mandatory = is_mandatory(own["metadata"]["name"].as_str().unwrap_or_default());
+fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option<Value>, Status> {
+    let mandatory = is_mandatory(default["metadata"]["name"].as_str().unwrap_or_default());
     // An object without the annotation belongs to the server while nobody has changed it.
-    let updates = mandatory || is_updated(&stored).unwrap_or(stored["metadata"]["generation"] == 1);
-    let mut wanted = codec::decode_stored(&codec::stamp(&codec::encode(def, own), 0), def)?;
-    if wanted["metadata"]["name"] == EXEMPT && stored["spec"]["exempt"].is_object() {
-        wanted["spec"]["exempt"] = stored["spec"]["exempt"].clone();
+    let auto_update = mandatory || auto_update_annotation(&stored).unwrap_or(stored["metadata"]["generation"] == 1);
+    let mut desired = codec::decode_stored(&codec::stamp(&codec::encode(def, default), 0), def)?;
+    if desired["metadata"]["name"] == EXEMPT && stored["spec"]["exempt"].is_object() {
+        desired["spec"]["exempt"] = stored["spec"]["exempt"].clone();
     }
-    let is_changed = updates && stored["spec"] != wanted["spec"];
-    if !is_changed && is_updated(&stored) == Some(updates) {
+    let is_changed = auto_update && stored["spec"] != desired["spec"];
+    if !is_changed && auto_update_annotation(&stored) == Some(auto_update) {
         return Ok(None);
     }
     if is_changed {
-        stored["spec"] = own["spec"].clone();
+        stored["spec"] = default["spec"].clone();
     }
-    stored["metadata"]["annotations"][AUTO_UPDATE] = updates.to_string().into();
+    stored["metadata"]["annotations"][AUTO_UPDATE] = auto_update.to_string().into();
     Ok(Some(stored))
 }
 
 /// Returns the annotation's value, if it exists and is a boolean by Go's rules.
-fn is_updated(object: &Value) -> Option<bool> {
+fn auto_update_annotation(object: &Value) -> Option<bool> {
     match object.pointer("/metadata/annotations")?.get(AUTO_UPDATE)?.as_str()? {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -107,36 +108,39 @@ mod tests {
     /// Stores the default object `name` with changes and returns its correction.
     fn restored(name: &str, change: impl Fn(&mut Value)) -> Option<Value> {
         let def = kinds::find(GROUP, "prioritylevelconfigurations").expect("a kind");
-        let own = default_objects();
-        let own = own.iter().find(|own| own["kind"] == *def.kind && own["metadata"]["name"] == name).expect("a level");
-        let mut stored = codec::decode_stored(&codec::stamp(&codec::encode(def, own), 1), def).expect("an object");
+        let default = default_objects();
+        let default = default
+            .iter()
+            .find(|default| default["kind"] == *def.kind && default["metadata"]["name"] == name)
+            .expect("a level");
+        let mut stored = codec::decode_stored(&codec::stamp(&codec::encode(def, default), 1), def).expect("an object");
         stored["metadata"]["generation"] = 2.into();
         change(&mut stored);
-        revised(def, own, stored).expect("a level")
+        corrected(def, default, stored).expect("a level")
     }
 
     #[test]
-    fn levels_are_set_back_as_their_annotation_says() {
+    fn priority_levels_are_restored_according_to_their_annotation() {
         let shares = |obj: &mut Value| obj["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
         let annotate = |obj: &mut Value, value: Value| obj["metadata"]["annotations"] = json!({AUTO_UPDATE: value});
         assert_eq!(restored("workload-low", |_| {}), None, "what is as it should be is not written");
-        let back = restored("workload-low", shares).expect("changed");
-        assert_eq!(back["spec"]["limited"]["nominalConcurrencyShares"], 100);
-        let own = |obj: &mut Value| {
+        let level = restored("workload-low", shares).expect("changed");
+        assert_eq!(level["spec"]["limited"]["nominalConcurrencyShares"], 100);
+        let opt_out = |obj: &mut Value| {
             shares(obj);
             annotate(obj, "false".into());
         };
-        assert_eq!(restored("workload-low", own), None);
-        let back = restored("catch-all", own).expect("it is mandatory");
-        assert_eq!(back["spec"]["limited"]["nominalConcurrencyShares"], 5);
-        assert_eq!(back["metadata"]["annotations"][AUTO_UPDATE], "true");
-        for (generation, updates) in [(1, "true"), (2, "false")] {
-            let back = restored("workload-low", |obj| {
+        assert_eq!(restored("workload-low", opt_out), None);
+        let level = restored("catch-all", opt_out).expect("it is mandatory");
+        assert_eq!(level["spec"]["limited"]["nominalConcurrencyShares"], 5);
+        assert_eq!(level["metadata"]["annotations"][AUTO_UPDATE], "true");
+        for (generation, expected) in [(1, "true"), (2, "false")] {
+            let level = restored("workload-low", |obj| {
                 shares(obj);
                 annotate(obj, Value::Null);
                 obj["metadata"]["generation"] = generation.into();
             });
-            assert_eq!(back.expect("an annotation")["metadata"]["annotations"][AUTO_UPDATE], updates);
+            assert_eq!(level.expect("an annotation")["metadata"]["annotations"][AUTO_UPDATE], expected);
         }
         assert_eq!(restored("exempt", |obj| obj["spec"]["exempt"]["lendablePercent"] = 50.into()), None);
     }

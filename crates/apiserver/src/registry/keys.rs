@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_names_its_resource() {
+    fn key_is_parsed_into_resource_and_suffix() {
         let k = Keys::new("apps", "deployments", true);
         let key = k.object("default", "web");
         assert_eq!(resource_prefix(&key), Some(k.prefix().as_ref()));

@@ -123,8 +123,9 @@ impl Kinds {
     pub fn new(defs: Vec<Arc<KindDef>>, caches: Arc<Caches>, encryptor: Arc<dyn Encryptor>, bounds: Bounds) -> Self {
         let kinds = Self { table: ArcSwap::default(), caches, encryptor, bounds, next_number: AtomicU32::new(0) };
         // Kinds with their own storage come first, because the others refer to them.
-        let (owners, guests): (Vec<_>, Vec<_>) = defs.into_iter().partition(|def| def.storage_resource.is_none());
-        for def in owners.into_iter().chain(guests).filter(|d| d.support != Support::NotServed) {
+        let (with_own_storage, with_shared_storage): (Vec<_>, Vec<_>) =
+            defs.into_iter().partition(|def| def.storage_resource.is_none());
+        for def in with_own_storage.into_iter().chain(with_shared_storage).filter(|d| d.support != Support::NotServed) {
             kinds.add(with_strategy(def));
         }
         kinds
@@ -159,16 +160,16 @@ impl Kinds {
     pub(crate) fn replace(&self, kind: CustomKind, declared: &SmolStr, same_objects: bool, store: &dyn Store) {
         let CustomKind { defs, storage, conversion } = kind;
         let Some(first) = defs.first() else { return };
-        let before = self.resource(&first.group, &first.plural);
-        let same = before.as_ref().filter(|_| same_objects);
-        let known = same.and_then(|before| before.conversion.as_deref());
-        let conversion = conversion.map(|webhook| Arc::new(Conversion::new(webhook, known)));
-        let (cache, decoder) = match same {
-            Some(before) => {
+        let previous = self.resource(&first.group, &first.plural);
+        let reusable = previous.as_ref().filter(|_| same_objects);
+        let previous_conversion = reusable.and_then(|previous| previous.conversion.as_deref());
+        let conversion = conversion.map(|webhook| Arc::new(Conversion::new(webhook, previous_conversion)));
+        let (cache, decoder) = match reusable {
+            Some(previous) => {
                 // The old decoder would keep the old schema in memory.
-                let decoder = Arc::new(before.decoder.with_format(storage));
-                self.caches.add(before.cache.clone(), decoder.clone());
-                (before.cache.clone(), decoder)
+                let decoder = Arc::new(previous.decoder.with_format(storage));
+                self.caches.add(previous.cache.clone(), decoder.clone());
+                (previous.cache.clone(), decoder)
             }
             None => {
                 let (encryptor, revision) = (self.encryptor.clone(), store.view().revision());
@@ -190,8 +191,8 @@ impl Kinds {
             }
             table
         });
-        if let Some(before) = before.filter(|_| !same_objects) {
-            before.cache.close();
+        if let Some(previous) = previous.filter(|_| !same_objects) {
+            previous.cache.close();
         }
     }
 
@@ -221,8 +222,8 @@ impl Kinds {
     pub(crate) fn find_by_kind(&self, api_version: &str, kind: &str) -> Option<Resource> {
         let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
         let plural = self.table.load().all.iter().find_map(|served| {
-            let is_named = served.def.group == group && served.def.kind == kind;
-            is_named.then(|| served.def.plural.clone())
+            let is_match = served.def.group == group && served.def.kind == kind;
+            is_match.then(|| served.def.plural.clone())
         })?;
         self.find(group, version, &plural)
     }
@@ -242,9 +243,9 @@ impl Kinds {
     /// Returns the other groups and versions in which the same objects are served.
     pub(crate) fn equivalents(&self, resource: &Resource) -> Vec<Resource> {
         let table = self.table.load();
-        let same = table.all.iter().filter(|kind| Arc::ptr_eq(&kind.cache, &resource.kind.cache));
-        let versions =
-            same.flat_map(|kind| (0..kind.def.served.len()).map(|version| Resource { kind: kind.clone(), version }));
+        let same_storage = table.all.iter().filter(|kind| Arc::ptr_eq(&kind.cache, &resource.kind.cache));
+        let versions = same_storage
+            .flat_map(|kind| (0..kind.def.served.len()).map(|version| Resource { kind: kind.clone(), version }));
         let is_other =
             |other: &Resource| !Arc::ptr_eq(&other.kind, &resource.kind) || other.version != resource.version;
         versions.filter(is_other).collect()

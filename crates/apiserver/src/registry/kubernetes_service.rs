@@ -38,32 +38,32 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// disagree from overwriting each other continuously.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
 /// Delay before a retry after a failure.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Maintains the system's objects, the Service and this server's lease until the server drains.
 pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     let drain = server.tasks.drain.clone();
-    let renewing = async {
+    let renew_lease = async {
         loop {
-            let pause = match commit::update_lease(&server, LEASE_TTL).await {
+            let delay = match commit::update_lease(&server, LEASE_TTL).await {
                 Ok(()) => RENEW_INTERVAL,
                 Err(error) => {
                     tracing::debug!(%error, "cannot renew this server's lease; retrying");
-                    RETRY
+                    RETRY_DELAY
                 }
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     };
-    let following = async {
+    let reconcile_loop = async {
         while let Err(error) = reconcile(&server, client.as_ref()).await {
             tracing::debug!(error = ?error, "cannot reconcile the system's objects; retrying");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     tokio::select! {
-        () = renewing => {}
-        () = following => {}
+        () = renew_lease => {}
+        () = reconcile_loop => {}
         () = drain.cancelled() => {
             if let Err(error) = commit::remove_lease(&server).await {
                 tracing::debug!(%error, "cannot remove this server's lease; it will expire");
@@ -79,30 +79,30 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
     recovered.map_err(|source| Error::Bootstrap { what: "the system's objects".to_owned(), source })?;
     let store = &server.storage.store;
     let mut objects = SystemObjects::watch(&server.storage, system_objects(server))?;
-    let mut notes = [store.watch(bytes::Bytes::from_static(SERVER_LEASES), 0)?];
-    let mut written =
+    let mut lease_watches = [store.watch(bytes::Bytes::from_static(SERVER_LEASES), 0)?];
+    let mut endpoint_watches =
         [store.watch(object_key(server, "", "endpoints"), 0)?, store.watch(object_key(server, GROUP, SLICES), 0)?];
     objects.create_missing(store.as_ref(), client).await?;
     update_service_cidr(server, client).await?;
-    let mut known = BTreeMap::new();
+    let mut last_live = BTreeMap::new();
     let mut repair_at: Option<Instant> = None;
     let mut flow_control = tokio::time::interval(flow_control::CHECK_EVERY);
     loop {
         let live = live_servers(store.as_ref());
-        if known != live && !live.is_empty() {
+        if last_live != live && !live.is_empty() {
             let published = live.iter().map(|(a, id)| Server { id: *id, address: a.to_string() }).collect();
             server.connections.servers.send_replace(published);
             write_endpoints(client, &live).await?;
-            known = live;
+            last_live = live;
         }
         tokio::select! {
             // Renewals are events too, but change nothing.
-            changed = next_change(&mut notes) => drop(changed?),
+            changed = next_change(&mut lease_watches) => drop(changed?),
             deleted = objects.wait_for_deletion() => {
                 deleted?;
                 objects.create_missing(store.as_ref(), client).await?;
             }
-            deleted = next_change(&mut written) => {
+            deleted = next_change(&mut endpoint_watches) => {
                 let at = Instant::now() + if deleted? { Duration::ZERO } else { REPAIR_DELAY };
                 repair_at = Some(repair_at.map_or(at, |earlier| earlier.min(at)));
             }
@@ -114,8 +114,8 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
             }
             () = sleep_until(repair_at) => {
                 repair_at = None;
-                if !known.is_empty() {
-                    write_endpoints(client, &known).await?;
+                if !last_live.is_empty() {
+                    write_endpoints(client, &last_live).await?;
                 }
             }
         }
@@ -153,31 +153,33 @@ async fn write_endpoints(client: &dyn Transport, live: &BTreeMap<SocketAddr, u64
 /// Returns the live servers' addresses and member ids.
 fn live_servers(store: &dyn Store) -> BTreeMap<SocketAddr, u64> {
     let end = crate::cache::reflector::prefix_range_end(SERVER_LEASES);
-    let (notes, _) = store.view().range(SERVER_LEASES, &end, 0);
-    let read = |key: &[u8], value: &[u8]| {
+    let (leases, _) = store.view().range(SERVER_LEASES, &end, 0);
+    let parse = |key: &[u8], value: &[u8]| {
         let address = std::str::from_utf8(&key[SERVER_LEASES.len()..]).ok()?.parse().ok()?;
         Some((address, std::str::from_utf8(value).ok()?.parse().ok()?))
     };
-    notes.iter().filter_map(|n| read(&n.key, &n.value)).collect()
+    leases.iter().filter_map(|lease| parse(&lease.key, &lease.value)).collect()
 }
 
 /// Adds a second address family to the ServiceCIDR of the configured ranges. Services take addresses from this
 /// object; in all other respects it takes precedence over the configuration.
 async fn update_service_cidr(server: &ServerState, client: &dyn Transport) -> Result<(), Error> {
     let (resource, body) = (Resource::new(net::GROUP, "v1", net::SERVICE_CIDRS), service_cidr(server));
-    let wanted: Vec<String> = server.storage.ranges.services.ranges().map(|r| r.to_string()).collect();
-    let wrong = |source| bootstrap_error(&resource, &body, source);
-    let stored = client.get(&resource, "", net::DEFAULT_SERVICE_CIDR).await.map_err(wrong)?;
-    let mut stored = stored.tree().map_err(|e| wrong(Status::internal(e.to_string())))?;
-    let known: Vec<&str> = tree::list(&stored, "spec.cidrs").iter().filter_map(Value::as_str).collect();
-    if wanted.starts_with(&known.iter().map(|r| (*r).to_owned()).collect::<Vec<_>>()) && known.len() < wanted.len() {
-        stored["spec"]["cidrs"] = wanted.into();
+    let configured: Vec<String> = server.storage.ranges.services.ranges().map(|r| r.to_string()).collect();
+    let to_error = |source| bootstrap_error(&resource, &body, source);
+    let stored = client.get(&resource, "", net::DEFAULT_SERVICE_CIDR).await.map_err(to_error)?;
+    let mut stored = stored.tree().map_err(|e| to_error(Status::internal(e.to_string())))?;
+    let existing: Vec<&str> = tree::list(&stored, "spec.cidrs").iter().filter_map(Value::as_str).collect();
+    if configured.starts_with(&existing.iter().map(|r| (*r).to_owned()).collect::<Vec<_>>())
+        && existing.len() < configured.len()
+    {
+        stored["spec"]["cidrs"] = configured.into();
         ["apiVersion", "kind"].into_iter().for_each(|key| stored[key] = body[key].clone());
         let target = target_of(&resource, "", net::DEFAULT_SERVICE_CIDR);
-        client.write(&target, Write::Update(stored.to_string().into())).await.map_err(wrong)?;
-    } else if known != wanted {
-        let (known, wanted) = (known.join(","), wanted.join(","));
-        tracing::error!(%known, %wanted, "ignoring --service-cidr: it differs from the ServiceCIDR \"kubernetes\", which takes precedence");
+        client.write(&target, Write::Update(stored.to_string().into())).await.map_err(to_error)?;
+    } else if existing != configured {
+        let (existing, configured) = (existing.join(","), configured.join(","));
+        tracing::error!(%existing, %configured, "ignoring --service-cidr: it differs from the ServiceCIDR \"kubernetes\", which takes precedence");
     }
     Ok(())
 }

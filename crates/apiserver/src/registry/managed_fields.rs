@@ -53,29 +53,30 @@ pub fn is_unchanged(new: &Value, old: &Value) -> bool {
     let (Some(a), Some(b)) = (new.as_object(), old.as_object()) else { return new == old };
     // Most writes change metadata or status, so the comparison ends before it reaches the spec.
     same_metadata(a.get("metadata"), b.get("metadata"))
-        && equal_but(a, b, &["metadata", "kind", "apiVersion"])
+        && equal_except(a, b, &["metadata", "kind", "apiVersion"])
         && same_owners(new, old)
 }
 
 fn same_metadata(new: Option<&Value>, old: Option<&Value>) -> bool {
     let (Some(Value::Object(new)), Some(Value::Object(old))) = (new, old) else { return new == old };
-    equal_but(new, old, &["managedFields", "resourceVersion"])
+    equal_except(new, old, &["managedFields", "resourceVersion"])
 }
 
 /// Returns true if the other members are equal. Compares the last ones first, such as status before spec.
-fn equal_but(a: &Map<String, Value>, b: &Map<String, Value>, except: &[&str]) -> bool {
-    let rest = |m: &Map<String, Value>| m.keys().filter(|k| !except.contains(&k.as_str())).count();
-    rest(a) == rest(b) && a.iter().rev().all(|(k, v)| except.contains(&k.as_str()) || b.get(k) == Some(v))
+fn equal_except(a: &Map<String, Value>, b: &Map<String, Value>, except: &[&str]) -> bool {
+    let count_others = |m: &Map<String, Value>| m.keys().filter(|k| !except.contains(&k.as_str())).count();
+    count_others(a) == count_others(b)
+        && a.iter().rev().all(|(k, v)| except.contains(&k.as_str()) || b.get(k) == Some(v))
 }
 
 /// Returns true if the managed fields differ only in their times.
 fn same_owners(new: &Value, old: &Value) -> bool {
-    let timeless = |tree| {
+    let without_times = |tree| {
         let mut entries = managed_fields::read_entries(tree);
         entries.iter_mut().for_each(|entry| entry.time.clear());
         entries
     };
-    tree::at(new, MANAGED_FIELDS) == tree::at(old, MANAGED_FIELDS) || timeless(new) == timeless(old)
+    tree::at(new, MANAGED_FIELDS) == tree::at(old, MANAGED_FIELDS) || without_times(new) == without_times(old)
 }
 
 #[cfg(test)]
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_list_is_found_in_a_body() {
+    fn empty_managed_fields_list_is_detected_as_a_reset() {
         let cases = [
             (r#"{"kind":"ConfigMap","metadata":{"name":"a","managedFields":[]}}"#, true),
             ("{\n \"metadata\": {\"managedFields\" : [ ] },\n \"data\": {}}", true),
@@ -100,24 +101,24 @@ mod tests {
     }
 
     #[test]
-    fn times_and_revisions_make_no_difference() {
-        let at = |time: &str, data: i32| {
+    fn is_unchanged_ignores_times_and_revisions() {
+        let object = |time: &str, data: i32| {
             let entry = json!({"manager": "m", "operation": "Update", "apiVersion": "v1", "time": time,
                 "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {}}});
             json!({"metadata": {"name": "a", "resourceVersion": time, "managedFields": [entry]}, "data": data})
         };
-        assert!(is_unchanged(&at("1", 1), &at("2", 1)));
-        assert!(!is_unchanged(&at("1", 1), &at("1", 2)));
-        let mut labelled = at("1", 1);
+        assert!(is_unchanged(&object("1", 1), &object("2", 1)));
+        assert!(!is_unchanged(&object("1", 1), &object("1", 2)));
+        let mut labelled = object("1", 1);
         labelled["metadata"]["labels"] = json!({"a": "b"});
-        assert!(!is_unchanged(&labelled, &at("1", 1)));
-        let mut owned = at("1", 1);
+        assert!(!is_unchanged(&labelled, &object("1", 1)));
+        let mut owned = object("1", 1);
         codec::pack_managed_fields(&mut owned);
-        assert!(is_unchanged(&owned, &at("2", 1)), "the form makes no difference");
+        assert!(is_unchanged(&owned, &object("2", 1)), "the form makes no difference");
         codec::expand_managed_fields(&mut owned);
         owned["metadata"]["managedFields"][0]["manager"] = json!("other");
-        assert!(!is_unchanged(&owned, &at("1", 1)));
+        assert!(!is_unchanged(&owned, &object("1", 1)));
         owned["metadata"]["managedFields"] = json!([]);
-        assert!(!is_unchanged(&owned, &at("1", 1)));
+        assert!(!is_unchanged(&owned, &object("1", 1)));
     }
 }

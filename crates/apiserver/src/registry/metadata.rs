@@ -58,14 +58,14 @@ const SYSTEM_FIELDS: [&str; 6] =
 
 /// Fills in the metadata of a new object. For kinds without server-side generations, the client's number is
 /// kept.
-pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, counts_generation: bool) {
+pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, tracks_generation: bool) {
     let meta = of_mut(tree);
     for key in SYSTEM_FIELDS {
         meta.remove(key);
     }
     meta.insert("uid".into(), uid.into());
     meta.insert("creationTimestamp".into(), time(now).into());
-    if counts_generation {
+    if tracks_generation {
         meta.insert("generation".into(), 1.into());
     }
 }
@@ -76,12 +76,12 @@ pub fn keep_system_fields(tree: &mut Value, old: &Value) {
     let is_deleting = is_deleting(old);
     let meta = of_mut(tree);
     let has_grace = meta.get("deletionGracePeriodSeconds").is_some_and(|grace| !grace.is_null());
-    let kept = SYSTEM_FIELDS.into_iter().filter(|key| match *key {
+    let restored_keys = SYSTEM_FIELDS.into_iter().filter(|key| match *key {
         "deletionTimestamp" => is_deleting,
         "deletionGracePeriodSeconds" => is_deleting && !has_grace,
         _ => true,
     });
-    for key in kept.chain(["name", "namespace", "generation"]) {
+    for key in restored_keys.chain(["name", "namespace", "generation"]) {
         match old["metadata"].get(key) {
             Some(v) => meta.insert(key.into(), v.clone()),
             None => meta.remove(key),
@@ -112,18 +112,18 @@ pub fn time(at: jiff::Timestamp) -> String {
 /// # Errors
 /// 400 with Kubernetes' messages when the body names another object, or none.
 pub fn match_object(tree: &mut Value, namespace: &str, name: &str) -> Result<(), Status> {
-    let body = text(tree, "name");
-    let why = if body.is_empty() {
+    let in_body = text(tree, "name");
+    let message = if in_body.is_empty() {
         format!("the name of the object ({name} based on URL) was undeterminable: name must be provided")
-    } else if body != name {
-        format!("the name of the object ({body}) does not match the name on the URL ({name})")
-    } else if let Some(body) = other_namespace(tree, namespace) {
-        format!("the namespace of the object ({body}) does not match the namespace on the request ({namespace})")
+    } else if in_body != name {
+        format!("the name of the object ({in_body}) does not match the name on the URL ({name})")
+    } else if let Some(in_body) = other_namespace(tree, namespace) {
+        format!("the namespace of the object ({in_body}) does not match the namespace on the request ({namespace})")
     } else {
         set_namespace(tree, namespace);
         return Ok(());
     };
-    Err(Status::bad_request(why))
+    Err(Status::bad_request(message))
 }
 
 /// Sets the namespace of a new object to that of the request; removes it from cluster-scoped objects.
@@ -161,19 +161,19 @@ pub fn check_new_uid(def: &KindDef, body: &Value, name: &str) -> Result<(), Stat
     match text(body, "uid") {
         "" => Ok(()),
         uid => {
-            let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: ");
-            Err(Status::conflict(&def.group, &def.plural, name, &why))
+            let message = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: ");
+            Err(Status::conflict(&def.group, &def.plural, name, &message))
         }
     }
 }
 
 /// Returns the finalizers after a deletion with this policy; None without a policy.
 pub fn finalizers_for(policy: Option<&str>, tree: &Value) -> Option<Vec<String>> {
-    let add = match policy? {
+    let policy_finalizer = match policy? {
         "Foreground" => Some(FOREGROUND),
         "Orphan" => Some(ORPHAN),
         _ => None,
     };
-    let keep = finalizers(tree).into_iter().filter(|f| *f != FOREGROUND && *f != ORPHAN);
-    Some(keep.chain(add).map(str::to_owned).collect())
+    let others = finalizers(tree).into_iter().filter(|f| *f != FOREGROUND && *f != ORPHAN);
+    Some(others.chain(policy_finalizer).map(str::to_owned).collect())
 }

@@ -12,7 +12,7 @@ use kybern_extensions::webhook::GROUP;
 use serde_json::Value;
 
 /// The access that a policy or a binding needs.
-struct Needed {
+struct RequiredAccess {
     access: Attributes,
     field: &'static str,
     message: String,
@@ -26,7 +26,9 @@ impl ObjectWriter<'_> {
         }
         // Another server may just have written the policy of the binding, or the user's role.
         self.server.storage.cache_barrier().await?;
-        let Some(Needed { field, message, .. }) = self.missing_parameter_access(obj, old).await else { return Ok(()) };
+        let Some(RequiredAccess { field, message, .. }) = self.missing_parameter_access(obj, old).await else {
+            return Ok(());
+        };
         let (reason, message) = ("FieldValueForbidden".into(), format!("Forbidden: {message}"));
         let causes = vec![Cause { reason, message, field: field.into() }];
         let def = self.resource.def();
@@ -34,30 +36,30 @@ impl ObjectWriter<'_> {
     }
 
     /// Returns the access to parameters that the user needs and does not have.
-    async fn missing_parameter_access(&self, obj: &Value, old: Option<&Value>) -> Option<Needed> {
+    async fn missing_parameter_access(&self, obj: &Value, old: Option<&Value>) -> Option<RequiredAccess> {
         let (def, user) = (self.resource.def(), &self.auth.attributes.user);
         if def.group != GROUP {
             return None;
         }
-        let needed = match &*def.plural {
+        let required = match &*def.plural {
             "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
-                of_policy(&self.server.storage.kinds, user, obj, old)
+                required_for_policy(&self.server.storage.kinds, user, obj, old)
             }
             "validatingadmissionpolicybindings" => {
-                of_binding(&self.server.storage.kinds, "validatingadmissionpolicies", user, obj, old)
+                required_for_binding(&self.server.storage.kinds, "validatingadmissionpolicies", user, obj, old)
             }
             "mutatingadmissionpolicybindings" => {
-                of_binding(&self.server.storage.kinds, "mutatingadmissionpolicies", user, obj, old)
+                required_for_binding(&self.server.storage.kinds, "mutatingadmissionpolicies", user, obj, old)
             }
             _ => None,
         };
-        let needed = needed?;
-        let is_allowed = self.server.access.resolve_decision(|calls| calls.is_allowed(&needed.access)).await;
-        (!is_allowed).then_some(needed)
+        let required = required?;
+        let is_allowed = self.server.access.resolve_decision(|calls| calls.is_allowed(&required.access)).await;
+        (!is_allowed).then_some(required)
     }
 }
 
-fn of_policy(kinds: &Kinds, user: &UserInfo, obj: &Value, old: Option<&Value>) -> Option<Needed> {
+fn required_for_policy(kinds: &Kinds, user: &UserInfo, obj: &Value, old: Option<&Value>) -> Option<RequiredAccess> {
     let kind = tree::at(obj, "spec.paramKind").filter(|kind| kind.is_object())?;
     if old.is_some_and(|old| tree::at(old, "spec.paramKind") == Some(kind)) {
         return None;
@@ -69,10 +71,16 @@ fn of_policy(kinds: &Kinds, user: &UserInfo, obj: &Value, old: Option<&Value>) -
         text(kind, "kind"),
         text(kind, "apiVersion")
     );
-    Some(Needed { access, field: "spec.paramKind", message })
+    Some(RequiredAccess { access, field: "spec.paramKind", message })
 }
 
-fn of_binding(kinds: &Kinds, policies: &str, user: &UserInfo, obj: &Value, old: Option<&Value>) -> Option<Needed> {
+fn required_for_binding(
+    kinds: &Kinds,
+    policies: &str,
+    user: &UserInfo,
+    obj: &Value,
+    old: Option<&Value>,
+) -> Option<RequiredAccess> {
     let reference = tree::at(obj, "spec.paramRef").filter(|reference| reference.is_object())?;
     let policy_name = text(obj, "spec.policyName");
     let is_same =
@@ -91,7 +99,7 @@ fn of_binding(kinds: &Kinds, policies: &str, user: &UserInfo, obj: &Value, old: 
     };
     let message =
         format!("user {:?} does not have {verb:?} permission on the object referenced by paramRef", user.name);
-    Some(Needed { access, field: "spec.paramRef", message })
+    Some(RequiredAccess { access, field: "spec.paramRef", message })
 }
 
 /// Returns the access to objects of a kind; to those of all kinds while it is not known.

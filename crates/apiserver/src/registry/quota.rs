@@ -29,7 +29,7 @@ const PLUGIN: &str = "ResourceQuota";
 const QUOTAS: &str = "resourcequotas";
 
 /// Returns the prefix of a quota's counters. They lie outside `/registry/`, since they are not objects.
-fn counters(namespace: &str, quota: &Quota) -> String {
+fn counter_prefix(namespace: &str, quota: &Quota) -> String {
     format!("/quota/{namespace}/{}/", quota.uid)
 }
 
@@ -37,7 +37,7 @@ fn counters(namespace: &str, quota: &Quota) -> String {
 #[derive(Debug)]
 struct CounterChange {
     quota: usize,
-    bound: SmolStr,
+    resource_name: SmolStr,
     key: Bytes,
     delta: i64,
     /// The counter's limit.
@@ -64,35 +64,41 @@ impl QuotaDelta {
         new: Option<&Value>,
         old: Option<&Value>,
     ) -> Result<Self, Status> {
-        let mut charges = Self::default();
+        let mut quota_delta = Self::default();
         if namespace.is_empty() || !server.admission.plugins.runs(PLUGIN) {
-            return Ok(charges);
+            return Ok(quota_delta);
         }
-        charges.own_counters = own_counter_ops(&server.storage, (def, namespace), new, old)?;
+        quota_delta.own_counters = own_counter_ops(&server.storage, (def, namespace), new, old)?;
         // An update in place changes no object count.
         if !quota::is_charged(def) || (new.is_some() && old.is_some() && !def.strategy.usage_varies()) {
-            return Ok(charges);
+            return Ok(quota_delta);
         }
-        let Some(quotas) = server.storage.kinds.resource("", QUOTAS) else { return Ok(charges) };
+        let Some(quotas) = server.storage.kinds.resource("", QUOTAS) else { return Ok(quota_delta) };
         // Reads from the store: the caches may not yet have a quota whose creation this server has just
         // confirmed.
         for entry in entries_in_namespace(server.storage.store.view().as_ref(), &quotas, namespace) {
-            charges.count(def, namespace, server.storage.quota_cache.read(&quotas, &entry)?, new, old);
+            quota_delta.count(def, namespace, server.storage.quota_cache.read(&quotas, &entry)?, new, old);
         }
-        Ok(charges)
+        Ok(quota_delta)
     }
 
     fn count(&mut self, def: &KindDef, namespace: &str, quota: Arc<Quota>, new: Option<&Value>, old: Option<&Value>) {
-        let counted = |obj: Option<&Value>| obj.map(|o| quota.limited_usage(def, o)).unwrap_or_default();
-        let (wants, had) = (counted(new), counted(old));
-        let amount = |of: &ResourceList, name: &SmolStr| of.get(name).map_or(0, |a| to_counter(name, *a));
-        let prefix = counters(namespace, &quota);
-        for (bound, hard) in &quota.hard {
-            let delta = amount(&wants, bound).saturating_sub(amount(&had, bound));
+        let usage_of = |obj: Option<&Value>| obj.map(|o| quota.limited_usage(def, o)).unwrap_or_default();
+        let (new_usage, old_usage) = (usage_of(new), usage_of(old));
+        let amount = |usage: &ResourceList, name: &SmolStr| usage.get(name).map_or(0, |a| to_counter(name, *a));
+        let prefix = counter_prefix(namespace, &quota);
+        for (resource_name, hard) in &quota.hard {
+            let delta = amount(&new_usage, resource_name).saturating_sub(amount(&old_usage, resource_name));
             if delta != 0 {
-                let max = if delta > 0 { to_counter(bound, *hard) } else { i64::MAX };
-                let key = Bytes::from(format!("{prefix}{bound}"));
-                self.changes.push(CounterChange { quota: self.quotas.len(), bound: bound.clone(), key, delta, max });
+                let max = if delta > 0 { to_counter(resource_name, *hard) } else { i64::MAX };
+                let key = Bytes::from(format!("{prefix}{resource_name}"));
+                self.changes.push(CounterChange {
+                    quota: self.quotas.len(),
+                    resource_name: resource_name.clone(),
+                    key,
+                    delta,
+                    max,
+                });
             }
         }
         self.quotas.push(quota);
@@ -100,7 +106,7 @@ impl QuotaDelta {
 
     /// Returns the operations for the object's transaction.
     pub fn ops(&self) -> impl Iterator<Item = Op> + '_ {
-        let add = |l: &CounterChange| Op::Add { key: l.key.clone(), delta: l.delta, max: l.max };
+        let add = |c: &CounterChange| Op::Add { key: c.key.clone(), delta: c.delta, max: c.max };
         self.changes.iter().map(add).chain(self.own_counters.iter().cloned())
     }
 
@@ -109,14 +115,14 @@ impl QuotaDelta {
     /// # Errors
     /// 403 with the first exceeded quota and its requested, used and limited amounts.
     pub fn check(&self, storage: &Storage, def: &KindDef, name: &str) -> Result<(), Status> {
-        if self.changes.iter().all(|l| l.delta < 0) {
+        if self.changes.iter().all(|c| c.delta < 0) {
             return Ok(());
         }
         let view = storage.store.view();
-        let over =
-            |l: &&CounterChange| l.delta > 0 && read_counter(view.as_ref(), &l.key).saturating_add(l.delta) > l.max;
-        match self.changes.iter().find(over) {
-            Some(line) => Err(self.exceeded(view.as_ref(), line, def, name)),
+        let is_over_limit =
+            |c: &&CounterChange| c.delta > 0 && read_counter(view.as_ref(), &c.key).saturating_add(c.delta) > c.max;
+        match self.changes.iter().find(is_over_limit) {
+            Some(change) => Err(self.exceeded(view.as_ref(), change, def, name)),
             None => Ok(()),
         }
     }
@@ -124,29 +130,29 @@ impl QuotaDelta {
     /// Returns the refusal after the operation at `index` of [`QuotaDelta::ops`] exceeded its limit.
     pub fn exceeded_status(&self, storage: &Storage, index: usize, def: &KindDef, name: &str) -> Status {
         match self.changes.get(index) {
-            Some(line) => self.exceeded(storage.store.view().as_ref(), line, def, name),
+            Some(change) => self.exceeded(storage.store.view().as_ref(), change, def, name),
             None => crate::error::retry_later(),
         }
     }
 
-    /// Returns the refusal of one quota, with every limit that is exceeded, at least that of `line`.
-    fn exceeded(&self, view: &dyn View, line: &CounterChange, def: &KindDef, name: &str) -> Status {
-        let quota = &self.quotas[line.quota];
-        let over = |l: &&CounterChange| {
-            let more = l.delta > 0 && read_counter(view, &l.key).saturating_add(l.delta) > l.max;
-            l.quota == line.quota && (more || l.key == line.key)
+    /// Returns the refusal of one quota, with every limit that is exceeded, at least that of `change`.
+    fn exceeded(&self, view: &dyn View, change: &CounterChange, def: &KindDef, name: &str) -> Status {
+        let quota = &self.quotas[change.quota];
+        let is_over_limit = |c: &&CounterChange| {
+            let exceeds = c.delta > 0 && read_counter(view, &c.key).saturating_add(c.delta) > c.max;
+            c.quota == change.quota && (exceeds || c.key == change.key)
         };
-        let lines: Vec<&CounterChange> = self.changes.iter().filter(over).collect();
-        let hard = |l: &CounterChange| quota.hard.get(&l.bound).copied().unwrap_or(Quantity::ZERO);
-        let shown = |amount: &dyn Fn(&CounterChange) -> Quantity| {
-            quota::format_amounts(lines.iter().map(|l| (&l.bound, amount(l))))
+        let exceeded: Vec<&CounterChange> = self.changes.iter().filter(is_over_limit).collect();
+        let hard = |c: &CounterChange| quota.hard.get(&c.resource_name).copied().unwrap_or(Quantity::ZERO);
+        let format_amounts = |amount: &dyn Fn(&CounterChange) -> Quantity| {
+            quota::format_amounts(exceeded.iter().map(|c| (&c.resource_name, amount(c))))
         };
         let text = format!(
             "exceeded quota: {}, requested: {}, used: {}, limited: {}",
             quota.name,
-            shown(&|l| from_counter(&l.bound, l.delta, hard(l))),
-            shown(&|l| from_counter(&l.bound, read_counter(view, &l.key), hard(l))),
-            shown(&hard),
+            format_amounts(&|c| from_counter(&c.resource_name, c.delta, hard(c))),
+            format_amounts(&|c| from_counter(&c.resource_name, read_counter(view, &c.key), hard(c))),
+            format_amounts(&hard),
         );
         Status::forbidden(&def.group, &def.plural, name, &text)
     }
@@ -165,11 +171,11 @@ fn own_counter_ops(
     new: Option<&Value>,
     old: Option<&Value>,
 ) -> Result<Vec<Op>, Status> {
-    let of = |obj: Option<&Value>| obj.and_then(|o| def.strategy.quota(o));
-    match (of(new), of(old)) {
+    let quota_of = |obj: Option<&Value>| obj.and_then(|o| def.strategy.quota(o));
+    match (quota_of(new), quota_of(old)) {
         (Some(quota), _) => correct_counters(storage, namespace, &quota),
-        (None, Some(gone)) => {
-            let prefix = counters(namespace, &gone);
+        (None, Some(deleted)) => {
+            let prefix = counter_prefix(namespace, &deleted);
             let (keys, _) = storage.store.view().range(prefix.as_bytes(), &prefix_end(prefix.as_bytes()), 0);
             Ok(keys.into_iter().map(|kv| Op::Delete(kv.key)).collect())
         }
@@ -181,12 +187,14 @@ fn own_counter_ops(
 fn correct_counters(storage: &Storage, namespace: &str, quota: &Quota) -> Result<Vec<Op>, Status> {
     let view = storage.store.view();
     let used = count_usage(storage, view.as_ref(), namespace, quota)?;
-    let prefix = counters(namespace, quota);
+    let prefix = counter_prefix(namespace, quota);
     let mut ops = Vec::new();
-    for bound in quota.hard.keys() {
-        let key = Bytes::from(format!("{prefix}{bound}"));
-        let delta =
-            used.get(bound).map_or(0, |a| to_counter(bound, *a)).saturating_sub(read_counter(view.as_ref(), &key));
+    for resource_name in quota.hard.keys() {
+        let key = Bytes::from(format!("{prefix}{resource_name}"));
+        let delta = used
+            .get(resource_name)
+            .map_or(0, |a| to_counter(resource_name, *a))
+            .saturating_sub(read_counter(view.as_ref(), &key));
         if delta != 0 {
             ops.push(Op::Add { key, delta, max: i64::MAX });
         }
@@ -197,7 +205,7 @@ fn correct_counters(storage: &Storage, namespace: &str, quota: &Quota) -> Result
 /// Returns the usage of a quota by the objects of a snapshot.
 fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quota) -> Result<ResourceList, Status> {
     let mut used = ResourceList::new();
-    let counts: BTreeSet<&SmolStr> = quota.hard.keys().collect();
+    let limited_resources: BTreeSet<&SmolStr> = quota.hard.keys().collect();
     for kind in storage.kinds.all().into_iter().filter(|k| quota::is_countable(&k.def)) {
         if kind.def.strategy.usage_varies() {
             for entry in entries_in_namespace(view, &kind, namespace) {
@@ -207,7 +215,7 @@ fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quot
             // Each object counts as one, so there is no need to decode it.
             let prefix = kind.cache.keys().object(namespace, "");
             let number = i64::try_from(view.count(&prefix, &prefix_end(&prefix))).unwrap_or(i64::MAX);
-            let names = quota::usage(&kind.def, &Value::Null).into_keys().filter(|n| counts.contains(n));
+            let names = quota::usage(&kind.def, &Value::Null).into_keys().filter(|n| limited_resources.contains(n));
             used.extend(names.map(|n| (n, Quantity::from_int(number))));
         }
     }

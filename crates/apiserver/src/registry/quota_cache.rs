@@ -30,11 +30,11 @@ impl QuotaCache {
             return Ok(quota.clone());
         }
         let quota = Arc::new(Quota::from_object(&decode_tree(quotas, entry)?));
-        let mut known = self.0.lock();
-        if known.len() >= Self::MAX_ENTRIES {
-            known.clear();
+        let mut cache = self.0.lock();
+        if cache.len() >= Self::MAX_ENTRIES {
+            cache.clear();
         }
-        known.insert(entry.key.clone(), (entry.mod_revision, quota.clone()));
+        cache.insert(entry.key.clone(), (entry.mod_revision, quota.clone()));
         Ok(quota)
     }
 }

@@ -95,13 +95,13 @@ pub(super) fn open_ranges(
     configured: &ServiceRanges,
     kinds: &Kinds,
     view: &dyn View,
-    slot: &AllocationRequest,
+    request: &AllocationRequest,
 ) -> Vec<OpenRange> {
-    if slot.pool == Pool::NodePort {
+    if request.pool == Pool::NodePort {
         let (first, last) = configured.node_ports;
         return vec![(ValueRange::Ports(first, last), None)];
     }
-    let Some(family) = IpFamily::from_name(&slot.class) else { return Vec::new() };
+    let Some(family) = IpFamily::from_name(&request.class) else { return Vec::new() };
     let mut configured = configured.services.range(family);
     let mut open = Vec::new();
     for entry in service_cidrs(kinds, view) {
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_hold_what_they_give() {
+    fn ranges_contain_exactly_the_values_they_yield() {
         let net = |t: &str| ValueRange::Addresses(t.parse().expect("a range"));
         let (first, last) = ServiceRanges::default().node_ports;
         let ranges = [

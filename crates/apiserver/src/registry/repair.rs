@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay before the next full check after a failure.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of objects to check before the task yields.
 const BATCH_SIZE: usize = 64;
 /// The source of the events.
@@ -54,7 +54,7 @@ impl Repair<'_> {
     async fn run(&self) {
         while let Err(error) = self.watch_addresses().await {
             tracing::debug!(%error, "cannot check the addresses and ports of services; retrying");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -95,9 +95,9 @@ impl Repair<'_> {
     async fn handle_event(&self, event: &Event) -> Result<(), Status> {
         match (&event.current, &event.previous) {
             (Some(address), _) => self.release_if_leaked(address).await,
-            (None, Some(gone)) => {
-                let service =
-                    owning_service(gone).and_then(|o| self.service(self.storage().store.view().as_ref(), &o).ok()?.1);
+            (None, Some(deleted)) => {
+                let service = owning_service(deleted)
+                    .and_then(|o| self.service(self.storage().store.view().as_ref(), &o).ok()?.1);
                 match service {
                     Some(service) => self.allocate_missing(&service).await,
                     None => Ok(()),
@@ -112,20 +112,22 @@ impl Repair<'_> {
         let Some(owner) = owning_service(entry) else { return Ok(()) };
         let view = self.storage().store.view();
         let (key, service) = self.service(view.as_ref(), &owner)?;
-        let own = |(holder, slots): &(Owner<'_>, Vec<AllocationRequest>)| {
-            slots.iter().any(|s| {
-                holder.key(self.storage(), s, s.value.as_deref().unwrap_or_default()).is_ok_and(|k| k == entry.key)
+        let uses_entry = |(service_owner, requests): &(Owner<'_>, Vec<AllocationRequest>)| {
+            requests.iter().any(|s| {
+                service_owner
+                    .key(self.storage(), s, s.value.as_deref().unwrap_or_default())
+                    .is_ok_and(|k| k == entry.key)
             })
         };
         let kind = self.kind("", "services")?;
-        if service.as_ref().and_then(|s| allocations(&kind, s)).as_ref().is_some_and(own) {
+        if service.as_ref().and_then(|s| allocations(&kind, s)).as_ref().is_some_and(uses_entry) {
             return Ok(());
         }
-        let still = service.map_or(Guard::Absent(key.clone()), |s| Guard::Revision(key, s.mod_revision));
-        let guards = vec![still, Guard::Revision(entry.key.clone(), entry.mod_revision)];
+        let service_guard = service.map_or(Guard::Absent(key.clone()), |s| Guard::Revision(key, s.mod_revision));
+        let guards = vec![service_guard, Guard::Revision(entry.key.clone(), entry.mod_revision)];
         if self.commit_repair(guards, Op::Delete(entry.key.clone())).await? {
-            let what = String::from_utf8_lossy(&entry.key);
-            tracing::warn!(%what, service = %owner.join("/"), "released a leaked address or port");
+            let allocation = String::from_utf8_lossy(&entry.key);
+            tracing::warn!(%allocation, service = %owner.join("/"), "released a leaked address or port");
         }
         Ok(())
     }
@@ -133,27 +135,27 @@ impl Repair<'_> {
     /// Allocates the missing addresses and ports of a Service, and reports those that another one owns.
     async fn allocate_missing(&self, service: &KeyValue) -> Result<(), Status> {
         let (storage, kind, view) = (self.storage(), self.kind("", "services")?, self.storage().store.view());
-        let Some((holder, slots)) = allocations(&kind, service) else { return Ok(()) };
-        let is_open = |slot: &AllocationRequest, value: &str| {
-            let open = ranges::open_ranges(&storage.ranges, &storage.kinds, view.as_ref(), slot);
+        let Some((owner, requests)) = allocations(&kind, service) else { return Ok(()) };
+        let is_open = |request: &AllocationRequest, value: &str| {
+            let open = ranges::open_ranges(&storage.ranges, &storage.kinds, view.as_ref(), request);
             open.iter().any(|(range, _)| range.contains(value))
         };
-        for slot in slots {
-            let Some(value) = &slot.value else { continue };
-            let key = holder.key(storage, &slot, value)?;
-            let fault = match view.get(&key) {
-                Some(entry) if holder.owns(slot.pool, &entry) => continue,
+        for request in requests {
+            let Some(value) = &request.value else { continue };
+            let key = owner.key(storage, &request, value)?;
+            let problem = match view.get(&key) {
+                Some(entry) if owner.owns(request.pool, &entry) => continue,
                 Some(_) => AllocationError::AlreadyAllocated,
-                None if !is_open(&slot, value) => AllocationError::OutOfRange,
+                None if !is_open(&request, value) => AllocationError::OutOfRange,
                 None => {
                     let guards = vec![Guard::Revision(service.key.clone(), service.mod_revision), Guard::Absent(key)];
-                    if !self.commit_repair(guards, holder.allocate(self.server, &slot, value)?).await? {
+                    if !self.commit_repair(guards, owner.allocate(self.server, &request, value)?).await? {
                         continue;
                     }
                     AllocationError::NotAllocated
                 }
             };
-            self.emit_event(service, &holder, fault.reason_and_message(&slot, value)).await;
+            self.emit_event(service, &owner, problem.reason_and_message(&request, value)).await;
         }
         Ok(())
     }
@@ -164,15 +166,15 @@ impl Repair<'_> {
     }
 
     /// Emits an event for the Service.
-    async fn emit_event(&self, service: &KeyValue, holder: &Owner<'_>, (reason, message): (&str, String)) {
-        let (namespace, name) = (&holder.namespace, &holder.name);
+    async fn emit_event(&self, service: &KeyValue, owner: &Owner<'_>, (reason, message): (&str, String)) {
+        let (namespace, name) = (&owner.namespace, &owner.name);
         tracing::warn!(service = %format!("{namespace}/{name}"), "{message}");
         let uid = serde_json::from_slice::<Value>(&service.value).map(|s| tree::text(&s, "metadata.uid").to_owned());
         let now = super::metadata::time(self.server.clock.now());
         let event = json!({
             "apiVersion": "v1", "kind": "Event",
             "metadata": {"generateName": format!("{name}."), "namespace": namespace},
-            "involvedObject": {"apiVersion": "v1", "kind": holder.def.kind, "namespace": namespace, "name": name,
+            "involvedObject": {"apiVersion": "v1", "kind": owner.def.kind, "namespace": namespace, "name": name,
                 "uid": uid.unwrap_or_default()},
             "type": "Warning", "reason": reason, "message": message, "count": 1, "firstTimestamp": now, "lastTimestamp": now,
             "source": {"component": COMPONENT}, "reportingComponent": COMPONENT,
@@ -210,9 +212,9 @@ enum AllocationError {
 
 impl AllocationError {
     /// Returns Kubernetes' reason and message.
-    fn reason_and_message(self, slot: &AllocationRequest, value: &str) -> (&'static str, String) {
-        let class = &slot.class;
-        match (slot.pool, self) {
+    fn reason_and_message(self, request: &AllocationRequest, value: &str) -> (&'static str, String) {
+        let class = &request.class;
+        match (request.pool, self) {
             (Pool::ServiceAddress, Self::NotAllocated) => {
                 ("ClusterIPNotAllocated", format!("Cluster IP [{class}]: {value} is not allocated; repairing"))
             }

@@ -19,13 +19,13 @@ pub(crate) fn scale_paths(def: &KindDef) -> ScalePaths {
 
 /// Sets the value at a dotted path, and creates missing parents.
 pub(crate) fn set_at(obj: &mut Value, path: &str, value: Value) {
-    let place = path.split('.').fold(obj, |inner, name| {
+    let target = path.split('.').fold(obj, |inner, name| {
         if !inner.is_object() {
             *inner = json!({});
         }
         &mut inner[name]
     });
-    *place = value;
+    *target = value;
 }
 
 /// Refuses a negative number of replicas of the object `name`.
@@ -40,8 +40,8 @@ pub(crate) fn validate_replicas(name: &str, replicas: i64) -> Result<(), Status>
 
 /// Returns the Scale of an object.
 pub(crate) fn scale_from_tree(def: &KindDef, tree: &Value) -> Result<Value, Status> {
-    let places = scale_paths(def);
-    let selector = tree::at(tree, &places.selector);
+    let paths = scale_paths(def);
+    let selector = tree::at(tree, &paths.selector);
     let selector = match selector {
         _ if def.is_custom() => selector.and_then(Value::as_str).unwrap_or_default().to_owned(),
         Some(s) if s.get("matchLabels").is_some() || s.get("matchExpressions").is_some() => {
@@ -51,7 +51,7 @@ pub(crate) fn scale_from_tree(def: &KindDef, tree: &Value) -> Result<Value, Stat
         other => Selector::from_map(other).to_string(),
     };
     let meta = &tree["metadata"];
-    let mut status = json!({"replicas": tree::int(tree, &places.status).unwrap_or(0)});
+    let mut status = json!({"replicas": tree::int(tree, &paths.status).unwrap_or(0)});
     if !selector.is_empty() {
         status["selector"] = selector.into();
     }
@@ -61,7 +61,7 @@ pub(crate) fn scale_from_tree(def: &KindDef, tree: &Value) -> Result<Value, Stat
             "name": meta["name"], "namespace": meta["namespace"], "uid": meta["uid"],
             "resourceVersion": meta["resourceVersion"], "creationTimestamp": meta["creationTimestamp"],
         },
-        "spec": {"replicas": tree::int(tree, &places.spec).unwrap_or(0)},
+        "spec": {"replicas": tree::int(tree, &paths.spec).unwrap_or(0)},
         "status": status,
     }))
 }

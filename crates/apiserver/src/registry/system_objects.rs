@@ -78,8 +78,8 @@ impl SystemObjects {
             async move { ensure(client, &resource, &namespace, body).await }
         };
         for namespaced in [false, true] {
-            let some = self.objects.iter().filter(|o| o.namespace.is_empty() != namespaced);
-            try_join_all(some.filter(missing).map(create)).await?;
+            let batch = self.objects.iter().filter(|o| o.namespace.is_empty() != namespaced);
+            try_join_all(batch.filter(missing).map(create)).await?;
         }
         Ok(())
     }
@@ -99,10 +99,10 @@ impl SystemObjects {
 /// # Errors
 /// When a watch has ended.
 pub(super) async fn next_change(watches: &mut [Box<dyn Watch>]) -> Result<bool, StoreError> {
-    select_all(watches.iter_mut().map(|watch| change_of(watch.as_mut()).boxed())).await.0
+    select_all(watches.iter_mut().map(|watch| next_change_of(watch.as_mut()).boxed())).await.0
 }
 
-async fn change_of(watch: &mut dyn Watch) -> Result<bool, StoreError> {
+async fn next_change_of(watch: &mut dyn Watch) -> Result<bool, StoreError> {
     loop {
         if let WatchItem::Events(_, events) = watch.next().await? {
             return Ok(events.iter().any(|event| event.current.is_none()));

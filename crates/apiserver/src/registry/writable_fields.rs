@@ -37,34 +37,34 @@ pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Val
         WritableFields::AllButStatus if def.has_status() => tree::copy(obj, old, "status"),
         WritableFields::AllButStatus | WritableFields::Everything => {}
         WritableFields::Status => {
-            let writes = |key: &str| key == "status" || key == "metadata";
+            let is_writable = |key: &str| key == "status" || key == "metadata";
             if let Some(body) = obj.as_object_mut() {
-                body.retain(|key, _| writes(key) || old.get(key).is_some());
+                body.retain(|key, _| is_writable(key) || old.get(key).is_some());
             }
             let stored = old.as_object().into_iter().flatten().map(|(key, _)| key);
-            stored.filter(|key| !writes(key)).for_each(|key| tree::copy(obj, old, key));
+            stored.filter(|key| !is_writable(key)).for_each(|key| tree::copy(obj, old, key));
             if let (Some(metadata), Some(stored)) = (obj.get_mut("metadata"), old.get("metadata")) {
                 def.strategy.metadata_kept_by_status().iter().for_each(|key| tree::copy(metadata, stored, key));
             }
         }
         WritableFields::SpecList(name) => {
-            let body = replace_by_old(old, obj);
-            if let (Some(spec), Some(sent)) = (tree::object_or_insert(obj, "spec"), body.get("spec")) {
-                tree::copy(spec, sent, name);
+            let body = replace_with_old(old, obj);
+            if let (Some(spec), Some(requested)) = (tree::object_or_insert(obj, "spec"), body.get("spec")) {
+                tree::copy(spec, requested, name);
             }
         }
         WritableFields::Resources => {
-            let body = replace_by_old(old, obj);
-            if let (Some(spec), Some(sent)) = (tree::object_or_insert(obj, "spec"), body.get("spec")) {
-                tree::copy(spec, sent, "resources");
+            let body = replace_with_old(old, obj);
+            if let (Some(spec), Some(requested)) = (tree::object_or_insert(obj, "spec"), body.get("spec")) {
+                tree::copy(spec, requested, "resources");
             }
             for list in ["spec.containers", "spec.initContainers"] {
-                let sent: HashMap<&str, &Value> =
+                let requested: HashMap<&str, &Value> =
                     tree::list(&body, list).iter().map(|c| (tree::text(c, "name"), c)).collect();
                 tree::for_each(obj, list, |c| {
-                    if let Some(sent) = sent.get(tree::text(c, "name")) {
-                        tree::copy(c, sent, "resources");
-                        tree::copy(c, sent, "resizePolicy");
+                    if let Some(requested) = requested.get(tree::text(c, "name")) {
+                        tree::copy(c, requested, "resources");
+                        tree::copy(c, requested, "resizePolicy");
                     }
                 });
             }
@@ -82,10 +82,10 @@ pub fn remove_kept_metadata(def: &KindDef, subresource: &str, config: &mut Value
 
 /// Replaces the body by the old object, except for managed fields, which an apply has already resolved. Returns
 /// the body.
-fn replace_by_old(old: &Value, obj: &mut Value) -> Value {
+fn replace_with_old(old: &Value, obj: &mut Value) -> Value {
     let body = std::mem::replace(obj, old.clone());
-    if let (Some(metadata), Some(sent)) = (tree::object_or_insert(obj, "metadata"), body.get("metadata")) {
-        tree::copy(metadata, sent, "managedFields");
+    if let (Some(metadata), Some(requested)) = (tree::object_or_insert(obj, "metadata"), body.get("metadata")) {
+        tree::copy(metadata, requested, "managedFields");
     }
     body
 }
@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn each_part_takes_its_own() {
+    fn each_subresource_changes_only_its_own_fields() {
         let def = kybern_api::kinds::find("", "pods").expect("pods are in the table");
         let old = json!({"metadata": {"name": "a"}, "spec": {"n": 1}, "status": {"s": 1}});
         let body = json!({"metadata": {"name": "a", "labels": {}}, "spec": {"n": 2, "ephemeralContainers": [1]}, "status": {"s": 2}, "new": 1});
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_takes_resources_and_nothing_else() {
+    fn resize_changes_only_resources() {
         let def = kybern_api::kinds::find("", "pods").expect("pods are in the table");
         let pod = |label: &str, image: &str, cpu: &str| {
             let containers = json!([{"name": "c", "image": image, "resources": {"requests": {"cpu": cpu}}}]);

@@ -62,7 +62,7 @@ pub struct StoredObject {
 pub type UpdateFn<'a> = dyn FnMut(Option<&StoredObject>) -> Result<Value, Status> + Send + 'a;
 
 /// Maximum number of attempts for an update, each with the newest object.
-const RETRIES: usize = 20;
+const MAX_UPDATE_ATTEMPTS: usize = 20;
 /// Maximum size of an object with its managed fields, in bytes. The rest of a transaction is for its keys.
 const MAX_TRACKED_BYTES: usize = MAX_TXN_BYTES - (16 << 10);
 
@@ -92,22 +92,22 @@ impl ObjectWriter<'_> {
     pub async fn create(&self, mut obj: Value) -> Result<WrittenObject, Status> {
         let def = self.resource.def();
         if def.terminating {
-            let why = "create not allowed while custom resource definition is terminating";
-            return Err(Status::new(Reason::MethodNotAllowed, why));
+            let message = "create not allowed while custom resource definition is terminating";
+            return Err(Status::new(Reason::MethodNotAllowed, message));
         }
         metadata::match_namespace(&mut obj, self.namespace)?;
-        let names_revision = metadata::text(&obj, "resourceVersion").parse::<u64>().is_ok_and(|revision| revision != 0);
+        let has_revision = metadata::text(&obj, "resourceVersion").parse::<u64>().is_ok_and(|revision| revision != 0);
         // A dry run stores nothing, so the resource version cannot contradict it.
-        if names_revision && !self.options.dry_run {
+        if has_revision && !self.options.dry_run {
             return Err(Status::new(Reason::Unknown, "resourceVersion should not be set on objects to be created"));
         }
         self.set_system_fields(&mut obj, self.server.ids.uid());
         let origin = names::assign_name(def, &mut obj, self.server.ids.as_ref())?;
-        let created = self.create_named(&mut obj, origin).await;
+        let result = self.create_named(&mut obj, origin).await;
         match origin {
-            names::NameOrigin::Given => created,
+            names::NameOrigin::Given => result,
             names::NameOrigin::Generated => {
-                created.map_err(|status| names::without_suffix(status, metadata::text(&obj, "generateName")))
+                result.map_err(|status| names::without_suffix(status, metadata::text(&obj, "generateName")))
             }
         }
     }
@@ -155,17 +155,17 @@ impl ObjectWriter<'_> {
             return Ok(None);
         }
         let charges = self.quota_delta(&name, Some(obj), None).await?;
-        let claims = allocator::Allocations::of_new(&self.server.storage, self.resource.def(), obj);
+        let allocations = allocator::Allocations::of_new(&self.server.storage, self.resource.def(), obj);
         if self.options.dry_run {
-            claims.preview(self.server, obj).await?;
+            allocations.preview(self.server, obj).await?;
             self.encode(obj).await?;
             return Ok(Some(WrittenObject { object: self.dry_run_object(obj, None), outcome: WriteOutcome::Created }));
         }
         loop {
-            let (guards, ops) = claims.assign_values(self.server, obj).await?;
-            let (counters, ops) = append_charges(&charges, &guards, ops);
+            let (guards, ops) = allocations.assign_values(self.server, obj).await?;
+            let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
             let (encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
-            let head = encoded.head.clone();
+            let meta = encoded.head.clone();
             let proposal = Proposal {
                 key: key.clone(),
                 expect: Expect::Absent,
@@ -176,22 +176,22 @@ impl ObjectWriter<'_> {
             };
             match commit(&self.server.storage, self.resource, proposal).await? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
-                    let object = self.written_object(self.object_of(&entry, Arc::new(head))?, unconverted).await;
+                    let object = self.written_object(self.object_of(&entry, Arc::new(meta))?, unconverted).await;
                     return Ok(Some(WrittenObject { object, outcome: WriteOutcome::Created }));
                 }
                 CommitOutcome::Applied { entry: None, .. } => {
                     return Err(Status::internal("the store returned no object after a write"));
                 }
                 CommitOutcome::Conflict(_) => return Ok(None),
-                CommitOutcome::GuardFailed(index) if index >= counters => {
+                CommitOutcome::GuardFailed(index) if index >= first_quota_index => {
                     return Err(charges.exceeded_status(
                         &self.server.storage,
-                        index - counters,
+                        index - first_quota_index,
                         self.resource.def(),
                         &name,
                     ));
                 }
-                CommitOutcome::GuardFailed(index) => claims.check_conflict(index, obj)?,
+                CommitOutcome::GuardFailed(index) => allocations.check_conflict(index, obj)?,
             }
         }
     }
@@ -215,13 +215,13 @@ impl ObjectWriter<'_> {
     pub async fn update(&self, name: &str, change: &mut UpdateFn<'_>) -> Result<WrittenObject, Status> {
         let mut stored = self.read(name).await?;
         let mut refreshed = false;
-        for _ in 0..RETRIES {
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
             if let Some(old) = &mut stored {
                 self.convert_stored(old).await?;
             }
-            let changed = change(stored.as_ref());
+            let new_state = change(stored.as_ref());
             let Some(old) = stored else {
-                let mut obj = changed?;
+                let mut obj = new_state?;
                 // Permission to update or patch an object does not include its creation.
                 let create = Verb::Create.as_str().into();
                 self.server.access.check_access(&Attributes { verb: create, ..self.auth.attributes.clone() }).await?;
@@ -229,17 +229,17 @@ impl ObjectWriter<'_> {
                 metadata::of_mut(&mut obj).remove("resourceVersion");
                 return self.create(obj).await;
             };
-            let seen = old.object.clone();
-            let attempt = match changed {
+            let checked = old.object.clone();
+            let attempt = match new_state {
                 Ok(obj) => self.update_once(name, obj, old).await,
-                Err(refusal) => Err(refusal),
+                Err(error) => Err(error),
             };
             match attempt {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
                 Ok(WriteAttempt::Conflict(current)) => stored = current.map(|e| self.stored(&e)).transpose()?,
                 Err(e) if may_be_outdated(&e) && !refreshed => {
                     refreshed = true;
-                    stored = self.read_if_changed(&seen, e).await?;
+                    stored = self.read_if_changed(&checked, e).await?;
                 }
                 Err(e) => return Err(e),
             }
@@ -265,8 +265,8 @@ impl ObjectWriter<'_> {
         self.check_escalation(&obj, Some(&old.tree)).await?;
         self.check_parameter_access(&obj, Some(&old.tree)).await?;
         self.admit(Operation::Update, &obj, Some(&old.tree)).await?;
-        let desires = self.subresource != "status" && def.strategy.tracks_generation(def);
-        if desires && def.strategy.spec_changed(&obj, &old.tree) {
+        let tracks_generation = self.subresource != "status" && def.strategy.tracks_generation(def);
+        if tracks_generation && def.strategy.spec_changed(&obj, &old.tree) {
             let generation = metadata::number(&old.tree, "generation").unwrap_or_default() + 1;
             metadata::of_mut(&mut obj).insert("generation".into(), generation.into());
         }
@@ -305,25 +305,25 @@ impl ObjectWriter<'_> {
     ) -> Result<WriteAttempt, Status> {
         let charges = self.quota_delta(&old.object.metadata.name, Some(&obj), Some(&old.tree)).await?;
         codec::keep_stored_template(self.resource.def(), &mut obj, &old.object.bytes);
-        let claims = allocator::Allocations::of_update(&self.server.storage, self.resource.def(), &obj, &old.tree);
+        let allocations = allocator::Allocations::of_update(&self.server.storage, self.resource.def(), &obj, &old.tree);
         drop(old.tree);
         let old = old.object;
         if self.options.dry_run {
-            claims.preview(self.server, &mut obj).await?;
+            allocations.preview(self.server, &mut obj).await?;
             self.encode(&obj).await?;
             return Ok(WriteAttempt::done(self.dry_run_object(&obj, Some(&old)), WriteOutcome::Updated));
         }
         loop {
-            let (guards, ops) = claims.assign_values(self.server, &mut obj).await?;
-            let (counters, ops) = append_charges(&charges, &guards, ops);
+            let (guards, ops) = allocations.assign_values(self.server, &mut obj).await?;
+            let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
             let (encoded, unconverted) = (self.encode_within_limit(&mut obj).await?, self.encode_unconverted(&obj));
-            if claims.take_nothing() {
+            if allocations.take_nothing() {
                 obj = Value::Null;
             }
-            let head = Arc::new(encoded.head.clone());
+            let meta = Arc::new(encoded.head.clone());
             match self.propose(&old, Mutation::Put(Box::new(encoded)), guards, ops).await? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
-                    let object = self.written_object(self.object_of(&entry, head)?, unconverted).await;
+                    let object = self.written_object(self.object_of(&entry, meta)?, unconverted).await;
                     return Ok(WriteAttempt::done(object, WriteOutcome::Updated));
                 }
                 CommitOutcome::Applied { entry: None, .. } => {
@@ -331,16 +331,16 @@ impl ObjectWriter<'_> {
                 }
                 CommitOutcome::Conflict(_) if pinned => return Err(self.conflict(&old)),
                 CommitOutcome::Conflict(current) => return Ok(WriteAttempt::Conflict(current)),
-                CommitOutcome::GuardFailed(index) if index >= counters => {
+                CommitOutcome::GuardFailed(index) if index >= first_quota_index => {
                     return Err(charges.exceeded_status(
                         &self.server.storage,
-                        index - counters,
+                        index - first_quota_index,
                         self.resource.def(),
                         &old.metadata.name,
                     ));
                 }
                 CommitOutcome::GuardFailed(_) if obj.is_null() => return Err(retry_later()),
-                CommitOutcome::GuardFailed(index) => claims.check_conflict(index, &obj)?,
+                CommitOutcome::GuardFailed(index) => allocations.check_conflict(index, &obj)?,
             }
         }
     }
@@ -378,13 +378,13 @@ impl ObjectWriter<'_> {
         new: Option<&Value>,
         old: Option<&Value>,
     ) -> Result<quota::QuotaDelta, Status> {
-        let charge = || quota::QuotaDelta::of(self.server, self.quota_scope(), new, old);
-        let charges = charge()?;
+        let compute = || quota::QuotaDelta::of(self.server, self.quota_scope(), new, old);
+        let charges = compute()?;
         if charges.check(&self.server.storage, self.resource.def(), name).is_ok() {
             return Ok(charges);
         }
         self.server.storage.cache_barrier().await?;
-        let charges = charge()?;
+        let charges = compute()?;
         charges.check(&self.server.storage, self.resource.def(), name)?;
         Ok(charges)
     }
@@ -407,16 +407,16 @@ impl ObjectWriter<'_> {
         let def = self.resource.def();
         let uid = metadata::text(obj, "uid");
         if !uid.is_empty() && uid != old.metadata.uid {
-            let why =
+            let message =
                 format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.metadata.uid);
-            return Err(Status::conflict(&def.group, &def.plural, &old.metadata.name, &why));
+            return Err(Status::conflict(&def.group, &def.plural, &old.metadata.name, &message));
         }
-        let unreadable = |revision: &str| {
+        let parse_error = |revision: &str| {
             Status::new(Reason::Unknown, format!("strconv.ParseUint: parsing {revision:?}: invalid syntax"))
         };
         let revision: u64 = match metadata::text(obj, "resourceVersion") {
             "" => 0,
-            revision => revision.parse().map_err(|_| unreadable(revision))?,
+            revision => revision.parse().map_err(|_| parse_error(revision))?,
         };
         if revision != 0 && revision != old.revision {
             return Err(self.conflict(old));
@@ -426,8 +426,8 @@ impl ObjectWriter<'_> {
 
     pub(super) fn conflict(&self, old: &Object) -> Status {
         let def = self.resource.def();
-        let why = "the object has been modified; please apply your changes to the latest version and try again";
-        Status::conflict(&def.group, &def.plural, &old.metadata.name, why)
+        let message = "the object has been modified; please apply your changes to the latest version and try again";
+        Status::conflict(&def.group, &def.plural, &old.metadata.name, message)
     }
 
     /// Returns the admission pipeline, or `None` if the request has already passed admission.
@@ -446,14 +446,14 @@ impl ObjectWriter<'_> {
 
     /// Runs mutating admission. Returns true if a webhook or a policy has changed the object.
     async fn mutate(&self, operation: Operation, obj: &mut Value, old: Option<&Value>) -> Result<bool, Status> {
-        let Some(gate) = self.admission() else { return Ok(false) };
+        let Some(admission) = self.admission() else { return Ok(false) };
         let name = metadata::text(obj, "name").to_owned();
-        gate.mutate(operation, &name, Some(obj), old).await
+        admission.mutate(operation, &name, Some(obj), old).await
     }
 
     async fn admit(&self, operation: Operation, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
-        let Some(gate) = self.admission() else { return Ok(()) };
-        gate.validate(operation, metadata::text(obj, "name"), Some(obj), old).await
+        let Some(admission) = self.admission() else { return Ok(()) };
+        admission.validate(operation, metadata::text(obj, "name"), Some(obj), old).await
     }
 
     /// Checks that users do not grant permissions that they do not have themselves.
@@ -470,14 +470,15 @@ impl ObjectWriter<'_> {
             old,
         };
         let (authorizer, objects) = (&self.server.access.authorizer, self.server.storage.kinds.as_ref());
-        let ask =
-            |calls: &ExternalCalls<'_>| authorizer.check_escalation(&write, &|asked| calls.is_allowed(asked), objects);
-        if self.server.access.resolve_decision(ask).await.is_ok() {
+        let check = |calls: &ExternalCalls<'_>| {
+            authorizer.check_escalation(&write, &|attributes| calls.is_allowed(attributes), objects)
+        };
+        if self.server.access.resolve_decision(check).await.is_ok() {
             return Ok(());
         }
         self.server.storage.cache_barrier().await?;
-        let decision = self.server.access.resolve_decision(ask).await;
-        decision.map_err(|why| Status::forbidden(&def.group, &def.plural, name, &why))
+        let decision = self.server.access.resolve_decision(check).await;
+        decision.map_err(|message| Status::forbidden(&def.group, &def.plural, name, &message))
     }
 
     fn validate(&self, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
@@ -533,9 +534,9 @@ impl ObjectWriter<'_> {
         Ok(StoredObject { object, tree })
     }
 
-    fn object_of(&self, entry: &KeyValue, head: Arc<kybern_api::object::ObjectMeta>) -> Result<Object, Status> {
+    fn object_of(&self, entry: &KeyValue, meta: Arc<kybern_api::object::ObjectMeta>) -> Result<Object, Status> {
         let bytes = self.resource.kind.decoder.bytes(entry).map_err(Status::internal)?;
-        Ok(Object { metadata: head, revision: entry.mod_revision, bytes })
+        Ok(Object { metadata: meta, revision: entry.mod_revision, bytes })
     }
 
     /// Returns an object for the response to a dry run. A stored object keeps its revision, a new one has none.
@@ -553,9 +554,9 @@ impl ObjectWriter<'_> {
 /// Appends the quota operations to those of the allocations. The returned index is the first one that refers to a
 /// quota operation after a failure: it follows the guards, the object and the allocations.
 fn append_charges(charges: &quota::QuotaDelta, guards: &[Guard], mut ops: Vec<Op>) -> (usize, Vec<Op>) {
-    let counters = guards.len() + 1 + ops.len();
+    let first_quota_index = guards.len() + 1 + ops.len();
     ops.extend(charges.ops());
-    (counters, ops)
+    (first_quota_index, ops)
 }
 
 /// The result of one attempt.

@@ -144,34 +144,34 @@ pub(super) async fn authorize(
     caller: Caller,
     record: Option<&mut AuditRecord>,
 ) -> Result<AuthorizedRequest, Status> {
-    let namespace_itself = info.storage_namespace().is_empty();
-    let RequestInfo { verb, mut attributes, query, subpath: tail } = info;
+    let is_namespace_object = info.storage_namespace().is_empty();
+    let RequestInfo { verb, mut attributes, query, subpath: subpath } = info;
     attributes.user = caller.user;
     // Health checks need no authorisation, and must work before the authoriser has any rules.
-    let allowed = if attributes.is_resource() || !is_health_path(&attributes.path) {
+    let decision = if attributes.is_resource() || !is_health_path(&attributes.path) {
         access.storage.recovery.wait().await?;
         access.check_access(&attributes).await
     } else {
         Ok(String::new())
     };
     if let Some(record) = record {
-        match &allowed {
+        match &decision {
             Ok(reason) => record.set_decision(true, reason),
             Err(status) if status.reason == Reason::Forbidden => record.set_decision(false, ""),
             Err(_) => {}
         }
     }
-    allowed?;
+    decision?;
     Ok(AuthorizedRequest {
         attributes,
         verb,
         query,
-        subpath: tail,
+        subpath,
         user_agent: caller.user_agent,
         term: caller.term,
         now: clock.now(),
         in_process: caller.in_process,
-        is_namespace_object: namespace_itself,
+        is_namespace_object,
         feedback: Feedback::default(),
         audit: caller.audit,
         _private: Private,

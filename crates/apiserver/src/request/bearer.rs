@@ -42,7 +42,7 @@ pub(crate) fn take_subprotocol(headers: &mut HeaderMap) -> Result<Option<String>
         _ if !is_websocket(headers) => Ok(None),
         // The response must name one of the other subprotocols.
         _ if others.is_empty() => Err("missing additional subprotocol"),
-        [only] => decode(only),
+        [subprotocol] => decode(subprotocol),
         _ => Err("the subprotocols contain several tokens"),
     };
     let others = HeaderValue::try_from(others.join(", ")).ok().filter(|others| !others.is_empty());
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_taken_out_of_the_subprotocols() {
+    fn token_is_removed_from_the_subprotocols() {
         let token = |text: &str| format!("{SUBPROTOCOL}{}", URL_SAFE_NO_PAD.encode(text));
         let cases = [
             ("binary.k8s.io".to_owned(), Ok(None), "binary.k8s.io"),
@@ -76,18 +76,18 @@ mod tests {
             (format!("{SUBPROTOCOL}%, a"), Err(()), "a"),
             (format!("{SUBPROTOCOL}_w, a"), Err(()), "a"),
         ];
-        for (sent, expected, rest) in cases {
+        for (header, expected, expected_remaining) in cases {
             let mut headers = HeaderMap::new();
             for (name, value) in
-                [("connection", "upgrade"), ("upgrade", "websocket"), ("sec-websocket-protocol", &sent)]
+                [("connection", "upgrade"), ("upgrade", "websocket"), ("sec-websocket-protocol", &header)]
             {
                 headers.insert(name, value.parse().expect("a value"));
             }
-            assert_eq!(has_credentials(&headers), sent.contains(SUBPROTOCOL), "{sent}");
-            let taken = take_subprotocol(&mut headers);
-            assert_eq!(taken.as_ref().map(|t| t.as_deref()).map_err(|_| ()), expected, "{sent}");
-            let left = headers.get("sec-websocket-protocol").map_or("", |v| v.to_str().expect("text"));
-            assert_eq!(left, rest, "{sent}");
+            assert_eq!(has_credentials(&headers), header.contains(SUBPROTOCOL), "{header}");
+            let result = take_subprotocol(&mut headers);
+            assert_eq!(result.as_ref().map(|t| t.as_deref()).map_err(|_| ()), expected, "{header}");
+            let remaining = headers.get("sec-websocket-protocol").map_or("", |v| v.to_str().expect("text"));
+            assert_eq!(remaining, expected_remaining, "{header}");
         }
     }
 }

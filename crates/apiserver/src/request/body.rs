@@ -41,7 +41,7 @@ where
     B::Error: Into<BoxError>,
 {
     match Limited::new(body, max).collect().await {
-        Ok(read) => Ok(read.to_bytes()),
+        Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => Err(too_large(max)),
         Err(error) => Err(Status::bad_request(format!("cannot read the body: {error}"))),
     }

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_do_not_count_for_other_sites() {
+    fn certificates_are_ignored_for_cross_site_requests() {
         let link = "sec-fetch-site: cross-site; sec-fetch-mode: navigate; sec-fetch-dest: document";
         let frame = "sec-fetch-site: cross-site; sec-fetch-mode: navigate; sec-fetch-dest: iframe";
         let cases = [
@@ -96,13 +96,13 @@ mod tests {
             ("POST", "x-forwarded-for: 127.0.0.1; sec-fetch-site: cross-site", true),
             ("GET", "via: 1.1 proxy; upgrade: websocket; user-agent: Mozilla/5.0; origin: http://app.example", true),
         ];
-        for (method, headers, counts) in cases {
-            assert_eq!(!trusted_chain(&request(method, headers)).is_empty(), counts, "{method} {headers}");
+        for (method, headers, is_trusted) in cases {
+            assert_eq!(!trusted_chain(&request(method, headers)).is_empty(), is_trusted, "{method} {headers}");
         }
     }
 
     #[test]
-    fn certificates_of_proxies_count_for_the_pages_that_they_serve() {
+    fn certificates_are_trusted_for_http1_proxies_that_forward_origin() {
         // A proxy that only forwards what the browser of a web application has sent.
         let mut forwarded = request("POST", "user-agent: Mozilla/5.0; origin: http://app.example");
         assert!(trusted_chain(&forwarded).is_empty());
@@ -120,10 +120,10 @@ mod tests {
             ("sec-fetch-site: same-origin; origin: http://localhost:3000", true),
             ("sec-fetch-site: cross-site; x-forwarded-for: 127.0.0.1", true),
         ];
-        for (headers, counts) in cases {
+        for (headers, is_trusted) in cases {
             let mut parts = request("POST", headers);
             parts.version = Version::HTTP_11;
-            assert_eq!(!trusted_chain(&parts).is_empty(), counts, "{headers}");
+            assert_eq!(!trusted_chain(&parts).is_empty(), is_trusted, "{headers}");
         }
     }
 }

@@ -134,7 +134,7 @@ impl RequestInfo {
 
     /// Returns the namespace of the stored objects; empty for a namespace object itself.
     pub fn storage_namespace(&self) -> &str {
-        if is_namespace_itself(&self.attributes) { "" } else { &self.attributes.namespace }
+        if is_namespace_object(&self.attributes) { "" } else { &self.attributes.namespace }
     }
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn is_connection(subresource: &str) -> bool {
     matches!(subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
 }
 
-fn is_namespace_itself(a: &Attributes) -> bool {
+fn is_namespace_object(a: &Attributes) -> bool {
     a.group.is_empty() && a.resource == NAMESPACES && a.namespace == a.name
 }
 
@@ -168,47 +168,47 @@ impl ResourcePath {
     /// Parses a path; returns None when it names no resource.
     fn parse(path: &str) -> Result<Option<Self>, Status> {
         let mut segments = path.trim_start_matches('/').split('/').filter(|s| !s.is_empty()).peekable();
-        let mut p = Self::default();
+        let mut parsed = Self::default();
         match segments.next() {
             Some("api") => {}
             Some("apis") => match segments.next() {
-                Some(g) => p.group = decode_segment(g)?,
+                Some(g) => parsed.group = decode_segment(g)?,
                 None => return Ok(None),
             },
             _ => return Ok(None),
         }
         let Some(version) = segments.next() else { return Ok(None) };
-        p.version = decode_segment(version)?;
-        p.watch = segments.next_if_eq(&"watch").is_some();
+        parsed.version = decode_segment(version)?;
+        parsed.watch = segments.next_if_eq(&"watch").is_some();
         let Some(first) = segments.next() else { return Ok(None) };
         let first = decode_segment(first)?;
         if first == NAMESPACES {
             let Some(ns) = segments.next() else {
-                p.resource = first;
-                return Ok(Some(p));
+                parsed.resource = first;
+                return Ok(Some(parsed));
             };
-            p.namespace = decode_segment(ns)?;
+            parsed.namespace = decode_segment(ns)?;
             let next = segments.next();
-            let word = next.map(decode_segment).transpose()?.unwrap_or_default();
-            if word.is_empty() || NAMESPACE_SUBRESOURCES.contains(&word.as_str()) {
-                p.resource = first;
-                p.name = p.namespace.clone();
-                p.subresource = word;
-                p.subpath = next.map(|s| rest_after(path, s)).unwrap_or_default();
-                return Ok(Some(p));
+            let segment = next.map(decode_segment).transpose()?.unwrap_or_default();
+            if segment.is_empty() || NAMESPACE_SUBRESOURCES.contains(&segment.as_str()) {
+                parsed.resource = first;
+                parsed.name = parsed.namespace.clone();
+                parsed.subresource = segment;
+                parsed.subpath = next.map(|s| rest_after(path, s)).unwrap_or_default();
+                return Ok(Some(parsed));
             }
-            p.resource = word;
+            parsed.resource = segment;
         } else {
-            p.resource = first;
+            parsed.resource = first;
         }
         if let Some(n) = segments.next() {
-            p.name = decode_segment(n)?;
+            parsed.name = decode_segment(n)?;
         }
         if let Some(s) = segments.next() {
-            p.subresource = decode_segment(s)?;
-            p.subpath = rest_after(path, s);
+            parsed.subresource = decode_segment(s)?;
+            parsed.subpath = rest_after(path, s);
         }
-        Ok(Some(p))
+        Ok(Some(parsed))
     }
 
     fn verb(&self, method: &Method, query: &Query) -> Verb {
@@ -252,24 +252,25 @@ fn rest_after(path: &str, part: &str) -> String {
 }
 
 /// Sets the field selector and the name for authorisation, so that only what was authorised is selected.
-fn set_field_selector(attributes: &mut Attributes, sent: &str) {
-    attributes.field_selector = sent.to_owned();
+fn set_field_selector(attributes: &mut Attributes, client_selector: &str) {
+    attributes.field_selector = client_selector.to_owned();
     if attributes.name.is_empty() {
-        let pinned = FieldSelector::required_name(sent).filter(|name| names::path_segment(name).is_empty());
-        attributes.name = pinned.unwrap_or_default().into();
+        let required_name =
+            FieldSelector::required_name(client_selector).filter(|name| names::path_segment(name).is_empty());
+        attributes.name = required_name.unwrap_or_default().into();
         return;
     }
     // The deprecated watch path names a single object.
     let mut selector = FieldSelector::name_selector(&attributes.name);
-    if !sent.is_empty() {
-        selector = format!("{selector},{sent}");
+    if !client_selector.is_empty() {
+        selector = format!("{selector},{client_selector}");
     }
     attributes.field_selector = selector;
 }
 
 /// Decodes one path segment and refuses one that could be mistaken for another path.
 fn decode_segment(raw: &str) -> Result<String, Status> {
-    let refuse =
+    let invalid =
         || Status::bad_request(format!("invalid path segment: {:?}", raw.chars().take(64).collect::<String>()));
     let decoded = percent_encoding::percent_decode_str(raw).decode_utf8().map_err(|_| refuse())?;
     if decoded == "." || decoded == ".." || decoded.contains(['/', '%', '\0']) {
@@ -282,7 +283,7 @@ fn decode_segment(raw: &str) -> Result<String, Status> {
 mod tests {
     use super::*;
 
-    fn line(method: &str, uri: &str) -> String {
+    fn describe(method: &str, uri: &str) -> String {
         let uri: http::Uri = uri.parse().expect("a test uri");
         let method = Method::from_bytes(method.as_bytes()).expect("a test method");
         match RequestInfo::parse(&method, uri.path(), uri.query()) {
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_by_path_selects_what_it_names() {
+    fn watch_path_with_a_name_becomes_a_field_selector() {
         let select = |uri: &str| {
             let uri: http::Uri = uri.parse().expect("a test uri");
             let info = RequestInfo::parse(&Method::GET, uri.path(), uri.query()).expect("a request");
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_without_a_path_have_the_same_attributes() {
+    fn in_process_requests_have_the_same_attributes_as_http_requests() {
         let get = |group: &str, plural: &str, namespace: &str, uri: &str| {
             let resource = Resource::new(group, "v1", plural);
             let info = RequestInfo::of_resource(Verb::Get, &resource, namespace, "a", "", Query::default());
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn request_lines() {
+    fn method_and_path_are_parsed_into_attributes() {
         let cases = [
             ("GET", "/api/v1/pods", "list /v1 pods ns= name="),
             ("GET", "/api/v1/pods?watch=1", "watch /v1 pods ns= name="),
@@ -369,8 +370,8 @@ mod tests {
             ("GET", "/api/v1/namespaces/a%00/pods", "400"),
             ("OPTIONS", "/api/v1/pods", "other /v1 pods ns= name="),
         ];
-        for (method, uri, want) in cases {
-            assert_eq!(line(method, uri), want, "{method} {uri}");
+        for (method, uri, expected) in cases {
+            assert_eq!(describe(method, uri), expected, "{method} {uri}");
         }
     }
 }

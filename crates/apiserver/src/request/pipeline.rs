@@ -56,7 +56,7 @@ use std::pin::pin;
 pub(crate) async fn run_http<B>(
     server: &ServerState,
     request: Request<B>,
-    seen: &mut RequestContext,
+    context: &mut RequestContext,
 ) -> Result<Response<Body>, Status>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
@@ -68,15 +68,15 @@ where
     }
     let token = bearer::take_subprotocol(&mut parts.headers);
     let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
-    seen.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
+    context.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
     let limit = time_limit(server, &info)?;
-    seen.long_running = limit.is_none();
+    context.long_running = limit.is_none();
     let work = pin!(async {
         let labels = RequestLabels::of(&info);
-        let caller = authenticate_caller(server, &parts, token, &info, seen).await?;
+        let caller = authenticate_caller(server, &parts, token, &info, context).await?;
         let seat = match limit {
             Some(_) => {
-                let (kinds, flow) = (server.storage.kinds.as_ref(), &mut seen.flow);
+                let (kinds, flow) = (server.storage.kinds.as_ref(), &mut context.flow);
                 match server.access.flow_controller.admit(kinds, &caller.user, &info.attributes, flow).await {
                     Ok(seat) => seat,
                     Err(Rejected) => return Ok(too_many_requests(server, labels)),
@@ -84,17 +84,17 @@ where
             }
             None => None,
         };
-        let auth = authorize(&server.access, server.clock.as_ref(), info, caller, seen.record.as_mut()).await?;
-        seen.feedback = auth.feedback();
+        let auth = authorize(&server.access, server.clock.as_ref(), info, caller, context.record.as_mut()).await?;
+        context.feedback = auth.feedback();
         let route = route(server, &auth).await?;
         match route {
             Route::Extension(api) => {
                 let request = Request::from_parts(parts, Body::from_body(body));
-                let answer = Box::pin(forward(server, &api, &auth, &seen.id, request)).await;
+                let response = Box::pin(forward(server, &api, &auth, &context.id, request)).await;
                 // Only listed resources become metric labels, to bound their cardinality.
                 let document = server.connections.aggregator.document(&api);
-                seen.labels = Some(labels).filter(|_| document.lists(&auth.attributes));
-                Ok(answer)
+                context.labels = Some(labels).filter(|_| document.lists(&auth.attributes));
+                Ok(response)
             }
             Route::Path => match path_handler(server, &parts) {
                 Some(handler) => call_path_handler(server, handler.as_ref(), &auth, body).await,
@@ -102,9 +102,9 @@ where
             },
             Route::Resource(resource) => {
                 // Set only after routing: unknown resource names would make the labels' cardinality unbounded.
-                seen.labels = Some(labels);
-                let answer = serve_resource(server, parts, body, &resource, auth, seen).await?;
-                Ok(answer.map(|body| body.with_seat(seat, limit.unwrap_or_default())))
+                context.labels = Some(labels);
+                let response = serve_resource(server, parts, body, &resource, auth, context).await?;
+                Ok(response.map(|body| body.with_seat(seat, limit.unwrap_or_default())))
             }
         }
     });
@@ -145,7 +145,7 @@ async fn serve_resource<B>(
     body: B,
     resource: &Resource,
     auth: AuthorizedRequest,
-    seen: &mut RequestContext,
+    context: &mut RequestContext,
 ) -> Result<Response<Body>, Status>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
@@ -164,12 +164,12 @@ where
     let upgrade = upgrade.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
     let upgrade = upgrade.map_err(websocket::not_upgradable)?;
     let payload = read_payload(server, &parts.headers, &auth, body).await?;
-    let output = run_verb(server, resource, auth, payload, seen.record.as_mut()).await?;
-    let mut answer = respond::respond(output, resource, &negotiated, &server.clock).await?;
-    add_warnings(answer.headers_mut(), &seen.feedback.take_warnings());
-    let Some(headers) = upgrade else { return Ok(answer) };
+    let output = run_verb(server, resource, auth, payload, context.record.as_mut()).await?;
+    let mut response = respond::respond(output, resource, &negotiated, &server.clock).await?;
+    add_warnings(response.headers_mut(), &context.feedback.take_warnings());
+    let Some(headers) = upgrade else { return Ok(response) };
     let format = if negotiated.media == MediaType::Protobuf { Format::Binary } else { Format::Text };
-    Ok(websocket::stream(server, Request::from_parts(parts, ()), headers, format, answer.into_body()))
+    Ok(websocket::stream(server, Request::from_parts(parts, ()), headers, format, response.into_body()))
 }
 
 /// Runs the verb of a request, and adds the objects of request and response to its audit record.
@@ -212,13 +212,13 @@ async fn execute(
 ) -> Result<VerbOutput, Status> {
     let def = resource.def();
     let groups = [definition::GROUP, webhook::GROUP, aggregation::GROUP];
-    let extends = auth.verb.is_mutating() && groups.contains(&def.group.as_str());
-    let answer = dispatch(server, resource, auth, payload).await?;
-    if extends && let Err(status) = server.storage.wait_for_definitions().await {
+    let extends_api = auth.verb.is_mutating() && groups.contains(&def.group.as_str());
+    let output = dispatch(server, resource, auth, payload).await?;
+    if extends_api && let Err(status) = server.storage.wait_for_definitions().await {
         // An error would tell the client that nothing was written.
         tracing::debug!(error = %status, "a change of the API is answered before it is in force");
     }
-    Ok(answer)
+    Ok(output)
 }
 
 /// Starts the verb of a request.
@@ -251,8 +251,8 @@ fn dispatch<'a>(
         Verb::Delete => Box::pin(delete::run(server, resource, auth, payload)),
         Verb::DeleteCollection => Box::pin(delete_collection::run(server, resource, auth, payload)),
         Verb::Other => {
-            let refusal = not_allowed(&resource.def().group, &resource.def().plural, auth.verb);
-            Box::pin(std::future::ready(Err(refusal)))
+            let error = not_allowed(&resource.def().group, &resource.def().plural, auth.verb);
+            Box::pin(std::future::ready(Err(error)))
         }
     }
 }

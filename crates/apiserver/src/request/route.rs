@@ -40,7 +40,7 @@ pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Res
 /// As [`resolve`].
 async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Resource, Status> {
     match resolve(&storage.kinds, auth) {
-        Err(unknown) if unknown.reason == Reason::NotFound && auth.attributes.group.contains('.') => {
+        Err(error) if error.reason == Reason::NotFound && auth.attributes.group.contains('.') => {
             storage.wait_for_definitions().await?;
             resolve(&storage.kinds, auth)
         }
@@ -53,34 +53,35 @@ async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Re
 /// # Errors
 /// 404 when it is not served, 405 when the verb is not.
 fn resolve(kinds: &Kinds, auth: &AuthorizedRequest) -> Result<Resource, Status> {
-    let a = &auth.attributes;
-    let resource = kinds.find(&a.group, &a.version, &a.resource).ok_or_else(no_such_path)?;
+    let attributes = &auth.attributes;
+    let resource = kinds.find(&attributes.group, &attributes.version, &attributes.resource).ok_or_else(no_such_path)?;
     let def = resource.def();
     // The path of a namespace contains only namespaced resources.
     if !def.namespaced() && !auth.namespace().is_empty() {
         return Err(no_such_path());
     }
-    let verbs = match a.subresource.as_str() {
+    let verbs = match attributes.subresource.as_str() {
         "" => &def.verbs,
         // Authorization ignores the path after the subresource, so only a proxy may use it.
         sub if sub != "proxy" && !auth.subpath.trim_matches('/').is_empty() => return Err(no_such_path()),
         sub => &def.subresource(sub).ok_or_else(no_such_path)?.verbs,
     };
     // The path contains a name for a request about an object, but not for its creation.
-    let of_collection = match auth.verb {
+    let targets_collection = match auth.verb {
         Verb::List | Verb::Watch | Verb::DeleteCollection => true,
-        Verb::Create => a.subresource.is_empty(),
+        Verb::Create => attributes.subresource.is_empty(),
         _ => false,
     };
-    let named = if auth.verb == Verb::Create {
-        a.name.is_empty() == of_collection
+    let name_ok = if auth.verb == Verb::Create {
+        attributes.name.is_empty() == targets_collection
     } else {
-        of_collection || !a.name.is_empty()
+        targets_collection || !attributes.name.is_empty()
     };
-    let whole = !def.namespaced() || !a.namespace.is_empty() || matches!(auth.verb, Verb::List | Verb::Watch);
+    let namespace_ok =
+        !def.namespaced() || !attributes.namespace.is_empty() || matches!(auth.verb, Verb::List | Verb::Watch);
     // A proxy passes on OPTIONS too, which has no verb.
-    let passed_on = a.subresource == "proxy" && auth.verb == Verb::Other;
-    if (passed_on || verbs.iter().any(|v| v == auth.verb.as_str())) && named && whole {
+    let is_proxied = attributes.subresource == "proxy" && auth.verb == Verb::Other;
+    if (is_proxied || verbs.iter().any(|v| v == auth.verb.as_str())) && name_ok && namespace_ok {
         return Ok(resource);
     }
     Err(not_allowed(&def.group, &def.plural, auth.verb))

@@ -36,16 +36,16 @@ impl WriteOptions {
             Some("Strict") => FieldValidation::Strict,
             Some(v) => return Err(unsupported_option(kind, "fieldValidation", v, &["", "Ignore", "Strict", "Warn"])),
         };
-        let given = query.get("fieldManager");
-        if let Some(m) = given {
+        let requested_manager = query.get("fieldManager");
+        if let Some(m) = requested_manager {
             check_manager(m, kind)?;
         }
-        let manager = given.map_or_else(|| manager_of(agent), str::to_owned);
+        let manager = requested_manager.map_or_else(|| manager_of(agent), str::to_owned);
         Ok(Self {
             dry_run: dry_run(query.values("dryRun"), kind)?,
             field_validation: validation,
             field_manager: manager,
-            manager_given: given.is_some(),
+            manager_given: requested_manager.is_some(),
             force: query.optional_flag("force"),
             applied: false,
         })
@@ -59,12 +59,12 @@ fn check_manager(manager: &str, kind: &str) -> Result<(), Status> {
     }
     let is_printable = |c: char| c == ' ' || !(c.is_control() || c.is_whitespace());
     if let Some((at, c)) = manager.char_indices().find(|(_, c)| !is_printable(*c)) {
-        let why = format!("invalid character U+{:04X} (at position {at})", u32::from(c));
+        let reason = format!("invalid character U+{:04X} (at position {at})", u32::from(c));
         return Err(invalid_option(
             kind,
             "fieldManager",
             "FieldValueInvalid",
-            format!("Invalid value: {manager:?}: {why}"),
+            format!("Invalid value: {manager:?}: {reason}"),
         ));
     }
     Ok(())
@@ -112,12 +112,12 @@ impl DeleteOptions {
     /// # Errors
     /// 400 for a malformed body, 422 for a value outside its set.
     pub fn parse(query: &Query, body: Option<Value>) -> Result<Self, Status> {
-        let mut o = match body {
+        let mut options = match body {
             Some(v) if !v.is_null() => Self::from_body(v)?,
             _ => Self::from_query(query)?,
         };
-        o.dry_run |= dry_run(query.values("dryRun"), DELETE_OPTIONS)?;
-        Ok(o)
+        options.dry_run |= dry_run(query.values("dryRun"), DELETE_OPTIONS)?;
+        Ok(options)
     }
 
     fn from_body(body: Value) -> Result<Self, Status> {
@@ -126,7 +126,7 @@ impl DeleteOptions {
             return Err(Status::bad_request(format!("{kind} cannot be handled as a {DELETE_OPTIONS}")));
         }
         let text = |v: &Value| v.as_str().filter(|s| !s.is_empty()).map(str::to_owned);
-        let dry = body["dryRun"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let dry_run_values = body["dryRun"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let orphan = body["orphanDependents"].as_bool();
         Ok(Self {
             grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
@@ -134,7 +134,7 @@ impl DeleteOptions {
             distinguishes_accepted: orphan == Some(false),
             uid: text(&body["preconditions"]["uid"]),
             revision: text(&body["preconditions"]["resourceVersion"]),
-            dry_run: dry_run(dry, DELETE_OPTIONS)?,
+            dry_run: dry_run(dry_run_values, DELETE_OPTIONS)?,
             raw: body,
         })
     }

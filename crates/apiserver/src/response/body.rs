@@ -59,25 +59,25 @@ impl std::fmt::Debug for Body {
 }
 
 impl Body {
-    fn of(kind: Kind) -> Self {
+    fn from_kind(kind: Kind) -> Self {
         Self { kind, must_yield: false, _record: None, _seat: None }
     }
     /// Creates an empty body.
     pub fn empty() -> Self {
-        Self::of(Kind::Full(None))
+        Self::from_kind(Kind::Full(None))
     }
     /// Creates a body of one chunk.
     pub fn full(bytes: impl Into<Bytes>) -> Self {
-        Self::of(Kind::Full(Some(bytes.into())))
+        Self::from_kind(Kind::Full(Some(bytes.into())))
     }
     /// Creates a body from a list, encoded as it is read.
     pub fn items(items: ListBody) -> Self {
-        Self::of(Kind::Items(Box::new(items)))
+        Self::from_kind(Kind::Items(Box::new(items)))
     }
     /// Creates a gzip body that compresses its chunks as they are read.
     pub fn gzip(pieces: impl Iterator<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
         let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        Self::of(Kind::Gzip(Box::new(GzipStream {
+        Self::from_kind(Kind::Gzip(Box::new(GzipStream {
             pieces: Box::new(pieces),
             rest: Bytes::new(),
             encoder: Some(encoder),
@@ -85,7 +85,7 @@ impl Body {
     }
     /// Creates a body from a stream of chunks.
     pub fn frames(stream: BoxStream<'static, Bytes>) -> Self {
-        Self::of(Kind::Frames(stream))
+        Self::from_kind(Kind::Frames(stream))
     }
     /// Wraps another body.
     pub fn from_body<B>(body: B) -> Self
@@ -94,7 +94,7 @@ impl Body {
         B::Error: Into<BoxError>,
     {
         use http_body_util::BodyExt;
-        Self::of(Kind::Other(Box::pin(body.map_err(Into::into))))
+        Self::from_kind(Kind::Other(Box::pin(body.map_err(Into::into))))
     }
     /// Attaches `record`, which reports the response as complete once it has been sent or aborted.
     pub(crate) fn with_audit_record(self, record: AuditRecord) -> Self {
@@ -108,12 +108,12 @@ impl Body {
             kind => matches!(kind, Kind::Gzip(_)),
         };
         let Some(seat) = seat.filter(|_| is_long) else { return self };
-        let (sent, done) = oneshot::channel();
+        let (sender, body_dropped) = oneshot::channel();
         tokio::spawn(async move {
-            drop(tokio::time::timeout(limit, done).await);
+            drop(tokio::time::timeout(limit, body_dropped).await);
             drop(seat);
         });
-        Self { _seat: Some(sent), ..self }
+        Self { _seat: Some(sender), ..self }
     }
 }
 
@@ -124,7 +124,7 @@ pub type WriteItem = Box<dyn Fn(&Object, &mut Vec<u8>) -> Result<(), Status> + S
 
 /// A list as JSON: its opening, the items separated by commas, `]}`.
 pub struct ListBody {
-    open: Option<String>,
+    header: Option<String>,
     items: std::vec::IntoIter<Object>,
     first: bool,
     write: WriteItem,
@@ -135,19 +135,19 @@ pub struct ListBody {
 
 impl ListBody {
     /// Creates a list that copies the stored bytes.
-    pub fn stored(open: String, items: Vec<Object>) -> Self {
+    pub fn stored(header: String, items: Vec<Object>) -> Self {
         let commas = items.len().saturating_sub(1);
-        let left = open.len() + items.iter().map(|o| o.bytes.len()).sum::<usize>() + commas + LIST_END.len();
+        let total_bytes = header.len() + items.iter().map(|o| o.bytes.len()).sum::<usize>() + commas + LIST_END.len();
         let write = |o: &Object, out: &mut Vec<u8>| {
             out.extend_from_slice(&o.bytes);
             Ok(())
         };
-        Self { remaining_bytes: Some(left as u64), ..Self::encoded(open, items, Box::new(write)) }
+        Self { remaining_bytes: Some(total_bytes as u64), ..Self::encoded(header, items, Box::new(write)) }
     }
 
     /// Creates a list that encodes each item with `write`.
-    pub fn encoded(open: String, items: Vec<Object>, write: WriteItem) -> Self {
-        Self { open: Some(open), items: items.into_iter(), first: true, write, remaining_bytes: None, ended: false }
+    pub fn encoded(header: String, items: Vec<Object>, write: WriteItem) -> Self {
+        Self { header: Some(header), items: items.into_iter(), first: true, write, remaining_bytes: None, ended: false }
     }
 
     /// Returns the whole list.
@@ -163,7 +163,7 @@ impl ListBody {
 
     /// True when the list fills more than one chunk, as far as is known.
     fn is_long(&self) -> bool {
-        self.remaining_bytes.map_or(self.items.len() > LONG_LIST_ITEMS, |left| left > CHUNK_SIZE as u64)
+        self.remaining_bytes.map_or(self.items.len() > LONG_LIST_ITEMS, |remaining| remaining > CHUNK_SIZE as u64)
     }
 
     /// True when everything has been read.
@@ -175,19 +175,19 @@ impl ListBody {
         if self.ended {
             return Ok(None);
         }
-        let left = self.remaining_bytes.and_then(|n| usize::try_from(n).ok()).unwrap_or(usize::MAX);
-        let mut out = Vec::with_capacity(left.min(CHUNK_SIZE + CHUNK_HEADROOM));
+        let remaining = self.remaining_bytes.and_then(|n| usize::try_from(n).ok()).unwrap_or(usize::MAX);
+        let mut out = Vec::with_capacity(remaining.min(CHUNK_SIZE + CHUNK_HEADROOM));
         self.append(CHUNK_SIZE, &mut out)?;
         self.remaining_bytes = self.remaining_bytes.map(|n| n.saturating_sub(out.len() as u64));
         Ok(Some(out.into()))
     }
 
-    /// Appends items until `out` has `enough` bytes or the list ends.
-    fn append(&mut self, enough: usize, out: &mut Vec<u8>) -> Result<(), Status> {
-        if let Some(open) = self.open.take() {
-            out.extend_from_slice(open.as_bytes());
+    /// Appends items until `out` has `min_len` bytes or the list ends.
+    fn append(&mut self, min_len: usize, out: &mut Vec<u8>) -> Result<(), Status> {
+        if let Some(header) = self.header.take() {
+            out.extend_from_slice(header.as_bytes());
         }
-        while out.len() < enough {
+        while out.len() < min_len {
             let Some(item) = self.items.next() else {
                 out.extend_from_slice(LIST_END);
                 self.ended = true;
@@ -221,17 +221,17 @@ struct GzipStream {
 
 impl GzipStream {
     fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
-        let failed = |e: std::io::Error| Status::internal(format!("compressing an answer: {e}"));
+        let to_status = |e: std::io::Error| Status::internal(format!("compressing an answer: {e}"));
         let Some(mut encoder) = self.encoder.take() else { return Ok(None) };
         while encoder.get_ref().len() < MIN_GZIP_CHUNK {
             if self.rest.is_empty() {
                 let Some(piece) = self.pieces.next().transpose()? else {
-                    return encoder.finish().map(|end| Some(end.into())).map_err(failed);
+                    return encoder.finish().map(|end| Some(end.into())).map_err(to_status);
                 };
                 self.rest = piece;
             }
-            let taken = self.rest.split_to(self.rest.len().min(CHUNK_SIZE));
-            encoder.write_all(&taken).map_err(failed)?;
+            let input = self.rest.split_to(self.rest.len().min(CHUNK_SIZE));
+            encoder.write_all(&input).map_err(to_status)?;
         }
         let chunk = std::mem::take(encoder.get_mut());
         self.encoder = Some(encoder);
@@ -248,7 +248,7 @@ impl http_body::Body for Body {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let made = |chunk: Result<Option<Bytes>, Status>| {
+        let to_frame = |chunk: Result<Option<Bytes>, Status>| {
             Poll::Ready(chunk.map(|b| b.map(Frame::data)).map_err(BoxError::from).transpose())
         };
         self.must_yield = match &self.kind {
@@ -258,8 +258,8 @@ impl http_body::Body for Body {
         };
         match &mut self.kind {
             Kind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
-            Kind::Items(items) => made(items.chunk()),
-            Kind::Gzip(packed) => made(packed.chunk()),
+            Kind::Items(items) => to_frame(items.chunk()),
+            Kind::Gzip(gzip) => to_frame(gzip.chunk()),
             Kind::Frames(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
             Kind::Other(body) => body.as_mut().poll_frame(cx),
         }
@@ -269,7 +269,7 @@ impl http_body::Body for Body {
         match &self.kind {
             Kind::Full(bytes) => bytes.is_none(),
             Kind::Items(items) => items.ended,
-            Kind::Gzip(packed) => packed.encoder.is_none(),
+            Kind::Gzip(gzip) => gzip.encoder.is_none(),
             Kind::Frames(_) => false,
             Kind::Other(body) => body.is_end_stream(),
         }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lists_come_in_chunks_of_known_total() {
+    async fn size_hint_of_a_stored_list_is_exact() {
         for (count, size) in [(0, 0), (1, 10), (5, 100_000), (400, 1_000)] {
             let body = Body::items(ListBody::stored("{\"items\":[".into(), vec![object(size); count]));
             let announced = http_body::Body::size_hint(&body).exact();
@@ -309,16 +309,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_packed_list_comes_in_pieces_and_is_whole() {
-        let (mut body, mut packed, mut pieces) = (Vec::new(), Vec::new(), 0);
+    async fn gzip_list_is_sent_in_chunks_and_decompresses_completely() {
+        let (mut body, mut gzip, mut pieces) = (Vec::new(), Vec::new(), 0);
         let items = || ListBody::stored("{\"items\":[".into(), (0..3_000).map(|i| object(i % 2_000)).collect());
-        let mut sent = Body::gzip(items());
-        while let Some(frame) = sent.frame().await {
-            packed.extend(frame.expect("no errors").into_data().expect("data"));
+        let mut response = Body::gzip(items());
+        while let Some(frame) = response.frame().await {
+            gzip.extend(frame.expect("no errors").into_data().expect("data"));
             pieces += 1;
         }
-        std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(packed.as_slice()), &mut body).expect("gzip");
+        std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(gzip.as_slice()), &mut body).expect("gzip");
         assert_eq!(body, items().into_bytes().expect("a list"));
-        assert!(pieces > 1 || packed.len() < MIN_GZIP_CHUNK, "{} bytes in one piece", packed.len());
+        assert!(pieces > 1 || gzip.len() < MIN_GZIP_CHUNK, "{} bytes in one piece", gzip.len());
     }
 }

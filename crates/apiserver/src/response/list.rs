@@ -16,33 +16,32 @@ use std::num::NonZeroUsize;
 const PARTIAL_LIST: &str = "PartialObjectMetadataList";
 
 /// Returns a page as a JSON body that is encoded as it is read.
-pub fn render_json(resource: &Resource, listed: ListPage, n: &Negotiated, now: jiff::Timestamp) -> ListBody {
+pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated, now: jiff::Timestamp) -> ListBody {
     let (def, served) = (resource.def(), resource.served());
-    let open = || {
-        codec::list_header(def, served, listed.revision, listed.continue_token.as_deref(), listed.remaining_item_count)
-    };
-    match n.representation {
+    let header =
+        || codec::list_header(def, served, page.revision, page.continue_token.as_deref(), page.remaining_item_count);
+    match negotiated.representation {
         Representation::Table(include) => {
-            let rows = TableWriter { resource: resource.clone(), include, now, version: n.meta };
-            let open = rows.header(&metadata(&listed), true);
-            ListBody::encoded(open, listed.items, Box::new(move |o, out| rows.write(o, out)))
+            let rows = TableWriter { resource: resource.clone(), include, now, version: negotiated.meta };
+            let header = rows.header(&metadata(&page), true);
+            ListBody::encoded(header, page.items, Box::new(move |o, out| rows.write(o, out)))
         }
         Representation::PartialObjectMetadata => {
-            let version = n.meta;
+            let version = negotiated.meta;
             let write = move |o: &Object, out: &mut Vec<u8>| partial::write(o, version, out);
-            ListBody::encoded(partial_open(&listed, version), listed.items, Box::new(write))
+            ListBody::encoded(partial_header(&page, version), page.items, Box::new(write))
         }
-        Representation::Object => objects(resource, open(), listed.items),
+        Representation::Object => objects(resource, header(), page.items),
     }
 }
 
 /// Appends objects to an opening, without kind and apiVersion.
-fn objects(resource: &Resource, open: String, items: Vec<Object>) -> ListBody {
+fn objects(resource: &Resource, header: String, items: Vec<Object>) -> ListBody {
     if resource.is_stored_form() {
-        return ListBody::stored(open, items);
+        return ListBody::stored(header, items);
     }
     let resource = resource.clone();
-    ListBody::encoded(open, items, Box::new(move |o, out| write_item(&resource, o, out)))
+    ListBody::encoded(header, items, Box::new(move |o, out| write_item(&resource, o, out)))
 }
 
 /// Appends an object in the version of the resource, without kind and apiVersion.
@@ -62,40 +61,40 @@ const BATCH_SIZE: usize = 64;
 ///
 /// # Errors
 /// 406 when the kind has no messages; 500 when a stored object does not fit its kind.
-pub async fn render_protobuf(resource: &Resource, listed: ListPage, n: &Negotiated) -> Result<Vec<Bytes>, Status> {
+pub async fn render_protobuf(
+    resource: &Resource,
+    page: ListPage,
+    negotiated: &Negotiated,
+) -> Result<Vec<Bytes>, Status> {
     let (def, served) = (resource.def(), resource.served());
-    let partial = (n.representation == Representation::PartialObjectMetadata).then_some(n.meta);
-    let (parted, opening) = match partial {
-        Some(version) => (ChunkedMessage::new(version.api_version(), PARTIAL_LIST), partial_open(&listed, version)),
+    let partial = (negotiated.representation == Representation::PartialObjectMetadata).then_some(negotiated.meta);
+    let (message, header) = match partial {
+        Some(version) => (ChunkedMessage::new(version.api_version(), PARTIAL_LIST), partial_header(&page, version)),
         None => (
             ChunkedMessage::new(&def.api_version(served), &def.list_kind),
-            codec::list_header(
-                def,
-                served,
-                listed.revision,
-                listed.continue_token.as_deref(),
-                listed.remaining_item_count,
-            ),
+            codec::list_header(def, served, page.revision, page.continue_token.as_deref(), page.remaining_item_count),
         ),
     };
-    let parted = parted.ok_or_else(|| Status::new(Reason::NotAcceptable, NO_PROTOBUF))?;
-    let opening = parted.chunk(&ListBody::stored(opening, Vec::new()).into_bytes()?)?;
-    let mut items = listed.items.into_iter();
+    let message = message.ok_or_else(|| Status::new(Reason::NotAcceptable, NO_PROTOBUF))?;
+    let header = message.chunk(&ListBody::stored(header, Vec::new()).into_bytes()?)?;
+    let mut items = page.items.into_iter();
     let groups = std::iter::from_fn(|| {
         let group: Vec<_> = items.by_ref().take(BATCH_SIZE).collect();
         (!group.is_empty()).then_some(group)
     });
     let parts = futures::stream::iter(groups).map(|group| {
-        let (resource, parted) = (resource.clone(), parted.clone());
-        let make = move || parted.items(&items_json(&resource, group, partial)?).map(Bytes::from);
-        async { tokio::task::spawn_blocking(make).await.map_err(|e| Status::internal(format!("making a list: {e}")))? }
+        let (resource, message) = (resource.clone(), message.clone());
+        let encode = move || message.items(&items_json(&resource, group, partial)?).map(Bytes::from);
+        async {
+            tokio::task::spawn_blocking(encode).await.map_err(|e| Status::internal(format!("making a list: {e}")))?
+        }
     });
     // One more each, so that no core waits for the next group.
-    let most = 2 * std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let mut pieces: Vec<Bytes> = parts.buffered(most).try_collect().await?;
-    let length = opening.len() + pieces.iter().map(Bytes::len).sum::<usize>();
-    let [before, after] = parted.envelope(length);
-    pieces.insert(0, [before, opening].concat().into());
+    let concurrency = 2 * std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    let mut pieces: Vec<Bytes> = parts.buffered(concurrency).try_collect().await?;
+    let length = header.len() + pieces.iter().map(Bytes::len).sum::<usize>();
+    let [before, after] = message.envelope(length);
+    pieces.insert(0, [before, header].concat().into());
     pieces.push(after.into());
     Ok(pieces)
 }
@@ -111,19 +110,19 @@ fn items_json(resource: &Resource, items: Vec<Object>, partial: Option<MetaVersi
     items.iter().map(|o| codec::render(resource.def(), resource.served(), o)).collect()
 }
 
-fn partial_open(listed: &ListPage, version: MetaVersion) -> String {
-    let (metadata, version) = (metadata(listed), version.api_version());
+fn partial_header(page: &ListPage, version: MetaVersion) -> String {
+    let (metadata, version) = (metadata(page), version.api_version());
     format!("{{\"kind\":\"{PARTIAL_LIST}\",\"apiVersion\":\"{version}\",\"metadata\":{metadata},\"items\":[")
 }
 
 /// Returns the list's own metadata.
-fn metadata(listed: &ListPage) -> Value {
+fn metadata(page: &ListPage) -> Value {
     let mut m = Map::new();
-    m.insert("resourceVersion".into(), listed.revision.to_string().into());
-    if let Some(next) = &listed.continue_token {
+    m.insert("resourceVersion".into(), page.revision.to_string().into());
+    if let Some(next) = &page.continue_token {
         m.insert("continue".into(), next.clone().into());
     }
-    if let Some(remaining) = listed.remaining_item_count {
+    if let Some(remaining) = page.remaining_item_count {
         m.insert("remainingItemCount".into(), remaining.into());
     }
     Value::Object(m)

@@ -145,12 +145,12 @@ pub enum Offer {
 pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Negotiated, Status> {
     let accept = headers.get(header::ACCEPT).map(|value| value.to_str().unwrap_or("?")).unwrap_or_default();
     let chosen = if accept.is_empty() { Some(Negotiated::default()) } else { select_clause(accept, offer) };
-    let refused = match offer {
+    let not_acceptable_message = match offer {
         Offer::Objects { protobuf: false } => NO_PROTOBUF,
         Offer::Objects { protobuf: true } | Offer::Document => ACCEPTED,
         Offer::Json => "only the following media types are accepted: application/json",
     };
-    let mut chosen = chosen.ok_or_else(|| Status::new(Reason::NotAcceptable, refused))?;
+    let mut chosen = chosen.ok_or_else(|| Status::new(Reason::NotAcceptable, not_acceptable_message))?;
     if let Representation::Table(include) = &mut chosen.representation {
         *include = self::include(query)?;
     }
@@ -167,7 +167,7 @@ fn select_clause(accept: &str, offer: Offer) -> Option<Negotiated> {
     let mut clauses: Vec<Clause<'_>> = accept.split(',').map(Clause::new).collect();
     // Kubernetes' router accepts no other wildcard, so `application/*` counts only next to a type that it
     // knows.
-    if !clauses.iter().any(|c| c.media == "*/*" || c.names_a_type()) {
+    if !clauses.iter().any(|c| c.media == "*/*" || c.is_supported_type()) {
         return None;
     }
     // The sort is stable: the first of several equal clauses wins.
@@ -192,18 +192,18 @@ impl<'a> Clause<'a> {
         Self { media, quality: (quality.unwrap_or(1.0).clamp(0.0, 1.0) * 1000.0) as u16, parameters }
     }
 
-    fn names_a_type(&self) -> bool {
-        MEDIA.into_iter().any(|media| self.names(media))
+    fn is_supported_type(&self) -> bool {
+        MEDIA.into_iter().any(|media| self.is_exactly(media))
     }
 
-    fn names(&self, media: MediaType) -> bool {
+    fn is_exactly(&self, media: MediaType) -> bool {
         self.media == media.as_str()
             || media == MediaType::Yaml && matches!(self.media, "text/yaml" | "application/x-yaml")
     }
 
     /// Returns the result for `media`, if this clause accepts it and the endpoint offers it.
     fn negotiate(&self, media: MediaType, offer: Offer) -> Option<Negotiated> {
-        let is_accepted = self.names(media) || matches!(self.media, "*/*" | "application/*");
+        let is_accepted = self.is_exactly(media) || matches!(self.media, "*/*" | "application/*");
         if !is_accepted || offer == Offer::Json && media != MediaType::Json {
             return None;
         }
@@ -211,28 +211,28 @@ impl<'a> Clause<'a> {
         if parameter("stream").is_some_and(|stream| stream != "watch" || media == MediaType::Yaml) {
             return None;
         }
-        let (rendition, meta) = match (parameter("as"), parameter("g"), parameter("v")) {
+        let (representation, meta) = match (parameter("as"), parameter("g"), parameter("v")) {
             (None, None, None) => (Representation::Object, MetaVersion::V1),
             (Some(kind), Some(META), Some(version)) if matches!(offer, Offer::Objects { .. }) => {
-                let rendition = match kind {
+                let representation = match kind {
                     "Table" if media != MediaType::Protobuf => Representation::Table(IncludeObjectPolicy::Metadata),
                     "PartialObjectMetadata" | "PartialObjectMetadataList" => Representation::PartialObjectMetadata,
                     _ => return None,
                 };
-                (rendition, MetaVersion::by_name(version)?)
+                (representation, MetaVersion::by_name(version)?)
             }
             _ => return None,
         };
         // Metadata has a protobuf message for every kind.
         if media == MediaType::Protobuf
             && offer == (Offer::Objects { protobuf: false })
-            && rendition == Representation::Object
+            && representation == Representation::Object
         {
             return None;
         }
         Some(Negotiated {
             media,
-            representation: rendition,
+            representation,
             meta,
             pretty: parameter("pretty") == Some("1"),
             ..Negotiated::default()
@@ -250,8 +250,8 @@ fn include(query: &Query) -> Result<IncludeObjectPolicy, Status> {
 }
 
 fn pretty(headers: &HeaderMap, query: &Query) -> bool {
-    if let Some(asked) = query.get("pretty") {
-        return matches!(asked, "1" | "t" | "T" | "true" | "True" | "TRUE");
+    if let Some(value) = query.get("pretty") {
+        return matches!(value, "1" | "t" | "T" | "true" | "True" | "TRUE");
     }
     let agent = headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     ["curl", "Wget", "Mozilla/5.0"].iter().any(|a| agent.starts_with(a))
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_clause_that_can_be_served_wins() {
+    fn preferred_supported_clause_is_selected() {
         use {MediaType::*, MetaVersion::*, Representation::*};
         let table = Table(IncludeObjectPolicy::Metadata);
         let cases = [
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_serve_what_they_have() {
+    fn endpoints_serve_only_the_formats_they_offer() {
         use {MediaType::*, MetaVersion::V1, Representation::*};
         let kind = Offer::Objects { protobuf: false };
         let partial = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";

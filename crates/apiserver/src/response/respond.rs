@@ -16,7 +16,7 @@ use kybern_api::object::Object;
 use std::sync::Arc;
 
 /// Minimum size in bytes of a body that is compressed when the client accepts gzip.
-const GZIP_FROM: usize = 128 << 10;
+const MIN_GZIP_SIZE: usize = 128 << 10;
 
 const WATCH_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 const WATCH_ACCEPTED: &str = "only the following media types are accepted: application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
@@ -26,18 +26,20 @@ const WATCH_ACCEPTED: &str = "only the following media types are accepted: appli
 /// # Errors
 /// 500 when a stored object is not JSON, 406 for a representation that the answer does not support.
 pub async fn respond(
-    answer: VerbOutput,
+    output: VerbOutput,
     resource: &Resource,
-    n: &Negotiated,
+    negotiated: &Negotiated,
     clock: &Arc<dyn Clock>,
 ) -> Result<Response<Body>, Status> {
-    let code = StatusCode::from_u16(answer.code()).unwrap_or(StatusCode::OK);
-    match answer {
-        VerbOutput::Object(object, _) => document_response(code, render_object(&object, resource, n, clock)?, n),
+    let code = StatusCode::from_u16(output.code()).unwrap_or(StatusCode::OK);
+    match output {
+        VerbOutput::Object(object, _) => {
+            document_response(code, render_object(&object, resource, negotiated, clock)?, negotiated)
+        }
         VerbOutput::Tree(tree, _) => {
-            let tree = match n.representation {
+            let tree = match negotiated.representation {
                 Representation::Table(include) if tree["kind"] == "Scale" => {
-                    table::scale_table(&tree, include, clock.now(), n.meta)
+                    table::scale_table(&tree, include, clock.now(), negotiated.meta)
                 }
                 Representation::Table(_) if code.is_success() && tree["kind"] != "Status" => {
                     return Err(table::not_convertible(&resource.def().group, &resource.def().plural));
@@ -45,38 +47,43 @@ pub async fn respond(
                 _ => tree,
             };
             match status_text(&tree) {
-                Some(text) => status_document(code, text, n),
-                None => document_response(code, tree.to_string().into(), n),
+                Some(text) => status_document(code, text, negotiated),
+                None => document_response(code, tree.to_string().into(), negotiated),
             }
         }
-        VerbOutput::List(listed) if n.media == MediaType::Protobuf => {
-            Ok(chunked_response(StatusCode::OK, list::render_protobuf(resource, listed, n).await?, n))
+        VerbOutput::List(page) if negotiated.media == MediaType::Protobuf => {
+            Ok(chunked_response(StatusCode::OK, list::render_protobuf(resource, page, negotiated).await?, negotiated))
         }
-        VerbOutput::List(listed) => list_response(list::render_json(resource, listed, n, clock.now()), n),
-        VerbOutput::Watch(_) if n.media == MediaType::Yaml => Err(Status::new(Reason::NotAcceptable, WATCH_ACCEPTED)),
+        VerbOutput::List(page) => list_response(list::render_json(resource, page, negotiated, clock.now()), negotiated),
+        VerbOutput::Watch(_) if negotiated.media == MediaType::Yaml => {
+            Err(Status::new(Reason::NotAcceptable, WATCH_ACCEPTED))
+        }
         VerbOutput::Watch(watcher) => {
-            let media = if n.media == MediaType::Protobuf { WATCH_PROTOBUF } else { MediaType::Json.as_str() };
-            let framer = WatchEncoder::new(resource.clone(), n, clock.clone());
-            let events =
-                if n.websocket { watch::message_stream(*watcher, framer) } else { watch::stream(*watcher, framer) };
+            let media = if negotiated.media == MediaType::Protobuf { WATCH_PROTOBUF } else { MediaType::Json.as_str() };
+            let encoder = WatchEncoder::new(resource.clone(), negotiated, clock.clone());
+            let events = if negotiated.websocket {
+                watch::message_stream(*watcher, encoder)
+            } else {
+                watch::stream(*watcher, encoder)
+            };
             Ok(response(StatusCode::OK, media, Body::frames(events)))
         }
     }
 }
 
 /// Returns a list in JSON or YAML, streamed while the client reads it where possible.
-fn list_response(mut items: ListBody, n: &Negotiated) -> Result<Response<Body>, Status> {
-    if n.media != MediaType::Json || n.pretty {
-        return document_response(StatusCode::OK, items.into_bytes()?.into(), n);
+fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
+    if negotiated.media != MediaType::Json || negotiated.pretty {
+        return document_response(StatusCode::OK, items.into_bytes()?.into(), negotiated);
     }
-    if !n.gzip {
+    if !negotiated.gzip {
         return Ok(response(StatusCode::OK, MediaType::Json.as_str(), Body::items(items)));
     }
     let first = items.next().transpose()?.unwrap_or_default();
     if items.is_finished() {
-        return Ok(chunked_response(StatusCode::OK, vec![first], n));
+        return Ok(chunked_response(StatusCode::OK, vec![first], negotiated));
     }
-    Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first)).chain(items), n))
+    Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first)).chain(items), negotiated))
 }
 
 /// Maximum size in bytes of a list's items for the audit log; larger lists are not rendered a second time.
@@ -86,16 +93,21 @@ const MAX_AUDITED_LIST: usize = 256 << 10;
 ///
 /// # Errors
 /// 500 when a stored object is not JSON.
-pub fn audit_object(answer: &VerbOutput, resource: &Resource) -> Result<Option<Bytes>, Status> {
+pub fn audit_object(output: &VerbOutput, resource: &Resource) -> Result<Option<Bytes>, Status> {
     let (def, served) = (resource.def(), resource.served());
-    match answer {
+    match output {
         VerbOutput::Object(object, _) => codec::render(def, served, object).map(Some),
         VerbOutput::Tree(tree, _) => Ok(Some(tree.to_string().into())),
-        VerbOutput::List(l) if l.items.iter().map(|o| o.bytes.len()).sum::<usize>() <= MAX_AUDITED_LIST => {
-            let mut text =
-                codec::list_header(def, served, l.revision, l.continue_token.as_deref(), l.remaining_item_count)
-                    .into_bytes();
-            for (i, object) in l.items.iter().enumerate() {
+        VerbOutput::List(page) if page.items.iter().map(|o| o.bytes.len()).sum::<usize>() <= MAX_AUDITED_LIST => {
+            let mut text = codec::list_header(
+                def,
+                served,
+                page.revision,
+                page.continue_token.as_deref(),
+                page.remaining_item_count,
+            )
+            .into_bytes();
+            for (i, object) in page.items.iter().enumerate() {
                 if i > 0 {
                     text.push(b',');
                 }
@@ -108,12 +120,18 @@ pub fn audit_object(answer: &VerbOutput, resource: &Resource) -> Result<Option<B
     }
 }
 
-fn render_object(o: &Object, resource: &Resource, n: &Negotiated, clock: &Arc<dyn Clock>) -> Result<Bytes, Status> {
-    match n.representation {
+fn render_object(
+    o: &Object,
+    resource: &Resource,
+    negotiated: &Negotiated,
+    clock: &Arc<dyn Clock>,
+) -> Result<Bytes, Status> {
+    match negotiated.representation {
         Representation::Object => codec::render(resource.def(), resource.served(), o),
-        Representation::PartialObjectMetadata => partial::render(o, n.meta),
+        Representation::PartialObjectMetadata => partial::render(o, negotiated.meta),
         Representation::Table(include) => {
-            let rows = table::TableWriter { resource: resource.clone(), include, now: clock.now(), version: n.meta };
+            let rows =
+                table::TableWriter { resource: resource.clone(), include, now: clock.now(), version: negotiated.meta };
             Ok(rows.table(o, true)?.into())
         }
     }
@@ -123,35 +141,35 @@ fn render_object(o: &Object, resource: &Resource, n: &Negotiated, clock: &Arc<dy
 ///
 /// # Errors
 /// 500 when it cannot be converted.
-pub fn document_response(code: StatusCode, json: Bytes, n: &Negotiated) -> Result<Response<Body>, Status> {
-    Ok(chunked_response(code, vec![encode(json, n)?], n))
+pub fn document_response(code: StatusCode, json: Bytes, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
+    Ok(chunked_response(code, vec![encode(json, negotiated)?], negotiated))
 }
 
 /// Returns a Status. Kubernetes' JSON ends with a line feed, and some clients compare this one.
-fn status_document(code: StatusCode, mut json: Vec<u8>, n: &Negotiated) -> Result<Response<Body>, Status> {
-    if n.media == MediaType::Json && !n.pretty {
+fn status_document(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
+    if negotiated.media == MediaType::Json && !negotiated.pretty {
         json.push(b'\n');
     }
-    document_response(code, json.into(), n)
+    document_response(code, json.into(), negotiated)
 }
 
 /// Returns a finished document, compressed when the client accepts it and the document is large enough.
-fn chunked_response(code: StatusCode, pieces: Vec<Bytes>, n: &Negotiated) -> Response<Body> {
-    if n.gzip && pieces.iter().map(Bytes::len).sum::<usize>() >= GZIP_FROM {
-        return gzip_response(code, pieces.into_iter().map(Ok), n);
+fn chunked_response(code: StatusCode, pieces: Vec<Bytes>, negotiated: &Negotiated) -> Response<Body> {
+    if negotiated.gzip && pieces.iter().map(Bytes::len).sum::<usize>() >= MIN_GZIP_SIZE {
+        return gzip_response(code, pieces.into_iter().map(Ok), negotiated);
     }
     let body = match <[Bytes; 1]>::try_from(pieces) {
-        Ok([only]) => Body::full(only),
+        Ok([piece]) => Body::full(piece),
         Err(pieces) => Body::frames(futures::stream::iter(pieces).boxed()),
     };
-    response(code, n.media.as_str(), body)
+    response(code, negotiated.media.as_str(), body)
 }
 
-fn gzip_response<I>(code: StatusCode, pieces: I, n: &Negotiated) -> Response<Body>
+fn gzip_response<I>(code: StatusCode, pieces: I, negotiated: &Negotiated) -> Response<Body>
 where
     I: Iterator<Item = Result<Bytes, Status>> + Send + 'static,
 {
-    let mut r = response(code, n.media.as_str(), Body::gzip(pieces));
+    let mut r = response(code, negotiated.media.as_str(), Body::gzip(pieces));
     r.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     r.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     r
@@ -161,15 +179,15 @@ where
 ///
 /// # Errors
 /// 406 when it has no protobuf message.
-pub(crate) fn encode(json: Bytes, n: &Negotiated) -> Result<Bytes, Status> {
-    if n.media == MediaType::Json && !n.pretty {
+pub(crate) fn encode(json: Bytes, negotiated: &Negotiated) -> Result<Bytes, Status> {
+    if negotiated.media == MediaType::Json && !negotiated.pretty {
         return Ok(json);
     }
-    if n.media == MediaType::Protobuf {
+    if negotiated.media == MediaType::Protobuf {
         let message = codec::to_protobuf(&json)?;
         return message.map(Bytes::from).ok_or_else(|| Status::new(Reason::NotAcceptable, NO_PROTOBUF));
     }
-    if n.media == MediaType::Json {
+    if negotiated.media == MediaType::Json {
         return Ok(pretty_print(&json).into());
     }
     let tree: serde_json::Value = serde_json::from_slice(&json).map_err(|e| Status::internal(e.to_string()))?;
@@ -179,35 +197,35 @@ pub(crate) fn encode(json: Bytes, n: &Negotiated) -> Result<Bytes, Status> {
 /// Indents JSON: one line per member, in the original order.
 fn pretty_print(json: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len() * 2);
-    let (mut depth, mut in_text, mut is_escaped) = (0_usize, false, false);
-    let line = |out: &mut Vec<u8>, depth: usize| {
+    let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
+    let new_line = |out: &mut Vec<u8>, depth: usize| {
         out.push(b'\n');
         out.resize(out.len() + 2 * depth, b' ');
     };
     for &byte in json {
-        if in_text {
+        if in_string {
             out.push(byte);
-            in_text = byte != b'"' || is_escaped;
+            in_string = byte != b'"' || is_escaped;
             is_escaped = byte == b'\\' && !is_escaped;
             continue;
         }
-        let opened = matches!(out.last(), Some(b'{' | b'['));
+        let just_opened = matches!(out.last(), Some(b'{' | b'['));
         match byte {
             b' ' | b'\n' | b'\r' | b'\t' => continue,
             b'}' | b']' => {
                 depth = depth.saturating_sub(1);
-                if !opened {
-                    line(&mut out, depth);
+                if !just_opened {
+                    new_line(&mut out, depth);
                 }
             }
-            _ if opened => line(&mut out, depth),
+            _ if just_opened => new_line(&mut out, depth),
             _ => {}
         }
         out.push(byte);
         match byte {
-            b'"' => in_text = true,
+            b'"' => in_string = true,
             b'{' | b'[' => depth += 1,
-            b',' => line(&mut out, depth),
+            b',' => new_line(&mut out, depth),
             b':' => out.push(b' '),
             _ => {}
         }
@@ -239,10 +257,10 @@ pub(crate) fn page_not_found() -> Response<Body> {
 }
 
 /// Returns the response to a failed request.
-pub fn error_response(status: &Status, n: &Negotiated) -> Response<Body> {
+pub fn error_response(status: &Status, negotiated: &Negotiated) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let json = status.to_json();
-    let mut r = status_document(code, json.clone(), n)
+    let mut r = status_document(code, json.clone(), negotiated)
         .unwrap_or_else(|_| response(code, MediaType::Json.as_str(), Body::full(json)));
     if let Some(seconds) = status.details.as_ref().and_then(|d| d.retry_after_seconds) {
         r.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
@@ -258,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_keep_their_order_when_they_are_indented() {
+    fn pretty_print_keeps_the_member_order() {
         let trees = [
             serde_json::json!({"a": {}, "b": [], "c": [1, {"d": null}], "e": "x\\\"{[,: ", "f": {"g": true}}),
             serde_json::json!([]),

@@ -31,20 +31,20 @@ impl TableWriter {
     ///
     /// # Errors
     /// 500 when the stored object is not valid JSON.
-    pub fn table(&self, object: &Object, columns: bool) -> Result<Vec<u8>, Status> {
-        let mut out = self.header(&json!({"resourceVersion": object.revision.to_string()}), columns).into_bytes();
+    pub fn table(&self, object: &Object, with_columns: bool) -> Result<Vec<u8>, Status> {
+        let mut out = self.header(&json!({"resourceVersion": object.revision.to_string()}), with_columns).into_bytes();
         self.write(object, &mut out)?;
         out.extend_from_slice(b"]}");
         Ok(out)
     }
 
-    /// Returns the beginning of a table, up to its first row. `metadata` is the list's metadata; `columns` adds the
+    /// Returns the beginning of a table, up to its first row. `metadata` is the list's metadata; `with_columns` adds the
     /// column definitions. The caller appends the rows, separated by commas, and `]}`.
-    pub fn header(&self, metadata: &Value, columns: bool) -> String {
-        let definitions = if columns { column_definitions(self.resource.def()) } else { Value::Null };
-        let mut open = empty_table(metadata, &definitions, self.version).to_string();
-        open.pop();
-        open + ",\"rows\":["
+    pub fn header(&self, metadata: &Value, with_columns: bool) -> String {
+        let definitions = if with_columns { column_definitions(self.resource.def()) } else { Value::Null };
+        let mut header = empty_table(metadata, &definitions, self.version).to_string();
+        header.pop();
+        header + ",\"rows\":["
     }
 
     /// Appends the row of an object.

@@ -27,7 +27,7 @@ const PROTOBUF_LENGTH: usize = 4;
 /// Encodes the items of one watch.
 pub struct WatchEncoder {
     resource: Resource,
-    rendition: Representation,
+    representation: Representation,
     meta: MetaVersion,
     media: MediaType,
     clock: Arc<dyn Clock>,
@@ -53,31 +53,31 @@ pub fn event_object(kind: EventType, change: &Change) -> Option<Object> {
 impl WatchEncoder {
     /// Creates an encoder for a watch of `resource`.
     pub fn new(resource: Resource, negotiated: &Negotiated, clock: Arc<dyn Clock>) -> Self {
-        let rendition = negotiated.representation;
-        let columns_due = matches!(rendition, Representation::Table(_));
-        Self { resource, rendition, meta: negotiated.meta, media: negotiated.media, clock, send_columns: columns_due }
+        let representation = negotiated.representation;
+        let send_columns = matches!(representation, Representation::Table(_));
+        Self { resource, representation, meta: negotiated.meta, media: negotiated.media, clock, send_columns }
     }
 
     fn encode_event(&mut self, item: &WatcherEvent) -> Bytes {
-        let frame = match item {
-            WatcherEvent::Initial(object) => self.object(EventType::Added, object),
-            WatcherEvent::Change(kind, change) if self.send_columns => self.change(*kind, change),
-            WatcherEvent::Change(kind, change) => {
-                Ok(change.frame(self.key(*kind), || self.change(*kind, change).unwrap_or_else(|s| self.error(&s))))
-            }
-            WatcherEvent::Bookmark(revision, initial) => self.bookmark(*revision, *initial),
-        };
+        let frame =
+            match item {
+                WatcherEvent::Initial(object) => self.object(EventType::Added, object),
+                WatcherEvent::Change(kind, change) if self.send_columns => self.change(*kind, change),
+                WatcherEvent::Change(kind, change) => Ok(change
+                    .frame(self.key(*kind), || self.change(*kind, change).unwrap_or_else(|state| self.error(&state)))),
+                WatcherEvent::Bookmark(revision, initial) => self.bookmark(*revision, *initial),
+            };
         // Only the first table of a stream describes its columns.
         self.send_columns &= matches!(item, WatcherEvent::Bookmark(..));
-        frame.unwrap_or_else(|s| self.error(&s))
+        frame.unwrap_or_else(|state| self.error(&state))
     }
 
     fn key(&self, kind: EventType) -> FrameKey {
         let version = u8::try_from(self.resource.version).unwrap_or(u8::MAX);
         let protobuf = if self.media == MediaType::Protobuf { PROTOBUF_CODE } else { 0 };
-        let older = if self.meta == MetaVersion::V1beta1 { V1BETA1_CODE } else { 0 };
-        let rendition = self.rendition.code() | protobuf | older;
-        FrameKey { kind, resource: self.resource.kind.number, version, representation: rendition }
+        let v1beta1 = if self.meta == MetaVersion::V1beta1 { V1BETA1_CODE } else { 0 };
+        let representation = self.representation.code() | protobuf | v1beta1;
+        FrameKey { kind, resource: self.resource.kind.number, version, representation: representation }
     }
 
     fn change(&self, kind: EventType, change: &Change) -> Result<Bytes, Status> {
@@ -88,7 +88,7 @@ impl WatchEncoder {
     }
 
     fn object(&self, kind: EventType, object: &Object) -> Result<Bytes, Status> {
-        let body = match self.rendition {
+        let body = match self.representation {
             Representation::Object if self.resource.is_stored_form() => {
                 // The common case joins existing pieces once.
                 let prefix = self.resource.served().prefix.as_bytes();
@@ -111,7 +111,7 @@ impl WatchEncoder {
         if initial {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
-        let (kind, version) = match self.rendition {
+        let (kind, version) = match self.representation {
             Representation::Object => {
                 let def = self.resource.def();
                 (def.kind.to_string(), def.api_version(self.resource.served()))
@@ -156,32 +156,32 @@ fn protobuf_frame(kind: &str, object: &[u8]) -> Result<Bytes, Status> {
 
 struct State {
     watcher: ResourceWatcher,
-    framer: WatchEncoder,
+    encoder: WatchEncoder,
     items: Vec<WatcherEvent>,
     ended: bool,
 }
 
 /// Returns the stream of a watch. All frames that are ready are sent as one chunk.
-pub fn stream(watcher: ResourceWatcher, framer: WatchEncoder) -> BoxStream<'static, Bytes> {
-    futures::stream::unfold(State::new(watcher, framer), |mut s| async move {
-        let bytes = match s.next_items().await? {
-            Ok(()) => s.frames(),
-            Err(last) => last,
+pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
+    futures::stream::unfold(State::new(watcher, encoder), |mut state| async move {
+        let bytes = match state.next_items().await? {
+            Ok(()) => state.frames(),
+            Err(error_frame) => error_frame,
         };
-        Some((bytes, s))
+        Some((bytes, state))
     })
     .boxed()
 }
 
 /// Returns the events of a watch one by one, for WebSocket, where each event is a message.
-pub fn message_stream(watcher: ResourceWatcher, framer: WatchEncoder) -> BoxStream<'static, Bytes> {
-    let skip = if framer.media == MediaType::Protobuf { PROTOBUF_LENGTH } else { 0 };
-    futures::stream::unfold(State::new(watcher, framer), |mut s| async move {
-        let frames = match s.next_items().await? {
-            Ok(()) => std::mem::take(&mut s.items).iter().map(|item| s.framer.encode_event(item)).collect(),
-            Err(last) => vec![last],
+pub fn message_stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
+    let skip = if encoder.media == MediaType::Protobuf { PROTOBUF_LENGTH } else { 0 };
+    futures::stream::unfold(State::new(watcher, encoder), |mut state| async move {
+        let frames = match state.next_items().await? {
+            Ok(()) => std::mem::take(&mut state.items).iter().map(|item| state.encoder.encode_event(item)).collect(),
+            Err(error_frame) => vec![error_frame],
         };
-        Some((futures::stream::iter(frames), s))
+        Some((futures::stream::iter(frames), state))
     })
     .flatten()
     .map(move |frame| frame.slice(skip.min(frame.len())..))
@@ -189,8 +189,8 @@ pub fn message_stream(watcher: ResourceWatcher, framer: WatchEncoder) -> BoxStre
 }
 
 impl State {
-    fn new(watcher: ResourceWatcher, framer: WatchEncoder) -> Self {
-        Self { watcher, framer, items: Vec::new(), ended: false }
+    fn new(watcher: ResourceWatcher, encoder: WatchEncoder) -> Self {
+        Self { watcher, encoder, items: Vec::new(), ended: false }
     }
 
     /// Waits for items. None means that the watch has ended; an error holds its last frame.
@@ -200,7 +200,7 @@ impl State {
                 Ok(false) => return None,
                 Err(status) => {
                     self.ended = true;
-                    return Some(Err(self.framer.error(&status)));
+                    return Some(Err(self.encoder.error(&status)));
                 }
                 // None of a batch of initial objects may match the selector.
                 Ok(true) if self.items.is_empty() => {}
@@ -212,11 +212,11 @@ impl State {
 
     fn frames(&mut self) -> Bytes {
         let mut items = std::mem::take(&mut self.items);
-        let bytes = if let [only] = items.as_slice() {
-            self.framer.encode_event(only)
+        let bytes = if let [single] = items.as_slice() {
+            self.encoder.encode_event(single)
         } else {
             let mut out = BytesMut::new();
-            items.iter().for_each(|item| out.extend_from_slice(&self.framer.encode_event(item)));
+            items.iter().for_each(|item| out.extend_from_slice(&self.encoder.encode_event(item)));
             out.freeze()
         };
         items.clear();

@@ -27,10 +27,10 @@ pub(crate) fn stream<B>(
     let upgrade = hyper::upgrade::on(&mut request);
     let messages = body.into_data_stream().filter_map(async |piece| piece.ok());
     let record = RecordSlot::default();
-    let answer = switching_protocols(headers, &record);
+    let response = switching_protocols(headers, &record);
     let drain = server.tasks.drain.clone();
     // Streams end with the server. A client that does not answer the close message must not delay the shutdown.
-    let abandoned = async move {
+    let close_deadline = async move {
         drain.cancelled().await;
         tokio::time::sleep(CLOSE_TIMEOUT).await;
     };
@@ -42,10 +42,10 @@ pub(crate) fn stream<B>(
         };
         tokio::select! {
             () = output::send_all(io, format, messages) => {}
-            () = abandoned => {}
+            () = close_deadline => {}
         }
     });
-    answer
+    response
 }
 
 /// Returns a 101 response. The task that serves the connection has to hold `record` until the connection ends.

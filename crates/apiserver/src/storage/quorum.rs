@@ -45,27 +45,27 @@ impl QuorumMonitor {
     }
 
     fn cancel_streams(&self) {
-        if let Some(open) = self.streams.lock().take() {
+        if let Some(token) = self.streams.lock().take() {
             tracing::warn!("closing all watches: this server has lost the quorum");
-            open.cancel();
+            token.cancel();
         }
     }
 }
 
 /// Checks the quorum periodically until the store stops.
 pub(crate) async fn monitor(quorum: Arc<QuorumMonitor>, store: Arc<dyn Store>) {
-    let (mut heard, mut pause) = (Instant::now(), CHECK_INTERVAL);
+    let (mut last_quorum, mut interval) = (Instant::now(), CHECK_INTERVAL);
     loop {
-        tokio::time::sleep(pause).await;
-        pause = match tokio::time::timeout(QUORUM_TIMEOUT, store.read_barrier()).await {
+        tokio::time::sleep(interval).await;
+        interval = match tokio::time::timeout(QUORUM_TIMEOUT, store.read_barrier()).await {
             Ok(Ok(_)) => {
-                heard = Instant::now();
+                last_quorum = Instant::now();
                 quorum.mark_available();
                 CHECK_INTERVAL
             }
             Ok(Err(Error::Stopped)) => return,
             Ok(Err(_)) | Err(_) => {
-                if heard.elapsed() >= QUORUM_TIMEOUT {
+                if last_quorum.elapsed() >= QUORUM_TIMEOUT {
                     quorum.cancel_streams();
                 }
                 RETRY_INTERVAL

@@ -19,17 +19,17 @@ impl SharedBarrier {
     /// # Errors
     /// As the barrier.
     pub async fn wait(&self, barrier: impl Future<Output = Result<u64, Status>>) -> Result<(), Status> {
-        let came = Instant::now();
+        let called_at = Instant::now();
         let mut last = self.0.lock().await;
-        if let Some((began, done)) = last.as_ref() {
-            if *began >= came {
-                return done.clone();
+        if let Some((started_at, result)) = last.as_ref() {
+            if *started_at >= called_at {
+                return result.clone();
             }
-            tokio::time::sleep_until(*began + MIN_INTERVAL).await;
+            tokio::time::sleep_until(*started_at + MIN_INTERVAL).await;
         }
-        let began = Instant::now();
-        let done = barrier.await.map(drop);
-        *last = Some((began, done.clone()));
-        done
+        let started_at = Instant::now();
+        let result = barrier.await.map(drop);
+        *last = Some((started_at, result.clone()));
+        result
     }
 }

@@ -24,8 +24,9 @@ pub async fn run(
     payload: RequestBody,
 ) -> Result<VerbOutput, Status> {
     let options = DeleteOptions::parse(&auth.query, decode_options(&payload)?)?;
-    let write = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
-    let written = object_writer(server, &auth, resource, &write, &options).delete(auth.name(), &options).await?;
+    let write_options = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
+    let written =
+        object_writer(server, &auth, resource, &write_options, &options).delete(auth.name(), &options).await?;
     Ok(deletion_output(resource, written, &options))
 }
 
@@ -39,8 +40,8 @@ pub(crate) fn decode_options(payload: &RequestBody) -> Result<Option<Value>, Sta
         api_version: None,
         kind: "DeleteOptions",
     };
-    let read = codec::decode_definition(payload.body_type()?, &payload.bytes, expected, FieldValidation::Ignore)?;
-    let mut options = read.tree;
+    let decoded = codec::decode_definition(payload.body_type()?, &payload.bytes, expected, FieldValidation::Ignore)?;
+    let mut options = decoded.tree;
     // Webhooks see the options in the version that all groups share.
     options["kind"] = "DeleteOptions".into();
     options["apiVersion"] = "meta.k8s.io/v1".into();
@@ -51,7 +52,7 @@ pub(crate) fn object_writer<'a>(
     server: &'a ServerState,
     auth: &'a AuthorizedRequest,
     resource: &'a Resource,
-    write: &'a WriteOptions,
+    write_options: &'a WriteOptions,
     options: &'a DeleteOptions,
 ) -> ObjectWriter<'a> {
     ObjectWriter {
@@ -60,7 +61,7 @@ pub(crate) fn object_writer<'a>(
         resource,
         subresource: "",
         namespace: auth.namespace(),
-        options: write,
+        options: write_options,
         raw_options: &options.raw,
         admitted: is_definition_cleanup(server, auth, resource),
     }
@@ -86,8 +87,8 @@ fn deletion_output(resource: &Resource, written: WrittenObject, options: &Delete
         let code = if remains && options.distinguishes_accepted { 202 } else { 200 };
         return VerbOutput::Object(written.object, code);
     }
-    let head = &written.object.metadata;
-    VerbOutput::Tree(success(&def.group, &def.plural, &head.name, &head.uid), 200)
+    let meta = &written.object.metadata;
+    VerbOutput::Tree(success(&def.group, &def.plural, &meta.name, &meta.uid), 200)
 }
 
 /// Returns a Status of success.

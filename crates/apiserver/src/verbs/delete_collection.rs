@@ -22,30 +22,30 @@ pub async fn run(
     payload: RequestBody,
 ) -> Result<VerbOutput, Status> {
     let options = DeleteOptions::parse(&auth.query, delete::decode_options(&payload)?)?;
-    let write = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
-    let listed = list::list(server, resource, &auth).await?;
-    stream::iter(&listed.items)
+    let write_options = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
+    let page = list::list(server, resource, &auth).await?;
+    stream::iter(&page.items)
         .map(Ok::<_, Status>)
         .try_for_each_concurrent(MAX_CONCURRENT, |object| {
-            let engine = ObjectWriter {
+            let writer = ObjectWriter {
                 server,
                 auth: &auth,
                 resource,
                 subresource: "",
                 namespace: &object.metadata.namespace,
-                options: &write,
+                options: &write_options,
                 raw_options: &options.raw,
                 admitted: false,
             };
             let options = &options;
             async move {
-                match engine.delete(&object.metadata.name, options).await {
+                match writer.delete(&object.metadata.name, options).await {
                     // Another client was faster.
                     Err(e) if e.reason == Reason::NotFound => Ok(()),
-                    done => done.map(drop),
+                    result => result.map(drop),
                 }
             }
         })
         .await?;
-    Ok(VerbOutput::List(listed))
+    Ok(VerbOutput::List(page))
 }

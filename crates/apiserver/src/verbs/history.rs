@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 /// Size in bytes after which a response ends. Its `continue` is the revision of the next state.
 const MAX_BYTES: usize = 2 << 20;
 /// Maximum number of attempts to read the window while changes leave it.
-const ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// A state of the object, and the change that led to it. None stands for the state before the first known change.
 type PastState = (Option<EventType>, Object);
@@ -83,11 +83,11 @@ fn past_states(server: &ServerState, resource: &Resource, auth: &AuthorizedReque
     let mut attempt = 1;
     let mut events = loop {
         match changes(server, resource, auth) {
-            Err(status) if status.reason == Reason::Expired && attempt < ATTEMPTS => attempt += 1,
+            Err(status) if status.reason == Reason::Expired && attempt < MAX_ATTEMPTS => attempt += 1,
             changes => break changes?,
         }
     };
-    let first = match events.first() {
+    let oldest_state = match events.first() {
         Some(WatcherEvent::Change(_, change)) => change.previous.clone(),
         _ => {
             let cache = &resource.kind.cache;
@@ -101,7 +101,7 @@ fn past_states(server: &ServerState, resource: &Resource, auth: &AuthorizedReque
         let object = deleted.map(|previous| restamp(previous, change.revision)).or_else(|| change.current.clone());
         Some((Some(kind), object?))
     });
-    Ok(states.chain(first.map(|object| (None, object))).collect())
+    Ok(states.chain(oldest_state.map(|object| (None, object))).collect())
 }
 
 /// Returns the changes of the object in the replay window, oldest first.

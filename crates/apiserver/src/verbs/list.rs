@@ -20,10 +20,10 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
 
 /// Returns the requested page.
 pub async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) -> Result<ListPage, Status> {
-    let a = &auth.attributes;
+    let attributes = &auth.attributes;
     let prefix = resource.kind.cache.keys().namespace(Some(auth.namespace()));
     let options = ListOptions::parse(&auth.query, &prefix)?;
-    let selector = Selector::parse(resource.def(), &a.label_selector, &a.field_selector)?;
+    let selector = Selector::parse(resource.def(), &attributes.label_selector, &attributes.field_selector)?;
     let snapshot = snapshot(&server.storage, resource, options.version_match, options.start.as_deref()).await?;
     if resource.kind.conversion.is_some() && !auth.in_process {
         return list_page(&server.converter, resource, &snapshot, &prefix, &selector, &options).await;
@@ -31,15 +31,15 @@ pub async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRe
     Ok(page(&snapshot, &prefix, &selector, &options))
 }
 
-/// Returns a snapshot of the kind's objects at the revision that `at` selects.
+/// Returns a snapshot of the kind's objects at the revision that `version_match` selects.
 async fn snapshot(
     storage: &Storage,
     resource: &Resource,
-    at: ResourceVersionMatch,
+    version_match: ResourceVersionMatch,
     start: Option<&str>,
 ) -> Result<Snapshot, Status> {
     let cache = &resource.kind.cache;
-    match at {
+    match version_match {
         ResourceVersionMatch::Any => {}
         ResourceVersionMatch::Latest => drop(storage.cache_barrier().await?),
         ResourceVersionMatch::NotOlderThan(revision) => wait_until_fresh(storage, revision).await?,
@@ -81,13 +81,13 @@ fn expired(start: Option<&str>) -> Status {
 fn page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &ListOptions) -> ListPage {
     let start = options.start.as_deref().map(str::as_bytes);
     let mut items = Vec::new();
-    let mut next = None;
+    let mut continue_token = None;
     let mut rest = snapshot.objects.candidates(prefix, start, selector);
-    let mut last = None;
+    let mut last_suffix = None;
     for (suffix, object) in rest.by_ref() {
         if options.limit > 0 && items.len() == options.limit {
             // The next page starts right after this key, even if the object is deleted in the meantime.
-            next = last.map(|l: &bytes::Bytes| {
+            continue_token = last_suffix.map(|l: &bytes::Bytes| {
                 encode_continue(revision_of(snapshot), &format!("{}\0", String::from_utf8_lossy(l)))
             });
             break;
@@ -95,10 +95,10 @@ fn page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &ListOp
         if selector.matches(&object.metadata) {
             items.push(object.clone());
         }
-        last = Some(suffix);
+        last_suffix = Some(suffix);
     }
-    let remaining = (next.is_some() && selector.is_everything()).then(|| 1 + rest.count() as u64);
-    ListPage { revision: snapshot.revision, items, continue_token: next, remaining_item_count: remaining }
+    let remaining = (continue_token.is_some() && selector.is_everything()).then(|| 1 + rest.count() as u64);
+    ListPage { revision: snapshot.revision, items, continue_token, remaining_item_count: remaining }
 }
 
 fn revision_of(snapshot: &Snapshot) -> i64 {

@@ -55,26 +55,27 @@ pub fn encode_continue(revision: i64, start: &str) -> String {
 }
 
 fn decode_continue(text: &str, prefix: &str) -> Result<ContinueToken, Status> {
-    let refuse = |why: &str| Status::bad_request(format!("invalid continue token: continue key is not valid: {why}"));
-    let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| refuse(&e.to_string()))?;
-    let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|e| refuse(&e.to_string()))?;
+    let invalid_token =
+        |reason: &str| Status::bad_request(format!("invalid continue token: continue key is not valid: {reason}"));
+    let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| invalid_token(&e.to_string()))?;
+    let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|e| invalid_token(&e.to_string()))?;
     if token.v != TOKEN_VERSION {
-        return Err(refuse(&format!("server does not recognize this encoded version {}", token.v)));
+        return Err(invalid_token(&format!("server does not recognize this encoded version {}", token.v)));
     }
     if token.rv == 0 {
-        return Err(refuse("incorrect encoded start resourceVersion (version meta.k8s.io/v1)"));
+        return Err(invalid_token("incorrect encoded start resourceVersion (version meta.k8s.io/v1)"));
     }
     if token.start.is_empty() {
-        return Err(refuse("encoded start key empty (version meta.k8s.io/v1)"));
+        return Err(invalid_token("encoded start key empty (version meta.k8s.io/v1)"));
     }
     if !token.start.starts_with(prefix) {
-        return Err(refuse("it belongs to another resource or namespace"));
+        return Err(invalid_token("it belongs to another resource or namespace"));
     }
     Ok(token)
 }
 
 /// Returns 422 with all causes, if there are any.
-fn refuse(causes: Causes) -> Result<(), Status> {
+fn fail_if_any(causes: Causes) -> Result<(), Status> {
     if causes.is_empty() { Ok(()) } else { Err(Status::invalid("meta.k8s.io", KIND, "", causes)) }
 }
 
@@ -98,35 +99,39 @@ impl ListOptions {
         if rv.is_some_and(|r| r != "0") {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
         }
-        let at = u64::try_from(token.rv).map_or(ResourceVersionMatch::Latest, ResourceVersionMatch::Exact);
-        Ok(Self { version_match: at, limit, start: Some(token.start) })
+        let version_match = u64::try_from(token.rv).map_or(ResourceVersionMatch::Latest, ResourceVersionMatch::Exact);
+        Ok(Self { version_match, limit, start: Some(token.start) })
     }
 }
 
 /// Refuses parameters that exclude each other.
 fn check_list(query: &Query) -> Result<(), Status> {
-    let (rv, matching) = (query.get("resourceVersion"), query.get(MATCH));
-    let (options, mut causes) = (json!({ MATCH: matching }), Causes::new());
+    let (rv, match_param) = (query.get("resourceVersion"), query.get(MATCH));
+    let (options, mut causes) = (json!({ MATCH: match_param }), Causes::new());
     let root = Field::root(&options);
     let field = root.field(MATCH);
-    if matching.is_some() && rv.is_none() {
+    if match_param.is_some() && rv.is_none() {
         field.forbidden("resourceVersionMatch is forbidden unless resourceVersion is provided", &mut causes);
     }
-    if matching.is_some() && query.get("continue").is_some() {
+    if match_param.is_some() && query.get("continue").is_some() {
         field.forbidden("resourceVersionMatch is forbidden when continue is provided", &mut causes);
     }
     field.optional_one_of(&["Exact", "NotOlderThan", ""], &mut causes);
-    if matching == Some("Exact") && rv == Some("0") {
+    if match_param == Some("Exact") && rv == Some("0") {
         field.forbidden("resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"", &mut causes);
     }
     if query.contains("sendInitialEvents") {
         root.field("sendInitialEvents").forbidden("sendInitialEvents is forbidden for list", &mut causes);
     }
-    refuse(causes)
+    fail_if_any(causes)
 }
 
-fn parse_version_match(rv: Option<&str>, matching: Option<&str>, limit: usize) -> Result<ResourceVersionMatch, Status> {
-    Ok(match (rv, matching) {
+fn parse_version_match(
+    rv: Option<&str>,
+    match_param: Option<&str>,
+    limit: usize,
+) -> Result<ResourceVersionMatch, Status> {
+    Ok(match (rv, match_param) {
         (None, _) => ResourceVersionMatch::Latest,
         (Some("0"), _) => ResourceVersionMatch::Any,
         (Some(n), Some("Exact")) => ResourceVersionMatch::Exact(parse_revision(n)?),
@@ -158,7 +163,7 @@ impl WatchOptions {
     pub fn parse(query: &Query) -> Result<Self, Status> {
         let bookmarks = query.flag("allowWatchBookmarks");
         let timeout = query.integer("timeoutSeconds")?.and_then(|t| u64::try_from(t).ok()).filter(|t| *t > 0);
-        let send = query.optional_flag("sendInitialEvents");
+        let send_initial_param = query.optional_flag("sendInitialEvents");
         let rv = query.get("resourceVersion");
         check_watch(query)?;
         let number = |n: &str| {
@@ -166,17 +171,18 @@ impl WatchOptions {
                 invalid_option(KIND, "resourceVersion", "FieldValueInvalid", format!("Invalid value: \"{n}\": {s}"))
             })
         };
-        let at = match (rv, send) {
+        let version_match = match (rv, send_initial_param) {
             (None, _) => ResourceVersionMatch::Latest,
             (Some("0"), _) => ResourceVersionMatch::Any,
             (Some(n), Some(true)) => ResourceVersionMatch::NotOlderThan(number(n)?),
             (Some(n), _) => ResourceVersionMatch::Exact(number(n)?),
         };
-        let initial = send.unwrap_or(matches!(at, ResourceVersionMatch::Latest | ResourceVersionMatch::Any));
+        let send_initial_events = send_initial_param
+            .unwrap_or(matches!(version_match, ResourceVersionMatch::Latest | ResourceVersionMatch::Any));
         Ok(Self {
-            version_match: at,
-            send_initial_events: initial,
-            initial_events_end: send == Some(true) && bookmarks,
+            version_match,
+            send_initial_events,
+            initial_events_end: send_initial_param == Some(true) && bookmarks,
             bookmarks,
             timeout,
         })
@@ -184,22 +190,22 @@ impl WatchOptions {
 }
 
 fn check_watch(query: &Query) -> Result<(), Status> {
-    let (matching, sends_initial) = (query.get(MATCH), query.contains("sendInitialEvents"));
-    let (options, mut causes) = (json!({ MATCH: matching }), Causes::new());
+    let (match_param, sends_initial) = (query.get(MATCH), query.contains("sendInitialEvents"));
+    let (options, mut causes) = (json!({ MATCH: match_param }), Causes::new());
     let root = Field::root(&options);
     let field = root.field(MATCH);
-    if sends_initial && matching != Some("NotOlderThan") {
+    if sends_initial && match_param != Some("NotOlderThan") {
         field.forbidden("sendInitialEvents requires setting resourceVersionMatch to NotOlderThan", &mut causes);
     }
-    if !sends_initial && matching.is_some() {
+    if !sends_initial && match_param.is_some() {
         let text = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
         field.forbidden(text, &mut causes);
     }
     field.optional_one_of(&["NotOlderThan"], &mut causes);
-    if matching.is_some() && query.get("continue").is_some() {
+    if match_param.is_some() && query.get("continue").is_some() {
         field.forbidden("resourceVersionMatch is forbidden when continue is provided", &mut causes);
     }
-    refuse(causes)
+    fail_if_any(causes)
 }
 
 #[cfg(test)]
@@ -207,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revisions_of_lists() {
+    fn list_parameters_select_the_resource_version() {
         let exact = Ok(ResourceVersionMatch::Exact(7));
         let cases = [
             ("", Ok(ResourceVersionMatch::Latest)),
@@ -225,14 +231,14 @@ mod tests {
             ("limit=", Err(400)),
             ("continue=AAAA", Err(400)),
         ];
-        for (text, want) in cases {
-            let got = ListOptions::parse(&Query::parse(Some(text)), "");
-            assert_eq!(got.map(|o| o.version_match).map_err(|s| s.code), want, "{text}");
+        for (text, expected) in cases {
+            let result = ListOptions::parse(&Query::parse(Some(text)), "");
+            assert_eq!(result.map(|o| o.version_match).map_err(|s| s.code), expected, "{text}");
         }
     }
 
     #[test]
-    fn whatever_is_at_hand_comes_in_one_page() {
+    fn limit_is_ignored_for_resource_version_zero() {
         let limit = |text| ListOptions::parse(&Query::parse(Some(text)), "").map(|o| o.limit);
         assert_eq!(limit("limit=5&resourceVersion=0"), Ok(0));
         assert_eq!(limit("limit=5&resourceVersion=7"), Ok(5));
@@ -241,16 +247,16 @@ mod tests {
     }
 
     #[test]
-    fn all_contradictions_are_told_at_once() {
-        let told = |status: Status| status.details.map_or(0, |details| details.causes.len());
+    fn all_conflicting_parameters_are_reported_together() {
+        let cause_count = |status: Status| status.details.map_or(0, |details| details.causes.len());
         let list = "resourceVersionMatch=Newest&continue=x&sendInitialEvents=true";
-        assert_eq!(ListOptions::parse(&Query::parse(Some(list)), "").map_err(told), Err(4));
+        assert_eq!(ListOptions::parse(&Query::parse(Some(list)), "").map_err(cause_count), Err(4));
         let watch = "resourceVersionMatch=Exact&sendInitialEvents=true";
-        assert_eq!(WatchOptions::parse(&Query::parse(Some(watch))).map_err(told), Err(2));
+        assert_eq!(WatchOptions::parse(&Query::parse(Some(watch))).map_err(cause_count), Err(2));
     }
 
     #[test]
-    fn tokens_go_on_where_they_say_and_nowhere_else() {
+    fn continue_token_sets_start_and_revision_and_is_bound_to_its_namespace() {
         let text = format!("limit=2&continue={}", encode_continue(7, "a/b\0"));
         let options = ListOptions::parse(&Query::parse(Some(&text)), "a/").expect("a good token");
         assert_eq!(

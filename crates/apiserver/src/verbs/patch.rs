@@ -32,11 +32,11 @@ pub async fn run(
     let kind = PatchType::from_content_type(&payload.content_type, !resource.def().is_custom())?;
     let options = options(kind, &auth)?;
     let mut change = |stored: Option<&StoredObject>| {
-        let made = match kind {
+        let patched = match kind {
             PatchType::Apply => apply(resource, &auth, &options, &payload, stored),
             _ => patch_object(kind, resource, &auth, &options, &payload, stored),
         };
-        made.map(|tree| clear_stored_revision(tree, stored))
+        patched.map(|tree| clear_stored_revision(tree, stored))
     };
     let written = object_writer(server, &auth, resource, &options).update(auth.name(), &mut change).await?;
     Ok(update::output(written))
@@ -57,13 +57,13 @@ fn clear_stored_revision(mut tree: Value, stored: Option<&StoredObject>) -> Valu
 /// # Errors
 /// 422 if an option is missing or not allowed for this type of patch.
 pub(crate) fn options(kind: PatchType, auth: &AuthorizedRequest) -> Result<WriteOptions, Status> {
-    let apply = kind == PatchType::Apply;
-    let options = WriteOptions { applied: apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, KIND)? };
-    if apply && !options.manager_given {
+    let is_apply = kind == PatchType::Apply;
+    let options = WriteOptions { applied: is_apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, KIND)? };
+    if is_apply && !options.manager_given {
         let text = "Required value: is required for apply patch".to_owned();
         return Err(invalid_option(KIND, "fieldManager", "FieldValueRequired", text));
     }
-    if !apply && options.force.is_some() {
+    if !is_apply && options.force.is_some() {
         let text = "Forbidden: may not be specified for non-apply patch".to_owned();
         return Err(invalid_option(KIND, "force", "FieldValueForbidden", text));
     }
@@ -87,12 +87,12 @@ fn patch_object(
     }
     let current = codec::served_tree(def, served, current);
     let node = served_schema(resource)?;
-    let Patched { mut tree, strict_errors: faults } = patch::apply_patch(kind, current, &payload.bytes, &node)?;
+    let Patched { mut tree, strict_errors: strict_errors } = patch::apply_patch(kind, current, &payload.bytes, &node)?;
     preserve_reset(&mut tree);
-    let before = resource.is_stored_form().then_some(&stored.tree);
+    let stored_tree = resource.is_stored_form().then_some(&stored.tree);
     // Errors in the patch and in its result are reported together, so decoding must not fail on them.
-    let decoded = codec::decode_tree(tree, before, def, served, options.field_validation.lenient())?;
-    report_strict_errors(auth, options.field_validation, [faults, decoded.warnings].concat())?;
+    let decoded = codec::decode_tree(tree, stored_tree, def, served, options.field_validation.lenient())?;
+    report_strict_errors(auth, options.field_validation, [strict_errors, decoded.warnings].concat())?;
     Ok(decoded.tree)
 }
 
@@ -103,15 +103,15 @@ fn patch_object(
 pub(crate) fn report_strict_errors(
     auth: &AuthorizedRequest,
     validation: FieldValidation,
-    faults: Vec<String>,
+    strict_errors: Vec<String>,
 ) -> Result<(), Status> {
     match validation {
         FieldValidation::Ignore => Ok(()),
-        FieldValidation::Strict if !faults.is_empty() => {
-            Err(invalid_patch(&format!("strict decoding error: {}", faults.join(", "))))
+        FieldValidation::Strict if !strict_errors.is_empty() => {
+            Err(invalid_patch(&format!("strict decoding error: {}", strict_errors.join(", "))))
         }
         FieldValidation::Strict | FieldValidation::Warn => {
-            auth.warn(faults);
+            auth.warn(strict_errors);
             Ok(())
         }
     }
@@ -157,8 +157,8 @@ fn apply(
     let node = served_schema(resource)?;
     let mut applied = patch::apply::apply(def, &node, live.as_ref(), config, &writer, options.force.unwrap_or(false))?;
     let managed_fields = take_managed_fields(&mut applied);
-    let before = stored.filter(|_| resource.is_stored_form()).map(|s| &s.tree);
-    let mut decoded = codec::decode_tree(applied, before, def, served, options.field_validation)?;
+    let stored_tree = stored.filter(|_| resource.is_stored_form()).map(|s| &s.tree);
+    let mut decoded = codec::decode_tree(applied, stored_tree, def, served, options.field_validation)?;
     metadata::of_mut(&mut decoded.tree).extend(managed_fields);
     auth.warn(decoded.warnings);
     Ok(decoded.tree)
@@ -177,8 +177,8 @@ fn check_new(config: &mut Value, resource: &Resource, auth: &AuthorizedRequest) 
     }
     let uid = metadata::text(config, "uid");
     if !uid.is_empty() {
-        let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
-        return Err(Status::conflict(&def.group, &def.plural, auth.name(), &why));
+        let reason = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
+        return Err(Status::conflict(&def.group, &def.plural, auth.name(), &reason));
     }
     metadata::match_object(config, auth.namespace(), auth.name())
 }

@@ -21,8 +21,8 @@ const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 /// expect.
 pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequest) -> Result<VerbOutput, Status> {
     let options = WatchOptions::parse(&auth.query)?;
-    let a = &auth.attributes;
-    let mut selector = Selector::parse(resource.def(), &a.label_selector, &a.field_selector)?;
+    let attributes = &auth.attributes;
+    let mut selector = Selector::parse(resource.def(), &attributes.label_selector, &attributes.field_selector)?;
     let start = match options.version_match {
         ResourceVersionMatch::Latest => {
             server.storage.cache_barrier().await?;

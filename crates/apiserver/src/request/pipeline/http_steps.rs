@@ -63,8 +63,9 @@ pub(super) fn too_many_requests(server: &ServerState, labels: RequestLabels) -> 
 
 /// Returns the binary's handler for a POST to this path.
 pub(super) fn path_handler(server: &ServerState, parts: &Parts) -> Option<Arc<dyn PathHandler>> {
-    let own = server.path_handlers.iter().find(|(path, _)| parts.method == Method::POST && path == parts.uri.path());
-    own.map(|(_, handler)| Arc::clone(handler))
+    let registered =
+        server.path_handlers.iter().find(|(path, _)| parts.method == Method::POST && path == parts.uri.path());
+    registered.map(|(_, handler)| Arc::clone(handler))
 }
 
 pub(super) async fn call_path_handler<B>(
@@ -80,8 +81,8 @@ where
     let body = read_body(body, server.config.max_body).await?;
     match handler.post(&auth.attributes.user, body).await? {
         PathResponse::Json(json) => respond::document_response(StatusCode::OK, json, &Negotiated::default()),
-        PathResponse::Stream(parts) => {
-            Ok(respond::response(StatusCode::OK, "application/octet-stream", Body::frames(parts)))
+        PathResponse::Stream(chunks) => {
+            Ok(respond::response(StatusCode::OK, "application/octet-stream", Body::frames(chunks)))
         }
     }
 }
@@ -92,13 +93,16 @@ pub(super) fn time_limit(server: &ServerState, info: &RequestInfo) -> Result<Opt
         return Ok(None);
     }
     let config = &server.config;
-    let is_own_write = info.verb.is_mutating()
+    let is_local_write = info.verb.is_mutating()
         && server.connections.aggregator.find(&server.storage.kinds, &info.attributes).is_none();
-    let most = if is_own_write { config.write_timeout } else { config.request_timeout };
-    let asked = info.query.get("timeout").map(go_duration).transpose();
-    let invalid = |why| Status::bad_request(format!("invalid timeout specified in the request URL - {why}"));
-    let asked = asked.map_err(invalid)?.and_then(|asked| u64::try_from(asked).ok()).filter(|asked| *asked > 0);
-    Ok(Some(asked.map_or(most, |asked| most.min(Duration::from_nanos(asked)))))
+    let max_timeout = if is_local_write { config.write_timeout } else { config.request_timeout };
+    let requested = info.query.get("timeout").map(go_duration).transpose();
+    let invalid = |reason| Status::bad_request(format!("invalid timeout specified in the request URL - {reason}"));
+    let requested = requested
+        .map_err(invalid)?
+        .and_then(|requested| u64::try_from(requested).ok())
+        .filter(|requested| *requested > 0);
+    Ok(Some(requested.map_or(max_timeout, |requested| max_timeout.min(Duration::from_nanos(requested)))))
 }
 
 /// Authenticates the caller, starts the audit record and applies impersonation.
@@ -107,12 +111,12 @@ pub(super) async fn authenticate_caller(
     parts: &Parts,
     token: Result<Option<String>, &'static str>,
     info: &RequestInfo,
-    seen: &mut RequestContext,
+    context: &mut RequestContext,
 ) -> Result<Caller, Status> {
     let token = match (bearer::from_header(&parts.headers), &token) {
         (Some(token), _) => Ok(Some(token)),
         (None, Ok(token)) => Ok(token.as_deref()),
-        (None, Err(why)) => Err(why),
+        (None, Err(reason)) => Err(reason),
     };
     let (chain, now) = (trusted_chain(parts), server.clock.now());
     let credentials = Credentials {
@@ -123,33 +127,34 @@ pub(super) async fn authenticate_caller(
         now: now.as_second(),
     };
     let agent = parts.headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let known = match token {
+    let authenticated = match token {
         Ok(_) => server.access.authenticate(credentials).await,
-        Err(why) => {
-            tracing::info!(why, path = parts.uri.path(), "credentials refused");
+        Err(reason) => {
+            tracing::info!(reason, path = parts.uri.path(), "credentials refused");
             Err(Status::unauthorized())
         }
     };
-    if known.is_ok()
+    if authenticated.is_ok()
         && !chain.is_empty()
-        && let Some(CertificateExpiry(end)) = parts.extensions.get::<CertificateExpiry>()
+        && let Some(CertificateExpiry(expiry)) = parts.extensions.get::<CertificateExpiry>()
     {
-        server.metrics.observe_certificate(end.duration_since(now));
+        server.metrics.observe_certificate(expiry.duration_since(now));
     }
     let details = AuditDetails::default();
     if server.access.auditor.is_enabled() {
-        let origin = RequestMetadata {
-            id: seen.id.clone(),
+        let metadata = RequestMetadata {
+            id: context.id.clone(),
             uri: parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
             source_ips: source_ips(parts),
             user_agent: agent.to_owned(),
             details: details.clone(),
         };
-        let nobody = UserInfo::default();
-        seen.record = server.access.auditor.start_record(origin, &info.attributes, known.as_ref().unwrap_or(&nobody));
+        let no_user = UserInfo::default();
+        context.record =
+            server.access.auditor.start_record(metadata, &info.attributes, authenticated.as_ref().unwrap_or(&no_user));
     }
-    let user = server.access.impersonate(known?, &parts.headers).await?;
-    if let Some(record) = &mut seen.record {
+    let user = server.access.impersonate(authenticated?, &parts.headers).await?;
+    if let Some(record) = &mut context.record {
         record.set_impersonated_user(&user);
     }
     Ok(Caller { user, user_agent: agent.to_owned(), audit: details, ..Caller::default() })
@@ -176,22 +181,22 @@ where
 /// Chooses the format of the response. Clients on the same machine get it uncompressed, which is faster there.
 pub(super) fn negotiate_response(parts: &Parts, query: &Query, protobuf: bool) -> Result<Negotiated, Status> {
     let negotiated = negotiate(&parts.headers, query, Offer::Objects { protobuf })?;
-    let is_near = parts.extensions.get::<PeerAddress>().is_some_and(|a| a.is_local);
+    let is_local = parts.extensions.get::<PeerAddress>().is_some_and(|a| a.is_local);
     let is_relayed = parts.headers.contains_key(&FORWARDED_FOR);
-    Ok(Negotiated { gzip: negotiated.gzip && (!is_near || is_relayed), ..negotiated })
+    Ok(Negotiated { gzip: negotiated.gzip && (!is_local || is_relayed), ..negotiated })
 }
 
 /// Returns the source addresses of a request: those that proxies have reported, then that of the connection.
 fn source_ips(parts: &Parts) -> Vec<IpAddr> {
-    let said = parts.headers.get(&FORWARDED_FOR).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let said = said.split(',').filter_map(|a| a.trim().parse().ok()).take(MAX_PROXIES);
-    said.chain(parts.extensions.get::<PeerAddress>().map(|a| a.ip)).collect()
+    let forwarded = parts.headers.get(&FORWARDED_FOR).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    let forwarded = forwarded.split(',').filter_map(|a| a.trim().parse().ok()).take(MAX_PROXIES);
+    forwarded.chain(parts.extensions.get::<PeerAddress>().map(|a| a.ip)).collect()
 }
 
 /// Maximum length of all warnings together, in bytes. If they are longer, each is cut.
 const WARNINGS_MAX: usize = 4096;
 /// Maximum length of a cut warning, in characters.
-const WARNING_CUT: usize = 256;
+const TRUNCATED_WARNING_MAX: usize = 256;
 
 /// Adds a `Warning` header for each warning.
 pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
@@ -200,7 +205,7 @@ pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
         let text: String = warning
             .chars()
             .filter(|c| !c.is_control())
-            .take(if total > WARNINGS_MAX { WARNING_CUT } else { usize::MAX })
+            .take(if total > WARNINGS_MAX { TRUNCATED_WARNING_MAX } else { usize::MAX })
             .flat_map(|c| if matches!(c, '"' | '\\') { vec!['\\', c] } else { vec![c] })
             .collect();
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{text}\"").as_bytes()) {
@@ -214,12 +219,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_are_quoted_and_cut() {
+    fn warnings_are_quoted_and_truncated() {
         let mut headers = HeaderMap::new();
         add_warnings(&mut headers, &["a \"b\"\n".into()]);
         assert_eq!(headers[header::WARNING], "299 - \"a \\\"b\\\"\"");
         let mut headers = HeaderMap::new();
         add_warnings(&mut headers, &["x".repeat(5000)]);
-        assert_eq!(headers[header::WARNING].len(), WARNING_CUT + 8);
+        assert_eq!(headers[header::WARNING].len(), TRUNCATED_WARNING_MAX + 8);
     }
 }
