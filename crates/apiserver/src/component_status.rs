@@ -15,7 +15,7 @@ use serde_json::json;
 /// The components that run in the leading server, with the names of their Leases in `kube-system`.
 const LEADER_COMPONENTS: [(&str, &str); 2] =
     [("scheduler", "kube-scheduler"), ("controller-manager", "kube-controller-manager")];
-/// The name under which clients know the store.
+/// The component name of the store, which clients expect to be etcd.
 const ETCD_NAME: &str = "etcd-0";
 
 /// True for ComponentStatus, whose objects are computed here and never stored.
@@ -53,14 +53,14 @@ pub(crate) async fn run(
 
 async fn statuses(storage: &Storage) -> Vec<Object> {
     let store_health = storage.read_barrier().await.map(drop).map_err(|status| status.message);
-    // Without a quorum no server can lead, whatever the Leases say.
+    // Without a quorum there is no leader, regardless of the Leases.
     let components = LEADER_COMPONENTS
         .iter()
         .map(|(name, lease)| (*name, store_health.clone().and_then(|()| check_leader(storage, lease))));
     components.chain([(ETCD_NAME, store_health.clone())]).filter_map(|(name, health)| status(name, health)).collect()
 }
 
-/// The holder of the Lease is the server that runs the component.
+/// Checks that a server has taken the component's Lease, and therefore runs the component.
 fn check_leader(storage: &Storage, lease: &str) -> Result<(), String> {
     let leases = storage.kinds.resource("coordination.k8s.io", "leases");
     let lease_object = leases.and_then(|kind| {

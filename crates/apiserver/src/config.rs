@@ -32,7 +32,7 @@ pub struct Config {
     pub handshake_timeout: Duration,
     /// Time for open requests to finish when the server stops. Default 10 s.
     pub drain_timeout: Duration,
-    /// Objects that are created again whenever they are deleted, besides those that every cluster has.
+    /// Objects that are recreated whenever they are deleted, in addition to the built-in ones of every cluster.
     pub system_objects: Vec<serde_json::Value>,
     /// The server's identity for requests to extension API servers. If None, it presents no client certificate.
     pub front_proxy: Option<FrontProxy>,
@@ -45,8 +45,8 @@ pub struct Config {
 pub struct FrontProxy {
     /// The client certificate.
     pub identity: Arc<Identity>,
-    /// The CAs that extension API servers have to trust. They are sent again whenever the client certificate is
-    /// replaced, since connections show the former one.
+    /// The CAs that extension API servers have to trust. The channel is also notified whenever the client certificate
+    /// is replaced, because open connections still use the old certificate.
     pub authorities: watch::Receiver<Arc<ClientAuthorities>>,
 }
 
@@ -57,7 +57,7 @@ pub struct ClientAuthorities {
     pub client: String,
     /// The CAs of the front proxy's certificate.
     pub front_proxy: String,
-    /// True while some servers still use earlier CAs of the front proxy.
+    /// True during a CA rotation, while some servers still use the front proxy's previous CAs.
     pub is_switching: bool,
 }
 

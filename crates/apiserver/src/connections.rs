@@ -24,7 +24,7 @@ pub(crate) struct Connections {
     pub(crate) policy_streams: PolicyStreams,
     /// The nodes' latest usage of CPU and memory.
     pub(crate) node_summaries: SummaryCache,
-    /// The live servers, for the agents.
+    /// The list of live servers that is sent to the agents.
     pub(crate) servers: watch::Sender<Vec<Server>>,
     /// The extension API servers.
     pub(crate) aggregator: Aggregator,

@@ -1,11 +1,12 @@
-//! Serves the console. Its files need no credentials: the page asks the API with those of its user.
+//! Serves the console. Its files need no credentials: the page calls the API with the user's credentials.
 
 use crate::response::body::Body;
 use crate::state::ServerState;
 use http::Response;
 use http::request::Parts;
 
-/// Marks a response of the console, which says nothing about the client's credentials.
+/// Marks a response of the console. It is served without authentication, so it does not show that the client is
+/// authenticated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConsoleResponse;
 

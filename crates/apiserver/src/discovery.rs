@@ -1,7 +1,6 @@
 //! Builds the legacy and aggregated discovery documents from the served kinds.
 //!
-//! Every function takes all kinds, built-in ones and those of CustomResourceDefinitions. Withheld kinds are left
-//! out here.
+//! Every function takes all kinds, both built-in and custom. Kinds that are marked `NotServed` are filtered out here.
 
 use crate::aggregation::priorities::group_priority;
 use crate::component_status::is_component_status;
@@ -15,7 +14,7 @@ use std::cmp::Reverse;
 /// Content type of aggregated documents.
 pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// True when the Accept header has a clause for the aggregated form. Other clauses don't count, whatever their order.
+/// True if any media range of the Accept header requests aggregated discovery, regardless of its position.
 pub fn wants_aggregated(accept: &str) -> bool {
     let parameters = ["g=apidiscovery.k8s.io", "v=v2", "as=APIGroupDiscoveryList"];
     accept.split(',').any(|media| {
@@ -89,7 +88,7 @@ pub fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-/// Returns the kinds served in one version, by resource name.
+/// Returns the kinds served in one group version, sorted by resource name.
 pub fn kinds_in_version<'a>(
     kinds: &[&'a KindDef],
     group: &str,
@@ -190,8 +189,8 @@ fn subresource(def: &KindDef, served: &ServedVersion, sub: &Subresource) -> Valu
     body
 }
 
-/// True when the subresource's kind is of another group version than its path. A subresource of the resource's own kind
-/// is served in the version of the path.
+/// True if the subresource's kind belongs to a different group version than its path. A subresource of the resource's
+/// own kind is served in the version of the path.
 fn has_other_group_version(def: &KindDef, served: &ServedVersion, sub: &Subresource) -> bool {
     sub.group != def.group || (sub.version != served.version && sub.kind != def.kind)
 }

@@ -35,7 +35,7 @@ pub(crate) fn drop_outdated(server: &ServerState) {
     openapi(server, &server.connections.aggregator.services(&server.storage.kinds)).drop_outdated();
 }
 
-/// Handles a path request. Returns `None` if the path is not that of a document.
+/// Handles a non-resource request. Returns `None` if there is no document at the path.
 pub(crate) async fn serve(
     server: &ServerState,
     parts: &Parts,
@@ -86,14 +86,14 @@ pub(crate) async fn serve(
 
 /// Encodes a document in the negotiated format.
 fn encode_document(mut body: Value, negotiated: &Negotiated) -> Result<Bytes, Status> {
-    // Protobuf messages are selected by their version, which some documents lack.
+    // The Protobuf message type is looked up by `apiVersion`, which some documents lack.
     if negotiated.media == MediaType::Protobuf && body.get("apiVersion").is_none() {
         body["apiVersion"] = "v1".into();
     }
     encode(body.to_string().into(), negotiated)
 }
 
-/// Returns the kinds that this server serves itself, without those of extension API servers.
+/// Returns the kinds that this server serves itself, as opposed to those served by extension API servers.
 fn local_kinds(kinds: &Kinds, services: &ApiServices) -> impl Iterator<Item = Arc<Kind>> {
     let is_local =
         |kind: &Arc<Kind>| kind.def.served.iter().any(|v| services.find(&kind.def.group, &v.version).is_none());
@@ -150,8 +150,8 @@ async fn v3(openapi: OpenApi, path: String, parts: &Parts) -> Option<Result<Resp
     Some(Ok(versioned_response(&path, &hash, parts, || document_response(&document, parts))))
 }
 
-/// Returns an OpenAPI v3 document, which clients may keep if their URL contains its hash. Redirects a URL with another
-/// hash.
+/// Returns an OpenAPI v3 document, which clients may cache forever if the URL contains its hash. A URL with a different
+/// hash is redirected to the current one.
 fn versioned_response(
     path: &str,
     hash: &str,
@@ -193,7 +193,7 @@ fn document_response(document: &Document, parts: &Parts) -> Response<Body> {
     with_etag(response, &document.etag)
 }
 
-/// Returns 304 if the client already has the document.
+/// Returns the document with its ETag, or 304 if the client already has it.
 fn conditional_response(body: impl Into<Bytes>, media: &'static str, parts: &Parts) -> Response<Body> {
     let body = body.into();
     let etag = discovery::etag(&body);

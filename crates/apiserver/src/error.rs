@@ -1,34 +1,34 @@
-//! Converts failures of lower layers into API answers, and defines this crate's errors.
+//! Converts failures of lower layers into API errors, and defines this crate's errors.
 
 use crate::request::info::Verb;
 use kybern_api::error::{Cause, Details, Reason, Status, group_resource};
 use kybern_raftstore::model::MAX_TXN_BYTES;
 use kybern_raftstore::store::Error as StoreError;
 
-/// Reasons for which the server stops running.
+/// Errors that stop the server.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The listener failed.
     #[error("cannot accept connections")]
     Accept(#[source] std::io::Error),
-    /// The server could not write one of its own objects.
+    /// The server could not write one of the objects that it creates at startup.
     #[error("cannot write {what}")]
     Bootstrap {
-        /// The object.
+        /// Describes the object.
         what: String,
-        /// The answer to the write.
+        /// The error that the write returned.
         #[source]
         source: Status,
     },
     /// The store cannot be reached.
-    #[error("the store does not answer")]
+    #[error("cannot reach the store")]
     Store(#[from] StoreError),
 }
 
-/// The answer to a request that failed in the store.
+/// Returns the API error for a request that failed in the store.
 pub fn from_store_error(error: StoreError) -> Status {
     match error {
-        // The write was not proposed, so the client may retry at once, here or on another server.
+        // The write was not proposed, so the client may retry immediately, here or on another server.
         StoreError::NoLeader(_) | StoreError::Stopped | StoreError::Lagged => retry_later(),
         // The write may have been applied: the client must read before it retries. The server never proposes it
         // again.
@@ -40,10 +40,10 @@ pub fn from_store_error(error: StoreError) -> Status {
             Status::new(Reason::Expired, "The resourceVersion for the provided list is too old.")
         }
         StoreError::Future(revision) => too_large_revision(0, revision),
-        StoreError::StaleTerm => Status::new(Reason::Conflict, "the writer's term has passed: it has lost leadership"),
+        StoreError::StaleTerm => Status::new(Reason::Conflict, "the writer has lost leadership: its term has ended"),
         StoreError::TooLarge(_) => too_large(MAX_TXN_BYTES),
         StoreError::NoSpace => Status::internal(
-            "no space left in the store: the disks of most servers are full; \"kybern server list\" shows which, free some space there",
+            "no space left in the store: the disks of most servers are full; \"kybern server list\" shows which ones; free some space on them",
         ),
     }
 }
@@ -69,7 +69,7 @@ pub fn unsupported_media(accepted: &[&str]) -> Status {
     Status::new(Reason::UnsupportedMediaType, text)
 }
 
-/// Returns 500 ServerTimeout with a retry after one second.
+/// Returns 500 ServerTimeout, which tells the client to retry after one second.
 pub fn retry_later() -> Status {
     let text = "The operation could not be completed at this time, please try again.";
     Status { details: retry_after(1), ..Status::new(Reason::ServerTimeout, text) }

@@ -39,16 +39,16 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// Headers by which a page controls its whole origin: the scope of service workers, and stored data.
 const ORIGIN_WIDE: [&str; 2] = ["service-worker-allowed", "clear-site-data"];
 
-/// Removes headers from the response of another server that would affect more than its own path. The API and the console
-/// have the same origin.
+/// Removes the headers of a proxied response that would affect more than its own path. This is needed because proxied
+/// pages share their origin with the API and the console.
 pub(crate) fn confine_to_path(headers: &mut HeaderMap) {
     for name in ORIGIN_WIDE {
         headers.remove(name);
     }
 }
 
-/// Returns the response to a client whose connection no longer speaks HTTP, and joins the connection with that of the
-/// other server. The request's audit record is complete when they end.
+/// Returns the upgrade response for the client, and then copies data between the client's connection and the backend's.
+/// The request's audit record is completed when the connections close.
 pub(crate) fn switch_protocols(mut response: Response<Incoming>, client: OnUpgrade, tasks: &Tasks) -> Response<Body> {
     let backend = hyper::upgrade::on(&mut response);
     let (drain, record) = (tasks.drain.clone(), RecordSlot::default());
@@ -60,7 +60,7 @@ pub(crate) fn switch_protocols(mut response: Response<Incoming>, client: OnUpgra
     response.map(|_| Body::empty())
 }
 
-/// Joins two connections that no longer speak HTTP.
+/// Copies data in both directions between two upgraded connections, until they close or the server drains.
 async fn join(client: OnUpgrade, backend: OnUpgrade, drain: CancellationToken) {
     let copy = async {
         let (client, backend) = tokio::try_join!(client, backend)?;
@@ -71,7 +71,7 @@ async fn join(client: OnUpgrade, backend: OnUpgrade, drain: CancellationToken) {
     };
     tokio::select! {
         result = copy => if let Err(error) = result {
-            tracing::debug!(%error, "a proxied connection broke off");
+            tracing::debug!(%error, "a proxied connection failed");
         },
         () = drain.cancelled() => {}
     }

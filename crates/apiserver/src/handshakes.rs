@@ -35,11 +35,11 @@ impl Default for HandshakeLimiter {
 }
 
 impl HandshakeLimiter {
-    /// Performs the handshake and returns the encrypted stream. `limit` applies to the ClientHello, and again
-    /// to the rest of the handshake once it has a permit.
+    /// Performs the handshake and returns the encrypted stream. `limit` is the timeout for the ClientHello, and applies
+    /// again to the rest of the handshake once it has a permit.
     ///
     /// # Errors
-    /// When the client sends something else or nothing, or when the queue is too long.
+    /// If the client sends invalid data or nothing, or if the wait for a permit is too long.
     pub(crate) async fn accept<S>(
         &self,
         stream: S,

@@ -12,17 +12,17 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Check {
     Ping,
-    /// The store answers a read barrier, so there is a quorum.
+    /// A read barrier succeeds in the store, so there is a quorum.
     Store,
-    /// The caches hold the state that the cluster had when the server started.
+    /// The caches have caught up with the state that the cluster had when the server started.
     Caches,
     /// The server is not shutting down.
     Shutdown,
-    /// A check of the binary, by its index in [`crate::Dependencies::health_checks`].
+    /// A check that the binary supplies, by its index in [`crate::Dependencies::health_checks`].
     External(usize),
 }
 
-/// A reachable quorum answers within this time.
+/// Timeout of the store check. A reachable quorum responds within this time.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const BUILT_IN_CHECKS: [(Check, &str); 4] =
@@ -79,7 +79,7 @@ fn health_response(root: &str, healthy: bool, verbose: bool, mut report: String)
     respond::text_response(StatusCode::OK, report)
 }
 
-/// Runs one check. Checks answer immediately; only the quorum is waited for, and only when there is a leader.
+/// Runs one check. Only the store check can take time: it waits for a quorum if there is a leader.
 async fn run_check(server: &ServerState, check: Check) -> Result<(), String> {
     match check {
         Check::Ping => Ok(()),

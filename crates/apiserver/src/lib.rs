@@ -1,14 +1,16 @@
 //! The API server: one request pipeline from all listeners to the store, the same for every kind.
 //!
-//! It does not know what a kind means (`kybern_api::kinds` does), nor how the store replicates.
+//! The semantics of each kind are in `kybern_api::kinds`, and replication is left to the store.
 //!
 //! Entry points: [`ApiServer::new`] (from [`Dependencies`]), [`ApiServer::serve`] (TLS, HTTP/1.1, HTTP/2 and gRPC on
 //! one port), [`ApiServer::handle`] (one HTTP request), [`ApiServer::transport`] (in-process clients).
 //!
-//! Invariants: only the request pipeline creates an [`request::AuthorizedRequest`], and verbs take it by value; only
-//! `registry::commit` writes to the store; an object is serialised once, at commit, and lists and watches share those
-//! bytes; nothing but health is answered before the store has caught up with its cluster; a write whose outcome is
-//! unknown is never proposed again.
+//! Invariants:
+//! - Only the request pipeline creates a [`request::AuthorizedRequest`], and verbs take it by value.
+//! - Only `registry::commit` writes to the store.
+//! - An object is serialised once, at commit, and lists and watches share those bytes.
+//! - Only health checks are served before the store has caught up with its cluster.
+//! - A write whose outcome is unknown is never proposed again.
 
 mod access;
 mod admission;

@@ -1,11 +1,12 @@
-//! Managed fields: records which manager set which field. Runs on every write, as one walk over the changes.
+//! Managed fields: records which manager set which field. It runs on every write, in a single walk over the changes.
 //!
 //! A write other than apply assigns the changed fields to its manager and removes them from all others
 //! ([`update_managers`]). Server-side apply ([`crate::patch`]) uses the same sets. Entries are compared without
 //! conversion, whatever version they were written in.
 //!
-//! `metadata.managedFields` is a list in a tree from a client, and JSON in one that is being written
-//! ([`codec::decode_for_update`]). This module reads both, and writes JSON.
+//! In a tree from a client, `metadata.managedFields` is a list. In a tree that is being written
+//! ([`codec::decode_for_update`]), it is a string that holds the list as JSON. This module reads both forms, and writes
+//! the string.
 
 mod changes;
 mod set;
@@ -81,8 +82,8 @@ impl ManagedFieldsEntry {
         }
     }
 
-    /// True when a write of this kind by `writer` updates this entry. An Apply entry matches in every version,
-    /// since a manager has one applied configuration.
+    /// True if `operation` by `writer` updates this entry. An Apply entry matches in every API version, because a
+    /// manager has only one applied configuration.
     pub fn belongs_to(&self, writer: &Writer<'_>, operation: Operation) -> bool {
         self.operation == operation
             && self.manager == writer.manager
@@ -90,7 +91,8 @@ impl ManagedFieldsEntry {
             && (operation == Operation::Apply || self.api_version == writer.api_version)
     }
 
-    /// Creates an entry from its fields; returns None when one of them is invalid.
+    /// Creates an entry from its string members, which `text` looks up, and its field set. Returns None if any is
+    /// invalid.
     fn from_fields(text: impl Fn(&str) -> String, fields: Option<FieldSet>) -> Option<Self> {
         let operation = match text("operation").as_str() {
             "Apply" => Operation::Apply,
@@ -135,7 +137,7 @@ impl ManagedFieldsEntry {
     }
 }
 
-/// Returns the string that a JSON value contains, or an empty one.
+/// Returns the contents of a JSON string, or an empty string for any other JSON value.
 fn unquote(json: &str) -> String {
     match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         Some(text) if !text.contains('\\') => text.to_owned(),
@@ -153,8 +155,8 @@ fn push_text(out: &mut String, key: &str, text: &str) {
     }
 }
 
-/// The top-level fields that a write may own. Only the status subresource owns status, and it owns nothing
-/// else.
+/// The top-level fields that a write may own. Only a write to the status subresource can own `status`, and it can own
+/// nothing else except metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OwnershipScope {
     /// The whole object.
@@ -204,7 +206,7 @@ pub fn read_entries(tree: &Value) -> Vec<ManagedFieldsEntry> {
     }
 }
 
-/// Writes entries into a tree, in Kubernetes' order and without empty ones.
+/// Writes entries into a tree in Kubernetes' order, omitting empty entries.
 pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     entries.retain(|e| !e.fields.is_empty());
     cap_managers(&mut entries);

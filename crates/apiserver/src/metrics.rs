@@ -18,8 +18,8 @@ use prometheus_client::registry::Registry;
 use std::collections::HashSet;
 use std::time::Duration;
 
-/// The labels of a request. Their values come from closed sets or are names of served resources, so that
-/// clients cannot create time series.
+/// The labels of a request. Their values come from fixed sets or are names of served resources, so that clients cannot
+/// create arbitrary time series.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RequestLabels {
     verb: &'static str,
@@ -50,7 +50,7 @@ impl RequestLabels {
         }
     }
 
-    /// Returns the labels of a request for an unknown resource: only its verb.
+    /// Returns only the verb label, for a request to an unknown resource.
     pub(crate) fn without_names(&self) -> Self {
         Self { verb: self.verb, ..Self::default() }
     }
@@ -127,7 +127,7 @@ struct PriorityLevelMetrics {
     nominal: Family<LevelLabel, Gauge>,
     executing: Family<LevelLabel, Gauge>,
     waiting: Family<LevelLabel, Gauge>,
-    /// The levels of the last scrape.
+    /// The names of the levels that the last scrape reported.
     last_levels: Mutex<HashSet<String>>,
 }
 
@@ -209,7 +209,7 @@ impl Drop for InFlight {
 }
 
 impl Metrics {
-    /// Registers the metrics at zero, next to those that lower layers have registered.
+    /// Registers the metrics in `registry`, alongside those of lower layers.
     pub fn new(mut registry: Registry) -> Self {
         let requests = Family::<ResponseLabels, Counter>::default();
         let durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
@@ -223,7 +223,7 @@ impl Metrics {
             "Time from request line to response head.",
             durations.clone(),
         );
-        let help = "The same without the time in queues and admission webhooks.";
+        let help = "Request duration without the time in queues and admission webhooks.";
         registry.register("apiserver_request_sli_duration_seconds", help, sli_durations.clone());
         let help = "Requests that the server ended early because of its load, or because they took too long.";
         registry.register("apiserver_request_terminations", help, terminations.clone());
@@ -260,7 +260,7 @@ impl Metrics {
         self.requests.get_or_create(&ResponseLabels::new(labels, code)).inc();
     }
 
-    /// Counts a request that the server ended early, with the code of its answer.
+    /// Counts a request that the server ended early, with its response code.
     pub(crate) fn count_termination(&self, labels: RequestLabels, code: StatusCode) {
         self.terminations.get_or_create(&ResponseLabels::new(labels, code.as_u16())).inc();
     }
@@ -270,13 +270,13 @@ impl Metrics {
         self.certificates.observe(remaining.as_secs_f64());
     }
 
-    /// Counts that an APIService has become unavailable.
+    /// Records that an APIService has become unavailable.
     pub(crate) fn count_unavailable_api_service(&self, name: &str, reason: &'static str) {
         self.api_services.count_failure(name, reason);
     }
 
-    /// Renders the metrics in the text format. `levels` is the state of the priority levels:
-    /// [`crate::flowcontrol::FlowController::counts`]. `api_services` are the APIServices, each with true if it is
+    /// Renders the metrics in the text format. `levels` is the state of the priority levels, from
+    /// [`crate::flowcontrol::FlowController::counts`]. `api_services` holds each APIService's name and whether it is
     /// available.
     pub(crate) fn render(
         &self,

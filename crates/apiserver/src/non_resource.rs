@@ -16,7 +16,7 @@ use serde_json::json;
 pub const KUBERNETES_VERSION: &str = "v1.36.0+kybern1";
 const VERSION: (&str, &str, &str) = ("1", "36", KUBERNETES_VERSION);
 
-/// Serves a path request.
+/// Serves a non-resource request.
 pub(crate) async fn serve(
     server: &ServerState,
     auth: AuthorizedRequest,
@@ -36,7 +36,7 @@ fn accepts_any_method(path: &str) -> bool {
     matches!(path, "" | "/apis") || matches!(root, "healthz" | "livez" | "readyz" | "metrics")
 }
 
-/// None when nothing is served at `path`.
+/// Returns the response for `path`, or None if nothing is served there.
 async fn route(
     server: &ServerState,
     auth: &AuthorizedRequest,
@@ -71,7 +71,7 @@ async fn check_metrics(server: &ServerState) -> Response<Body> {
     server.metrics.render_checks()
 }
 
-/// Serves the discovery document and the public keys of the issuer of service account tokens.
+/// Serves the OIDC discovery document and the public keys of the service account token issuer.
 fn serve_issuer(server: &ServerState, path: &str) -> Result<Option<Response<Body>>, Status> {
     const KEYS: &str = "/openid/v1/jwks";
     let Some(issuer) = &server.access.issuer else { return Ok(None) };

@@ -37,7 +37,7 @@ pub const CONTENT_TYPES: &[(&str, PatchType)] = &[
 ];
 
 impl PatchType {
-    /// Reads a content type; parameters after `;` do not count.
+    /// Parses a content type, ignoring parameters after `;`.
     ///
     /// # Errors
     /// 415 for a type that is not a patch, or for a strategic merge of a custom resource (`typed` false).
@@ -54,10 +54,10 @@ impl PatchType {
         })
     }
 
-    /// Returns false if a patch certainly needs no managed fields in the object that it is applied to.
+    /// Returns false if the patch can safely be applied to an object whose managed fields have been left out.
     pub fn may_need_managed_fields(self, patch: &[u8]) -> bool {
         let Ok(patch) = std::str::from_utf8(patch) else { return true };
-        // Escapes may hide any name.
+        // A field name could be hidden behind JSON escapes.
         let is_mentioned = || patch.contains('\\') || patch.contains("managedFields");
         match self {
             // A merge patch can only replace the whole list.
@@ -100,11 +100,11 @@ pub fn apply_patch(kind: PatchType, current: Value, patch: &[u8], node: &SchemaN
         PatchType::Strategic => {
             let Parsed { value, duplicates } = parsed()?;
             let mut patch = object(value).map_err(Status::bad_request)?;
-            // The path determines the type. Clients patch `scale` with the kind of the scaled object.
+            // The URL determines the kind. Clients may patch `scale` with the kind of the scaled object.
             patch.retain(|key, value| !matches!(key.as_str(), "kind" | "apiVersion") || !value.is_string());
             Ok(Patched { tree: strategic::patch(current, patch, node)?, strict_errors: duplicates })
         }
-        PatchType::Apply => Err(Status::internal("server-side apply has its own entry, patch::apply::apply")),
+        PatchType::Apply => Err(Status::internal("server-side apply must go through patch::apply::apply")),
     }
 }
 

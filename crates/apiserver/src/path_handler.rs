@@ -1,4 +1,4 @@
-//! Paths that the binary adds to the server.
+//! Handlers for additional paths that the binary registers with the server.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;

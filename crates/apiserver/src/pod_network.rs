@@ -21,7 +21,7 @@ use service::{find_endpoint, unavailable};
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 
-/// The channel's stream for both directions.
+/// The ID of the stream within a channel that carries the data, in both directions.
 const DATA: u32 = 0;
 /// Size of the buffer for each direction, in bytes.
 const BUFFER: usize = 64 << 10;
@@ -42,7 +42,7 @@ pub(crate) struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Creates the network of the pods on `nodes`. `kinds` contains their Services.
+    /// Creates a connector for the pods on `nodes`. Services are looked up in `kinds`.
     pub(crate) fn new(kinds: Arc<Kinds>, nodes: Arc<Nodes>, tasks: Tasks) -> Self {
         Self { kinds, nodes, tasks }
     }
@@ -69,7 +69,7 @@ impl PodNetwork {
     /// Connects to a ready endpoint of a Service.
     ///
     /// # Errors
-    /// 503 when there is none, or when it cannot be reached.
+    /// 503 if the Service has no ready endpoint, or if the endpoint cannot be reached.
     pub(crate) async fn connect_to_service(
         &self,
         namespace: &str,
@@ -81,11 +81,11 @@ impl PodNetwork {
         self.connect(&self.endpoint_of(&service, &port.to_string(), false)?).await
     }
 
-    /// Returns the address of a ready endpoint of a Service, a different one each time. `port` is the number or the
-    /// name of a port of the Service.
+    /// Returns the address of a randomly chosen ready endpoint of a Service. `port` is the number or the name of a port
+    /// of the Service.
     ///
     /// # Errors
-    /// 503 when there is none.
+    /// 503 if the Service has no ready endpoint.
     pub(crate) fn endpoint_of(&self, service: &Object, port: &str, tls: bool) -> Result<Address, Status> {
         find_endpoint(&self.kinds, &self.nodes, service, port, tls)
     }
@@ -124,7 +124,7 @@ async fn relay(io: DuplexStream, channel: Channel) {
         write.shutdown().await.ok();
     };
     tokio::pin!(outbound, inbound);
-    // The remote side may answer long after the client has finished sending.
+    // The remote side may respond long after the client has finished sending.
     tokio::select! {
         () = &mut outbound => inbound.await,
         () = &mut inbound => {}

@@ -1,7 +1,7 @@
 //! The metrics API: the current usage of nodes and pods, requested from the nodes over their reverse streams.
 //!
-//! Nothing is collected in advance: a request queries the nodes, and their answers are cached for a few
-//! seconds. Nodes that do not answer are left out, as in the metrics server.
+//! Nothing is collected in advance: a request queries the nodes, and their responses are cached for a few seconds.
+//! Nodes that do not respond are left out, as in metrics-server.
 
 use crate::cache::selector::Selector;
 use crate::error::{no_such_path, not_allowed};
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// The window of the usage that clients see.
+/// The `window` that is reported to clients: the period over which usage was measured.
 const WINDOW: &str = "10s";
 /// Maximum number of nodes queried concurrently for one request.
 const MAX_CONCURRENT: usize = 64;
@@ -134,7 +134,7 @@ fn node_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Value {
     json!({ "metadata": metadata(meta, now), "timestamp": now, "window": WINDOW, "usage": usage_quantities(&summary.node) })
 }
 
-/// Returns a pod's usage; None when none of its containers runs.
+/// Returns a pod's usage, or None if none of its containers is running.
 fn pod_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Option<Value> {
     let pod = summary.pods.iter().find(|p| p.pod_ref.uid == meta.uid)?;
     let containers: Vec<Value> =

@@ -1,4 +1,4 @@
-//! Accepts connections: TLS, HTTP/1.1 and HTTP/2 on one port, within limits.
+//! Accepts connections, and serves TLS, HTTP/1.1 and HTTP/2 on one port. Limits their resources and idle time.
 
 use crate::console::ConsoleResponse;
 use crate::handshakes::HandshakeLimiter;
@@ -152,20 +152,20 @@ where
     }
 }
 
-/// Events on a connection, which decide how long it stays open. Each token is cancelled when its event happens.
-/// An unauthenticated client cannot hold a connection open, whether it stays silent or never closes its end.
+/// The events on a connection that determine how long it stays open. Each token is cancelled when its event happens. An
+/// unauthenticated client cannot hold a connection open, neither by staying silent nor by never closing its end.
 #[derive(Clone, Default)]
 struct ClientState {
     /// The client has sent a request.
     has_requested: CancellationToken,
     /// One of its requests was authenticated.
     authenticated: CancellationToken,
-    /// It is not authenticated, and has sent the only request that it may send.
+    /// The client is not authenticated, and has sent the only request that it is allowed.
     limit_reached: CancellationToken,
-    /// A call of the node protocol was refused. A joining node retries briefly, because the cluster may have just
-    /// started.
+    /// A call of the node protocol was rejected as unauthenticated. A joining node retries for a short time, because
+    /// the cluster may have just started.
     grpc_rejected: CancellationToken,
-    /// It has read a file of the console, which a browser does several times before its user logs in.
+    /// The client has read a file of the console, which a browser does several times before its user logs in.
     reads_console: CancellationToken,
 }
 
@@ -185,7 +185,7 @@ impl ClientState {
         }
     }
 
-    /// Waits until the connection should take no further requests.
+    /// Waits until the connection should accept no further requests.
     async fn wait_for_last_request(&self, header_timeout: Duration) {
         let silent_or_rejected = async {
             if tokio::time::timeout(header_timeout, self.has_requested.cancelled()).await.is_ok() {

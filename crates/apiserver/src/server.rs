@@ -51,7 +51,7 @@ pub struct Dependencies {
     pub store: Arc<dyn Store>,
     /// The source of the current time.
     pub clock: Arc<dyn Clock>,
-    /// Generates uids and name suffixes.
+    /// Generates UIDs and name suffixes.
     pub ids: Arc<dyn IdGenerator>,
     /// Authenticates requests.
     pub authenticator: Arc<dyn Authenticator>,
@@ -65,11 +65,11 @@ pub struct Dependencies {
     pub encryptor: Arc<dyn Encryptor>,
     /// The kinds to serve.
     pub kinds: Vec<Arc<KindDef>>,
-    /// Handlers of the binary's own paths, by the whole path.
+    /// Handlers for the paths that the binary adds, each with its full path.
     pub path_handlers: Vec<(String, Arc<dyn PathHandler>)>,
     /// Audit logging, if it is enabled.
     pub audit: Option<Audit>,
-    /// Further checks of `/readyz` and `/healthz`, by name.
+    /// Additional checks for `/readyz` and `/healthz`, by name.
     pub health_checks: Vec<(&'static str, HealthStatus)>,
     /// The metrics of lower layers, which `/metrics` shows with the server's own.
     pub metrics: Registry,
@@ -81,7 +81,7 @@ impl std::fmt::Debug for Dependencies {
     }
 }
 
-/// A running API server. Clones are handles to the same one.
+/// A running API server. Clones are handles to the same server.
 #[derive(Clone)]
 pub struct ApiServer(Arc<ServerState>);
 
@@ -134,7 +134,7 @@ impl ApiServer {
         server
     }
 
-    /// Serves one request. Every failure is a response with a Status.
+    /// Serves one request. Every failure becomes a response with a Status.
     pub async fn handle<B>(&self, request: Request<B>) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
@@ -166,7 +166,7 @@ impl ApiServer {
         LocalTransport::new(self.0.clone(), user, agent)
     }
 
-    /// Returns a transport with the server's own identity, for objects that are written before any role exists.
+    /// Returns a transport with the server's own identity, which can write objects before any RBAC role exists.
     pub fn own_transport(&self) -> LocalTransport {
         LocalTransport::of_server(self.0.clone())
     }
@@ -205,7 +205,8 @@ impl ApiServer {
         self.0.access.issuer.clone()
     }
 
-    /// Returns the nodes that are connected to this server. [`Nodes::set_peers`] makes the others reachable.
+    /// Returns the nodes that are connected to this server. [`Nodes::set_peers`] makes the nodes of other servers
+    /// reachable too.
     pub fn nodes(&self) -> &Arc<Nodes> {
         &self.0.connections.nodes
     }

@@ -1,4 +1,4 @@
-//! The state of a server, in parts.
+//! The shared state of a server.
 
 use crate::access::Access;
 use crate::admission::Admission;
@@ -25,7 +25,7 @@ pub(crate) struct ServerState {
     pub(crate) ids: Arc<dyn IdGenerator>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) connections: Connections,
-    /// Converts custom resources by their webhooks.
+    /// Converts custom resources through their conversion webhooks.
     pub(crate) converter: Arc<Converter>,
     pub(crate) webhook_client: WebhookClient,
     pub(crate) access: Access,
@@ -33,7 +33,7 @@ pub(crate) struct ServerState {
     pub(crate) path_handlers: Vec<(String, Arc<dyn PathHandler>)>,
     pub(crate) health_checks: Vec<(&'static str, HealthStatus)>,
     pub(crate) metrics: Metrics,
-    /// The OpenAPI documents that were requested.
+    /// The cache of the OpenAPI documents that have been built.
     pub(crate) documents: Arc<DocumentCache>,
     pub(crate) tasks: Tasks,
 }

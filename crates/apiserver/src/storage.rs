@@ -1,4 +1,4 @@
-//! The stored objects, as this server reads and writes them.
+//! This server's access to the stored objects: the store, the caches and read barriers.
 
 mod custom_kinds;
 mod quorum;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout of a barrier.
+/// Timeout of a read barrier, and of the wait for the caches after it.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that a request for an unknown kind waits for definitions that were just written.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Creates the caches of the built-in `kinds`, still empty. Watches end with `drain`.
+    /// Creates the storage with empty caches for the built-in `kinds`. Watches end when `drain` is cancelled.
     pub(crate) fn new(
         store: Arc<dyn Store>,
         kinds: Vec<Arc<KindDef>>,
@@ -75,7 +75,7 @@ impl Storage {
     /// Fills the caches, and starts the tasks that follow the store.
     pub(crate) fn start(&self, tasks: &Tasks) {
         let (caches, store, stop) = (self.caches.clone(), self.store.clone(), tasks.stop.clone());
-        // Before anything is served: a reader that accepts any revision must not find empty caches.
+        // Fill the caches before anything is served: a reader that accepts any revision must not find them empty.
         let loaded = caches.load(store.as_ref());
         let recover = recovery::run(self.recovery.clone(), store.clone(), caches.clone());
         let monitor_quorum = quorum::monitor(self.quorum.clone(), store.clone());
@@ -85,13 +85,13 @@ impl Storage {
         });
         tasks.spawn(async move {
             tokio::select! {
-                () = caches.run(store, loaded) => tracing::info!("the store has stopped: the caches stand still"),
+                () = caches.run(store, loaded) => tracing::info!("the store has stopped; the caches are no longer updated"),
                 () = stop.cancelled() => {}
             }
         });
     }
 
-    /// Waits until the store's state here holds everything committed before the call.
+    /// Waits until this server's copy of the store contains everything that was committed before the call.
     ///
     /// # Errors
     /// 500 ServerTimeout without a quorum.
@@ -102,7 +102,8 @@ impl Storage {
         }
     }
 
-    /// Waits until the store's state and the caches hold everything committed before the call.
+    /// Waits until this server's copy of the store and the caches contain everything that was committed before the
+    /// call.
     ///
     /// # Errors
     /// 500 ServerTimeout without a quorum.
@@ -118,18 +119,18 @@ impl Storage {
     /// can trigger it.
     ///
     /// # Errors
-    /// As [`Self::cache_barrier`].
+    /// See [`Self::cache_barrier`].
     pub(crate) async fn shared_cache_barrier(&self) -> Result<(), Status> {
         self.shared_barrier.wait(self.cache_barrier()).await
     }
 
-    /// Waits until the kinds of all definitions written before the call are served.
+    /// Waits until this server serves the kinds of all CustomResourceDefinitions that were written before the call.
     pub(crate) async fn wait_for_definitions(&self) -> Result<(), Status> {
         self.cache_barrier().await?;
         let Some(definitions) = self.kinds.resource(GROUP, PLURAL) else { return Ok(()) };
         let last_change = definitions.cache.changed_at();
         let mut revision = self.custom_kinds.revision.subscribe();
-        // After a timeout the request uses the definitions that are known.
+        // After a timeout, the request proceeds with the definitions that are already served.
         drop(tokio::time::timeout(DEFINITIONS_TIMEOUT, revision.wait_for(|served| *served >= last_change)).await);
         Ok(())
     }

@@ -5,11 +5,12 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The tasks of a server, which waits for them when it stops. Clones share them.
+/// Tracks a server's tasks, so that the server can wait for them when it stops. Clones share the tracker and the
+/// tokens.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tasks {
     tracker: TaskTracker,
-    /// Cancelled to end streams and to refuse new requests.
+    /// Cancelled to end streams and to reject new requests.
     pub(crate) drain: CancellationToken,
     /// Cancelled to end the server's own tasks.
     pub(crate) stop: CancellationToken,

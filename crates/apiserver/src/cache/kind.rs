@@ -37,21 +37,22 @@ impl Snapshot {
 struct State {
     objects: Objects,
     window: Window,
-    /// Revision of the state with which the cache was last filled.
+    /// The revision at which the cache was last filled or reset.
     filled_at: u64,
 }
 
-/// The cache of one stored kind. Two API groups with a common storage share it.
+/// The cache of one stored kind. API groups that store the kind under the same keys share one cache.
 pub struct KindCache {
     keys: Keys,
     indexed: Option<usize>,
     bounds: Bounds,
     state: RwLock<State>,
-    /// Revision of the last change. Written while `state` is locked, so that nobody reads a state older than this.
+    /// Revision of the last change. Written while `state` is locked, so that a reader never sees an older state than
+    /// this revision.
     changed: AtomicU64,
     /// Notified after changes were appended, and when the cache was reset.
     pub(super) notifier: Arc<WatchNotifier>,
-    /// Cancelled to end the watches when the kind is no longer served in this way.
+    /// Cancelled to end the watches when the kind is removed or its definition changes.
     closed: CancellationToken,
 }
 
@@ -86,7 +87,7 @@ impl KindCache {
         self.closed.cancel();
     }
 
-    /// Waits until the watches must end.
+    /// Waits until the cache is closed.
     pub(super) async fn closed(&self) {
         self.closed.cancelled().await;
     }
@@ -99,8 +100,8 @@ impl KindCache {
         self.notifier.notify_all();
     }
 
-    /// Fills the cache while changes may already be applied to it. The result of `read` contains all applied
-    /// changes, because none is applied meanwhile.
+    /// Fills the cache while the reflector is running. `read` is called with the cache locked, so its result includes
+    /// every change that has been applied so far.
     pub(super) fn fill(&self, read: impl FnOnce() -> (Vec<(Bytes, Object)>, u64)) {
         let mut state = self.state.write();
         let (entries, revision) = read();
@@ -117,8 +118,8 @@ impl KindCache {
     }
 
     fn replace_state(&self, state: &mut State, objects: Objects, revision: u64) {
-        // Indexes continue after the positions of all open watchers, so that none confuses the new window with
-        // the old one.
+        // The new window starts beyond the position of every open watcher, so that no watcher mistakes it for the old
+        // window.
         let first = state.window.end() + 1;
         *state = State { objects, window: Window::new(revision, first, self.bounds), filled_at: revision };
         self.changed.store(revision, Ordering::Release);
@@ -157,8 +158,8 @@ impl KindCache {
         self.state.read().objects.get(suffix).cloned()
     }
 
-    /// Returns the current state. `applied` is the shared revision, which must be read *before* this call: the
-    /// state contains everything up to it, and possibly later changes of this kind.
+    /// Returns the current state. `applied` is the common revision of all caches, and must be read *before* this call:
+    /// the state contains every change up to it, and possibly later changes of this kind.
     pub fn snapshot(&self, applied: u64) -> Snapshot {
         let s = self.state.read();
         Snapshot { revision: applied.max(self.changed_at()), objects: s.objects.clone() }

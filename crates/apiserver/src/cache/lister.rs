@@ -1,4 +1,4 @@
-//! Implements the lister of authorization and admission with the caches.
+//! Implements `Lister`, through which authorization and admission read objects, on top of the watch cache.
 
 use crate::registry::kinds::Kinds;
 use kybern_api::environment::Lister;

@@ -1,9 +1,9 @@
 //! Notifies the watchers of a kind about changes.
 //!
-//! Waking a watcher of a connection costs a write, an encryption and a wake-up of its client, even for a small
-//! change. A few watchers are notified immediately. Many watchers are notified less often the more there are,
-//! and each then sends all changes in one write. So the cost of a burst depends on its duration, not on the
-//! number of changes. In-process watchers are always notified immediately.
+//! Waking a remote watcher costs a socket write, TLS encryption and a wake-up of the client, even for a small change.
+//! If there are few watchers, they are notified immediately. The more watchers there are, the less often they are
+//! notified, and each then sends all pending changes in one write. So the cost of a burst depends on its duration, not
+//! on the number of changes. In-process watchers are always notified immediately.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
-/// Delay between two notifications for each throttled watcher. It is about the time that serving one takes on
-/// both sides of its connection.
+/// The delay that each throttled watcher adds between two notifications. It is roughly the time that the server and the
+/// client together spend on one notification.
 const DELAY_PER_WATCHER: Duration = Duration::from_micros(120);
 /// Delays below this are skipped, because a timer is not worthwhile.
 const MIN_DELAY: Duration = Duration::from_micros(500);
@@ -117,8 +117,8 @@ impl Drop for Subscription {
 mod tests {
     use super::*;
 
-    /// Returns the times of notifications for `watcher_count` throttled watchers, given the times of `change_times`
-    /// (milliseconds).
+    /// Returns the times at which `watcher_count` throttled watchers are notified of changes at `change_times`. All
+    /// times are in milliseconds.
     async fn notification_times(watcher_count: usize, change_times: &[u64]) -> Vec<u64> {
         let notifier = WatchNotifier::new();
         let subscriptions: Vec<Subscription> = (0..watcher_count).map(|_| notifier.subscribe(false)).collect();
@@ -140,8 +140,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn notifications_are_delayed_only_for_many_watchers() {
         assert_eq!(notification_times(2, &[0, 1, 2, 3]).await, [0, 1, 2, 3]);
-        // The first change of a burst is notified immediately, the others after the delay, and one after a
-        // pause immediately again.
+        // The first change of a burst is delivered immediately, and the following ones after the delay. After a quiet
+        // period, delivery is immediate again.
         assert_eq!(notification_times(1_000, &[0, 1, 2, 100]).await, [0, 20, 40, 100]);
     }
 

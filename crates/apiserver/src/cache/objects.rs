@@ -7,8 +7,8 @@ use kybern_api::object::Object;
 use smol_str::SmolStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// An object with a Bloom filter of its labels, two bits for each. The filters are close to each other in
-/// memory, so a search for labels can skip objects without reading their metadata.
+/// An object with a Bloom filter of its labels, in which each label sets two bits. The filters are close to each other
+/// in memory, so a label selector can skip objects without reading their metadata.
 #[derive(Debug, Clone)]
 struct ObjectEntry {
     label_bloom: u64,
@@ -93,7 +93,7 @@ impl Objects {
         self.range_with_labels(prefix, start, 0)
     }
 
-    /// Returns the objects of a range whose Bloom filter contains all these bits.
+    /// Returns the objects of a range whose Bloom filter contains all of `label_bits`.
     fn range_with_labels<'a>(
         &'a self,
         prefix: &'a str,
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn the_index_follows_every_change() {
         let def = kinds::find("", "pods").expect("a kind");
-        assert_eq!(def.indexed_field, Some(0), "pods are searched for by their node");
+        assert_eq!(def.indexed_field, Some(0), "pods are indexed by node name");
         let mut objects = Objects::new(def.indexed_field);
         let pods_on = |objects: &Objects, node: &str, prefix: &str, start: Option<&str>| {
             let selector = Selector::parse(def, "", &format!("spec.nodeName={node}")).expect("a selector");

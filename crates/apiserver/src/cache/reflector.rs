@@ -15,7 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Interval in seconds at which all caches drop old changes. A cache does so itself only when its kind changes.
+/// Interval in seconds at which old changes are dropped from all caches. Otherwise a cache would drop them only when
+/// its kind changes.
 const PRUNE_INTERVAL_SECONDS: i64 = 30;
 
 /// Decodes stored values: decrypts them if the kind is encrypted at rest, and parses their metadata.
@@ -31,12 +32,13 @@ struct CacheEntry {
 
 type Table = HashMap<Bytes, Arc<CacheEntry>>;
 
-/// The applied revisions at past times, in seconds, oldest first.
+/// Samples of the applied revision, as (time in seconds, revision), oldest first.
 #[derive(Default)]
 struct PastRevisions(VecDeque<(i64, u64)>);
 
 impl PastRevisions {
-    /// Adds the revision at `now`, and returns one that is older than a change can be in a cache.
+    /// Records the revision at `now`. Returns the newest recorded revision that is older than the maximum age of a
+    /// window.
     fn add(&mut self, now: i64, revision: u64) -> Option<u64> {
         let expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().age;
         self.0.push_back((now, revision));
@@ -103,8 +105,8 @@ impl Caches {
         *self.applied.borrow()
     }
 
-    /// Returns the oldest revision whose state may be listed. A kind that has not changed for a long time would still
-    /// have its older states, but clients expect that every continue token expires.
+    /// Returns the oldest revision whose state may be listed. The cache of a kind that rarely changes could serve older
+    /// states, but clients expect every continue token to expire eventually.
     pub fn oldest_listed(&self) -> u64 {
         self.oldest_listed.load(Ordering::Relaxed)
     }
@@ -135,15 +137,16 @@ impl Caches {
         }
     }
 
-    /// Fills all caches for the first time and returns the revision. It is the oldest one from which a watch
-    /// can start, so that clients can resume after a restart of the server, or otherwise the current one.
+    /// Fills all caches for the first time and returns the revision they are at. This is the oldest revision in the
+    /// store's history, so that clients can resume their watches after a server restart. If that revision is
+    /// unavailable, it is the current one.
     pub fn load(&self, store: &dyn Store) -> u64 {
         self.fill(store.view_at(store.oldest()).unwrap_or_else(|_| store.view()).as_ref())
     }
 
-    /// Fills all caches from a view and returns its revision. After the reflector has fallen behind, this is
-    /// the current state: under load the oldest one would be dropped with the next commit, and it is older than
-    /// the state that was already served.
+    /// Fills all caches from a view and returns its revision. After the reflector has fallen behind, the view must be
+    /// the current one: under load, the oldest revision would be dropped by the next commit, and it is older than what
+    /// clients have already been served.
     fn fill(&self, view: &dyn View) -> u64 {
         let revision = view.revision();
         for entry in self.table.load().values() {
@@ -156,8 +159,8 @@ impl Caches {
     async fn follow(&self, store: &dyn Store, after: u64) -> Error {
         let mut watch = match store.watch(Bytes::from_static(ROOT), after + 1) {
             Ok(w) => w,
-            // There was no write after `after`, so start with the next one. If a write has happened just now,
-            // only a reload returns it.
+            // There was no write after `after`, so watch from the next write. If one has slipped in just now, the watch
+            // would miss it, so the caches must be reloaded.
             Err(Error::Future(_)) => match store.watch(Bytes::from_static(ROOT), 0) {
                 Ok(_) if store.view().revision() > after => return Error::Lagged,
                 Ok(w) => w,
@@ -165,7 +168,7 @@ impl Caches {
             },
             Err(e) => return e,
         };
-        // The caches contain the earlier changes, and each has its own window.
+        // The store can release its history: the caches contain the earlier changes, and each keeps its own window.
         store.release_window();
         let mut last_pruned = self.clock.now().as_second();
         let mut past = PastRevisions::default();
@@ -273,13 +276,13 @@ mod tests {
         let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, Bounds::default()));
         caches.add(pods.clone(), Arc::new(NoopDecoder));
         caches.load(store.as_ref());
-        assert!(pods.oldest() < newest, "clients of a restarted server go on where they were");
+        assert!(pods.oldest() < newest, "clients can resume their watches after a restart");
         let mut applied = caches.applied.subscribe();
         tokio::select! {
             biased;
             // The changes after the first revision were dropped.
             () = caches.run(store.clone(), 1) => panic!("the store has not stopped"),
-            changed = applied.changed() => changed.expect("the caches are ours"),
+            changed = applied.changed() => changed.expect("the caches still exist"),
         }
         assert_eq!((pods.oldest(), caches.applied()), (newest, newest));
     }

@@ -1,4 +1,4 @@
-//! The selectors of a list or watch. They only use objects' metadata.
+//! The label and field selectors of a list or watch. They are matched against object metadata only.
 
 use crate::cache::window::Change;
 use kybern_api::error::Status;
@@ -56,8 +56,8 @@ impl Selector {
             && self.fields.as_ref().is_none_or(|s| s.matches(metadata))
     }
 
-    /// Returns the type of a change for this selector: an object that starts to match is added, one that stops
-    /// matching is deleted. Returns `None` if it matches neither before nor after.
+    /// Returns the event type of a change as seen through this selector: an object that starts to match is added, and
+    /// one that stops matching is deleted. Returns `None` if the object matches neither before nor after the change.
     pub fn event_type(&self, change: &Change) -> Option<EventType> {
         let matched = change.previous.as_ref().is_some_and(|o| self.matches(&o.metadata));
         let matches = change.current.as_ref().is_some_and(|o| self.matches(&o.metadata));

@@ -42,7 +42,7 @@ pub enum WatchStart {
 pub struct WatcherOptions {
     /// Selects the objects.
     pub selector: Selector,
-    /// The key suffix' prefix for the namespace, or an empty string.
+    /// The prefix that the key suffixes of the watched namespace start with. Empty for all namespaces.
     pub prefix: String,
     /// True if bookmarks are requested.
     pub bookmarks: bool,
@@ -212,8 +212,8 @@ impl Watcher {
         }
     }
 
-    /// Adds a bookmark with the shared revision after delivering all changes up to it. If there are changes,
-    /// they are sent instead, because they contain the revision too.
+    /// Delivers the pending changes, or, if there are none, a bookmark with the common revision of all caches. Changes
+    /// make the bookmark unnecessary because they carry a revision too.
     fn bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         let applied = self.caches.applied();
         self.take_changes(out)?;

@@ -57,7 +57,7 @@ impl Change {
 
     fn weight(&self) -> usize {
         let len = |o: &Option<Object>| o.as_ref().map_or(0, |o| o.bytes.len());
-        // The previous state also belongs to the preceding change or to the list, so it is only counted here.
+        // The previous state is shared with the preceding change or the initial list, so count only the larger state.
         len(&self.previous).max(len(&self.current)) + 256
     }
 }
@@ -78,8 +78,8 @@ impl Default for Bounds {
     }
 }
 
-/// Number of newest changes that keep their encoded frames. Watchers that keep up share them, slow ones encode
-/// them again, and memory does not hold five minutes of changes twice.
+/// Number of newest changes that keep their encoded frames. Watchers that keep up share these frames, and slow watchers
+/// encode the changes again. This avoids holding five minutes of changes in memory twice.
 const MAX_CHANGES_WITH_FRAMES: usize = 256;
 
 /// The changes after `base`, oldest first. Their indexes increase forever.

@@ -15,16 +15,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
-/// Events that may wait for the transport, over all subscriptions. A node that reads slowly delays its watches;
-/// those then fall out of the event window and start again.
+/// Maximum number of queued events across all subscriptions. A node that reads slowly delays its watches, which then
+/// fall out of the event window and restart with a list.
 const QUEUE_LENGTH: usize = 256;
 /// Maximum number of subscriptions per node. Each config map and secret of its pods has one.
 const MAX_SUBSCRIPTIONS: usize = 4096;
-/// Delay before a watch that ended is reopened. When all watches end because the server lost its quorum, the
-/// node learns that first and connects to another server.
+/// Delay before a watch that ended is reopened. If all watches ended because the server lost its quorum, this gives the
+/// node time to notice and connect to another server.
 const REWATCH_DELAY: Duration = Duration::from_millis(200);
 
-/// Returns the events of the subscriptions that arrive. A task produces them until the node ends the stream.
+/// Returns the event stream for a node's subscription requests, and the task that feeds it until the node ends the
+/// stream.
 pub(super) fn run(
     transport: LocalTransport,
     mut requests: Streaming<FeedRequest>,
@@ -104,8 +105,7 @@ impl Subscription {
             }
         }
     }
-    /// Lists unless a revision is known, then watches until the watch ends. Returns the last revision
-    /// delivered.
+    /// Lists if `revision` is 0, then watches until the watch ends. Returns the last revision delivered.
     async fn list_and_watch(&self, resource: &Resource, selection: &Selection, revision: u64) -> Result<u64, WatchEnd> {
         let mut last = if revision == 0 { self.send_list(resource, selection).await? } else { revision };
         let mut changes = self.transport.watch(resource, selection, last).await.map_err(WatchEnd::Failed)?;

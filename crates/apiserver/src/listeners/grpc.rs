@@ -1,5 +1,5 @@
-//! The listener for agents: serves the node protocol and passes each call through the request pipeline with its
-//! own identity.
+//! The listener for agents: serves the node protocol and passes each call through the request pipeline with the
+//! caller's identity.
 
 use crate::listeners::feed;
 use crate::listeners::http::handle;
@@ -31,7 +31,7 @@ use tower_service::Service;
 
 /// Maximum size of an agent's message: a status update carries a whole object.
 const MAX_MESSAGE: usize = 4 << 20;
-/// Maximum size of an answer to an agent: a page of objects.
+/// Maximum size of a response to an agent: a page of objects.
 const MAX_RESPONSE: usize = 32 << 20;
 /// The field manager of the agents' writes.
 const AGENT: &str = "kybern-agent";
@@ -43,7 +43,7 @@ const HELLO_DEADLINE: Duration = Duration::from_secs(10);
 pub struct NodeService(pub(super) Arc<ServerState>);
 
 impl NodeService {
-    /// Runs a task of a stream until it ends or the server drains.
+    /// Spawns the task that serves a stream. It runs until it ends or the server drains.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.0.tasks.spawn_until_drain(task);
     }
@@ -58,7 +58,7 @@ impl NodeService {
     }
 }
 
-/// Serves a gRPC call of the node protocol; returns None for any other path.
+/// Serves a gRPC call of the node protocol. For any other path, hands the request back as the error.
 pub(crate) async fn serve<B>(
     server: &Arc<ServerState>,
     request: http::Request<B>,
@@ -79,7 +79,7 @@ where
     Ok(response.map(Body::from_body))
 }
 
-/// Registers a node's stream; dropping the guard removes it.
+/// Unregisters a node's stream when dropped.
 struct DetachGuard {
     nodes: Arc<Nodes>,
     node: String,
@@ -173,7 +173,7 @@ impl Node for NodeService {
             Some(from_node::Frame::Hello(hello)) if hello.node == node => {}
             _ => {
                 return Err(tonic::Status::permission_denied(
-                    "the first frame must say hello with the certificate's node",
+                    "the first frame must be a Hello with the node name of the certificate",
                 ));
             }
         }
@@ -194,8 +194,8 @@ impl Node for NodeService {
         Ok(Response::new(lists.take_until(self.0.tasks.drain.clone().cancelled_owned()).boxed()))
     }
 
-    /// Serves image content to any node, whichever node has it. A caller that knows the digest has learnt it
-    /// from a registry that granted it access.
+    /// Streams an image blob from the node that has it to any other node. No further authorization is needed: the
+    /// caller can only know the digest from a registry that granted it access.
     async fn blob(&self, request: Request<BlobRequest>) -> Result<Response<Self::BlobStream>, tonic::Status> {
         let user = self.authenticate(&request, "/kybern.node.v1.Node/Blob").await?;
         user.node_name().ok_or_else(|| tonic::Status::permission_denied("not a node"))?;

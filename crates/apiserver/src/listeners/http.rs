@@ -19,10 +19,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
-/// Maximum length of the id that a client may choose. A longer one is replaced.
+/// Maximum length of a client-supplied audit ID. A longer ID is replaced.
 const MAX_AUDIT_ID: usize = 64;
 
-/// Serves one request. Every failure is a response with a Status.
+/// Serves one request. Every failure becomes a response with a Status.
 pub(crate) async fn handle<B>(server: &ServerState, request: Request<B>) -> Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
@@ -52,7 +52,7 @@ where
     if head_only { response.map(|_| Body::empty()) } else { response }
 }
 
-/// Returns the id that the client has chosen for the request if it is valid, or a new one.
+/// Returns the client-supplied audit ID if it is valid, or a new one.
 fn request_id(server: &ServerState, headers: &HeaderMap) -> String {
     let client_id = headers.get(&AUDIT_ID).and_then(|v| v.to_str().ok());
     client_id
@@ -60,8 +60,8 @@ fn request_id(server: &ServerState, headers: &HeaderMap) -> String {
         .map_or_else(|| server.access.auditor.next_id(), str::to_owned)
 }
 
-/// Returns the response, the labels under which it is counted, and the time for which the request waited in a queue or
-/// for admission webhooks.
+/// Returns the response, its metric labels, and the time that the request spent waiting in a queue or for admission
+/// webhooks.
 async fn build_response<B>(
     server: &ServerState,
     request: Request<B>,

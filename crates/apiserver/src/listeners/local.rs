@@ -1,4 +1,4 @@
-//! Serves the requests of components in this process. They pass the same pipeline as all other requests, and each
+//! Serves the requests of components in this process. They go through the same pipeline as all other requests, and each
 //! component has its own identity, but objects are shared instead of being serialised.
 
 use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 const JSON: &str = "application/json";
 
-/// Passes one component's requests through the pipeline of its own process.
+/// Passes one component's requests through the in-process request pipeline.
 #[derive(Debug, Clone)]
 pub struct LocalTransport {
     server: Arc<ServerState>,
@@ -52,7 +52,7 @@ impl LocalTransport {
         Self { server, user, user_agent: agent.to_owned() }
     }
 
-    /// Creates a transport with the server's own identity, for objects that it writes before any role exists.
+    /// Creates a transport with the server's own identity, which can write objects before any RBAC role exists.
     pub(crate) fn of_server(server: Arc<ServerState>) -> Self {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
         Self::new(server, UserInfo { name: "system:apiserver".into(), groups, ..UserInfo::default() }, SERVER_AGENT)
@@ -88,7 +88,7 @@ impl LocalTransport {
     }
 }
 
-/// Returns the request info of a list or watch. `extra_query` are additional query parameters.
+/// Returns the request info of a list or watch. `extra_query` holds additional query parameters.
 fn collection_info(
     verb: Verb,
     resource: &Resource,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Default)]
 pub struct PeerCertificates(pub Arc<Vec<Vec<u8>>>);
 
-/// The end of validity of the peer's certificate. The listener adds it to the request's extensions.
+/// The expiry time of the peer's certificate. The listener adds it to the request's extensions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CertificateExpiry(pub(crate) Timestamp);
 

@@ -21,7 +21,7 @@ impl Relay for RelayService {
     type OpenStream = BoxStream<'static, Result<FromNode, tonic::Status>>;
 
     async fn open(&self, request: Request<Streaming<RelayFrame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
-        // A token's groups are those that its issuer claims, so only a certificate is accepted here.
+        // A token has whatever groups its issuer claims, so only a client certificate is accepted here.
         let has_token = request.metadata().contains_key("authorization");
         let user = self.0.authenticate(&request, "/kybern.node.v1.Relay/Open").await?;
         if has_token || !user.is_in(SERVERS) {
@@ -38,7 +38,7 @@ impl Relay for RelayService {
         let node_channel = match self.0.0.connections.nodes.open_local(&first.node, target).await {
             Ok(Some(channel)) => channel,
             Ok(None) => return Err(tonic::Status::not_found("the node is not connected here")),
-            // The refusal is sent as the node's own: a close before the channel is open.
+            // Report the error as the node itself would: close the channel before it is open.
             Err(status) => {
                 let text = String::from_utf8(status.to_json()).unwrap_or_default();
                 out.send(from_body(id, FrameBody::Close(text))).ok();

@@ -110,7 +110,7 @@ fn field(name: &str) -> String {
     ["f:", name].concat()
 }
 
-/// Collects the changes in the order of the keys, which is that of the sets.
+/// Collects the changes in key order, which is the order that field sets require.
 #[derive(Default)]
 struct Walk {
     touched: FieldSetBuilder,
@@ -118,7 +118,7 @@ struct Walk {
 }
 
 impl Walk {
-    /// Begins an element of which only members may have changed.
+    /// Begins an element in both sets, so that changes to its members can be added.
     fn begin(&mut self, element: Element<'_>) -> (usize, usize) {
         (self.touched.begin(element), self.removed.begin(element))
     }
@@ -128,8 +128,8 @@ impl Walk {
         self.removed.end_nested(removed);
     }
 
-    /// Compares the values of one element. `always_present` marks structs that Kubernetes' types always contain:
-    /// setting one owns its members, not the struct itself.
+    /// Compares the old and new value of one element. `always_present` marks structs that are not optional in
+    /// Kubernetes' types: setting such a struct takes ownership of its members, not of the struct itself.
     fn child(
         &mut self,
         element: Element<'_>,
@@ -252,7 +252,7 @@ fn add_paths(set: &mut FieldSetBuilder, element: Element<'_>, node: &SchemaNode,
     set.end();
 }
 
-/// Adds every path below a value; none for atomic values.
+/// Adds every path below a value. Atomic values have no such paths.
 fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) {
     if node.is_atomic_at(value) {
         return;
@@ -273,9 +273,8 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
     }
 }
 
-/// Returns every path below an applied value that its manager owns: list items and map entries themselves, and
-/// the members of named fields. Returns None when nothing is owned, as for an empty list whose items have their
-/// own owners.
+/// Returns the paths below an applied value that its manager owns: list items and map entries themselves, and the
+/// members of named fields. Returns None if nothing is owned, as for an empty list whose items are owned individually.
 fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>> {
     if node.is_atomic_at(value) {
         return Some(Map::new());

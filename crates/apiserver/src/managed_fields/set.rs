@@ -1,10 +1,11 @@
 //! A set of field paths, kept as JSON (FieldsV1), so that storing, copying and comparing it needs no conversion.
 //!
-//! A path element is a key: `f:NAME` is a field, `k:{..}` a list item by its keys, `v:VALUE` a set item. An
-//! element without children is a member of the set; one with children is a member when it has `.`.
+//! Each path element is a JSON key: `f:NAME` is a field, `k:{..}` a list item identified by its keys, and `v:VALUE` a
+//! set item. An element without children is a member of the set. An element with children is a member only if it has
+//! the child `.`.
 //!
-//! Elements are sorted by name. So operations on two sets compare neighbours, and copy each part that only one of
-//! them has in one piece.
+//! Elements are sorted by name, so an operation on two sets walks both in step, and copies a subtree that only one set
+//! has in one piece.
 
 use kybern_api::codec::{Member, members};
 use serde_json::{Map, Value};
@@ -34,7 +35,7 @@ impl FieldSet {
     pub fn read(value: &Value) -> Option<Self> {
         value.as_object().filter(|map| is_well_formed(map)).map(Self::from_map)
     }
-    /// Reads the FieldsV1 of a stored object, which were checked before they were stored.
+    /// Reads the FieldsV1 of a stored object, which was validated before it was stored.
     pub(super) fn read_stored(json: &str) -> Option<Self> {
         json.starts_with('{').then(|| Self(json.to_owned()))
     }
@@ -103,7 +104,7 @@ fn owns_itself(element: &str) -> bool {
     element == EMPTY || has_self(element)
 }
 
-/// Returns the children of two elements in order, without `.`. Those with the same name form a pair.
+/// Returns the children of two elements in order, except `.`. Children with the same name are paired.
 fn pairs<'a>(a: &'a str, b: &'a str) -> impl Iterator<Item = (Option<Member<'a>>, Option<Member<'a>>)> {
     let mut a = members(a).filter(|child| child.name != SELF).peekable();
     let mut b = members(b).filter(|child| child.name != SELF).peekable();
@@ -118,7 +119,7 @@ fn pairs<'a>(a: &'a str, b: &'a str) -> impl Iterator<Item = (Option<Member<'a>>
     })
 }
 
-/// Appends an element with the children of both, and with `.` if `is_member` is set.
+/// Appends an element with the children of both `a` and `b`, and with `.` if `is_member` is set.
 fn unite(out: &mut String, a: &str, b: &str, is_member: bool) {
     out.push('{');
     if is_member {
@@ -141,7 +142,7 @@ fn unite(out: &mut String, a: &str, b: &str, is_member: bool) {
     out.push('}');
 }
 
-/// Appends an element with the children of `a` that remain without those of `b`, and with `.` if `is_member` is set.
+/// Appends an element with the children of `a` minus those of `b`, and with `.` if `is_member` is set.
 fn subtract(out: &mut String, a: &str, b: &str, is_member: bool) {
     out.push('{');
     if is_member {
@@ -262,7 +263,7 @@ impl FieldSetBuilder {
         self.0.push_str(":{");
         start
     }
-    /// Begins an element that is a member itself, besides its children.
+    /// Begins an element that is itself a member of the set, in addition to its children.
     pub(super) fn begin_member(&mut self, element: Element<'_>) {
         self.begin(element);
         self.0.push_str(SELF_ELEMENT);
@@ -301,7 +302,7 @@ mod tests {
 
     #[test]
     fn union_and_difference_work_by_path() {
-        // Columns: two sets, their union, and what remains of the first without the second.
+        // Columns: two sets, their union, and the first set minus the second.
         let cases = [
             (json!({}), json!({"f:a": {}}), json!({"f:a": {}}), json!({})),
             (
@@ -322,7 +323,7 @@ mod tests {
                 json!({"f:a": {".": {}, "f:b": {}}, "f:b": {}}),
                 json!({}),
             ),
-            // The order is that of the names, not of their JSON.
+            // Elements are ordered by their names, not by the JSON encoding of the names.
             (
                 json!({"k:{\"n\":\"x\"}": {"f:a": {}}, "k:{\"n\":\"x-y\"}": {}}),
                 json!({"k:{\"n\":\"x-\"}": {}, "k:{\"n\":\"x\"}": {"f:b": {}}, "k:{\"n\":\"x-y\"}": {}}),

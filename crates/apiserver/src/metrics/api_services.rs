@@ -1,4 +1,4 @@
-//! The availability of the APIServices.
+//! Metrics for the availability of APIServices.
 
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -18,13 +18,13 @@ struct FailureLabels {
     reason: &'static str,
 }
 
-/// Metrics of the APIServices that exist. Those of deleted ones are removed with the next scrape.
+/// Metrics of the existing APIServices. The series of a deleted APIService are removed at the next scrape.
 #[derive(Debug, Default)]
 pub(super) struct ApiServiceMetrics {
     unavailable: Family<NameLabel, Gauge>,
-    /// A gauge, because the text format allows no counter that has the name of another metric.
+    /// A gauge, because in the text format a counter named `X_total` would clash with the gauge `X` above.
     failures: Family<FailureLabels, Gauge>,
-    /// The APIServices of the last scrape.
+    /// The names of the APIServices that the last scrape reported.
     last_names: Mutex<HashSet<String>>,
     failure_series: Mutex<HashSet<FailureLabels>>,
 }
@@ -39,14 +39,14 @@ impl ApiServiceMetrics {
         metrics
     }
 
-    /// Counts that an APIService has become unavailable.
+    /// Records that an APIService has become unavailable.
     pub(super) fn count_failure(&self, name: &str, reason: &'static str) {
         let labels = FailureLabels { name: name.to_owned(), reason };
         self.failures.get_or_create(&labels).inc();
         self.failure_series.lock().insert(labels);
     }
 
-    /// Sets the current APIServices, each with true if it is available.
+    /// Sets the current APIServices, as pairs of name and availability.
     pub(super) fn set(&self, services: &[(String, bool)]) {
         let current: HashSet<String> = services.iter().map(|(name, _)| name.clone()).collect();
         self.failure_series.lock().retain(|labels| current.contains(&labels.name) || !self.failures.remove(labels));

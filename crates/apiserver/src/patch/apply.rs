@@ -1,5 +1,5 @@
-//! Server-side apply: merges a configuration by the schema, removes the fields that its manager has applied before
-//! but no longer applies, and detects conflicts with other managers.
+//! Server-side apply: merges a configuration according to the schema, removes the fields that its manager applied
+//! previously but no longer applies, and detects conflicts with other managers.
 
 use super::last_applied;
 use super::order::arrange;
@@ -10,7 +10,7 @@ use kybern_api::schema::{ANY, SchemaNode, Type};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
 
-/// The manager that becomes the owner of all fields of an object without managed fields at its first apply.
+/// When an object without managed fields is first applied, this manager becomes the owner of all its existing fields.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// Applies `config` to `live`, or creates the object if `live` is `None`. Both are in the version of the request,
@@ -76,8 +76,8 @@ fn live_entries(
     )]
 }
 
-/// Returns the writer's new entry. Its time is that of the last apply that changed the object, so that a repeated one
-/// writes nothing. A manager that has never changed it has none.
+/// Returns the writer's new entry. It carries the time of the last apply that changed the object, so that repeating an
+/// apply writes nothing. If the manager has never changed the object, the entry has no time.
 fn applied_entry(
     writer: &Writer<'_>,
     claimed: FieldSet,
@@ -91,8 +91,8 @@ fn applied_entry(
     entry
 }
 
-/// Takes the changed fields from the other managers. Without `force` this is a conflict, except for the fields in
-/// `exempt_fields`.
+/// Takes the changed fields away from the other managers. Without `force` this is a conflict, except for the fields
+/// that `exempt_fields` returns.
 fn resolve_conflicts(
     others: &mut [ManagedFieldsEntry],
     changes: &Changes,
@@ -111,7 +111,7 @@ fn resolve_conflicts(
     Ok(())
 }
 
-/// Checks that no other manager owns some of the fields.
+/// Checks that no other manager owns any of the fields.
 ///
 /// # Errors
 /// 409 with one cause per field.
@@ -120,7 +120,7 @@ pub(crate) fn check_conflicts(others: &[ManagedFieldsEntry], fields: &FieldSet) 
     if conflicts.is_empty() { Ok(()) } else { Err(conflict_status(&conflicts)) }
 }
 
-/// Returns the entries that own some of the fields, with the paths.
+/// Returns the entries that own any of the fields, each with the conflicting paths.
 fn conflicts<'a>(others: &'a [ManagedFieldsEntry], fields: &FieldSet) -> Vec<(&'a ManagedFieldsEntry, Vec<String>)> {
     let paths = others.iter().map(|entry| (entry, entry.fields.common_paths(fields)));
     paths.filter(|(_, paths)| !paths.is_empty()).collect()
@@ -195,7 +195,8 @@ pub(super) fn merge(node: &SchemaNode, live: Option<Value>, config: Value) -> Va
     }
 }
 
-/// Merges lists: sets are united, and items of keyed lists are merged with the live items that have the same keys.
+/// Merges two lists: sets become their union, and items of keyed lists are merged with the live items that have the
+/// same keys.
 fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Value> {
     let item = node.element().unwrap_or(&ANY);
     let stored_len = live.len();
@@ -222,7 +223,7 @@ fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Va
     arrange(items, stored_len, &desired_order)
 }
 
-/// Removes the fields that the manager has applied before but no longer applies, and that no other manager owns.
+/// Removes the fields that the manager applied previously but no longer applies, and that no other manager owns.
 fn prune(
     node: &SchemaNode,
     merged: &mut Value,
@@ -263,7 +264,7 @@ fn prune_object(node: &SchemaNode, object: &mut Subtree, previous: &Subtree, sti
 /// Prunes the contents of a value. Returns true if the value itself must be removed.
 fn prune_value(node: &SchemaNode, value: &mut Value, previously_owned: &Value, still_owned: Option<&Subtree>) -> bool {
     let Some(previous_children) = previously_owned.as_object() else { return false };
-    // If none of its members are kept, the value itself is only kept if it is atomic.
+    // A value that is still owned, but none of whose members are, is kept as it is only if it is atomic.
     if still_owned.is_some_and(Subtree::is_empty) && node.is_atomic() {
         return false;
     }

@@ -13,7 +13,7 @@ use serde_json::Value;
 const MAX_OPERATIONS: usize = 10_000;
 /// Maximum number of bytes that all copy operations of a patch may add: the size of the largest body.
 const MAX_COPIED: usize = 3 * 1024 * 1024;
-/// Maximum depth of a tree during a patch. It is low enough for recursive functions on any stack.
+/// Maximum depth of a tree during a patch. It is low enough that recursive functions cannot overflow the stack.
 const MAX_LEVELS: usize = 4 * MAX_DEPTH;
 
 /// The members of an operation.
@@ -45,7 +45,7 @@ impl DepthEstimate {
             return true;
         }
         self.0 = depth(tree);
-        // Half of the limit, because otherwise every further operation would measure the tree again.
+        // Require half of the limit, or a tree just below the limit would be measured again after every operation.
         self.0 <= MAX_LEVELS / 2
     }
 }
@@ -68,7 +68,7 @@ pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<Patched, Status> {
 /// Applies the patch of an admission policy. Returns `None` if a `test` fails, so that nothing changes.
 ///
 /// # Errors
-/// The operation that cannot be applied.
+/// A message that names the operation that cannot be applied.
 pub fn patch_if_tests_hold(mut tree: Value, patch: &Value) -> Result<Option<Value>, String> {
     let (operations, _) = operations(patch.to_string().as_bytes()).map_err(|status| status.message)?;
     match apply_all(&mut tree, operations) {
@@ -85,7 +85,7 @@ pub fn patch_if_tests_hold(mut tree: Value, patch: &Value) -> Result<Option<Valu
     }
 }
 
-/// Applies the operations up to the first one that fails, and returns its index.
+/// Applies the operations in order. Stops at the first failure, and returns it with the operation's index.
 fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize, Failure)> {
     let (mut copied, mut depth_estimate) = (0, DepthEstimate(depth(tree)));
     for (index, operation) in operations.into_iter().enumerate() {
@@ -185,7 +185,7 @@ fn unescape(key: &str) -> String {
     key.replace("~1", "/").replace("~0", "~")
 }
 
-/// Returns the index that a key denotes in a list with `len` positions.
+/// Returns the index that a key denotes in a list with `len` positions. A negative key counts from the end.
 fn list_index(key: &str, len: usize) -> Option<usize> {
     let index: i64 = key.parse().ok()?;
     let index = if index < 0 { index.checked_add_unsigned(u64::try_from(len).ok()?)? } else { index };

@@ -1,9 +1,9 @@
 //! The annotation in which kubectl stores its client-side applied configuration, used to migrate to server-side
 //! apply.
 //!
-//! kubectl declares only after the first server-side apply that both managers are the same. Until then it would
-//! conflict with itself, so its first apply may take over the fields it applied client-side, unless another
-//! manager has changed them since.
+//! kubectl merges its client-side and server-side field managers only after its first server-side apply. Until then it
+//! would conflict with itself, so that first apply may take over the fields that kubectl applied client-side, unless
+//! another manager has changed them since.
 
 use crate::managed_fields::{self, FieldSet, OwnershipScope, Writer};
 use kybern_api::codec::{self, FieldValidation};
@@ -19,8 +19,8 @@ pub(super) fn is_kubectl_apply(writer: &Writer<'_>) -> bool {
     writer.manager == "kubectl" && writer.subresource.is_empty()
 }
 
-/// Returns the fields that kubectl applied client-side and that are unchanged since; None when it did not
-/// apply, or in another version.
+/// Returns the fields that kubectl applied client-side and that have not changed since. Returns None if there was no
+/// client-side apply, or if it used another API version.
 pub(super) fn unchanged_fields(
     def: &KindDef,
     node: &SchemaNode,
@@ -39,8 +39,8 @@ pub(super) fn unchanged_fields(
     Some(fields)
 }
 
-/// Updates an existing annotation, so that the next client-side apply removes the right fields. An annotation
-/// that no longer fits is removed.
+/// Updates the annotation if it exists, so that the next client-side apply removes the right fields. Removes it if it
+/// would exceed the size limit for annotations.
 pub(super) fn update_annotation(def: &KindDef, writer: &Writer<'_>, mut config: Value, merged: &mut Value) {
     let annotations = merged.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|a| a.get(ANNOTATION).is_some_and(|text| text != "")) else { return };

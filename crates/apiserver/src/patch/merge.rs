@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-/// Merges `patch` into `target`. The parser of the patch bounds the depth.
+/// Merges `patch` into `target`. The recursion is bounded because the parser limits the depth of the patch.
 pub(super) fn patch(target: Value, patch: Value) -> Value {
     let Value::Object(patch) = patch else { return patch };
     let mut merged = match target {

@@ -1,12 +1,14 @@
-//! The order of a merged list: the patch's items in the order of the patch, all others in place. Server-side
-//! apply and strategic merge differ in the position of new items.
+//! Orders a merged list: the patch's items follow the order of the patch, and all other items keep their positions.
+//! Server-side apply and strategic merge differ in where they put new items.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// Orders `items` (key and value, in the order of the stored list, new ones last) by `desired_order` keys.
+/// Orders `items` (key and value) as server-side apply does, by the keys in `desired_order`. The first `stored_len`
+/// items are the stored list, and the rest are new.
 ///
-/// Items that `desired_order` does not name keep their position between their neighbours. Each position of an ordered
-/// item is taken by the next wanted one, and a new item follows the wanted item before it.
+/// Items that `desired_order` does not list keep their position between their neighbours. The listed items fill the
+/// remaining positions in the desired order. A new item goes directly before the next listed item that was already
+/// stored, or at the end.
 pub(super) fn arrange<T>(items: Vec<(String, T)>, stored_len: usize, desired_order: &[String]) -> Vec<T> {
     let position: BTreeMap<&str, usize> = desired_order.iter().enumerate().map(|(i, k)| (k.as_str(), i)).collect();
     let mut values: Vec<Option<T>> = Vec::with_capacity(items.len());
@@ -26,7 +28,7 @@ pub(super) fn arrange<T>(items: Vec<(String, T)>, stored_len: usize, desired_ord
         if !ranked {
             order.push(index);
         } else if index < stored_len {
-            // One stored position: the wanted items up to and including the next stored one go here.
+            // The position of a stored item: fill it with the queued items up to and including the next stored one.
             while let Some(next) = queue.pop_front() {
                 order.push(next);
                 if next < stored_len {
@@ -39,9 +41,9 @@ pub(super) fn arrange<T>(items: Vec<(String, T)>, stored_len: usize, desired_ord
     order.into_iter().filter_map(|index| values[index].take()).collect()
 }
 
-/// Orders `items` (key and value) as strategic merge does: items that `desired_order` names in its order, the others
-/// in theirs. One of the others comes first only when the stored list (`live`, its keys) contains both in that
-/// order, so new items lead.
+/// Orders `items` (key and value) as strategic merge does: the items that `desired_order` lists follow that order, and
+/// the others keep theirs. An unlisted item precedes a listed one only if it did so in the stored list, whose keys are
+/// `live`. New items therefore come first.
 pub(super) fn interleave<T>(items: Vec<(String, T)>, live: &[String], desired_order: &[String]) -> Vec<T> {
     let (live, desired_order) = (positions(live), positions(desired_order));
     let precedes = |a: &str, b: &str| live.get(a).zip(live.get(b)).is_some_and(|(a, b)| a < b);
@@ -72,7 +74,7 @@ mod tests {
     #[test]
     fn interleave_puts_new_items_first_and_keeps_the_stored_order() {
         let cases = [
-            // Columns: stored, merged, wanted, result.
+            // Columns: stored, merged, desired order, result.
             ("a", "ab", "b", "ba"),
             ("abc", "abc", "b", "abc"),
             ("abc", "abc", "ca", "bca"),
@@ -91,7 +93,7 @@ mod tests {
     #[test]
     fn arrange_reorders_listed_items_around_unlisted_ones() {
         let cases = [
-            // Columns: stored, new, wanted, result.
+            // Columns: stored, new, desired order, result.
             ("abc", "", "cba", "cba"),
             ("abc", "", "ca", "cba"),
             ("abc", "d", "adbc", "adbc"),

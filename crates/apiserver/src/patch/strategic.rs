@@ -73,7 +73,7 @@ fn merge_object(
     Ok(current)
 }
 
-/// Removes the members that `$retainKeys` does not name. The patch may set none of them.
+/// Removes the members that `$retainKeys` does not list. The patch must not set any such member.
 fn retain_keys(current: &mut Map<String, Value>, patch: &mut Map<String, Value>) -> Result<(), Status> {
     let Some(retained_keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let retained_keys = retained_keys.as_array().ok_or_else(|| malformed("retainKeys"))?;
@@ -176,7 +176,7 @@ fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaN
     }
     let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted.contains(id));
     let mut items: Vec<Value> = old.into_iter().filter(|item| !is_deleted(item)).collect();
-    // The first item of each key. The map keeps the merge linear, since a patch may name any number of items.
+    // The index of the first item with each key. It keeps the merge linear, however many items the patch contains.
     let mut index_by_key: HashMap<Value, usize> = HashMap::new();
     for (index, item) in items.iter().enumerate() {
         if let Some(id) = item.get(key) {

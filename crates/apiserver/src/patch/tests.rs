@@ -86,7 +86,7 @@ fn json_patch(tree: Value, patch: &Value) -> Result<Patched, Status> {
     apply_patch(PatchType::Json, tree, patch.to_string().as_bytes(), &schema::ANY)
 }
 
-/// The expected results are those of the library that Kubernetes uses; None means 422.
+/// The expected results match the library that Kubernetes uses; None means 422.
 #[test]
 fn json_patch_is_as_lenient_as_in_kubernetes() {
     let cases = [

@@ -4,7 +4,7 @@ use kybern_api::endpoints::is_valid_endpoint_ip;
 use kybern_api::error::Status;
 use std::net::{IpAddr, SocketAddr};
 
-/// An address and the node that reaches it.
+/// An address in the pod network, and the node through which it is reached.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Address {
     /// The node to connect from.
@@ -22,7 +22,7 @@ impl Address {
     }
 }
 
-/// Parses an address and refuses those that requests must not reach, such as this machine's own.
+/// Parses an address, and rejects addresses that must not be proxied to, such as loopback.
 pub(crate) fn proxyable_address(ip: &str) -> Result<IpAddr, Status> {
     // An IPv4 address may be written as an IPv6 address to bypass the check (CVE-2020-8562 and similar).
     let ip = ip.parse::<IpAddr>().ok().filter(is_valid_endpoint_ip).map(|ip| ip.to_canonical());

@@ -22,11 +22,10 @@ struct ServiceSpec {
     ports: Vec<Port>,
 }
 
-/// Returns one of the ready endpoints, a different one each time. `port` is the number or the name of a port of the
-/// Service.
+/// Returns a randomly chosen ready endpoint. `port` is the number or the name of a port of the Service.
 ///
 /// # Errors
-/// 503 when there is none.
+/// 503 if the Service has no ready endpoint.
 pub(super) fn find_endpoint(
     kinds: &Kinds,
     nodes: &Nodes,
@@ -42,7 +41,7 @@ pub(super) fn find_endpoint(
         return Err(unavailable(format!("no endpoints available for service \"{name}\"")));
     }
     let (endpoint, port) = found.swap_remove(rand::random_range(0..found.len()));
-    // An endpoint without a pod is reachable from any node.
+    // An endpoint that names no node is reachable from any node.
     let any_node = || nodes.connected().into_iter().next();
     let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(any_node);
     let node = node.ok_or_else(|| unavailable("no node is connected to this server".into()))?;
@@ -50,7 +49,7 @@ pub(super) fn find_endpoint(
     Ok(Address { node, ip, port, tls })
 }
 
-/// Returns 503.
+/// Returns 503 ServiceUnavailable with the given message.
 pub(super) fn unavailable(text: String) -> Status {
     Status::new(Reason::ServiceUnavailable, text)
 }
@@ -68,7 +67,7 @@ fn slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>, Status>
     snapshot.selected(&prefix, &selector).map(view).collect()
 }
 
-/// Returns the name of the requested port, by which slices identify it.
+/// Returns the name of the requested port, because EndpointSlices identify ports by name.
 fn port_name(service: &Service, name: &str, port: &str) -> Result<String, Status> {
     let Ok(number) = port.parse::<u16>() else { return Ok(port.to_owned()) };
     let port = service.spec.ports.iter().find(|p| p.port == number);

@@ -1,8 +1,8 @@
 //! Allocates values from shared ranges (service addresses, node ports) in the object's own transaction.
 //!
-//! Each allocated value is a key, and a guard on its absence prevents double allocation on any number of
-//! servers. Values are chosen from a local view, so after a failed guard another value is chosen. The key of an
-//! address is that of its IPAddress object.
+//! Each allocated value is a key in the store. The transaction requires that key to be absent, which prevents double
+//! allocation across any number of servers. Values are chosen from this server's view of the store, so if that guard
+//! fails, another value is chosen. For an address, the key is the key of its IPAddress object.
 
 use crate::registry::keys::Keys;
 use crate::registry::metadata;
@@ -22,8 +22,8 @@ use kybern_raftstore::store::View;
 use serde_json::{Value, json};
 use smol_str::SmolStr;
 
-/// Allocated node ports, by protocol and number; the value names the owner. They lie outside `/registry/`,
-/// since they are not objects.
+/// The key prefix of allocated node ports. Keys end in the protocol and port number, and values name the owner. The
+/// prefix is outside `/registry/` because these entries are not objects.
 pub(super) const NODE_PORTS_PREFIX: &str = "/allocations/node-ports/";
 
 /// The object that owns allocated values.
@@ -56,7 +56,7 @@ impl<'a> Owner<'a> {
         }
     }
 
-    /// Returns the key that records a slot's value, if it has one.
+    /// Returns the key that records the allocation of `value`.
     ///
     /// # Errors
     /// When the IPAddress resource is not served.
@@ -70,7 +70,7 @@ impl<'a> Owner<'a> {
         }
     }
 
-    /// Returns the operation that records the owner's value.
+    /// Returns the operation that allocates `value` to the owner.
     ///
     /// # Errors
     /// When the IPAddress resource is not served.
@@ -100,7 +100,7 @@ impl<'a> Owner<'a> {
         address
     }
 
-    /// Returns the keys of the slots' values that are recorded for this owner.
+    /// Returns the keys of those requested values that are allocated to this owner.
     fn allocated_keys(&self, storage: &Storage, requests: &[AllocationRequest]) -> Vec<Bytes> {
         let view = storage.store.view();
         let owned_key = |request: &AllocationRequest| {
@@ -111,7 +111,7 @@ impl<'a> Owner<'a> {
     }
 }
 
-/// Returns the operations that record the addresses and ports of a Service that is imported with them.
+/// Returns the operations that allocate the existing addresses and node ports of an imported Service.
 pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::Timestamp) -> Vec<Op> {
     let (Some(services), Some(addresses)) = (kinds::find("", "services"), kinds::find(GROUP, IP_ADDRESSES)) else {
         return Vec::new();
@@ -179,11 +179,11 @@ impl<'a> Allocations<'a> {
         Owner::of(def, old).allocated_keys(storage, &requests).into_iter().map(Op::Delete).collect()
     }
 
-    /// Chooses free values for the open slots, writes them into the object, and returns the guards and
-    /// operations that allocate them.
+    /// Chooses a free value for each request that has none, writes the values into the object, and returns the guards
+    /// and operations that allocate them.
     ///
     /// # Errors
-    /// 422 when a value lies outside all ranges, 500 when they are exhausted.
+    /// 422 if a value is outside all ranges, 500 if the ranges are exhausted.
     pub async fn assign_values(&self, server: &ServerState, obj: &mut Value) -> Result<(Vec<Guard>, Vec<Op>), Status> {
         if let Ok(chosen) = self.choose_values(server, obj) {
             return Ok(chosen);
@@ -196,7 +196,7 @@ impl<'a> Allocations<'a> {
     /// Writes the values that a write would allocate into the object, for a dry run: nothing is allocated.
     ///
     /// # Errors
-    /// As [`Self::assign_values`]; 422 if the object requests an allocated value.
+    /// The errors of [`Self::assign_values`], and 422 if the object requests a value that is already allocated.
     pub async fn preview(&self, server: &ServerState, obj: &mut Value) -> Result<(), Status> {
         let (guards, _) = self.assign_values(server, obj).await?;
         if self.check_conflicts(server, &guards, obj).is_err() {
@@ -207,7 +207,7 @@ impl<'a> Allocations<'a> {
         Ok(())
     }
 
-    /// Refuses requested values that are already allocated.
+    /// Rejects requested values that are already allocated.
     fn check_conflicts(&self, server: &ServerState, guards: &[Guard], obj: &Value) -> Result<(), Status> {
         for (index, guard) in guards.iter().enumerate() {
             if let Guard::Absent(key) = guard
@@ -235,12 +235,12 @@ impl<'a> Allocations<'a> {
             set_value(obj, request, &value);
             ops.push(self.owner.allocate(server, request, &value)?);
         }
-        // These come last, since the guards before them are indexed by slot.
+        // The range guards come last, so that the index of each other guard equals the index of its request.
         guards.append(&mut range_guards);
         Ok((guards, ops))
     }
 
-    /// Handles the failed guard at `index` for `obj`. Does nothing if the object did not request a specific value.
+    /// Handles the failure of the guard at `index`. It is not an error unless the object requested that specific value.
     ///
     /// # Errors
     /// 422 if the object requested this value.
@@ -352,7 +352,7 @@ fn set_value(obj: &mut Value, request: &AllocationRequest, value: &str) {
     }
 }
 
-/// Returns a random number. It uses the injected id generator, so that tests can control it.
+/// Returns a random number below `bound`. It uses the injected ID generator, so that tests can control it.
 fn random_below(server: &ServerState, bound: u64) -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let mut hasher = DefaultHasher::new();

@@ -33,13 +33,13 @@ pub enum Mutation {
 pub struct Proposal {
     /// The object's key.
     pub key: Bytes,
-    /// The guard.
+    /// The precondition for the object's key.
     pub expect: Expect,
     /// The change.
     pub change: Mutation,
-    /// Further guards.
+    /// Additional guards.
     pub guards: Vec<Guard>,
-    /// Further operations: addresses and ports that are allocated or released.
+    /// Additional operations: addresses and ports that are allocated or released.
     pub ops: Vec<Op>,
     /// The writer's leader term, or 0.
     pub term: u64,
@@ -57,7 +57,7 @@ pub enum CommitOutcome {
     },
     /// The precondition failed; this is the stored object, if any.
     Conflict(Option<KeyValue>),
-    /// A further guard or counter failed; this is its index.
+    /// One of the additional guards failed; this is its index in `Proposal::guards`.
     GuardFailed(usize),
 }
 
@@ -101,7 +101,7 @@ pub const SERVER_LEASES: &[u8] = b"/servers/";
 pub async fn update_lease(server: &ServerState, ttl: u64) -> Result<(), StoreError> {
     let value = Bytes::from(server.config.member_id.to_string());
     let put = Op::Put { key: lease_key(server), value, revision_offset: None, lease: 0, ttl: Some(ttl) };
-    // With full disks the store still accepts a renewal, but no new key.
+    // When the disks are full, the store still accepts an update of an existing key, but not a new key.
     let renewal = Txn { guards: vec![Guard::Present(lease_key(server))], ops: vec![put.clone()], term: 0 };
     match server.storage.store.txn(renewal).await? {
         TxnOutcome::Applied { .. } => Ok(()),

@@ -4,14 +4,15 @@ use crate::registry::writer::{ObjectWriter, StoredObject, WriteAttempt, WriteOut
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
 
-/// Returns true if a request may have been refused because this server lags behind, so that it checked an older state
-/// of the object.
+/// Returns true if a request may have been rejected only because this server lags behind and checked an older state of
+/// the object.
 pub(super) fn may_be_outdated(error: &Status) -> bool {
     matches!(error.reason, Reason::Conflict | Reason::Forbidden | Reason::Invalid)
 }
 
 impl ObjectWriter<'_> {
-    /// Returns the stored object. Before it is reported as absent, it is read again after a read barrier.
+    /// Returns the stored object. If it is not found, it is read again after a read barrier before it is reported as
+    /// absent.
     pub async fn read(&self, name: &str) -> Result<Option<StoredObject>, Status> {
         let key = self.key(name);
         let mut entry = self.server.storage.store.get(&key);
@@ -28,8 +29,8 @@ impl ObjectWriter<'_> {
         self.read(name).await?.ok_or_else(|| Status::not_found(&def.group, &def.plural, name))
     }
 
-    /// Returns the newest object after a refusal that [`may_be_outdated`]. Returns the refusal when the object is
-    /// unchanged.
+    /// Re-reads the object after an error that [`may_be_outdated`]. Returns the newest object if it differs from
+    /// `checked`, and otherwise the error.
     pub(super) async fn read_if_changed(
         &self,
         checked: &Object,
@@ -43,8 +44,8 @@ impl ObjectWriter<'_> {
         Ok(latest)
     }
 
-    /// Confirms that a write that changes nothing can be skipped. This requires the newest object, since the
-    /// write might change that one.
+    /// Confirms that a no-op write can be skipped. That is only safe if `old` is the newest state, because the same
+    /// write might change a newer one.
     pub(super) async fn confirm_unchanged(&self, old: &Object, pinned: bool) -> Result<WriteAttempt, Status> {
         self.server.storage.read_barrier().await?;
         let current = self.server.storage.store.get(&self.key(&old.metadata.name));

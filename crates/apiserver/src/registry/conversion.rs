@@ -1,8 +1,8 @@
 //! Writes custom resources that only a webhook can convert.
 //!
-//! A write uses the version of its request and stores the object in the storage version. A tree with an
-//! `apiVersion` is still in that version. Deletions use such trees: they only change metadata, and work even while
-//! the webhook is unavailable.
+//! A write works in the version of its request, and stores the object in the storage version. A tree that has an
+//! `apiVersion` is unconverted and still in that version. Deletions use such trees: they only change metadata, so they
+//! work even while the webhook is unavailable.
 
 use crate::conversion::conversion_error;
 use crate::conversion::webhook::Conversion;
@@ -50,7 +50,7 @@ impl ObjectWriter<'_> {
         Ok(storage.encode(tree, storage.api_version()))
     }
 
-    /// Converts objects of the request's version that are not stored.
+    /// Converts objects that are not stored yet from the request's version to `api_version`.
     async fn convert_written(
         &self,
         conversion: &Conversion,
@@ -62,8 +62,8 @@ impl ObjectWriter<'_> {
         Box::pin(self.server.converter.convert_trees(conversion, api_version, trees)).await
     }
 
-    /// Serialises the response to a write for the case that the stored object cannot be converted. Returns `None`
-    /// for kinds without a conversion webhook.
+    /// Serialises a fallback response to a write, in case the stored object cannot be converted afterwards. Returns
+    /// `None` for kinds without a conversion webhook.
     pub(super) fn encode_unconverted(&self, obj: &Value) -> Option<Encoded> {
         self.resource.kind.conversion.as_ref()?;
         // If the object has another version, only its metadata is valid in the version of the request.

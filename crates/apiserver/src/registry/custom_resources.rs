@@ -1,5 +1,5 @@
-//! Serves the kinds that CustomResourceDefinitions declare, from the acceptance of their names until their
-//! deletion.
+//! Serves the kinds that CustomResourceDefinitions declare, from the time their names are accepted until they are
+//! deleted.
 
 use crate::cache::selector::Selector;
 use crate::cache::watcher::{WatchStart, Watcher, WatcherEvent, WatcherOptions};
@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Duration of a watch of definitions.
+/// How long a watch of the definitions lasts before it is reopened.
 const WATCH_DURATION: Duration = Duration::from_secs(3600);
 
 /// A CustomResourceDefinition whose kinds are served.
@@ -26,8 +26,8 @@ struct ServedDefinition {
     uid: SmolStr,
     generation: i64,
     deleting: bool,
-    /// One version, for users that need no schema. They keep it until other kinds are added or removed, and would
-    /// keep its schema in memory.
+    /// One version of the kind, without its schema. Consumers that need no schema hold on to it until kinds are added
+    /// or removed, and would otherwise keep an outdated schema in memory.
     outline: Arc<KindDef>,
 }
 
@@ -140,15 +140,15 @@ impl DefinitionWatcher {
             }
         };
         let Some(kind) = kind else { return self.remove_definition(&metadata.name) };
-        // One version represents all of them.
+        // The storage version stands in for all versions.
         let Some(storage_def) = kind.defs.iter().find(|def| def.storage_resource.is_none()) else { return };
         if self.kinds.resource(&storage_def.group, &storage_def.plural).is_some_and(|kind| !kind.def.is_custom()) {
             tracing::warn!(name = %metadata.name, "ignoring a CustomResourceDefinition for a built-in kind");
             return;
         }
         let deleting = metadata.deletion_timestamp.is_some();
-        // The start of a deletion increases the generation, but does not affect the objects. A different uid means
-        // that another definition has taken the name.
+        // The start of a deletion increases the generation, but does not affect the objects. A different UID means that
+        // the definition was deleted and recreated with the same name.
         let same_objects = previous.filter(|served| served.uid == metadata.uid).is_some_and(|served| {
             served.generation == metadata.generation
                 || (deleting && !served.deleting && served.generation + 1 == metadata.generation)

@@ -18,17 +18,17 @@ pub(crate) struct CustomStorage {
 }
 
 impl CustomStorage {
-    /// Creates the stored form of a custom resource whose schema has changed at this revision.
+    /// Creates the storage of a custom resource whose schema changed at `revision`.
     pub(super) fn new(format: StorageFormat, revision: u64) -> Self {
         Self { format, old_schema_until: revision }
     }
 
-    /// Returns `apiVersion` of the storage version.
+    /// Returns the `apiVersion` of the storage version.
     pub(crate) fn api_version(&self) -> &str {
         &self.format.api_version
     }
 
-    /// Returns `apiVersion` of a stored object.
+    /// Returns the `apiVersion` of a stored object.
     pub(crate) fn version_of<'a>(&'a self, stored: &'a [u8]) -> &'a str {
         api_version(stored).unwrap_or(&self.format.first_api_version)
     }
@@ -38,12 +38,12 @@ impl CustomStorage {
         self.format.api_version == self.format.first_api_version && api_version(stored).is_none()
     }
 
-    /// Returns true if even a write without changes must store the object again, in the storage version.
+    /// Returns true if the entry is not in the storage version, so that even a no-op write must store it again.
     pub(super) fn is_stale(&self, entry: &KeyValue) -> bool {
         self.version_of(&entry.value) != self.format.api_version
     }
 
-    /// Serialises an object for the store in a version.
+    /// Serialises an object for the store in the given version.
     pub(super) fn encode(&self, tree: &Value, version: &str) -> Encoded {
         let mut encoded = codec::encode(&self.format.def, tree);
         if version != self.format.first_api_version {

@@ -15,7 +15,7 @@ const MAX_ATTEMPTS: usize = 20;
 
 /// The effect of a deletion on the current object.
 enum DeletionPlan {
-    /// None: the object is already being deleted.
+    /// Nothing changes, because the object is already being deleted.
     Unchanged,
     /// The object remains for now, marked as being deleted.
     MarkDeleting(Value),
@@ -122,7 +122,7 @@ impl ObjectWriter<'_> {
     /// Checks the preconditions of a deletion.
     ///
     /// # Errors
-    /// 409 if the object has another uid or resource version.
+    /// 409 if the object has a different UID or resource version.
     pub(crate) fn check_delete_preconditions(&self, stored: &Object, options: &DeleteOptions) -> Result<(), Status> {
         let def = self.resource.def();
         let meta = &stored.metadata;

@@ -24,8 +24,8 @@ pub trait Encryptor: Send + Sync + 'static {
     /// # Errors
     /// A message for the log if the value is not authentic or its encryption key is unknown.
     fn decrypt(&self, key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String>;
-    /// Returns true if the value was encrypted with another key than new values. Then even a write without changes
-    /// stores it again.
+    /// Returns true if the value was not encrypted with the current key. In that case even a no-op write stores it
+    /// again.
     fn is_stale(&self, _encrypted: &[u8]) -> bool {
         false
     }
@@ -69,7 +69,7 @@ impl ObjectDecoder {
         Self { metadata_reader: ObjectMetaReader::new(def), encryptor, custom: None }
     }
 
-    /// Creates the decoder of a custom resource whose schema has changed at this revision.
+    /// Creates the decoder of a custom resource whose schema changed at `revision`.
     pub(crate) fn of_custom(format: StorageFormat, encryptor: Arc<dyn Encryptor>, revision: u64) -> Self {
         let decoder = Self::new(format.def.clone(), encryptor);
         Self { custom: Some(CustomStorage::new(format, revision)), ..decoder }
@@ -149,7 +149,7 @@ pub fn restamp(object: &Object, revision: u64) -> Object {
     Object { metadata: object.metadata.clone(), revision, bytes: bytes.into() }
 }
 
-/// Returns an object that was encoded for the store without the placeholder for its revision.
+/// Removes the empty `resourceVersion` placeholder from an object that was encoded for the store.
 pub fn unstamped(encoded: &[u8]) -> Bytes {
     const OPENING: &[u8] = br#"{"metadata":{"#;
     let rest = encoded.get(REVISION_PREFIX.len() + 1..).unwrap_or_default();

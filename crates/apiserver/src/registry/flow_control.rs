@@ -1,5 +1,5 @@
-//! Restores the default FlowSchemas and PriorityLevelConfigurations, as kube-apiserver does: the mandatory ones
-//! always, the suggested ones while their annotation enables it.
+//! Restores the default FlowSchemas and PriorityLevelConfigurations, as kube-apiserver does: the mandatory ones always,
+//! and the suggested ones if their auto-update annotation is true.
 
 use crate::error::Error;
 use crate::flowcontrol::{default_objects, is_mandatory};
@@ -17,12 +17,12 @@ use std::time::Duration;
 pub(super) const CHECK_EVERY: Duration = Duration::from_secs(60);
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-/// When true, the object follows the server's own specification.
+/// If this annotation is true, the server keeps the object's spec equal to its default.
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 /// Users may change the nominal concurrency and the lendable share of this level.
 const EXEMPT: &str = "exempt";
 
-/// Restores changed objects, and deletes those that only an earlier version of the server had.
+/// Restores modified default objects, and deletes obsolete defaults that an earlier version of the server created.
 ///
 /// # Errors
 /// When the store cannot be written.
@@ -73,7 +73,7 @@ fn changes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
 /// Returns the corrected object; None when the stored one needs no change.
 fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option<Value>, Status> {
     let mandatory = is_mandatory(default["metadata"]["name"].as_str().unwrap_or_default());
-    // An object without the annotation belongs to the server while nobody has changed it.
+    // An object without the annotation is auto-updated only if nobody has ever changed it.
     let auto_update = mandatory || auto_update_annotation(&stored).unwrap_or(stored["metadata"]["generation"] == 1);
     let mut desired = codec::decode_stored(&codec::stamp(&codec::encode(def, default), 0), def)?;
     if desired["metadata"]["name"] == EXEMPT && stored["spec"]["exempt"].is_object() {
@@ -105,7 +105,7 @@ mod tests {
     use kybern_api::kinds;
     use serde_json::json;
 
-    /// Stores the default object `name` with changes and returns its correction.
+    /// Applies `change` to the default object `name`, and returns the correction that the server would write.
     fn restored(name: &str, change: impl Fn(&mut Value)) -> Option<Value> {
         let def = kinds::find(GROUP, "prioritylevelconfigurations").expect("a kind");
         let default = default_objects();
@@ -123,7 +123,7 @@ mod tests {
     fn priority_levels_are_restored_according_to_their_annotation() {
         let shares = |obj: &mut Value| obj["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
         let annotate = |obj: &mut Value, value: Value| obj["metadata"]["annotations"] = json!({AUTO_UPDATE: value});
-        assert_eq!(restored("workload-low", |_| {}), None, "what is as it should be is not written");
+        assert_eq!(restored("workload-low", |_| {}), None, "an unmodified object is not written");
         let level = restored("workload-low", shares).expect("changed");
         assert_eq!(level["spec"]["limited"]["nominalConcurrencyShares"], 100);
         let opt_out = |obj: &mut Value| {

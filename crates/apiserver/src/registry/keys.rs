@@ -1,8 +1,8 @@
 //! Storage keys: `/registry/<group or core>/<plural>/[<namespace>/]<name>`.
 //!
-//! Keys are built from typed parts, each closed by `/`, so that no resource, namespace or name is a prefix of
-//! another (`pods` and `pods2`, groups `a` and `a.b`). Parts never contain `/`: `request/info` checks path
-//! segments, and the name rules check names.
+//! Each part of a key is terminated by `/`, so that one resource or namespace is never mistaken for a prefix of another
+//! (`pods` and `pods2`, groups `a` and `a.b`). Parts never contain `/`: `request/info` validates path segments, and the
+//! name rules validate names.
 
 use bytes::Bytes;
 
@@ -43,7 +43,7 @@ impl Keys {
         key.slice(self.prefix.len().min(key.len())..)
     }
 
-    /// Returns the prefix, within suffixes, of one namespace's objects; empty for all.
+    /// Returns the prefix that the key suffixes of one namespace start with. It is empty for all namespaces.
     pub fn namespace(&self, namespace: Option<&str>) -> String {
         match namespace {
             Some(ns) if self.namespaced && !ns.is_empty() => format!("{ns}/"),

@@ -26,11 +26,11 @@ pub struct Kind {
     pub cache: Arc<KindCache>,
     /// Decodes and encrypts stored values.
     pub decoder: Arc<ObjectDecoder>,
-    /// Converts its objects if only a webhook can.
+    /// Converts the kind's objects between versions if that requires a webhook.
     pub(crate) conversion: Option<Arc<Conversion>>,
-    /// Distinguishes the encoded objects of kinds that share a storage.
+    /// A unique number, which keeps apart the encoded watch frames of kinds that share a cache.
     pub number: u32,
-    /// Uid and generation of the CustomResourceDefinition that declares the kind; empty for a built-in one.
+    /// The UID and generation of the CustomResourceDefinition that declares the kind; empty for a built-in kind.
     pub declared: SmolStr,
 }
 
@@ -66,7 +66,8 @@ impl Resource {
     pub fn is_stored_form(&self) -> bool {
         self.served().is_stored_form()
     }
-    /// Returns the object of a stored entry: the cached one if it is as new, since its metadata is already parsed.
+    /// Returns the object of a stored entry. Uses the cached object if it has the same revision, since its metadata is
+    /// already parsed.
     ///
     /// # Errors
     /// 500 if the entry cannot be decoded.
@@ -119,7 +120,7 @@ impl std::fmt::Debug for Kinds {
 }
 
 impl Kinds {
-    /// Creates the set of kinds, except withheld ones.
+    /// Creates the set of kinds, leaving out those that are marked `NotServed`.
     pub fn new(defs: Vec<Arc<KindDef>>, caches: Arc<Caches>, encryptor: Arc<dyn Encryptor>, bounds: Bounds) -> Self {
         let kinds = Self { table: ArcSwap::default(), caches, encryptor, bounds, next_number: AtomicU32::new(0) };
         // Kinds with their own storage come first, because the others refer to them.
@@ -154,8 +155,8 @@ impl Kinds {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Replaces the served versions of a custom resource by these, preferred first. `declared` is
-    /// [`Kind::declared`]. With `same_objects`, the change of the definition does not affect objects: they are
+    /// Replaces the served versions of a custom resource with the versions of `kind`, preferred first. `declared` is
+    /// [`Kind::declared`]. If `same_objects` is true, the change of the definition does not affect objects: they are
     /// decoded as before, and watches continue.
     pub(crate) fn replace(&self, kind: CustomKind, declared: &SmolStr, same_objects: bool, store: &dyn Store) {
         let CustomKind { defs, storage, conversion } = kind;

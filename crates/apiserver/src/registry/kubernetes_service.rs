@@ -32,10 +32,10 @@ const SLICES: &str = "endpointslices";
 const PORT: u16 = 443;
 /// Seconds after which the lease of a dead server expires.
 const LEASE_TTL: u64 = 15;
-/// Interval of the lease's renewal: two renewals may fail.
+/// Interval between lease renewals. The lease survives two failed renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
-/// Delay before changed endpoints are restored, as in Kubernetes. It keeps two versions of this program that
-/// disagree from overwriting each other continuously.
+/// Delay before modified endpoints are restored, as in Kubernetes. It keeps two Kybern versions that disagree from
+/// overwriting each other continuously.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
 /// Delay before a retry after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -107,7 +107,7 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
                 repair_at = Some(repair_at.map_or(at, |earlier| earlier.min(at)));
             }
             _ = flow_control.tick() => {
-                // A failure must not stop the loop: a webhook may refuse these writes.
+                // A failure must not stop the loop: a webhook may reject these writes.
                 if let Err(error) = flow_control::restore(&server.storage.kinds, client).await {
                     tracing::warn!(error = ?error, "cannot restore the default objects of API Priority and Fairness");
                 }
@@ -150,7 +150,7 @@ async fn write_endpoints(client: &dyn Transport, live: &BTreeMap<SocketAddr, u64
     write(client, &Resource::new(GROUP, "v1", SLICES), endpoint_slice(&addresses)).await
 }
 
-/// Returns the live servers' addresses and member ids.
+/// Returns the addresses and member IDs of the live servers.
 fn live_servers(store: &dyn Store) -> BTreeMap<SocketAddr, u64> {
     let end = crate::cache::reflector::prefix_range_end(SERVER_LEASES);
     let (leases, _) = store.view().range(SERVER_LEASES, &end, 0);
@@ -161,8 +161,8 @@ fn live_servers(store: &dyn Store) -> BTreeMap<SocketAddr, u64> {
     leases.iter().filter_map(|lease| parse(&lease.key, &lease.value)).collect()
 }
 
-/// Adds a second address family to the ServiceCIDR of the configured ranges. Services take addresses from this
-/// object; in all other respects it takes precedence over the configuration.
+/// Adds the range of a newly configured second IP family to the default ServiceCIDR, from which Services get their
+/// addresses. In all other respects, the stored object takes precedence over the configuration.
 async fn update_service_cidr(server: &ServerState, client: &dyn Transport) -> Result<(), Error> {
     let (resource, body) = (Resource::new(net::GROUP, "v1", net::SERVICE_CIDRS), service_cidr(server));
     let configured: Vec<String> = server.storage.ranges.services.ranges().map(|r| r.to_string()).collect();

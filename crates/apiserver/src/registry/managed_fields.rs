@@ -27,8 +27,8 @@ pub fn update_managed_fields(
     Ok(())
 }
 
-/// Replaces an empty list of managed fields in a patched object by one with an empty entry. Both end tracking, but the
-/// codec omits empty lists.
+/// Replaces an empty list of managed fields in a patched object with `[{}]`. Both stop tracking, but the codec would
+/// drop the empty list.
 pub fn preserve_reset(tree: &mut Value) {
     if let Some(Value::Array(entries)) = tree::at_mut(tree, MANAGED_FIELDS)
         && entries.is_empty()
@@ -37,7 +37,7 @@ pub fn preserve_reset(tree: &mut Value) {
     }
 }
 
-/// Returns true if a body in JSON, which has been decoded before, has an empty list of managed fields.
+/// Returns true if a JSON body, which must already have been decoded successfully, has an empty list of managed fields.
 pub fn is_reset(body: &[u8]) -> bool {
     let json = std::str::from_utf8(body).ok().filter(|json| json.contains("managedFields"));
     let entries = json.and_then(|json| member(member(json, "metadata")?, "managedFields"));
@@ -51,7 +51,7 @@ fn member<'a>(json: &'a str, name: &str) -> Option<&'a str> {
 /// Returns true if two states of an object are equal, apart from the times in their managed fields.
 pub fn is_unchanged(new: &Value, old: &Value) -> bool {
     let (Some(a), Some(b)) = (new.as_object(), old.as_object()) else { return new == old };
-    // Most writes change metadata or status, so the comparison ends before it reaches the spec.
+    // Most writes change metadata or status, so the comparison usually ends before it reaches the spec.
     same_metadata(a.get("metadata"), b.get("metadata"))
         && equal_except(a, b, &["metadata", "kind", "apiVersion"])
         && same_owners(new, old)
@@ -62,7 +62,8 @@ fn same_metadata(new: Option<&Value>, old: Option<&Value>) -> bool {
     equal_except(new, old, &["managedFields", "resourceVersion"])
 }
 
-/// Returns true if the other members are equal. Compares the last ones first, such as status before spec.
+/// Returns true if all members other than `except` are equal. Compares in reverse key order, so status comes before
+/// spec.
 fn equal_except(a: &Map<String, Value>, b: &Map<String, Value>, except: &[&str]) -> bool {
     let count_others = |m: &Map<String, Value>| m.keys().filter(|k| !except.contains(&k.as_str())).count();
     count_others(a) == count_others(b)
@@ -114,7 +115,7 @@ mod tests {
         assert!(!is_unchanged(&labelled, &object("1", 1)));
         let mut owned = object("1", 1);
         codec::pack_managed_fields(&mut owned);
-        assert!(is_unchanged(&owned, &object("2", 1)), "the form makes no difference");
+        assert!(is_unchanged(&owned, &object("2", 1)), "packed and expanded managed fields are equal");
         codec::expand_managed_fields(&mut owned);
         owned["metadata"]["managedFields"][0]["manager"] = json!("other");
         assert!(!is_unchanged(&owned, &object("1", 1)));

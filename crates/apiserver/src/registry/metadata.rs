@@ -1,4 +1,5 @@
-//! Rules of object metadata: system fields, client fields and the marking of deletions. Pure functions.
+//! Pure functions for object metadata: the fields that the system sets, the fields that clients set, and deletion
+//! marks.
 
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
@@ -9,25 +10,25 @@ pub const FOREGROUND: &str = "foregroundDeletion";
 /// Finalizer of a deletion that orphans dependents.
 pub const ORPHAN: &str = "orphan";
 
-/// Returns a tree's metadata; replaces an absent or malformed one by an empty object.
+/// Returns a tree's metadata. Absent or malformed metadata is replaced with an empty object.
 pub fn of_mut(tree: &mut Value) -> &mut Map<String, Value> {
     object(object(tree).entry("metadata").or_insert(Value::Null))
 }
 
-/// Returns the value as an object; replaces any other value by an empty one.
+/// Returns the value as an object. Any other value is first replaced with an empty object.
 fn object(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = json!({});
     }
-    value.as_object_mut().expect("an object, made so just above")
+    value.as_object_mut().expect("the value was just made an object")
 }
 
-/// Returns a string of the metadata, or the empty string.
+/// Returns a string field of the metadata, or the empty string.
 pub fn text<'a>(tree: &'a Value, key: &str) -> &'a str {
     tree["metadata"][key].as_str().unwrap_or_default()
 }
 
-/// Returns a number of the metadata.
+/// Returns an integer field of the metadata.
 pub fn number(tree: &Value, key: &str) -> Option<i64> {
     tree["metadata"][key].as_i64()
 }
@@ -56,8 +57,8 @@ pub fn set_finalizers(tree: &mut Value, finalizers: Vec<String>) {
 const SYSTEM_FIELDS: [&str; 6] =
     ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "resourceVersion"];
 
-/// Fills in the metadata of a new object. For kinds without server-side generations, the client's number is
-/// kept.
+/// Fills in the metadata of a new object. If the kind does not track generations, the generation that the client sent
+/// is kept.
 pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, tracks_generation: bool) {
     let meta = of_mut(tree);
     for key in SYSTEM_FIELDS {
@@ -70,8 +71,8 @@ pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, t
     }
 }
 
-/// Restores the fields that an update cannot change. [`match_object`] has compared the names before. Validation
-/// refuses a deletion timestamp that the stored object lacks, and a different grace period.
+/// Restores the fields that an update cannot change. [`match_object`] has already compared the names. A newly added
+/// deletion timestamp or a different grace period is left in place, so that validation rejects it.
 pub fn keep_system_fields(tree: &mut Value, old: &Value) {
     let is_deleting = is_deleting(old);
     let meta = of_mut(tree);
@@ -89,8 +90,8 @@ pub fn keep_system_fields(tree: &mut Value, old: &Value) {
     }
 }
 
-/// Marks an object that remains for now as being deleted. It is due `grace` seconds from `now`; finalizers may
-/// keep it longer.
+/// Marks an object as being deleted, with a deletion timestamp `grace` seconds from `now`. Finalizers may keep it
+/// longer.
 pub fn mark_deleting(tree: &mut Value, now: jiff::Timestamp, grace: i64, raise_generation: bool) {
     let at = now.saturating_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
     let generation = number(tree, "generation").filter(|_| raise_generation);
@@ -126,7 +127,7 @@ pub fn match_object(tree: &mut Value, namespace: &str, name: &str) -> Result<(),
     Err(Status::bad_request(message))
 }
 
-/// Sets the namespace of a new object to that of the request; removes it from cluster-scoped objects.
+/// Sets the namespace of a new object to the request's namespace, or removes it from a cluster-scoped object.
 ///
 /// # Errors
 /// 400 when the body names another namespace.
@@ -139,7 +140,7 @@ pub fn match_namespace(tree: &mut Value, namespace: &str) -> Result<(), Status> 
     Ok(())
 }
 
-/// Returns the namespace in a body if it differs from that of the request.
+/// Returns the namespace in a body if it differs from the request's namespace.
 fn other_namespace<'a>(tree: &'a Value, namespace: &str) -> Option<&'a str> {
     Some(text(tree, "namespace")).filter(|body| !body.is_empty() && !namespace.is_empty() && *body != namespace)
 }
@@ -153,10 +154,10 @@ fn set_namespace(tree: &mut Value, namespace: &str) {
     }
 }
 
-/// Refuses a uid in a body if there is no object: the one that the client means has been deleted.
+/// Rejects a UID in the body when no such object is stored: the object that the client refers to has been deleted.
 ///
 /// # Errors
-/// 409 if the body has a uid.
+/// 409 if the body has a UID.
 pub fn check_new_uid(def: &KindDef, body: &Value, name: &str) -> Result<(), Status> {
     match text(body, "uid") {
         "" => Ok(()),

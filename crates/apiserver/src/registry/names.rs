@@ -1,4 +1,4 @@
-//! Object names: given, or generated from a prefix.
+//! Object names: chosen by the client, or generated from a prefix.
 
 use crate::registry::metadata;
 use kybern_api::environment::IdGenerator;
@@ -16,7 +16,7 @@ const PREFIX_MAX: usize = 58;
 pub enum NameOrigin {
     /// The client chose it.
     Given,
-    /// Generated from metadata.generateName: after a conflict another one is generated.
+    /// Generated from `metadata.generateName`. After a conflict, a new name is generated.
     Generated,
 }
 
@@ -51,9 +51,9 @@ fn truncate(prefix: &str) -> &str {
     &prefix[..prefix.floor_char_boundary(PREFIX_MAX)]
 }
 
-/// Replaces a generated name in a refusal by its prefix, as Kubernetes does. Repeated attempts then produce the
-/// same message, and one event that counts instead of many. Admission itself sees the whole name, since a
-/// node's permissions depend on it.
+/// Replaces the generated name in a Forbidden error with its prefix, as Kubernetes does. Repeated attempts then produce
+/// the same message, and thus one Event with a count instead of many Events. Admission itself sees the full name, since
+/// a node's permissions depend on it.
 pub fn without_suffix(mut status: Status, prefix: &str) -> Status {
     if status.reason == Reason::Forbidden
         && let Some(details) = status.details.as_mut().filter(|d| d.name.starts_with(truncate(prefix)))
@@ -64,7 +64,7 @@ pub fn without_suffix(mut status: Status, prefix: &str) -> Status {
     status
 }
 
-/// Returns 409 after all attempts conflicted.
+/// Returns the 409 error for when every generated name was already taken.
 pub fn no_unique_name(def: &KindDef, name: &str) -> Status {
     let mut s = Status::already_exists(&def.group, &def.plural, name);
     s.message += ", the server was not able to generate a unique name for the object";

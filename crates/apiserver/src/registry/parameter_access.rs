@@ -1,5 +1,5 @@
-//! The server reads the parameters of admission policies with its own rights. So only users who may read them may write
-//! policies and bindings that name them.
+//! Checks access to the parameters of admission policies. The server reads parameters with its own permissions, so a
+//! user may write a policy or binding only if that user may read the parameters it refers to.
 
 use super::kinds::Kinds;
 use super::metadata;
@@ -19,12 +19,12 @@ struct RequiredAccess {
 }
 
 impl ObjectWriter<'_> {
-    /// Refuses a policy or binding that names new parameters which the user may not read.
+    /// Rejects a policy or binding that newly refers to parameters which the user may not read.
     pub(super) async fn check_parameter_access(&self, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
         if self.missing_parameter_access(obj, old).await.is_none() {
             return Ok(());
         }
-        // Another server may just have written the policy of the binding, or the user's role.
+        // Another server may just have written the binding's policy or the user's role.
         self.server.storage.cache_barrier().await?;
         let Some(RequiredAccess { field, message, .. }) = self.missing_parameter_access(obj, old).await else {
             return Ok(());
@@ -102,7 +102,7 @@ fn required_for_binding(
     Some(RequiredAccess { access, field: "spec.paramRef", message })
 }
 
-/// Returns the access to objects of a kind; to those of all kinds while it is not known.
+/// Returns the attributes for access to the objects of a kind. Whatever is unknown about the kind becomes `*`.
 fn access(kinds: &Kinds, user: &UserInfo, verb: &str, kind: Option<&Value>) -> Attributes {
     let all = || "*".to_owned();
     let (group, version, resource) = match kind.map(|kind| (text(kind, "apiVersion"), text(kind, "kind"))) {

@@ -4,9 +4,9 @@
 //! its former usage. The state machine checks the limit when it applies the transaction, so writers on any
 //! number of servers share the remaining quota exactly, without guard conflicts.
 //!
-//! The counter of a new quota, or of a new limit, starts at zero. So every write of a quota adds the difference
-//! between the usage of its objects and its counters, both read from one snapshot: concurrent charges change
-//! both alike, and the guard on the quota's own revision prevents two simultaneous corrections.
+//! The counter of a new quota, or of a new limit, starts at zero. So every write of a quota corrects its counters: it
+//! adds the difference between the actual usage and the counters, both read from one snapshot. Concurrent charges
+//! change usage and counters alike, and the guard on the quota's revision prevents two simultaneous corrections.
 
 use crate::registry::kinds::Kind;
 use crate::registry::quota_cache::decode_tree;
@@ -69,7 +69,7 @@ impl QuotaDelta {
             return Ok(quota_delta);
         }
         quota_delta.own_counters = own_counter_ops(&server.storage, (def, namespace), new, old)?;
-        // An update in place changes no object count.
+        // An update does not change object counts.
         if !quota::is_charged(def) || (new.is_some() && old.is_some() && !def.strategy.usage_varies()) {
             return Ok(quota_delta);
         }
@@ -77,12 +77,19 @@ impl QuotaDelta {
         // Reads from the store: the caches may not yet have a quota whose creation this server has just
         // confirmed.
         for entry in entries_in_namespace(server.storage.store.view().as_ref(), &quotas, namespace) {
-            quota_delta.count(def, namespace, server.storage.quota_cache.read(&quotas, &entry)?, new, old);
+            quota_delta.add_quota(def, namespace, server.storage.quota_cache.read(&quotas, &entry)?, new, old);
         }
         Ok(quota_delta)
     }
 
-    fn count(&mut self, def: &KindDef, namespace: &str, quota: Arc<Quota>, new: Option<&Value>, old: Option<&Value>) {
+    fn add_quota(
+        &mut self,
+        def: &KindDef,
+        namespace: &str,
+        quota: Arc<Quota>,
+        new: Option<&Value>,
+        old: Option<&Value>,
+    ) {
         let usage_of = |obj: Option<&Value>| obj.map(|o| quota.limited_usage(def, o)).unwrap_or_default();
         let (new_usage, old_usage) = (usage_of(new), usage_of(old));
         let amount = |usage: &ResourceList, name: &SmolStr| usage.get(name).map_or(0, |a| to_counter(name, *a));
@@ -110,7 +117,7 @@ impl QuotaDelta {
         self.changes.iter().map(add).chain(self.own_counters.iter().cloned())
     }
 
-    /// Checks by the local counters that every quota has room for the charges.
+    /// Checks against this server's counters that every quota has room for the charges.
     ///
     /// # Errors
     /// 403 with the first exceeded quota and its requested, used and limited amounts.
@@ -127,7 +134,7 @@ impl QuotaDelta {
         }
     }
 
-    /// Returns the refusal after the operation at `index` of [`QuotaDelta::ops`] exceeded its limit.
+    /// Returns the error for when the operation at `index` of [`QuotaDelta::ops`] exceeded its limit.
     pub fn exceeded_status(&self, storage: &Storage, index: usize, def: &KindDef, name: &str) -> Status {
         match self.changes.get(index) {
             Some(change) => self.exceeded(storage.store.view().as_ref(), change, def, name),
@@ -135,7 +142,8 @@ impl QuotaDelta {
         }
     }
 
-    /// Returns the refusal of one quota, with every limit that is exceeded, at least that of `change`.
+    /// Returns the error for the quota of `change`. It lists the limit of `change` and every other exceeded limit of
+    /// that quota.
     fn exceeded(&self, view: &dyn View, change: &CounterChange, def: &KindDef, name: &str) -> Status {
         let quota = &self.quotas[change.quota];
         let is_over_limit = |c: &&CounterChange| {
@@ -164,7 +172,7 @@ fn read_counter(view: &dyn View, key: &[u8]) -> i64 {
     value.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(0)
 }
 
-/// Returns the changes of a quota's own counters by a write of the quota.
+/// Returns the operations on a quota's counters when the quota itself is written or deleted.
 fn own_counter_ops(
     storage: &Storage,
     (def, namespace): (&KindDef, &str),
@@ -202,7 +210,7 @@ fn correct_counters(storage: &Storage, namespace: &str, quota: &Quota) -> Result
     Ok(ops)
 }
 
-/// Returns the usage of a quota by the objects of a snapshot.
+/// Returns how much of a quota the objects in a snapshot use.
 fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quota) -> Result<ResourceList, Status> {
     let mut used = ResourceList::new();
     let limited_resources: BTreeSet<&SmolStr> = quota.hard.keys().collect();

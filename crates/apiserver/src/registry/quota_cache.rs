@@ -1,4 +1,4 @@
-//! Parsed quotas, since every write in a namespace is charged to the same few.
+//! A cache of parsed quotas. Every write in a namespace is charged to the same few quotas.
 
 use crate::cache::reflector::Decoder;
 use crate::registry::kinds::Kind;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct QuotaCache(Mutex<HashMap<Bytes, (u64, Arc<Quota>)>>);
 
 impl QuotaCache {
-    /// Maximum number of entries, more than clusters have; a full cache is cleared.
+    /// Maximum number of entries, which few clusters reach. A full cache is cleared.
     const MAX_ENTRIES: usize = 4096;
 
     /// Returns the quota of a stored entry.

@@ -39,7 +39,7 @@ pub(super) enum ValueRange {
     Ports(u16, u16),
 }
 
-/// A range that is open for allocation, and the guard that it is still open.
+/// A range that is open for allocation, and a guard that checks that it is still open at commit.
 pub(super) type OpenRange = (ValueRange, Option<Guard>);
 
 impl ValueRange {
@@ -87,9 +87,9 @@ impl ValueRange {
     }
 }
 
-/// Returns the ranges from which a slot's value may come, by the store's state in `view`.
+/// Returns the ranges from which the requested value may be allocated, according to `view`.
 ///
-/// A ServiceCIDR that is being deleted allocates nothing. The guard enforces this also on a server that has not
+/// Nothing is allocated from a ServiceCIDR that is being deleted. The guard enforces this even on a server that has not
 /// seen the deletion yet.
 pub(super) fn open_ranges(
     configured: &ServiceRanges,

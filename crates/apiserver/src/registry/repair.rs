@@ -1,9 +1,9 @@
 //! Repairs the allocations of services: addresses (IPAddress objects) and node ports.
 //!
 //! Both are allocated and released in the transaction of the Service itself, so normal operation leaks nothing.
-//! But users delete and write IPAddresses, and a store may be restored from a backup. The leader checks
-//! everything when its term begins, and from then on each IPAddress that changes. Every repair is guarded by
-//! the revisions that it is based on.
+//! But users can delete and write IPAddresses, and a store may be restored from a backup. The leader checks everything
+//! when its term begins, and from then on each IPAddress that changes. Every repair is guarded by the revisions that it
+//! is based on.
 
 use crate::error::{from_store_error, retry_later};
 use crate::registry::allocator::{NODE_PORTS_PREFIX, Owner};
@@ -29,7 +29,7 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of objects to check before the task yields.
 const BATCH_SIZE: usize = 64;
-/// The source of the events.
+/// The source component of the Events that repairs emit.
 const COMPONENT: &str = "ipallocator-repair-controller";
 
 /// Runs repairs while this server leads.
@@ -107,7 +107,7 @@ impl Repair<'_> {
         }
     }
 
-    /// Releases an address or a port whose Service is gone or uses another one.
+    /// Releases an address or a port if its Service no longer exists or no longer uses it.
     async fn release_if_leaked(&self, entry: &KeyValue) -> Result<(), Status> {
         let Some(owner) = owning_service(entry) else { return Ok(()) };
         let view = self.storage().store.view();
@@ -132,7 +132,7 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Allocates the missing addresses and ports of a Service, and reports those that another one owns.
+    /// Allocates the missing addresses and ports of a Service, and reports any that belong to another Service.
     async fn allocate_missing(&self, service: &KeyValue) -> Result<(), Status> {
         let (storage, kind, view) = (self.storage(), self.kind("", "services")?, self.storage().store.view());
         let Some((owner, requests)) = allocations(&kind, service) else { return Ok(()) };
@@ -160,7 +160,7 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Returns false when a guard failed: the state has changed, so an event about it follows.
+    /// Returns false if a guard failed. The state has then changed, so a watch event will follow.
     async fn commit_repair(&self, guards: Vec<Guard>, op: Op) -> Result<bool, Status> {
         commit_repair(self.storage(), Txn { guards, ops: vec![op], term: self.term }).await
     }
@@ -243,7 +243,7 @@ impl AllocationError {
     }
 }
 
-/// Decodes a stored Service and returns its owner and values.
+/// Decodes a stored Service, and returns it as an `Owner` together with the values it requests.
 fn allocations<'a>(kind: &'a Kind, entry: &KeyValue) -> Option<(Owner<'a>, Vec<AllocationRequest>)> {
     let tree: Value = serde_json::from_slice(&entry.value).ok()?;
     Some((Owner::of(&kind.def, &tree), kind.def.strategy.allocation_requests(&tree)))

@@ -1,4 +1,4 @@
-//! The Scale of an object, in the same way for all kinds that have one.
+//! Builds the Scale of an object and applies changes to it, in the same way for all scalable kinds.
 
 use crate::registry::metadata;
 use kybern_api::error::{Cause, Status};
@@ -28,7 +28,7 @@ pub(crate) fn set_at(obj: &mut Value, path: &str, value: Value) {
     *target = value;
 }
 
-/// Refuses a negative number of replicas of the object `name`.
+/// Rejects a negative number of replicas for the object `name`.
 pub(crate) fn validate_replicas(name: &str, replicas: i64) -> Result<(), Status> {
     if replicas >= 0 {
         return Ok(());

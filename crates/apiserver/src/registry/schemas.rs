@@ -1,14 +1,14 @@
-//! Finds the schemas of resources, and of the other kinds in the bodies of their subresources.
+//! Finds the schemas of resources, and of the kinds that their subresources take as request bodies.
 
 use crate::registry::kinds::Resource;
 use kybern_api::error::Status;
 use kybern_api::kind::Subresource;
 use kybern_api::schema::SchemaNode;
 
-/// Returns the schema of a resource's stored version, in which ownership is recorded.
+/// Returns the schema of a resource's stored version, in which field ownership is recorded.
 ///
 /// # Errors
-/// 500 if the schema's definition is missing, a defect of the kind.
+/// 500 if the schema is missing, which is a bug in the kind's definition.
 pub fn stored_schema(resource: &Resource) -> Result<SchemaNode, Status> {
     let stored = resource.def().stored_version();
     stored.node().ok_or_else(|| Status::internal(format!("no schema {}", stored.schema)))
@@ -17,7 +17,7 @@ pub fn stored_schema(resource: &Resource) -> Result<SchemaNode, Status> {
 /// Returns the schema of a resource in the version of the request.
 ///
 /// # Errors
-/// As [`stored_schema`].
+/// See [`stored_schema`].
 pub(crate) fn served_schema(resource: &Resource) -> Result<SchemaNode, Status> {
     if resource.is_stored_form() {
         return stored_schema(resource);
@@ -26,7 +26,7 @@ pub(crate) fn served_schema(resource: &Resource) -> Result<SchemaNode, Status> {
     served.node().ok_or_else(|| Status::internal(format!("no schema {}", served.schema)))
 }
 
-/// Returns the API version of a subresource's body: `v1`, `policy/v1`.
+/// Returns the API version of a subresource's body, such as `v1` or `policy/v1`.
 pub(crate) fn api_version_of(sub: &Subresource) -> String {
     if sub.group.is_empty() { sub.version.to_string() } else { format!("{}/{}", sub.group, sub.version) }
 }

@@ -1,5 +1,5 @@
-//! Restores deleted system objects immediately, for example after a namespace was emptied. Every server watches
-//! them, and the first to create one wins.
+//! Recreates deleted system objects immediately, for example after a namespace was emptied. Every server watches them,
+//! and the first server to create an object wins.
 
 use crate::error::Error;
 use crate::registry::bootstrap::ensure;
@@ -39,7 +39,8 @@ impl SystemObject {
         Ok(Self { resource: Resource::new(group, version, &served.def.plural), namespace, key, body })
     }
 
-    /// Returns the prefix to watch: the whole kind when it has few objects, otherwise this object only.
+    /// Returns the key prefix to watch: the whole kind for a cluster-scoped object, since such kinds have few objects,
+    /// and otherwise only this object.
     fn watch_prefix(&self, kinds: &Kinds) -> Bytes {
         match kinds.resource(&self.resource.group, &self.resource.plural) {
             Some(kind) if self.namespace.is_empty() => kind.cache.keys().prefix().clone(),
@@ -55,7 +56,7 @@ pub(super) struct SystemObjects {
 }
 
 impl SystemObjects {
-    /// Starts to watch `bodies`, whether they exist or not.
+    /// Starts to watch the objects in `bodies`, whether they exist or not.
     ///
     /// # Errors
     /// When the store has stopped, or for an object of an unknown kind.

@@ -30,8 +30,8 @@ fn writable_fields(subresource: &str) -> WritableFields {
     }
 }
 
-/// Restores the fields that a write may not change: a write of the object keeps the old status, a write of the
-/// status everything else.
+/// Restores the fields that a write may not change. A write to the object keeps the old status, and a write to the
+/// status keeps everything else.
 pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Value) {
     match writable_fields(subresource) {
         WritableFields::AllButStatus if def.has_status() => tree::copy(obj, old, "status"),
@@ -72,16 +72,16 @@ pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Val
     }
 }
 
-/// Removes the metadata that a write of the status cannot change from an applied configuration, so that its manager
-/// does not own it.
+/// For an apply to the status subresource, removes the metadata fields that it cannot change from the configuration, so
+/// that its manager does not come to own them.
 pub fn remove_kept_metadata(def: &KindDef, subresource: &str, config: &mut Value) {
     if let Some(metadata) = config.get_mut("metadata").filter(|_| subresource == "status") {
         def.strategy.metadata_kept_by_status().iter().for_each(|key| drop(tree::remove(metadata, key)));
     }
 }
 
-/// Replaces the body by the old object, except for managed fields, which an apply has already resolved. Returns
-/// the body.
+/// Replaces `obj` with the old object, but keeps its managed fields, which an apply has already resolved. Returns the
+/// original `obj`.
 fn replace_with_old(old: &Value, obj: &mut Value) -> Value {
     let body = std::mem::replace(obj, old.clone());
     if let (Some(metadata), Some(requested)) = (tree::object_or_insert(obj, "metadata"), body.get("metadata")) {

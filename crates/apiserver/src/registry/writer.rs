@@ -1,10 +1,10 @@
 //! Creates, updates and deletes objects of any kind.
 //!
-//! A creation or update has these steps: system metadata, isolation of status and spec, managed fields, mutating
-//! admission, the kind's strategy (prepare, validate), validating admission, generation, commit. Managed fields
-//! come before admission, because no manager owns the fields that the server sets. Webhooks and policies may return any
-//! object, so the first two steps are repeated after a change. After a conflict, an update runs again with the newest
-//! object, unless the client specified a resource version.
+//! A create or update has these steps: system metadata, isolation of status and spec, managed fields, mutating
+//! admission, the kind's strategy (prepare, validate), validating admission, generation, commit. Managed fields come
+//! before admission, because no manager owns the fields that the server sets. Webhooks and policies may return any
+//! object, so the first two steps are repeated if they changed it. After a conflict, an update runs again with the
+//! newest object, unless the client specified a resource version.
 
 use crate::access::external_calls::ExternalCalls;
 use crate::admission::pipeline::AdmissionPipeline;
@@ -54,7 +54,7 @@ pub struct WrittenObject {
 pub struct StoredObject {
     /// The object.
     pub object: Object,
-    /// Its tree, with defaults. The managed fields are JSON ([`codec::decode_for_update`]).
+    /// Its tree, with defaults. The managed fields are a JSON string ([`codec::decode_for_update`]).
     pub tree: Value,
 }
 
@@ -63,7 +63,8 @@ pub type UpdateFn<'a> = dyn FnMut(Option<&StoredObject>) -> Result<Value, Status
 
 /// Maximum number of attempts for an update, each with the newest object.
 const MAX_UPDATE_ATTEMPTS: usize = 20;
-/// Maximum size of an object with its managed fields, in bytes. The rest of a transaction is for its keys.
+/// Maximum size of an object including its managed fields, in bytes. The rest of the transaction limit is left for
+/// keys.
 const MAX_TRACKED_BYTES: usize = MAX_TXN_BYTES - (16 << 10);
 
 /// One write in progress.
@@ -97,7 +98,7 @@ impl ObjectWriter<'_> {
         }
         metadata::match_namespace(&mut obj, self.namespace)?;
         let has_revision = metadata::text(&obj, "resourceVersion").parse::<u64>().is_ok_and(|revision| revision != 0);
-        // A dry run stores nothing, so the resource version cannot contradict it.
+        // A dry run stores nothing, so it may have a resource version.
         if has_revision && !self.options.dry_run {
             return Err(Status::new(Reason::Unknown, "resourceVersion should not be set on objects to be created"));
         }
@@ -222,7 +223,7 @@ impl ObjectWriter<'_> {
             let new_state = change(stored.as_ref());
             let Some(old) = stored else {
                 let mut obj = new_state?;
-                // Permission to update or patch an object does not include its creation.
+                // Permission to update or patch an object does not include permission to create it.
                 let create = Verb::Create.as_str().into();
                 self.server.access.check_access(&Attributes { verb: create, ..self.auth.attributes.clone() }).await?;
                 // A new object cannot have a resource version as precondition.
@@ -293,7 +294,8 @@ impl ObjectWriter<'_> {
             && !self.resource.def().strategy.blocks_deletion(obj)
     }
 
-    /// Proposes a new state of a stored object. With `pinned`, a conflict is returned to the client.
+    /// Proposes a new state of a stored object. `pinned` means that the client specified a resource version, so a
+    /// conflict is returned to the client instead of being retried.
     ///
     /// Trees are dropped as early as possible: a tree takes ten times the memory of its text, and many writes may
     /// wait for the store at the same time.
@@ -402,7 +404,7 @@ impl ObjectWriter<'_> {
             .await
     }
 
-    /// Checks the uid and resource version in a body. Returns true if it has a resource version.
+    /// Checks the UID and resource version in a body. Returns true if the body has a resource version.
     fn check_preconditions(&self, obj: &Value, old: &Object) -> Result<bool, Status> {
         let def = self.resource.def();
         let uid = metadata::text(obj, "uid");
@@ -500,7 +502,7 @@ impl ObjectWriter<'_> {
         Context { def: self.resource.def(), subresource: self.subresource, now: self.auth.now, dual_stack }
     }
 
-    /// Updates the managed fields. An apply has already updated them.
+    /// Updates the managed fields, unless this is an apply, which has already updated them.
     fn update_managed_fields(&self, obj: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         if self.options.applied {
             return Ok(());
@@ -513,8 +515,8 @@ impl ObjectWriter<'_> {
         )
     }
 
-    /// Serialises an object for the store. If it would be too large, it loses its managed fields, which can be as large
-    /// as the rest. An apply needs them and fails instead, as in Kubernetes.
+    /// Serialises an object for the store. If it would be too large, its managed fields are dropped, since they can be
+    /// as large as the rest. An apply needs them, so it fails instead, as in Kubernetes.
     async fn encode_within_limit(&self, obj: &mut Value) -> Result<Encoded, Status> {
         let encoded = self.encode(obj).await?;
         let is_too_large = encoded.bytes.len() > MAX_TRACKED_BYTES && !self.options.applied;
@@ -551,8 +553,8 @@ impl ObjectWriter<'_> {
     }
 }
 
-/// Appends the quota operations to those of the allocations. The returned index is the first one that refers to a
-/// quota operation after a failure: it follows the guards, the object and the allocations.
+/// Appends the quota operations to the allocation operations. Also returns the lowest `GuardFailed` index that refers
+/// to a quota operation: the guards, the object's operation and the allocations come before it.
 fn append_charges(charges: &quota::QuotaDelta, guards: &[Guard], mut ops: Vec<Op>) -> (usize, Vec<Op>) {
     let first_quota_index = guards.len() + 1 + ops.len();
     ops.extend(charges.ops());

@@ -1,5 +1,5 @@
-//! Authorised requests. Only `authorize` creates an [`AuthorizedRequest`], and verbs take that by value, so a request
-//! that skips authorisation does not compile.
+//! Authorised requests. Only `authorize` creates an [`AuthorizedRequest`], and verbs take it by value, so code that
+//! skips authorisation does not compile.
 
 use crate::access::Access;
 use crate::audit::{AuditDetails, AuditRecord, Level};
@@ -23,7 +23,7 @@ pub struct Caller {
     pub user: UserInfo,
     /// User-Agent, or the component's name.
     pub user_agent: String,
-    /// The writer's leader term: writes are refused when it has passed. 0 disables the check.
+    /// The writer's leader term. Writes are rejected once that term has ended. 0 disables the check.
     pub term: u64,
     /// See [`AuthorizedRequest::in_process`].
     pub in_process: bool,
@@ -48,9 +48,9 @@ pub struct AuthorizedRequest {
     pub term: u64,
     /// The time of the authorisation, used for all writes of the request.
     pub now: jiff::Timestamp,
-    /// True for a request of this process, or of a node agent's watch. Its watch gets every change at once. Custom
-    /// resources that only a webhook can convert are read as they are stored: components look at their metadata, and
-    /// continue while a webhook is down.
+    /// True for an in-process request, and for a node agent's watch. Such a watch is notified of every change
+    /// immediately. Custom resources that only a webhook can convert are returned as stored: components only read their
+    /// metadata, and so keep working while a webhook is down.
     pub in_process: bool,
     is_namespace_object: bool,
     feedback: Feedback,
@@ -65,19 +65,19 @@ pub struct Feedback(Arc<FeedbackState>);
 #[derive(Debug, Default)]
 struct FeedbackState {
     warnings: Mutex<Vec<String>>,
-    /// Nanoseconds for which admission waited for webhooks.
+    /// Time that admission spent waiting for webhooks, in nanoseconds.
     webhook_time: AtomicU64,
 }
 
 impl Feedback {
-    /// Removes and returns the warnings for the client, each once.
+    /// Removes and returns the warnings for the client, without duplicates.
     pub fn take_warnings(&self) -> Vec<String> {
         let mut seen = HashSet::new();
         let warnings = std::mem::take(&mut *self.0.warnings.lock());
         warnings.into_iter().filter(|text| seen.insert(text.clone())).collect()
     }
 
-    /// Returns the time for which admission waited for webhooks.
+    /// Returns the time that admission spent waiting for webhooks.
     pub fn webhook_time(&self) -> Duration {
         Duration::from_nanos(self.0.webhook_time.load(Ordering::Relaxed))
     }
@@ -96,7 +96,7 @@ impl AuthorizedRequest {
         }
     }
 
-    /// Adds a time for which admission waited for webhooks.
+    /// Adds to the time that admission spent waiting for webhooks.
     pub(crate) fn add_webhook_time(&self, time: Duration) {
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or_default();
         self.feedback.0.webhook_time.fetch_add(nanoseconds, Ordering::Relaxed);
@@ -122,7 +122,7 @@ impl AuthorizedRequest {
         self.feedback.clone()
     }
 
-    /// Returns the namespace of the stored objects; empty for a namespace object itself.
+    /// Returns the namespace in which the object is stored; empty for a Namespace object.
     pub fn namespace(&self) -> &str {
         if self.is_namespace_object { "" } else { &self.attributes.namespace }
     }

@@ -7,7 +7,7 @@ use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use http::{HeaderMap, HeaderValue};
 use kybern_stream::negotiate::is_websocket;
 
-/// The prefix of a token in URL-safe base64.
+/// The prefix of a subprotocol that carries a token in URL-safe base64.
 const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Returns the token of the `Authorization` header.

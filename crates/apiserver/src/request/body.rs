@@ -20,7 +20,7 @@ impl RequestBody {
     /// Returns the format of an object in the body.
     ///
     /// # Errors
-    /// 415 for another type.
+    /// 415 for an unsupported content type.
     pub fn body_type(&self) -> Result<BodyType, Status> {
         match self.content_type.as_str() {
             "" | "application/json" | "*/*" => Ok(BodyType::Json),

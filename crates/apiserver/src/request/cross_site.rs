@@ -1,18 +1,19 @@
-//! Requests that the pages of other sites make a browser send.
+//! Protection against cross-site request forgery.
 //!
-//! A browser presents the client certificate of its user with every request to this server, whoever caused it. So the
-//! certificate does not count for requests of other sites. Tokens do, since only those who know them can send them.
+//! A browser presents its user's client certificate with every request to this server, no matter which page triggered
+//! the request. So the certificate is ignored for cross-site requests. Tokens are accepted, because a page must know a
+//! token to send it.
 
 use crate::listeners::peer::PeerCertificates;
 use http::request::Parts;
 use http::{Method, Version, header};
 
-/// The beginning of the user agent of every browser.
+/// The prefix of every browser's user agent.
 const BROWSER: &str = "Mozilla/";
 /// Headers that proxies add. Pages cannot set them.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
-/// Returns the client's certificate chain. It is empty for requests of other sites.
+/// Returns the client's certificate chain, or an empty chain for a cross-site request.
 pub(crate) fn trusted_chain(request: &Parts) -> &[Vec<u8>] {
     let chain: &[Vec<u8>] = request.extensions.get::<PeerCertificates>().map_or(&[], |chain| chain.0.as_slice());
     if chain.is_empty() || !is_cross_site(request) {
@@ -22,8 +23,8 @@ pub(crate) fn trusted_chain(request: &Parts) -> &[Vec<u8>] {
     &[]
 }
 
-/// Returns true if a browser sends this request for a page of another site. Links to this server are allowed, as they
-/// only show something.
+/// Returns true if a browser sent this request on behalf of a page of another site. Following a link to this server is
+/// allowed, because it only displays something.
 fn is_cross_site(request: &Parts) -> bool {
     if is_from_proxy(request) {
         return false;
@@ -35,18 +36,20 @@ fn is_cross_site(request: &Parts) -> bool {
             && header("sec-fetch-dest") == Some("document");
         return !matches!(site, "same-origin" | "none") && !is_link;
     }
-    // Browsers speak HTTP/2 with this server, except for WebSockets. Simple proxies pass the `Origin` on.
+    // Browsers use HTTP/2 with this server, except for WebSockets. So this is not a browser, but possibly a simple
+    // proxy that forwards `Origin`.
     if request.version < Version::HTTP_2 && !request.headers.contains_key(header::UPGRADE) {
         return false;
     }
-    // Old browsers send no `Sec-Fetch-Site`, and some do not with WebSockets. Other clients may send any `Origin`.
+    // Old browsers send no `Sec-Fetch-Site`, and some newer ones omit it for WebSockets. Clients other than browsers
+    // may send any `Origin`.
     let is_browser = header("user-agent").is_some_and(|agent| agent.starts_with(BROWSER));
     let host = header("host").or_else(|| request.uri.authority().map(|authority| authority.as_str()));
     is_browser && header("origin").is_some_and(|origin| !has_host(origin, host))
 }
 
-/// Returns true if a proxy sends the request, such as `kubectl proxy` or that of a web application. It presents a
-/// certificate of its own, and decides which pages may use it.
+/// Returns true if the request comes from a proxy, such as `kubectl proxy` or a web application's backend. A proxy
+/// presents its own certificate, and decides which pages may use it.
 fn is_from_proxy(request: &Parts) -> bool {
     PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
 }
@@ -61,7 +64,7 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    /// Returns the request for headers that are separated by `; `. With an upgrade, it is one of HTTP/1.1.
+    /// Builds a request from headers that are separated by `; `. It uses HTTP/1.1 for an upgrade, and HTTP/2 otherwise.
     fn request(method: &str, headers: &str) -> Parts {
         let pairs = headers.split("; ").filter_map(|pair| pair.split_once(": "));
         let version = if headers.contains("upgrade: ") { Version::HTTP_11 } else { Version::HTTP_2 };

@@ -32,7 +32,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Returns the verb as authorisation rules name it.
+    /// Returns the verb's name in authorisation rules.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -47,7 +47,7 @@ impl Verb {
         }
     }
 
-    /// Returns the verb as metrics name it.
+    /// Returns the verb's value in metric labels.
     pub fn metric_label(self) -> &'static str {
         match self {
             Self::Get => "GET",
@@ -92,13 +92,13 @@ impl RequestInfo {
         let is_clean =
             |parts: &ResourcePath| !path[..path.len() - parts.subpath.len()].trim_end_matches('/').contains("//");
         let Some(parts) = ResourcePath::parse(path)?.filter(is_clean) else {
-            return Ok(Self::path(method, path, query));
+            return Ok(Self::non_resource(method, path, query));
         };
         let verb = parts.verb(method, &query);
         Ok(parts.into_info(verb, query))
     }
 
-    /// Creates the request line of a request that comes without a path.
+    /// Creates the request info of an in-process request, which has no URL path.
     pub(crate) fn of_resource(
         verb: Verb,
         resource: &Resource,
@@ -121,18 +121,19 @@ impl RequestInfo {
         parts.into_info(verb, query)
     }
 
-    fn path(method: &Method, path: &str, query: Query) -> Self {
+    fn non_resource(method: &Method, path: &str, query: Query) -> Self {
         let verb = method.as_str().to_ascii_lowercase();
         let attributes = Attributes { verb, path: path.to_owned(), ..Attributes::default() };
         Self { verb: Verb::Other, attributes, query, subpath: String::new() }
     }
 
-    /// True when the client determines how long the request takes. Each log counts, whether it is followed or not.
+    /// True if the client determines how long the request takes. This includes every log request, with or without
+    /// `follow`.
     pub fn is_long_running(&self) -> bool {
         self.verb == Verb::Watch || is_connection(&self.attributes.subresource)
     }
 
-    /// Returns the namespace of the stored objects; empty for a namespace object itself.
+    /// Returns the namespace in which the object is stored; empty for a Namespace object.
     pub fn storage_namespace(&self) -> &str {
         if is_namespace_object(&self.attributes) { "" } else { &self.attributes.namespace }
     }
@@ -245,13 +246,13 @@ impl ResourcePath {
     }
 }
 
-/// Returns the path after `part`, a slice of `path`, exactly as sent.
+/// Returns the rest of `path` after `part`, exactly as sent. `part` must be a slice of `path`.
 fn rest_after(path: &str, part: &str) -> String {
     let end = part.as_ptr() as usize - path.as_ptr() as usize + part.len();
     path[end..].to_owned()
 }
 
-/// Sets the field selector and the name for authorisation, so that only what was authorised is selected.
+/// Sets the field selector and the name consistently, so that a request selects only what it was authorised for.
 fn set_field_selector(attributes: &mut Attributes, client_selector: &str) {
     attributes.field_selector = client_selector.to_owned();
     if attributes.name.is_empty() {
@@ -268,7 +269,7 @@ fn set_field_selector(attributes: &mut Attributes, client_selector: &str) {
     attributes.field_selector = selector;
 }
 
-/// Decodes one path segment and refuses one that could be mistaken for another path.
+/// Decodes one path segment, and rejects it if it could be mistaken for another path.
 fn decode_segment(raw: &str) -> Result<String, Status> {
     let invalid =
         || Status::bad_request(format!("invalid path segment: {:?}", raw.chars().take(64).collect::<String>()));

@@ -3,12 +3,12 @@
 //! 1. Authentication and impersonation
 //! 2. Flow control, except for long-running requests
 //! 3. Authorization
-//! 4. Routing: finds the resource, the extension API server that has it, or the handler of a non-resource path
+//! 4. Routing: finds the resource, the extension API server that serves it, or the handler of a non-resource path
 //! 5. The verb
 //!
 //! [`run_http`] serves HTTP requests and the calls of node agents, which the gRPC listener converts into HTTP requests.
-//! [`run_in_process`] serves components of this process and the watches of node agents. Their caller is already known,
-//! so it starts at step 3.
+//! [`run_in_process`] serves components of this process and the watches of node agents. Their caller is already
+//! authenticated, so it starts at step 3.
 
 pub(crate) mod http_steps;
 
@@ -52,7 +52,7 @@ use std::pin::pin;
 /// Passes an HTTP request through the pipeline.
 ///
 /// # Errors
-/// The Status to answer with.
+/// The Status to return to the client.
 pub(crate) async fn run_http<B>(
     server: &ServerState,
     request: Request<B>,
@@ -91,7 +91,8 @@ where
             Route::Extension(api) => {
                 let request = Request::from_parts(parts, Body::from_body(body));
                 let response = Box::pin(forward(server, &api, &auth, &context.id, request)).await;
-                // Only listed resources become metric labels, to bound their cardinality.
+                // Only resources in the extension's discovery document become metric labels, to bound their
+                // cardinality.
                 let document = server.connections.aggregator.document(&api);
                 context.labels = Some(labels).filter(|_| document.lists(&auth.attributes));
                 Ok(response)
@@ -118,7 +119,7 @@ where
 /// None if an extension API server has served the request.
 ///
 /// # Errors
-/// The Status to answer with.
+/// The Status to return to the client.
 pub(crate) async fn run_in_process(
     server: &ServerState,
     info: RequestInfo,
@@ -172,10 +173,10 @@ where
     Ok(websocket::stream(server, Request::from_parts(parts, ()), headers, format, response.into_body()))
 }
 
-/// Runs the verb of a request, and adds the objects of request and response to its audit record.
+/// Runs the verb of a request, and adds the request and response objects to its audit record.
 ///
 /// # Errors
-/// The Status to answer with.
+/// The Status to return to the client.
 async fn run_verb(
     server: &ServerState,
     resource: &Resource,
@@ -203,7 +204,8 @@ async fn run_verb(
     Ok(output)
 }
 
-/// Runs the verb. After a change of an extension of the API, waits until the change is in force.
+/// Runs the verb. After a write to an object that extends the API (such as a CustomResourceDefinition, webhook
+/// configuration or APIService), waits until the change has taken effect.
 async fn execute(
     server: &ServerState,
     resource: &Resource,
@@ -215,16 +217,16 @@ async fn execute(
     let extends_api = auth.verb.is_mutating() && groups.contains(&def.group.as_str());
     let output = dispatch(server, resource, auth, payload).await?;
     if extends_api && let Err(status) = server.storage.wait_for_definitions().await {
-        // An error would tell the client that nothing was written.
-        tracing::debug!(error = %status, "a change of the API is answered before it is in force");
+        // Returning an error would wrongly suggest to the client that nothing was written.
+        tracing::debug!(error = %status, "responding before the API change has taken effect");
     }
     Ok(output)
 }
 
 /// Starts the verb of a request.
 ///
-/// Its future has an allocation of its own. The futures around it are moved several times for each request, and would
-/// otherwise all have room for the largest verb.
+/// The future is boxed. The enclosing futures are moved several times for each request, and would otherwise all be as
+/// large as the largest verb's future.
 fn dispatch<'a>(
     server: &'a ServerState,
     resource: &'a Resource,
@@ -257,7 +259,7 @@ fn dispatch<'a>(
     }
 }
 
-/// Adds the request's object to the audit record, as JSON. One in another format is written as it was understood.
+/// Adds the request's object to the audit record as JSON. A body in another format is decoded and recorded as JSON too.
 fn record_request(record: &mut AuditRecord, resource: &Resource, payload: &RequestBody) {
     let bytes = &payload.bytes;
     if matches!(bytes.iter().find(|b| !b.is_ascii_whitespace()), Some(b'{' | b'[')) {

@@ -59,7 +59,7 @@ impl Query {
     /// Returns an integer.
     ///
     /// # Errors
-    /// 400 when the value is empty or no integer.
+    /// 400 if the value is empty or not an integer.
     pub fn integer(&self, key: &str) -> Result<Option<i64>, Status> {
         let Some(text) = self.first(key) else { return Ok(None) };
         text.parse()
@@ -68,13 +68,13 @@ impl Query {
     }
 }
 
-/// Returns 422 for a parameter of an options kind, as `ListOptions.meta.k8s.io "" is invalid: ...`.
+/// Returns 422 for an invalid field of an options kind, in the form `ListOptions.meta.k8s.io "" is invalid: ...`.
 pub fn invalid_option(kind: &str, field: &str, reason: &str, message: String) -> Status {
     let cause = Cause { reason: reason.into(), message, field: field.into() };
     Status::invalid("meta.k8s.io", kind, "", vec![cause])
 }
 
-/// Returns 422 for a value outside a closed set.
+/// Returns 422 for a value that is not one of the supported values.
 pub fn unsupported_option(kind: &str, field: &str, value: impl Into<Value>, supported: &[&str]) -> Status {
     let list: Vec<String> = supported.iter().map(|s| format!("\"{s}\"")).collect();
     let message = format!("Unsupported value: {}: supported values: {}", value.into(), list.join(", "));

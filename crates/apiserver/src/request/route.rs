@@ -23,7 +23,7 @@ pub(crate) enum Route {
 /// Finds the destination of a request.
 ///
 /// # Errors
-/// 404 when the resource is not served, 405 when its verb is not.
+/// 404 if the resource is not served, 405 if it does not support the verb.
 pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Result<Route, Status> {
     if let Some(api) = server.connections.aggregator.find(&server.storage.kinds, &auth.attributes) {
         return Ok(Route::Extension(api));
@@ -34,10 +34,11 @@ pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Res
     find_resource(&server.storage, auth).await.map(Route::Resource)
 }
 
-/// Returns the resource of a request. An unknown one may just have been declared on another server.
+/// Returns the resource of a request. If it is unknown, waits for the latest definitions and looks again, because it
+/// may just have been created through another server.
 ///
 /// # Errors
-/// As [`resolve`].
+/// See [`resolve`].
 async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Resource, Status> {
     match resolve(&storage.kinds, auth) {
         Err(error) if error.reason == Reason::NotFound && auth.attributes.group.contains('.') => {
@@ -51,12 +52,12 @@ async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Re
 /// Returns the resource of a request.
 ///
 /// # Errors
-/// 404 when it is not served, 405 when the verb is not.
+/// 404 if the resource is not served, 405 if it does not support the verb.
 fn resolve(kinds: &Kinds, auth: &AuthorizedRequest) -> Result<Resource, Status> {
     let attributes = &auth.attributes;
     let resource = kinds.find(&attributes.group, &attributes.version, &attributes.resource).ok_or_else(no_such_path)?;
     let def = resource.def();
-    // The path of a namespace contains only namespaced resources.
+    // Cluster-scoped resources do not exist under a namespace's path.
     if !def.namespaced() && !auth.namespace().is_empty() {
         return Err(no_such_path());
     }
@@ -66,7 +67,7 @@ fn resolve(kinds: &Kinds, auth: &AuthorizedRequest) -> Result<Resource, Status> 
         sub if sub != "proxy" && !auth.subpath.trim_matches('/').is_empty() => return Err(no_such_path()),
         sub => &def.subresource(sub).ok_or_else(no_such_path)?.verbs,
     };
-    // The path contains a name for a request about an object, but not for its creation.
+    // A request for a single object needs a name in the path, but a request that creates an object must not have one.
     let targets_collection = match auth.verb {
         Verb::List | Verb::Watch | Verb::DeleteCollection => true,
         Verb::Create => attributes.subresource.is_empty(),
@@ -79,7 +80,7 @@ fn resolve(kinds: &Kinds, auth: &AuthorizedRequest) -> Result<Resource, Status> 
     };
     let namespace_ok =
         !def.namespaced() || !attributes.namespace.is_empty() || matches!(auth.verb, Verb::List | Verb::Watch);
-    // A proxy passes on OPTIONS too, which has no verb.
+    // A proxy also forwards OPTIONS, which maps to no verb.
     let is_proxied = attributes.subresource == "proxy" && auth.verb == Verb::Other;
     if (is_proxied || verbs.iter().any(|v| v == auth.verb.as_str())) && name_ok && namespace_ok {
         return Ok(resource);

@@ -8,13 +8,13 @@ use serde_json::Value;
 /// Options of create, update and patch.
 #[derive(Debug, Clone, Default)]
 pub struct WriteOptions {
-    /// True for a dry run: answers as usual, stores nothing.
+    /// True for a dry run, which responds as usual but stores nothing.
     pub dry_run: bool,
     /// The handling of unknown and duplicate fields.
     pub field_validation: FieldValidation,
     /// The manager that owns the written fields.
     pub field_manager: String,
-    /// True when a parameter named the manager.
+    /// True if the client set the `fieldManager` parameter.
     pub manager_given: bool,
     /// Takes fields over from other managers (apply only).
     pub force: Option<bool>,
@@ -25,10 +25,11 @@ pub struct WriteOptions {
 const MANAGER_MAX: usize = 128;
 
 impl WriteOptions {
-    /// Parses and validates the parameters. `kind` is the options' kind for messages.
+    /// Parses and validates the parameters. `kind` is the kind of the options, such as `CreateOptions`, for error
+    /// messages.
     ///
     /// # Errors
-    /// 422 for a value outside its set.
+    /// 422 for an unsupported value.
     pub fn parse(query: &Query, agent: &str, kind: &str) -> Result<Self, Status> {
         let validation = match query.get("fieldValidation") {
             None | Some("Warn") => FieldValidation::Warn,
@@ -88,17 +89,18 @@ fn dry_run<'a>(values: impl Iterator<Item = &'a str>, kind: &str) -> Result<bool
 /// The options of a deletion.
 #[derive(Debug, Clone, Default)]
 pub struct DeleteOptions {
-    /// Grace period in seconds; None means the object's own.
+    /// Grace period in seconds; None means the object's default.
     pub grace_period_seconds: Option<i64>,
     /// `Background`, `Foreground` or `Orphan`.
     pub propagation_policy: Option<String>,
-    /// True if the outdated `orphanDependents` is false: 202 then means that the object still exists.
+    /// True if the deprecated `orphanDependents` is explicitly false. The response is then 202 if the object still
+    /// exists.
     pub distinguishes_accepted: bool,
-    /// The required uid.
+    /// Precondition: the UID that the object must have.
     pub uid: Option<String>,
-    /// The required revision.
+    /// Precondition: the resource version that the object must have.
     pub revision: Option<String>,
-    /// True for a dry run: answers as usual, stores nothing.
+    /// True for a dry run, which responds as usual but stores nothing.
     pub dry_run: bool,
     /// The options as sent, for admission.
     pub raw: Value,
@@ -110,7 +112,7 @@ impl DeleteOptions {
     /// Parses DeleteOptions from the body or, when it is empty, from the parameters.
     ///
     /// # Errors
-    /// 400 for a malformed body, 422 for a value outside its set.
+    /// 400 for a malformed body, 422 for an unsupported value.
     pub fn parse(query: &Query, body: Option<Value>) -> Result<Self, Status> {
         let mut options = match body {
             Some(v) if !v.is_null() => Self::from_body(v)?,

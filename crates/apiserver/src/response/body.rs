@@ -14,14 +14,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Approximate size of a list's chunks: fewer, larger writes halve the cost over h2.
+/// Approximate size of a list's chunks. Fewer, larger writes halve the cost over HTTP/2.
 pub const CHUNK_SIZE: usize = 192 << 10;
 /// Minimum size of compressed chunks.
 const MIN_GZIP_CHUNK: usize = 16 << 10;
 /// Spare capacity for the item that fills a chunk.
 const CHUNK_HEADROOM: usize = 16 << 10;
 
-/// A list whose size is unknown is streamed when it has more items than this.
+/// A list of unknown size counts as long if it has more items than this.
 const LONG_LIST_ITEMS: usize = 100;
 
 /// Errors of wrapped bodies.
@@ -32,7 +32,7 @@ pub struct Body {
     kind: Kind,
     /// True after a chunk was produced: the stream yields before the next one.
     must_yield: bool,
-    /// Reports when it is dropped that the response is complete.
+    /// When dropped, reports the response as complete to the audit log.
     _record: Option<Box<AuditRecord>>,
     /// Releases the request's seat when it is dropped.
     _seat: Option<oneshot::Sender<()>>,
@@ -51,9 +51,9 @@ impl std::fmt::Debug for Body {
         f.write_str(match &self.kind {
             Kind::Full(_) => "Body::Full",
             Kind::Items(_) => "Body::Items",
-            Kind::Gzip(_) => "Body::Packed",
+            Kind::Gzip(_) => "Body::Gzip",
             Kind::Frames(_) => "Body::Frames",
-            Kind::Other(_) => "Body::Foreign",
+            Kind::Other(_) => "Body::Other",
         })
     }
 }
@@ -100,8 +100,8 @@ impl Body {
     pub(crate) fn with_audit_record(self, record: AuditRecord) -> Self {
         Self { _record: Some(Box::new(record)), ..self }
     }
-    /// Attaches the request's seat. Sending a long response is most of the work, so the request keeps its seat
-    /// until it is done, but at most for `limit`, since a client may stop reading.
+    /// Attaches the request's flow control seat. Sending a long response is most of the work, so the request keeps its
+    /// seat until the body has been sent, but at most for `limit`, since a client may stop reading.
     pub(crate) fn with_seat(self, seat: Option<Seat>, limit: Duration) -> Self {
         let is_long = match &self.kind {
             Kind::Items(items) => items.is_long(),
@@ -122,7 +122,7 @@ const LIST_END: &[u8] = b"]}";
 /// Appends one item of a list.
 pub type WriteItem = Box<dyn Fn(&Object, &mut Vec<u8>) -> Result<(), Status> + Send + Sync>;
 
-/// A list as JSON: its opening, the items separated by commas, `]}`.
+/// A list as JSON: the header, the items separated by commas, and `]}`.
 pub struct ListBody {
     header: Option<String>,
     items: std::vec::IntoIter<Object>,
@@ -161,7 +161,7 @@ impl ListBody {
         Ok(out)
     }
 
-    /// True when the list fills more than one chunk, as far as is known.
+    /// True if the list is expected to fill more than one chunk.
     fn is_long(&self) -> bool {
         self.remaining_bytes.map_or(self.items.len() > LONG_LIST_ITEMS, |remaining| remaining > CHUNK_SIZE as u64)
     }
@@ -182,7 +182,7 @@ impl ListBody {
         Ok(Some(out.into()))
     }
 
-    /// Appends items until `out` has `min_len` bytes or the list ends.
+    /// Appends items until `out` has at least `min_len` bytes or the list ends.
     fn append(&mut self, min_len: usize, out: &mut Vec<u8>) -> Result<(), Status> {
         if let Some(header) = self.header.take() {
             out.extend_from_slice(header.as_bytes());
@@ -210,7 +210,7 @@ impl Iterator for ListBody {
     }
 }
 
-/// A stream under compression.
+/// Compresses a stream of chunks.
 struct GzipStream {
     pieces: Box<dyn Iterator<Item = Result<Bytes, Status>> + Send>,
     /// The remainder of the last chunk.
@@ -221,7 +221,7 @@ struct GzipStream {
 
 impl GzipStream {
     fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
-        let to_status = |e: std::io::Error| Status::internal(format!("compressing an answer: {e}"));
+        let to_status = |e: std::io::Error| Status::internal(format!("cannot compress the response: {e}"));
         let Some(mut encoder) = self.encoder.take() else { return Ok(None) };
         while encoder.get_ref().len() < MIN_GZIP_CHUNK {
             if self.rest.is_empty() {
@@ -252,7 +252,7 @@ impl http_body::Body for Body {
             Poll::Ready(chunk.map(|b| b.map(Frame::data)).map_err(BoxError::from).transpose())
         };
         self.must_yield = match &self.kind {
-            // Stored bytes are only copied.
+            // Yield after chunks that are expensive to produce. Stored bytes are only copied, which is cheap.
             Kind::Items(items) => items.remaining_bytes.is_none(),
             kind => matches!(kind, Kind::Gzip(_)),
         };

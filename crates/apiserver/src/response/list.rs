@@ -35,7 +35,7 @@ pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated,
     }
 }
 
-/// Appends objects to an opening, without kind and apiVersion.
+/// Returns a list body with `header` and the objects, which omit `kind` and `apiVersion`.
 fn objects(resource: &Resource, header: String, items: Vec<Object>) -> ListBody {
     if resource.is_stored_form() {
         return ListBody::stored(header, items);
@@ -46,21 +46,21 @@ fn objects(resource: &Resource, header: String, items: Vec<Object>) -> ListBody 
 
 /// Appends an object in the version of the resource, without kind and apiVersion.
 pub(crate) fn write_item(resource: &Resource, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
-    // The object's text after the prefix, in braces.
+    // Skip the prefix that holds `kind` and `apiVersion`, and write the opening brace again.
     let bytes = codec::render(resource.def(), resource.served(), object)?;
     out.push(b'{');
     out.extend_from_slice(bytes.get(resource.served().prefix.len()..).unwrap_or_default());
     Ok(())
 }
 
-/// Items that are encoded as one unit of work.
+/// Number of items that are encoded as one unit of work.
 const BATCH_SIZE: usize = 64;
 
-/// Returns a page as one protobuf message in chunks. The message's length precedes it, so the whole page is
-/// encoded first, on blocking threads and all cores.
+/// Returns a page as one protobuf message in chunks. The message starts with its length, so the whole page is encoded
+/// first, in parallel on blocking threads.
 ///
 /// # Errors
-/// 406 when the kind has no messages; 500 when a stored object does not fit its kind.
+/// 406 if the kind has no protobuf encoding; 500 if a stored object does not match its schema.
 pub async fn render_protobuf(
     resource: &Resource,
     page: ListPage,
@@ -86,10 +86,12 @@ pub async fn render_protobuf(
         let (resource, message) = (resource.clone(), message.clone());
         let encode = move || message.items(&items_json(&resource, group, partial)?).map(Bytes::from);
         async {
-            tokio::task::spawn_blocking(encode).await.map_err(|e| Status::internal(format!("making a list: {e}")))?
+            tokio::task::spawn_blocking(encode)
+                .await
+                .map_err(|e| Status::internal(format!("cannot encode the list: {e}")))?
         }
     });
-    // One more each, so that no core waits for the next group.
+    // Two groups per core, so that no core has to wait for its next group.
     let concurrency = 2 * std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let mut pieces: Vec<Bytes> = parts.buffered(concurrency).try_collect().await?;
     let length = header.len() + pieces.iter().map(Bytes::len).sum::<usize>();

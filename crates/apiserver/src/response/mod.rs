@@ -1,4 +1,4 @@
-//! Converts a verb's answer to bytes: media types, representations and bodies.
+//! Converts a verb's output to bytes: media types, representations and bodies.
 
 pub mod body;
 pub mod list;
@@ -16,12 +16,12 @@ use crate::conversion::watch::ResourceWatcher;
 use kybern_api::object::Object;
 use serde_json::Value;
 
-/// The answer of a verb, before it is rendered for a listener.
+/// The output of a verb, before it is rendered for a listener.
 #[derive(Debug)]
 pub enum VerbOutput {
     /// An object of the request's kind, and the HTTP code.
     Object(Object, u16),
-    /// Another complete JSON object (a Status, a Scale, a review) and its HTTP code.
+    /// A JSON object of another kind (a Status, a Scale, a review) and its HTTP code.
     Tree(Value, u16),
     /// A collection.
     List(ListPage),
@@ -46,7 +46,7 @@ pub struct ListPage {
     pub revision: u64,
     /// The objects.
     pub items: Vec<Object>,
-    /// The start of the next page.
+    /// The token with which the client requests the next page.
     pub continue_token: Option<String>,
     /// The number of objects after this page, where it is known.
     pub remaining_item_count: Option<u64>,

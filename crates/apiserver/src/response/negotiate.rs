@@ -50,7 +50,7 @@ pub enum Representation {
 }
 
 impl Representation {
-    /// Returns a small number for frame keys.
+    /// Returns the number that identifies the representation in a `FrameKey`.
     pub fn code(self) -> u8 {
         match self {
             Self::Object => 0,
@@ -138,10 +138,10 @@ pub enum Offer {
     Json,
 }
 
-/// Selects the clause of Accept that the client prefers among those the endpoint can serve.
+/// Selects the client's preferred clause of the Accept header among those that the endpoint can serve.
 ///
 /// # Errors
-/// 406 when there is none, 422 for an unknown includeObject.
+/// 406 if no clause can be served, 422 for an unknown `includeObject`.
 pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Negotiated, Status> {
     let accept = headers.get(header::ACCEPT).map(|value| value.to_str().unwrap_or("?")).unwrap_or_default();
     let chosen = if accept.is_empty() { Some(Negotiated::default()) } else { select_clause(accept, offer) };
@@ -165,8 +165,7 @@ const MEDIA: [MediaType; 3] = [MediaType::Json, MediaType::Yaml, MediaType::Prot
 
 fn select_clause(accept: &str, offer: Offer) -> Option<Negotiated> {
     let mut clauses: Vec<Clause<'_>> = accept.split(',').map(Clause::new).collect();
-    // Kubernetes' router accepts no other wildcard, so `application/*` counts only next to a type that it
-    // knows.
+    // Kubernetes' router accepts only the wildcard `*/*`, so `application/*` counts only alongside a supported type.
     if !clauses.iter().any(|c| c.media == "*/*" || c.is_supported_type()) {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Converts answers into HTTP responses.
+//! Converts the output of verbs into HTTP responses.
 
 use crate::registry::kinds::Resource;
 use crate::response::body::{Body, ListBody};
@@ -21,10 +21,10 @@ const MIN_GZIP_SIZE: usize = 128 << 10;
 const WATCH_PROTOBUF: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 const WATCH_ACCEPTED: &str = "only the following media types are accepted: application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
-/// Renders an answer about `resource` as negotiated.
+/// Renders a verb's output for `resource` in the negotiated format.
 ///
 /// # Errors
-/// 500 when a stored object is not JSON, 406 for a representation that the answer does not support.
+/// 500 if a stored object is not JSON, 406 if the output does not support the requested representation.
 pub async fn respond(
     output: VerbOutput,
     resource: &Resource,
@@ -71,7 +71,7 @@ pub async fn respond(
     }
 }
 
-/// Returns a list in JSON or YAML, streamed while the client reads it where possible.
+/// Returns a list in JSON or YAML. Where possible, it is streamed as the client reads it.
 fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
     if negotiated.media != MediaType::Json || negotiated.pretty {
         return document_response(StatusCode::OK, items.into_bytes()?.into(), negotiated);
@@ -89,7 +89,8 @@ fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Respons
 /// Maximum size in bytes of a list's items for the audit log; larger lists are not rendered a second time.
 const MAX_AUDITED_LIST: usize = 256 << 10;
 
-/// Returns an answer's object as JSON, whatever its format for the client; None for streams and large lists.
+/// Returns a verb's output as JSON for the audit log, regardless of the client's format. Returns None for streams and
+/// large lists.
 ///
 /// # Errors
 /// 500 when a stored object is not JSON.
@@ -145,7 +146,7 @@ pub fn document_response(code: StatusCode, json: Bytes, negotiated: &Negotiated)
     Ok(chunked_response(code, vec![encode(json, negotiated)?], negotiated))
 }
 
-/// Returns a Status. Kubernetes' JSON ends with a line feed, and some clients compare this one.
+/// Returns a Status. Kubernetes ends its JSON with a line feed, and some clients compare the body of a Status exactly.
 fn status_document(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
     if negotiated.media == MediaType::Json && !negotiated.pretty {
         json.push(b'\n');
@@ -178,7 +179,7 @@ where
 /// Encodes a JSON document in the negotiated media type.
 ///
 /// # Errors
-/// 406 when it has no protobuf message.
+/// 406 if protobuf was requested and the document has no protobuf encoding.
 pub(crate) fn encode(json: Bytes, negotiated: &Negotiated) -> Result<Bytes, Status> {
     if negotiated.media == MediaType::Json && !negotiated.pretty {
         return Ok(json);

@@ -38,8 +38,8 @@ impl TableWriter {
         Ok(out)
     }
 
-    /// Returns the beginning of a table, up to its first row. `metadata` is the list's metadata; `with_columns` adds the
-    /// column definitions. The caller appends the rows, separated by commas, and `]}`.
+    /// Returns the beginning of a table, up to its first row. `metadata` is the list's metadata, and `with_columns`
+    /// adds the column definitions. The caller appends the rows, separated by commas, and `]}`.
     pub fn header(&self, metadata: &Value, with_columns: bool) -> String {
         let definitions = if with_columns { column_definitions(self.resource.def()) } else { Value::Null };
         let mut header = empty_table(metadata, &definitions, self.version).to_string();

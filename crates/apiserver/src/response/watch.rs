@@ -90,7 +90,7 @@ impl WatchEncoder {
     fn object(&self, kind: EventType, object: &Object) -> Result<Bytes, Status> {
         let body = match self.representation {
             Representation::Object if self.resource.is_stored_form() => {
-                // The common case joins existing pieces once.
+                // Fast path: copy the prefix and the stored bytes into the frame without re-encoding.
                 let prefix = self.resource.served().prefix.as_bytes();
                 let rest = object.bytes.get(1..).unwrap_or_default();
                 return self.event(kind.as_str(), &[prefix, rest]);
@@ -202,7 +202,7 @@ impl State {
                     self.ended = true;
                     return Some(Err(self.encoder.error(&status)));
                 }
-                // None of a batch of initial objects may match the selector.
+                // It is possible that no object in a batch of initial objects matched the selector.
                 Ok(true) if self.items.is_empty() => {}
                 Ok(true) => return Some(Ok(())),
             }

@@ -29,7 +29,8 @@ pub(crate) fn stream<B>(
     let record = RecordSlot::default();
     let response = switching_protocols(headers, &record);
     let drain = server.tasks.drain.clone();
-    // Streams end with the server. A client that does not answer the close message must not delay the shutdown.
+    // Streams end when the server drains. A client that does not reply to the close message must not delay the
+    // shutdown.
     let close_deadline = async move {
         drain.cancelled().await;
         tokio::time::sleep(CLOSE_TIMEOUT).await;

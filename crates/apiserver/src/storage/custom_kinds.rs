@@ -9,8 +9,8 @@ use tokio::sync::watch;
 pub(crate) struct CustomKinds {
     /// The revision of the last definition that was processed.
     pub(crate) revision: watch::Sender<u64>,
-    /// One version of each custom resource, by the names of their definitions: the storage version if it is served,
-    /// else the preferred one.
+    /// One version of each custom resource, sorted by the name of its definition: the storage version if it is served,
+    /// otherwise the preferred version.
     pub(crate) kinds: watch::Sender<Arc<[Arc<KindDef>]>>,
 }
 

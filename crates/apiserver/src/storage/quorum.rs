@@ -1,5 +1,5 @@
-//! Detects that this server has lost the quorum. Its watchers would see a frozen state without noticing, so
-//! their streams end, no new ones start, and the clients connect to another server.
+//! Detects that this server has lost the quorum. Its watchers would see a frozen state without noticing, so the server
+//! ends their streams and rejects new ones, which makes the clients connect to another server.
 
 use crate::error::retry_later;
 use kybern_api::error::Status;
@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time to wait for a quorum. A leader election takes less.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Ends the open streams when the quorum is lost, and refuses new ones until there is one again.
+/// Ends the open streams when the quorum is lost, and rejects new streams until it is restored.
 #[derive(Debug)]
 pub struct QuorumMonitor {
     drain: CancellationToken,
@@ -26,7 +26,7 @@ pub struct QuorumMonitor {
 }
 
 impl QuorumMonitor {
-    /// Creates a monitor that assumes a quorum. Streams also end with `drain`.
+    /// Creates a monitor that initially assumes a quorum. Streams also end when `drain` is cancelled.
     pub fn new(drain: CancellationToken) -> Self {
         let streams = Mutex::new(Some(drain.child_token()));
         Self { drain, streams }

@@ -1,5 +1,5 @@
-//! Delays requests after the start of a server until it has caught up with its cluster. Until then, it answers only
-//! health checks, because the state on its disk may be older than the state that it served before it was stopped.
+//! Delays requests after a server starts until it has caught up with its cluster. Until then, it serves only health
+//! checks, because the state on its disk may be older than the state that it served before it was stopped.
 
 use crate::cache::Caches;
 use crate::error::retry_later;
@@ -56,7 +56,7 @@ pub(crate) async fn run(recovery: Arc<Recovery>, store: Arc<dyn Store>, caches: 
             Err(Error::Stopped) => return,
             Err(error) => tracing::debug!(%error, "the server has not caught up with its cluster yet"),
         }
-        // Retry at once if the leader changes.
+        // Retry immediately if the leader changes.
         tokio::time::timeout(RETRY_DELAY, leadership.changed()).await.ok();
     }
 }

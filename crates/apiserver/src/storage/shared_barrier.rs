@@ -8,16 +8,16 @@ use tokio::time::Instant;
 /// Minimum interval between the starts of two such barriers.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The start and the result of the last barrier.
+/// The start time and the result of the last barrier.
 #[derive(Debug, Default)]
 pub struct SharedBarrier(Mutex<Option<(Instant, Result<(), Status>)>>);
 
 impl SharedBarrier {
-    /// Waits for a barrier that begins after the call. One barrier serves every caller that waits when it starts;
-    /// the next one starts at least `MIN_INTERVAL` later.
+    /// Waits for a barrier that begins after the call. One barrier serves every caller that is waiting when it starts,
+    /// and the next one starts at least `MIN_INTERVAL` later.
     ///
     /// # Errors
-    /// As the barrier.
+    /// The error of the barrier.
     pub async fn wait(&self, barrier: impl Future<Output = Result<u64, Status>>) -> Result<(), Status> {
         let called_at = Instant::now();
         let mut last = self.0.lock().await;

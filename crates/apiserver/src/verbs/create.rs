@@ -44,7 +44,7 @@ pub(crate) fn decode(
 pub(crate) fn warn_if_inert(resource: &Resource, auth: &AuthorizedRequest) {
     let def = resource.def();
     if def.support == Support::StoredOnly {
-        auth.warn([format!("nothing acts on {} yet: objects are kept and served only", def.plural)]);
+        auth.warn([format!("no controller acts on {} yet: the objects are only stored and served", def.plural)]);
     }
 }
 

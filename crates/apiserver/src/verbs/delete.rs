@@ -1,4 +1,4 @@
-//! Handles DELETE of an item.
+//! Handles DELETE of a single object.
 
 use crate::registry::kinds::Resource;
 use crate::registry::writer::{ObjectWriter, WriteOutcome, WrittenObject};
@@ -13,7 +13,7 @@ use kybern_api::error::Status;
 use kybern_extensions::definition::{GROUP, PLURAL};
 use serde_json::{Value, json};
 
-/// The controller that deletes the objects of deleted definitions.
+/// The user name of the controller that deletes the objects of a deleted CustomResourceDefinition.
 const DEFINITION_FINALIZER: &str = "system:serviceaccount:kube-system:crd-finalizer";
 
 /// Deletes the object, or marks it as being deleted.
@@ -67,8 +67,9 @@ pub(crate) fn object_writer<'a>(
     }
 }
 
-/// True when a custom resource is deleted because its definition is. As in Kubernetes, this skips admission: a webhook
-/// whose server is gone already would keep the definition forever.
+/// True if a custom resource is being deleted because its definition is being deleted. As in Kubernetes, such a
+/// deletion skips admission: a webhook whose server is already gone would otherwise block the definition's deletion
+/// forever.
 fn is_definition_cleanup(server: &ServerState, auth: &AuthorizedRequest, resource: &Resource) -> bool {
     if auth.attributes.user.name != DEFINITION_FINALIZER {
         return false;
@@ -78,8 +79,8 @@ fn is_definition_cleanup(server: &ServerState, auth: &AuthorizedRequest, resourc
     definition.is_some_and(|definition| definition.metadata.deletion_timestamp.is_some())
 }
 
-/// Most kinds answer with a Status when the object is deleted, and with the object while finalizers or a grace
-/// period keep it.
+/// Returns the output of a deletion. Most kinds return a Status once the object is gone, and the object itself while
+/// finalizers or a grace period delay the deletion.
 fn deletion_output(resource: &Resource, written: WrittenObject, options: &DeleteOptions) -> VerbOutput {
     let def = resource.def();
     let remains = written.outcome != WriteOutcome::Deleted;
@@ -91,7 +92,7 @@ fn deletion_output(resource: &Resource, written: WrittenObject, options: &Delete
     VerbOutput::Tree(success(&def.group, &def.plural, &meta.name, &meta.uid), 200)
 }
 
-/// Returns a Status of success.
+/// Returns a `Success` Status.
 fn success(group: &str, plural: &str, name: &str, uid: &str) -> Value {
     let mut details = json!({"name": name, "kind": plural});
     for (key, value) in [("group", group), ("uid", uid)] {

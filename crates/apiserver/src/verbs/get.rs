@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Maximum time that a server waits for a revision that it has not reached.
 pub(crate) const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Answers with the object.
+/// Returns the requested object.
 pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequest) -> Result<VerbOutput, Status> {
     if auth.query.flag("export") {
         let text = "the export parameter, deprecated since v1.14, is no longer supported";

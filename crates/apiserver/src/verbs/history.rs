@@ -1,6 +1,7 @@
-//! GET of an item with `history=true`: its past states, newest first, as far as the replay window has them.
+//! Handles GET of an object with `history=true`: returns its past states, newest first, as far back as the watch
+//! cache's window reaches.
 //!
-//! To the authorizer this is the same as any other GET, so a user needs the right to read the object, and no other.
+//! The request is authorized like any other GET, so a user only needs permission to read the object.
 
 use crate::cache::watcher::{WatchStart, WatcherOptions, too_old};
 use crate::cache::{Selector, Watcher, WatcherEvent};
@@ -20,20 +21,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Size in bytes after which a response ends. Its `continue` is the revision of the next state.
+/// A response is cut off once it reaches this size in bytes. Its `continue` field is then the revision of the next
+/// state.
 const MAX_BYTES: usize = 2 << 20;
-/// Maximum number of attempts to read the window while changes leave it.
+/// Maximum number of attempts to read the window. A read fails if the oldest changes are dropped in the meantime.
 const MAX_ATTEMPTS: usize = 5;
 
 /// A state of the object, and the change that led to it. None stands for the state before the first known change.
 type PastState = (Option<EventType>, Object);
 
-/// Returns true if a GET asks for past states.
+/// Returns true if a GET requests past states.
 pub(crate) fn is_requested(auth: &AuthorizedRequest) -> bool {
     auth.query.flag("history")
 }
 
-/// Answers with the states.
+/// Returns the object's past states as an `ObjectHistory`.
 pub(crate) async fn run(
     server: &ServerState,
     resource: &Resource,
@@ -113,7 +115,7 @@ fn changes(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) 
         bookmarks: false,
         initial_events_end: false,
         immediate: true,
-        // This does not wait for new changes.
+        // The deadline is never reached: the watcher is only polled for changes that already exist.
         deadline: Instant::now() + Duration::from_secs(60),
         stop: CancellationToken::new(),
     };

@@ -13,7 +13,7 @@ use crate::verbs::get::REVISION_TIMEOUT;
 use crate::verbs::list_options::{ListOptions, ResourceVersionMatch, encode_continue};
 use kybern_api::error::{Reason, Status};
 
-/// Answers with a page.
+/// Runs the verb, which returns one page.
 pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequest) -> Result<VerbOutput, Status> {
     list(server, resource, &auth).await.map(VerbOutput::List)
 }
@@ -63,7 +63,7 @@ pub(crate) async fn wait_until_fresh(storage: &Storage, revision: u64) -> Result
     Err(too_large_revision(revision, storage.caches.applied()))
 }
 
-/// Returns 410. A client that is paging can continue at the newest revision.
+/// Returns 410 Expired. A client that is paging also gets a token with which it can continue at the newest revision.
 fn expired(start: Option<&str>) -> Status {
     let mut status = match start {
         None => Status::new(Reason::Expired, "The resourceVersion for the provided list is too old."),

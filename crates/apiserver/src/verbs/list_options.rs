@@ -36,7 +36,7 @@ pub struct ListOptions {
     pub start: Option<String>,
 }
 
-/// The start of the next page.
+/// The decoded form of a continue token, which identifies the next page.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct ContinueToken {
@@ -47,8 +47,8 @@ struct ContinueToken {
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
-/// Returns the token of a page that begins at `start`. Revision -1 continues at the newest revision,
-/// inconsistently.
+/// Returns the token of a page that begins at `start`. Revision -1 means the newest revision, so the pages are no
+/// longer consistent with each other.
 pub fn encode_continue(revision: i64, start: &str) -> String {
     let token = ContinueToken { v: TOKEN_VERSION.into(), rv: revision, start: start.into() };
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
@@ -80,7 +80,7 @@ fn fail_if_any(causes: Causes) -> Result<(), Status> {
 }
 
 impl ListOptions {
-    /// Parses and validates the parameters. `prefix` is that of the namespace, and a continue token must stay
+    /// Parses and validates the parameters. `prefix` is the key prefix of the namespace, and a continue token must stay
     /// within it.
     ///
     /// # Errors
@@ -89,8 +89,8 @@ impl ListOptions {
         check_list(query)?;
         let rv = query.get("resourceVersion");
         let limit = usize::try_from(query.integer("limit")?.unwrap_or(0)).unwrap_or(0);
-        // For this revision Kubernetes answers from its cache and ignores the limit, also with a continue
-        // token.
+        // With `resourceVersion=0`, Kubernetes serves the list from its cache and ignores the limit, even with a
+        // continue token.
         let limit = if rv == Some("0") { 0 } else { limit };
         let Some(text) = query.get("continue") else {
             return Ok(Self { version_match: parse_version_match(rv, query.get(MATCH), limit)?, limit, start: None });
@@ -104,7 +104,7 @@ impl ListOptions {
     }
 }
 
-/// Refuses parameters that exclude each other.
+/// Rejects list parameters that are mutually exclusive.
 fn check_list(query: &Query) -> Result<(), Status> {
     let (rv, match_param) = (query.get("resourceVersion"), query.get(MATCH));
     let (options, mut causes) = (json!({ MATCH: match_param }), Causes::new());

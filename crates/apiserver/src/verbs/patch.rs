@@ -42,8 +42,8 @@ pub async fn run(
     Ok(update::output(written))
 }
 
-/// Removes a resourceVersion that equals that of the stored object, so that a concurrent write causes a retry instead
-/// of a conflict. If the patch itself sets this version, the retry sees that it is outdated.
+/// Removes the `resourceVersion` if it equals the stored object's, so that a concurrent write causes a retry instead of
+/// a conflict. If the patch itself sets that version, the retry detects that it is outdated.
 fn clear_stored_revision(mut tree: Value, stored: Option<&StoredObject>) -> Value {
     let revision = stored.map(|s| s.object.revision.to_string()).unwrap_or_default();
     if metadata::text(&tree, "resourceVersion") == revision {
@@ -117,13 +117,15 @@ pub(crate) fn report_strict_errors(
     }
 }
 
-/// Returns 422 for an invalid patch. Kubernetes shows the patched object as the invalid value, which may be a secret.
+/// Returns 422 for an invalid patch. Unlike Kubernetes, this does not show the patched object as the invalid value,
+/// because it may be a Secret.
 pub(crate) fn invalid_patch(why: &str) -> Status {
     let message = format!("Invalid value: \"\": {why}");
     Status::invalid("", "", "", vec![Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() }])
 }
 
-/// Handles server-side apply. The body has all fields that the manager wants; a missing object may be created.
+/// Handles server-side apply. The body contains all fields that the manager wants to own. A missing object may be
+/// created.
 fn apply(
     resource: &Resource,
     auth: &AuthorizedRequest,
@@ -164,7 +166,7 @@ fn apply(
     Ok(decoded.tree)
 }
 
-/// Removes the managed fields from a tree. Their form is that of stored objects, which no schema allows.
+/// Removes the managed fields from a tree. They are in the stored form (a JSON string), which no schema allows.
 fn take_managed_fields(tree: &mut Value) -> Option<(String, Value)> {
     metadata::of_mut(tree).remove_entry("managedFields")
 }

@@ -45,7 +45,7 @@ pub async fn run(
     Ok(output(written))
 }
 
-/// Returns the answer to a write that may have created the object.
+/// Returns the output of a write that may have created the object.
 pub(super) fn output(written: WrittenObject) -> VerbOutput {
     VerbOutput::Object(written.object, if written.outcome == WriteOutcome::Created { 201 } else { 200 })
 }

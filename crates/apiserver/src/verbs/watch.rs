@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// Maximum duration of a watch in seconds, whatever timeout the client requests.
 const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 
-/// Opens the watch. If its revision has expired, it still opens and ends at once with an error event, as clients
+/// Opens the watch. If its revision has expired, it still opens, and ends immediately with an error event, as clients
 /// expect.
 pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequest) -> Result<VerbOutput, Status> {
     let options = WatchOptions::parse(&auth.query)?;

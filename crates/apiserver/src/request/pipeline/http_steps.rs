@@ -28,26 +28,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// Maximum number of addresses that are read from the header of proxies.
+/// Maximum number of addresses that are read from `X-Forwarded-For`.
 const MAX_PROXIES: usize = 16;
 
-/// The properties of a request that its response, metrics and audit record need, as far as they are known.
+/// The properties of a request that its response, metrics and audit record need. The pipeline fills them in as it goes.
 #[derive(Default)]
 pub(crate) struct RequestContext {
-    /// The form of errors.
+    /// The format of error responses.
     pub(crate) negotiated: Negotiated,
     pub(crate) labels: Option<RequestLabels>,
     pub(crate) flow: Classification,
-    /// The request's id.
+    /// The request's audit ID.
     pub(crate) id: String,
     /// The record for the audit log.
     pub(crate) record: Option<AuditRecord>,
-    /// Warnings and durations, also of a refused request.
+    /// Warnings and durations, which are reported even if the request fails.
     pub(crate) feedback: Feedback,
     pub(crate) long_running: bool,
 }
 
-/// Returns the response to a request that flow control rejects: as in Kubernetes plain text, not a Status.
+/// Returns the response to a request that flow control rejects. As in Kubernetes, it is plain text, not a Status.
 pub(super) fn too_many_requests(server: &ServerState, labels: RequestLabels) -> Response<Body> {
     // Only served resources become metric labels, to bound their cardinality.
     let found = server.storage.kinds.find(&labels.group, &labels.version, &labels.resource);
@@ -61,7 +61,7 @@ pub(super) fn too_many_requests(server: &ServerState, labels: RequestLabels) -> 
     response
 }
 
-/// Returns the binary's handler for a POST to this path.
+/// Returns the handler that the binary has registered for a POST to this path.
 pub(super) fn path_handler(server: &ServerState, parts: &Parts) -> Option<Arc<dyn PathHandler>> {
     let registered =
         server.path_handlers.iter().find(|(path, _)| parts.method == Method::POST && path == parts.uri.path());
@@ -186,16 +186,16 @@ pub(super) fn negotiate_response(parts: &Parts, query: &Query, protobuf: bool) -
     Ok(Negotiated { gzip: negotiated.gzip && (!is_local || is_relayed), ..negotiated })
 }
 
-/// Returns the source addresses of a request: those that proxies have reported, then that of the connection.
+/// Returns the source addresses of a request: the addresses in `X-Forwarded-For`, then the connection's peer address.
 fn source_ips(parts: &Parts) -> Vec<IpAddr> {
     let forwarded = parts.headers.get(&FORWARDED_FOR).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let forwarded = forwarded.split(',').filter_map(|a| a.trim().parse().ok()).take(MAX_PROXIES);
     forwarded.chain(parts.extensions.get::<PeerAddress>().map(|a| a.ip)).collect()
 }
 
-/// Maximum length of all warnings together, in bytes. If they are longer, each is cut.
+/// Maximum length of all warnings together, in bytes. If they are longer, each is truncated.
 const WARNINGS_MAX: usize = 4096;
-/// Maximum length of a cut warning, in characters.
+/// Maximum length of a truncated warning, in characters.
 const TRUNCATED_WARNING_MAX: usize = 256;
 
 /// Adds a `Warning` header for each warning.
