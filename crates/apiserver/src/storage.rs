@@ -85,7 +85,7 @@ impl Storage {
         });
         tasks.spawn(async move {
             tokio::select! {
-                () = caches.run(store, loaded) => tracing::info!("the store has stopped; the caches are no longer updated"),
+                () = caches.run(store, loaded) => tracing::info!("the store has stopped; cache updates end"),
                 () = stop.cancelled() => {}
             }
         });

@@ -145,7 +145,7 @@ pub(super) async fn authorize(
     record: Option<&mut AuditRecord>,
 ) -> Result<AuthorizedRequest, Status> {
     let is_namespace_object = info.storage_namespace().is_empty();
-    let RequestInfo { verb, mut attributes, query, subpath: subpath } = info;
+    let RequestInfo { verb, mut attributes, query, subpath } = info;
     attributes.user = caller.user;
     // Health checks need no authorisation, and must work before the authoriser has any rules.
     let decision = if attributes.is_resource() || !is_health_path(&attributes.path) {

@@ -273,9 +273,9 @@ fn set_field_selector(attributes: &mut Attributes, client_selector: &str) {
 fn decode_segment(raw: &str) -> Result<String, Status> {
     let invalid =
         || Status::bad_request(format!("invalid path segment: {:?}", raw.chars().take(64).collect::<String>()));
-    let decoded = percent_encoding::percent_decode_str(raw).decode_utf8().map_err(|_| refuse())?;
+    let decoded = percent_encoding::percent_decode_str(raw).decode_utf8().map_err(|_| invalid())?;
     if decoded == "." || decoded == ".." || decoded.contains(['/', '%', '\0']) {
-        return Err(refuse());
+        return Err(invalid());
     }
     Ok(decoded.into_owned())
 }

@@ -77,7 +77,7 @@ impl WatchEncoder {
         let protobuf = if self.media == MediaType::Protobuf { PROTOBUF_CODE } else { 0 };
         let v1beta1 = if self.meta == MetaVersion::V1beta1 { V1BETA1_CODE } else { 0 };
         let representation = self.representation.code() | protobuf | v1beta1;
-        FrameKey { kind, resource: self.resource.kind.number, version, representation: representation }
+        FrameKey { kind, resource: self.resource.kind.number, version, representation }
     }
 
     fn change(&self, kind: EventType, change: &Change) -> Result<Bytes, Status> {

@@ -87,7 +87,7 @@ fn patch_object(
     }
     let current = codec::served_tree(def, served, current);
     let node = served_schema(resource)?;
-    let Patched { mut tree, strict_errors: strict_errors } = patch::apply_patch(kind, current, &payload.bytes, &node)?;
+    let Patched { mut tree, strict_errors } = patch::apply_patch(kind, current, &payload.bytes, &node)?;
     preserve_reset(&mut tree);
     let stored_tree = resource.is_stored_form().then_some(&stored.tree);
     // Errors in the patch and in its result are reported together, so decoding must not fail on them.
@@ -119,8 +119,8 @@ pub(crate) fn report_strict_errors(
 
 /// Returns 422 for an invalid patch. Unlike Kubernetes, this does not show the patched object as the invalid value,
 /// because it may be a Secret.
-pub(crate) fn invalid_patch(why: &str) -> Status {
-    let message = format!("Invalid value: \"\": {why}");
+pub(crate) fn invalid_patch(problem: &str) -> Status {
+    let message = format!("Invalid value: \"\": {problem}");
     Status::invalid("", "", "", vec![Cause { reason: "FieldValueInvalid".into(), message, field: "patch".into() }])
 }
 
