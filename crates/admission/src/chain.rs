@@ -53,25 +53,29 @@ impl Chain {
     ///
     /// # Errors
     /// If an option names an unknown plugin, or an enabled plugin has no configuration.
-    pub fn new(switches: &ChainOptions) -> Result<Self, Error> {
-        let known: Vec<(Arc<dyn Plugin>, bool)> = TABLE.iter().map(|(make, on)| (make(switches), *on)).collect();
-        let named = switches.enable.iter().chain(&switches.disable);
-        if let Some(unknown) = named.into_iter().find(|name| !known.iter().any(|(p, _)| p.name() == name.as_str())) {
+    pub fn new(options: &ChainOptions) -> Result<Self, Error> {
+        let all_plugins: Vec<(Arc<dyn Plugin>, bool)> =
+            TABLE.iter().map(|(make, is_default)| (make(options), *is_default)).collect();
+        let named = options.enable.iter().chain(&options.disable);
+        if let Some(unknown) =
+            named.into_iter().find(|name| !all_plugins.iter().any(|(p, _)| p.name() == name.as_str()))
+        {
             return Err(Error::UnknownPlugin(unknown.clone()));
         }
-        let has = |list: &[String], plugin: &dyn Plugin| list.iter().any(|name| name == plugin.name());
-        let plugins = known
+        let is_listed = |list: &[String], plugin: &dyn Plugin| list.iter().any(|name| name == plugin.name());
+        let plugins = all_plugins
             .into_iter()
-            .filter(|(plugin, on)| {
-                (*on || has(&switches.enable, plugin.as_ref())) && !has(&switches.disable, plugin.as_ref())
+            .filter(|(plugin, is_default)| {
+                (*is_default || is_listed(&options.enable, plugin.as_ref()))
+                    && !is_listed(&options.disable, plugin.as_ref())
             })
             .map(|(plugin, _)| plugin)
             .collect();
         let chain = Self { plugins };
-        if chain.runs(EVENT_RATE_LIMIT) && switches.event_limits.is_empty() {
+        if chain.runs(EVENT_RATE_LIMIT) && options.event_limits.is_empty() {
             return Err(Error::NotConfigured(EVENT_RATE_LIMIT));
         }
-        if chain.runs(IMAGE_POLICY_WEBHOOK) && switches.image_policy.is_none() {
+        if chain.runs(IMAGE_POLICY_WEBHOOK) && options.image_policy.is_none() {
             return Err(Error::NotConfigured(IMAGE_POLICY_WEBHOOK));
         }
         Ok(chain)

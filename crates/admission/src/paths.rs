@@ -24,8 +24,8 @@ pub(crate) fn object_mut<'a>(tree: &'a mut Value, key: &str) -> Option<&'a mut M
 }
 
 /// Returns a member as a list, and creates it if it is missing or null.
-pub(crate) fn list_mut<'a>(of: &'a mut Map<String, Value>, key: &str) -> Option<&'a mut Vec<Value>> {
-    let slot = of.entry(key).or_insert(Value::Null);
+pub(crate) fn list_mut<'a>(object: &'a mut Map<String, Value>, key: &str) -> Option<&'a mut Vec<Value>> {
+    let slot = object.entry(key).or_insert(Value::Null);
     if slot.is_null() {
         *slot = Value::Array(Vec::new());
     }

@@ -53,8 +53,8 @@ impl Request<'_> {
         self.subresource.is_empty() && self.is(group, plural) && operations.contains(&self.operation)
     }
     /// Returns a 403 error for this request.
-    pub fn forbidden(&self, why: &str) -> Status {
-        Status::forbidden(&self.def.group, &self.def.plural, self.name, why)
+    pub fn forbidden(&self, reason: &str) -> Status {
+        Status::forbidden(&self.def.group, &self.def.plural, self.name, reason)
     }
 }
 

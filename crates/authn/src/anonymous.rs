@@ -9,10 +9,10 @@ pub const HEALTH_PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 /// Returns true for [`HEALTH_PATHS`] and paths below them.
 pub fn is_health_path(path: &str) -> bool {
-    let under = |root: &&str| path.strip_prefix(*root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let is_under = |root: &&str| path.strip_prefix(*root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     // A path that a later component could interpret differently is not a health path.
-    let plain = !path.contains("..") && !path.contains('%');
-    plain && HEALTH_PATHS.iter().any(under)
+    let is_unambiguous = !path.contains("..") && !path.contains('%');
+    is_unambiguous && HEALTH_PATHS.iter().any(is_under)
 }
 
 /// Authenticates requests for [`HEALTH_PATHS`] as anonymous, and no others.
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn only_health_paths_pass() {
-        for (path, passes) in [
+        for (path, allowed) in [
             ("/healthz", true),
             ("/livez/ping", true),
             ("/readyz/", true),
@@ -52,7 +52,7 @@ mod tests {
         ] {
             let credentials = Credentials { path, ..Credentials::default() };
             let outcome = AnonymousAuthenticator.authenticate(&credentials, &NoObjects);
-            assert_eq!(matches!(outcome, AuthOutcome::Authenticated(_)), passes, "{path}");
+            assert_eq!(matches!(outcome, AuthOutcome::Authenticated(_)), allowed, "{path}");
         }
     }
 }

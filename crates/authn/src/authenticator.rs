@@ -43,8 +43,8 @@ pub enum AuthOutcome {
 }
 
 impl AuthOutcome {
-    pub(crate) fn rejected(why: impl Into<String>) -> Self {
-        Self::Rejected(why.into())
+    pub(crate) fn rejected(reason: impl Into<String>) -> Self {
+        Self::Rejected(reason.into())
     }
 }
 
@@ -65,13 +65,13 @@ pub trait Authenticator: Send + Sync {
 /// certificate. Without valid ones the request is rejected, even if an anonymous request would be allowed.
 pub struct UnionAuthenticator {
     members: Vec<Box<dyn Authenticator>>,
-    last: Box<dyn Authenticator>,
+    fallback: Box<dyn Authenticator>,
 }
 
 impl UnionAuthenticator {
-    /// Creates the union of `members`. `last` is only called for requests without credentials.
-    pub fn new(members: Vec<Box<dyn Authenticator>>, last: Box<dyn Authenticator>) -> Self {
-        Self { members, last }
+    /// Creates the union of `members`. `fallback` is only called for requests without credentials.
+    pub fn new(members: Vec<Box<dyn Authenticator>>, fallback: Box<dyn Authenticator>) -> Self {
+        Self { members, fallback }
     }
 }
 
@@ -83,7 +83,7 @@ impl std::fmt::Debug for UnionAuthenticator {
 
 impl Authenticator for UnionAuthenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
-        let (mut refusal, mut absence, mut pending) = (None, None, false);
+        let (mut rejection, mut not_found, mut pending) = (None, None, false);
         for member in &self.members {
             match member.authenticate(credentials, objects) {
                 AuthOutcome::Authenticated(mut user) => {
@@ -92,8 +92,8 @@ impl Authenticator for UnionAuthenticator {
                     }
                     return AuthOutcome::Authenticated(user);
                 }
-                AuthOutcome::Rejected(why) => refusal = refusal.or(Some(why)),
-                AuthOutcome::NotFound(why) => absence = absence.or(Some(why)),
+                AuthOutcome::Rejected(reason) => rejection = rejection.or(Some(reason)),
+                AuthOutcome::NotFound(reason) => not_found = not_found.or(Some(reason)),
                 // The next members are called once this one has decided that the credentials are not its own.
                 AuthOutcome::Pending => {
                     pending = true;
@@ -102,13 +102,13 @@ impl Authenticator for UnionAuthenticator {
                 AuthOutcome::NoOpinion => {}
             }
         }
-        match (absence, refusal) {
+        match (not_found, rejection) {
             // Another cluster's certificate does not invalidate a good token.
             _ if pending => AuthOutcome::Pending,
-            (Some(why), _) => AuthOutcome::NotFound(why),
-            (None, Some(why)) => AuthOutcome::Rejected(why),
+            (Some(reason), _) => AuthOutcome::NotFound(reason),
+            (None, Some(reason)) => AuthOutcome::Rejected(reason),
             (None, None) if credentials.bearer.is_some() => AuthOutcome::rejected("invalid bearer token"),
-            (None, None) => self.last.authenticate(credentials, objects),
+            (None, None) => self.fallback.authenticate(credentials, objects),
         }
     }
 

@@ -33,25 +33,26 @@ impl Authenticator for BootstrapTokenAuthenticator {
         let Some(object) = object else { return AuthOutcome::NotFound(format!("bootstrap token {id}: no such token")) };
         match check(&object, id, secret, credentials.now) {
             Ok(user) => AuthOutcome::Authenticated(user),
-            Err(why) => AuthOutcome::Rejected(format!("bootstrap token {id}: {why}")),
+            Err(reason) => AuthOutcome::Rejected(format!("bootstrap token {id}: {reason}")),
         }
     }
 }
 
 /// Returns a token's detached signature of a text: a JWS (HS256) without its content.
 pub fn detached_signature(id: &str, secret: &str, text: &str) -> String {
-    let part = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
-    let header = part(serde_json::json!({ "alg": "HS256", "kid": id }).to_string().as_bytes());
+    let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+    let header = encode(serde_json::json!({ "alg": "HS256", "kid": id }).to_string().as_bytes());
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-    let tag = hmac::sign(&key, format!("{header}.{}", part(text.as_bytes())).as_bytes());
-    format!("{header}..{}", part(tag.as_ref()))
+    let tag = hmac::sign(&key, format!("{header}.{}", encode(text.as_bytes())).as_bytes());
+    format!("{header}..{}", encode(tag.as_ref()))
 }
 
 /// Returns the id and the secret of a well-formed token.
 pub(crate) fn split(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
-    let plain = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-    (id.len() == ID_LENGTH && secret.len() == SECRET_LENGTH && plain(id) && plain(secret)).then_some((id, secret))
+    let is_alphanumeric = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    (id.len() == ID_LENGTH && secret.len() == SECRET_LENGTH && is_alphanumeric(id) && is_alphanumeric(secret))
+        .then_some((id, secret))
 }
 
 #[derive(Deserialize)]
@@ -76,9 +77,9 @@ fn check(object: &Object, id: &str, secret: &str, now: i64) -> Result<UserInfo, 
     if view.kind != SECRET_TYPE || view.text("token-id").as_deref() != Some(id) {
         return Err("its Secret is of another type or id");
     }
-    let known = view.text("token-secret").unwrap_or_default();
+    let stored_secret = view.text("token-secret").unwrap_or_default();
     // Compares in constant time. The lengths are public.
-    aws_lc_rs::constant_time::verify_slices_are_equal(known.as_bytes(), secret.as_bytes())
+    aws_lc_rs::constant_time::verify_slices_are_equal(stored_secret.as_bytes(), secret.as_bytes())
         .map_err(|_| "wrong secret")?;
     if let Some(text) = view.text("expiration") {
         let expires: Timestamp = text.parse().map_err(|_| "its expiration is not a valid time")?;
@@ -97,7 +98,7 @@ fn check(object: &Object, id: &str, secret: &str, now: i64) -> Result<UserInfo, 
 /// Parses the comma-separated list of additional groups. They must start with `system:bootstrappers:`, so that
 /// a token cannot give access to `system:masters`.
 fn extra_groups(list: &str) -> Result<Vec<String>, &'static str> {
-    let below = |group: &str| {
+    let is_valid = |group: &str| {
         group.strip_prefix(BOOTSTRAP_GROUP).and_then(|rest| rest.strip_prefix(':')).is_some_and(|rest| {
             rest.len() <= 256
                 && rest.ends_with(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit())
@@ -106,15 +107,9 @@ fn extra_groups(list: &str) -> Result<Vec<String>, &'static str> {
     };
     list.split(',')
         .filter(|group| !group.is_empty())
-        .map(
-            |group| {
-                if below(group) {
-                    Ok(group.to_owned())
-                } else {
-                    Err("its groups must start with system:bootstrappers:")
-                }
-            },
-        )
+        .map(|group| {
+            if is_valid(group) { Ok(group.to_owned()) } else { Err("its groups must start with system:bootstrappers:") }
+        })
         .collect()
 }
 
@@ -123,14 +118,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_verified_as_any_jws() {
+    fn detached_signature_verifies_as_a_standard_jws() {
         let (text, id) = ("kind: Config", "abcdef");
         let signature = detached_signature(id, "0123456789abcdef", text);
-        let whole = signature.replacen("..", &format!(".{}.", URL_SAFE_NO_PAD.encode(text)), 1);
-        let (message, tag) = whole.rsplit_once('.').expect("three parts");
+        let jws = signature.replacen("..", &format!(".{}.", URL_SAFE_NO_PAD.encode(text)), 1);
+        let (message, tag) = jws.rsplit_once('.').expect("three parts");
         let key = jsonwebtoken::DecodingKey::from_secret(b"0123456789abcdef");
-        let is_good = jsonwebtoken::crypto::verify(tag, message.as_bytes(), &key, jsonwebtoken::Algorithm::HS256);
-        assert!(is_good.expect("verified"));
-        assert_eq!(jsonwebtoken::decode_header(&whole).expect("a header").kid.as_deref(), Some(id));
+        let is_valid = jsonwebtoken::crypto::verify(tag, message.as_bytes(), &key, jsonwebtoken::Algorithm::HS256);
+        assert!(is_valid.expect("verified"));
+        assert_eq!(jsonwebtoken::decode_header(&jws).expect("a header").kid.as_deref(), Some(id));
     }
 }

@@ -67,8 +67,8 @@ pub(crate) fn named_bits(mask: u16) -> Vec<u8> {
 }
 
 /// Returns a Time: UTCTime until 2049, GeneralizedTime afterwards (RFC 5280 §4.1.2.5).
-pub(crate) fn time(at: Timestamp) -> Vec<u8> {
-    let utc = at.to_zoned(TimeZone::UTC);
+pub(crate) fn time(timestamp: Timestamp) -> Vec<u8> {
+    let utc = timestamp.to_zoned(TimeZone::UTC);
     if utc.year() < 2050 {
         tlv(UTC_TIME, &[utc.strftime("%y%m%d%H%M%SZ").to_string().as_bytes()])
     } else {
@@ -88,12 +88,12 @@ mod tests {
 
     #[test]
     fn lengths_take_the_shortest_form() {
-        for (length, head) in
+        for (length, header) in
             [(0, vec![4, 0]), (127, vec![4, 127]), (128, vec![4, 0x81, 128]), (65_536, vec![4, 0x83, 1, 0, 0])]
         {
             let encoded = tlv(OCTET_STRING, &[&vec![7; length]]);
-            assert_eq!(&encoded[..head.len()], head, "length {length}");
-            assert_eq!(encoded.len(), head.len() + length);
+            assert_eq!(&encoded[..header.len()], header, "length {length}");
+            assert_eq!(encoded.len(), header.len() + length);
         }
     }
 
@@ -112,9 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn times_change_their_form_in_2050() {
-        let at = |text: &str| time(text.parse().expect("a time"));
-        assert_eq!(at("2026-11-20T01:02:03Z"), [&[UTC_TIME, 13][..], b"261120010203Z"].concat());
-        assert_eq!(at("2050-01-01T00:00:00Z"), [&[GENERALIZED_TIME, 15][..], b"20500101000000Z"].concat());
+    fn times_switch_to_generalized_time_in_2050() {
+        let encode = |text: &str| time(text.parse().expect("a time"));
+        assert_eq!(encode("2026-11-20T01:02:03Z"), [&[UTC_TIME, 13][..], b"261120010203Z"].concat());
+        assert_eq!(encode("2050-01-01T00:00:00Z"), [&[GENERALIZED_TIME, 15][..], b"20500101000000Z"].concat());
     }
 }

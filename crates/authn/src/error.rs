@@ -25,10 +25,10 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A key cannot be created, loaded or used.
-    #[error("cannot use a key for {what}")]
+    #[error("cannot use a key for {item}")]
     Key {
         /// The purpose of the key.
-        what: &'static str,
+        item: &'static str,
         /// The cause.
         #[source]
         source: rcgen::Error,
@@ -37,12 +37,12 @@ pub enum Error {
     #[error("cryptographic operation failed: {0}")]
     Crypto(&'static str),
     /// Malformed PEM, DER, JSON or token.
-    #[error("malformed {what}: {why}")]
+    #[error("malformed {item}: {reason}")]
     Malformed {
         /// The expected item.
-        what: &'static str,
+        item: &'static str,
         /// Description of the error.
-        why: String,
+        reason: String,
     },
     /// A request that the signer does not sign.
     #[error("{0}")]
@@ -62,10 +62,10 @@ pub enum Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    pub(crate) fn malformed(what: &'static str, why: impl std::fmt::Display) -> Self {
-        Self::Malformed { what, why: why.to_string() }
+    pub(crate) fn malformed(item: &'static str, reason: impl std::fmt::Display) -> Self {
+        Self::Malformed { item, reason: reason.to_string() }
     }
-    pub(crate) fn key(what: &'static str) -> impl FnOnce(rcgen::Error) -> Self {
-        move |source| Self::Key { what, source }
+    pub(crate) fn key(item: &'static str) -> impl FnOnce(rcgen::Error) -> Self {
+        move |source| Self::Key { item, source }
     }
 }

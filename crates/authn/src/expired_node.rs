@@ -13,7 +13,7 @@ use kybern_api::environment::Lister;
 use serde::Deserialize;
 
 /// The namespace of the nodes' Leases.
-const LEASES: &str = "kube-node-lease";
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,19 +27,19 @@ struct Spec {
     renew_time: jiff::Timestamp,
 }
 
-/// Returns the result for the user of a certificate that expired at `end`.
-pub(crate) fn authenticate_expired_node(user: UserInfo, end: i64, objects: &dyn Lister) -> AuthOutcome {
+/// Returns the result for the user of a certificate that expired at `not_after`.
+pub(crate) fn authenticate_expired_node(user: UserInfo, not_after: i64, objects: &dyn Lister) -> AuthOutcome {
     let Some(name) = user.node_name() else {
         return AuthOutcome::rejected(format!("the client certificate of {} has expired", user.name));
     };
-    let lease = objects.get("coordination.k8s.io", "leases", LEASES, name);
+    let lease = objects.get("coordination.k8s.io", "leases", LEASE_NAMESPACE, name);
     let (Some(_), Some(lease)) = (objects.get("", "nodes", "", name), lease) else {
         return AuthOutcome::NotFound(format!(
             "the certificate of node {name} has expired, and the node or its Lease does not exist"
         ));
     };
     match serde_json::from_slice::<Lease>(&lease.bytes) {
-        Ok(lease) if lease.spec.renew_time.as_second() <= end => {
+        Ok(lease) if lease.spec.renew_time.as_second() <= not_after => {
             AuthOutcome::Authenticated(UserInfo { groups: vec![EXPIRED_NODES.to_owned()], ..user })
         }
         Ok(_) => AuthOutcome::rejected(format!(

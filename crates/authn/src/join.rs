@@ -71,11 +71,11 @@ impl JoinToken {
         if text.starts_with(PREFIX) {
             return text.parse();
         }
-        let wrong = || {
-            let why = "it must be a whole token or ID.SECRET with 6 and 16 lower-case letters or digits";
-            Error::malformed("join token", why)
+        let malformed = || {
+            let reason = "it must be a whole token or ID.SECRET with 6 and 16 lower-case letters or digits";
+            Error::malformed("join token", reason)
         };
-        let (id, secret) = split(text).ok_or_else(wrong)?;
+        let (id, secret) = split(text).ok_or_else(malformed)?;
         Ok(Self { ca_hash: hash(server_ca), id: id.to_owned(), secret: secret.to_owned() })
     }
 
@@ -100,8 +100,8 @@ impl JoinToken {
         put("usage-bootstrap-authentication", "true");
         put("auth-extra-groups", role.group());
         put("description", description);
-        if let Some(at) = expires {
-            put("expiration", &at.to_string());
+        if let Some(expiration) = expires {
+            put("expiration", &expiration.to_string());
         }
         serde_json::json!({
             "apiVersion": "v1",
@@ -117,15 +117,15 @@ impl FromStr for JoinToken {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let bad = |why: &str| Error::malformed("join token", why);
-        let rest = text.trim().strip_prefix(PREFIX).ok_or_else(|| bad("it must start with K10"))?;
+        let malformed = |reason: &str| Error::malformed("join token", reason);
+        let rest = text.trim().strip_prefix(PREFIX).ok_or_else(|| malformed("it must start with K10"))?;
         let (hash, bearer) =
-            rest.split_once("::").ok_or_else(|| bad("it must have :: between the CA's hash and the secret"))?;
+            rest.split_once("::").ok_or_else(|| malformed("it must have :: between the CA's hash and the secret"))?;
         let ca_hash = hex::decode(hash)
             .ok()
             .and_then(|bytes| <[u8; 32]>::try_from(bytes).ok())
-            .ok_or_else(|| bad("the CA's hash must have 64 hexadecimal digits"))?;
-        let (id, secret) = split(bearer).ok_or_else(|| bad("the part after :: must be ID.SECRET"))?;
+            .ok_or_else(|| malformed("the CA's hash must have 64 hexadecimal digits"))?;
+        let (id, secret) = split(bearer).ok_or_else(|| malformed("the part after :: must be ID.SECRET"))?;
         Ok(Self { ca_hash, id: id.to_owned(), secret: secret.to_owned() })
     }
 }
@@ -157,8 +157,8 @@ fn random_text(length: usize) -> Result<String> {
         rand::fill(&mut bytes).map_err(|_| Error::Crypto("the random source failed"))?;
         // 252 is the largest multiple of 36 in a byte. Higher values would make the first characters more
         // likely.
-        let even = bytes.iter().filter(|b| **b < 252).map(|b| char::from(ALPHABET[usize::from(b % 36)]));
-        text.extend(even.take(length - text.len()));
+        let characters = bytes.iter().filter(|b| **b < 252).map(|b| char::from(ALPHABET[usize::from(b % 36)]));
+        text.extend(characters.take(length - text.len()));
     }
     Ok(text)
 }
@@ -174,8 +174,8 @@ mod tests {
             assert_eq!(JoinToken::parse_for_cluster(&text, b"a CA").unwrap(), token);
         }
         assert!(token.bearer().parse::<JoinToken>().is_err(), "a machine that joins needs the hash");
-        for wrong in ["secret", "abcdef.short", "K10abcdef.0123456789abcdef", ""] {
-            assert!(JoinToken::parse_for_cluster(wrong, b"a CA").is_err(), "{wrong}");
+        for invalid in ["secret", "abcdef.short", "K10abcdef.0123456789abcdef", ""] {
+            assert!(JoinToken::parse_for_cluster(invalid, b"a CA").is_err(), "{invalid}");
         }
     }
 }

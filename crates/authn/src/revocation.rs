@@ -33,15 +33,15 @@ impl RevocationList {
     /// Returns the reason for the revocation of a certificate, if it was revoked.
     pub(crate) fn reason(&self, fingerprint: &str, objects: &dyn Lister) -> Option<String> {
         let list = objects.get("", "configmaps", NAMESPACE, CONFIG_MAP)?;
-        let mut read = self.0.load_full();
-        if read.revision != list.revision {
+        let mut parsed = self.0.load_full();
+        if parsed.revision != list.revision {
             // A list that cannot be decoded revokes no further certificates. The previous revocations stay in
             // effect.
             if let Ok(view) = serde_json::from_slice::<View>(&list.bytes) {
-                read = Arc::new(ParsedList { revision: list.revision, reasons: view.data });
-                self.0.store(read.clone());
+                parsed = Arc::new(ParsedList { revision: list.revision, reasons: view.data });
+                self.0.store(parsed.clone());
             }
         }
-        read.reasons.get(fingerprint).cloned()
+        parsed.reasons.get(fingerprint).cloned()
     }
 }

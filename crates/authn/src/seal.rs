@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// First byte of an encrypted value. A plain object starts with `{`.
 const FORMAT: u8 = 0x01;
-const HEADER: usize = 1 + 4 + NONCE_LEN;
+const HEADER_LEN: usize = 1 + 4 + NONCE_LEN;
 
 /// A ring of keys. The first one encrypts, all decrypt. `Debug` only prints their ids.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,12 +29,12 @@ struct Key {
     secret: [u8; 32],
 }
 
-fn to_base64<S: Serializer>(secret: &[u8; 32], to: S) -> std::result::Result<S::Ok, S::Error> {
-    to.serialize_str(&STANDARD.encode(secret))
+fn to_base64<S: Serializer>(secret: &[u8; 32], serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    serializer.serialize_str(&STANDARD.encode(secret))
 }
 
-fn from_base64<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<[u8; 32], D::Error> {
-    let text = String::deserialize(from)?;
+fn from_base64<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<[u8; 32], D::Error> {
+    let text = String::deserialize(deserializer)?;
     let bytes = STANDARD.decode(text).map_err(|_| serde::de::Error::custom("a key is not base64"))?;
     bytes.try_into().map_err(|_| serde::de::Error::custom("a key is not 32 bytes long"))
 }
@@ -54,7 +54,7 @@ impl KeyRing {
     }
 
     /// Creates a ring with one given key.
-    pub(crate) fn of(secret: [u8; 32]) -> Self {
+    pub(crate) fn from_key(secret: [u8; 32]) -> Self {
         Self { keys: vec![Key { id: 1, secret }] }
     }
 
@@ -111,7 +111,7 @@ impl KeyRing {
         let nonce = cipher(key)?
             .seal_in_place_append_tag(Aad::from(context), &mut body)
             .map_err(|_| Error::Crypto("sealing failed"))?;
-        let mut sealed = Vec::with_capacity(HEADER + body.len());
+        let mut sealed = Vec::with_capacity(HEADER_LEN + body.len());
         sealed.push(FORMAT);
         sealed.extend_from_slice(&key.id.to_be_bytes());
         sealed.extend_from_slice(nonce.as_ref());
@@ -126,8 +126,8 @@ impl KeyRing {
     pub fn open(&self, sealed: &[u8], context: &[u8]) -> Result<Vec<u8>> {
         let id = key_id(sealed).ok_or(Error::Unseal("not a sealed value"))?;
         let key = self.keys.iter().find(|k| k.id == id).ok_or(Error::Unseal("the key is not in the ring"))?;
-        let nonce = Nonce::try_assume_unique_for_key(&sealed[5..HEADER]).map_err(|_| Error::Unseal("bad nonce"))?;
-        let mut body = sealed[HEADER..].to_vec();
+        let nonce = Nonce::try_assume_unique_for_key(&sealed[5..HEADER_LEN]).map_err(|_| Error::Unseal("bad nonce"))?;
+        let mut body = sealed[HEADER_LEN..].to_vec();
         let length = cipher(key)?
             .open_in_place(nonce, Aad::from(context), &mut body)
             .map_err(|_| Error::Unseal("the value was changed, or belongs to another object"))?
@@ -176,7 +176,7 @@ pub fn random_key() -> Result<[u8; 32]> {
 }
 
 fn key_id(sealed: &[u8]) -> Option<u32> {
-    if sealed.len() < HEADER || sealed[0] != FORMAT {
+    if sealed.len() < HEADER_LEN || sealed[0] != FORMAT {
         return None;
     }
     Some(u32::from_be_bytes([sealed[1], sealed[2], sealed[3], sealed[4]]))
@@ -187,33 +187,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn opens_what_it_sealed_and_nothing_else() {
+    fn open_rejects_a_wrong_context_a_wrong_key_and_modified_values() {
         let ring = KeyRing::create().expect("a ring");
         let sealed = ring.seal(b"{\"a\":1}", b"secrets/ns/a").expect("sealed");
         assert!(KeyRing::is_sealed(&sealed) && !sealed.windows(3).any(|w| w == b"\"a\""));
         assert_eq!(ring.open(&sealed, b"secrets/ns/a").expect("opened"), b"{\"a\":1}");
         assert!(ring.open(&sealed, b"secrets/ns/b").is_err(), "moved to another object");
         assert!(KeyRing::create().expect("a ring").open(&sealed, b"secrets/ns/a").is_err(), "another ring");
-        for cut in 0..sealed.len() {
-            assert!(ring.open(&sealed[..cut], b"secrets/ns/a").is_err(), "cut at {cut}");
+        for offset in 0..sealed.len() {
+            assert!(ring.open(&sealed[..offset], b"secrets/ns/a").is_err(), "cut at {offset}");
             let mut flipped = sealed.clone();
-            flipped[cut] ^= 1;
-            assert!(ring.open(&flipped, b"secrets/ns/a").is_err(), "bit flipped at {cut}");
+            flipped[offset] ^= 1;
+            assert!(ring.open(&flipped, b"secrets/ns/a").is_err(), "bit flipped at {offset}");
         }
     }
 
     #[test]
     fn rotation_keeps_old_values_readable_until_dropped() {
-        let founded = KeyRing::create().expect("a ring");
-        let old = founded.seal(b"x", b"").expect("sealed");
-        let announced = founded.announced().expect("announced");
+        let initial = KeyRing::create().expect("a ring");
+        let old = initial.seal(b"x", b"").expect("sealed");
+        let announced = initial.announced().expect("announced");
         assert!(announced.is_current(&old), "the new key does not seal yet");
         let switched = announced.switched();
         let new = switched.seal(b"x", b"").expect("sealed");
         assert!(!switched.is_current(&old) && switched.is_current(&new));
         assert_eq!(announced.open(&new, b"").expect("opened with the keys of the previous step"), b"x");
         let dropped = KeyRing::from_json(&switched.without_old().to_json().expect("json")).expect("ring");
-        let phases = [&founded, &announced, &switched, &dropped].map(KeyRing::phase);
+        let phases = [&initial, &announced, &switched, &dropped].map(KeyRing::phase);
         assert_eq!(
             phases,
             [RotationPhase::Idle, RotationPhase::Announced, RotationPhase::Switched, RotationPhase::Idle]
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn never_shows_its_keys() {
+    fn debug_output_and_errors_contain_no_keys() {
         let ring = KeyRing::create().expect("a ring");
         assert_eq!(format!("{ring:?}"), "[1]");
         let broken = ring.to_json().expect("json").replace("\"secret\":\"", "\"secret\":\"!");

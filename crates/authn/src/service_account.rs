@@ -27,13 +27,13 @@ const CLOCK_SKEW: i64 = 60;
 /// Time after a bound object's deletion timestamp for which a token stays valid, in seconds, so that a
 /// terminating pod can still send requests.
 const DELETION_GRACE: i64 = 60;
-const EXTRA: &str = "authentication.kubernetes.io/";
+const EXTRA_PREFIX: &str = "authentication.kubernetes.io/";
 
 /// Authenticates tokens from [`Issuer`].
 pub struct ServiceAccountAuthenticator {
     keys: ArcSwap<Keys>,
     /// By the token's SHA-256, so that the map contains no usable token.
-    verified: RwLock<HashMap<[u8; 32], Verified>>,
+    verified: RwLock<HashMap<[u8; 32], VerifiedToken>>,
 }
 
 struct Keys {
@@ -44,7 +44,7 @@ struct Keys {
 }
 
 #[derive(Clone)]
-struct Verified {
+struct VerifiedToken {
     generation: u64,
     claims: Arc<Claims>,
 }
@@ -112,20 +112,20 @@ impl ServiceAccountAuthenticator {
         if claims.iss == legacy_token::ISSUER && !legacy_token::is_in_its_secret(&claims, token, objects) {
             return Err(TokenError::NotFound("not in the Secret for which it was issued".into()));
         }
-        let wanted = if audiences.is_empty() { &keys.audiences } else { audiences };
-        check_claims(&claims, wanted, now, objects)
+        let accepted_audiences = if audiences.is_empty() { &keys.audiences } else { audiences };
+        check_claims(&claims, accepted_audiences, now, objects)
     }
 
     fn claims(&self, keys: &Keys, token: &str, now: i64) -> std::result::Result<Arc<Claims>, TokenError> {
         if token.len() > MAX_LENGTH || token.matches('.').count() != 2 {
             return Err(TokenError::OtherIssuer);
         }
-        let mut id = [0; 32];
-        id.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes()).as_ref());
-        if let Some(found) = self.verified.read().get(&id)
-            && found.generation == keys.generation
+        let mut hash = [0; 32];
+        hash.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes()).as_ref());
+        if let Some(cached) = self.verified.read().get(&hash)
+            && cached.generation == keys.generation
         {
-            return Ok(found.claims.clone());
+            return Ok(cached.claims.clone());
         }
         let claims = match unverified_issuer(token) {
             Some(issuer) if issuer == keys.issuer => verify::<Claims>(keys, token),
@@ -135,11 +135,11 @@ impl ServiceAccountAuthenticator {
             _ => return Err(TokenError::OtherIssuer),
         };
         let claims = Arc::new(claims.map_err(TokenError::Invalid)?);
-        self.remember(id, Verified { generation: keys.generation, claims: claims.clone() }, now);
+        self.add_to_cache(hash, VerifiedToken { generation: keys.generation, claims: claims.clone() }, now);
         Ok(claims)
     }
 
-    fn remember(&self, id: [u8; 32], found: Verified, now: i64) {
+    fn add_to_cache(&self, hash: [u8; 32], entry: VerifiedToken, now: i64) {
         let mut verified = self.verified.write();
         if verified.len() >= CACHE_LIMIT {
             verified.retain(|_, v| v.claims.exp > now);
@@ -147,7 +147,7 @@ impl ServiceAccountAuthenticator {
                 verified.clear();
             }
         }
-        verified.insert(id, found);
+        verified.insert(hash, entry);
     }
 }
 
@@ -157,8 +157,8 @@ impl Authenticator for ServiceAccountAuthenticator {
         match self.review(token, credentials.audiences, credentials.now, objects) {
             Ok(identity) => AuthOutcome::Authenticated(identity.user),
             Err(TokenError::OtherIssuer) => AuthOutcome::NoOpinion,
-            Err(TokenError::Invalid(why)) => AuthOutcome::Rejected(format!("service-account token: {why}")),
-            Err(TokenError::NotFound(why)) => AuthOutcome::NotFound(format!("service-account token: {why}")),
+            Err(TokenError::Invalid(reason)) => AuthOutcome::Rejected(format!("service-account token: {reason}")),
+            Err(TokenError::NotFound(reason)) => AuthOutcome::NotFound(format!("service-account token: {reason}")),
         }
     }
 }
@@ -186,7 +186,7 @@ pub(crate) fn unverified_issuer(token: &str) -> Option<String> {
 /// is that of the key, regardless of the header.
 fn verify<C: DeserializeOwned>(keys: &Keys, token: &str) -> std::result::Result<C, String> {
     let header = jsonwebtoken::decode_header(token).map_err(|e| e.to_string())?;
-    let mut refusal = "signed with an unknown key".to_owned();
+    let mut last_error = "signed with an unknown key".to_owned();
     for key in keys.keys.iter().filter(|k| header.kid.as_ref().is_none_or(|id| *id == k.id)) {
         let mut validation = Validation::new(key.algorithm);
         // The library would use the system's clock. `check_claims` checks times and audiences.
@@ -196,15 +196,15 @@ fn verify<C: DeserializeOwned>(keys: &Keys, token: &str) -> std::result::Result<
         validation.required_spec_claims.clear();
         match jsonwebtoken::decode::<C>(token, &key.key, &validation) {
             Ok(data) => return Ok(data.claims),
-            Err(e) => refusal = e.to_string(),
+            Err(e) => last_error = e.to_string(),
         }
     }
-    Err(refusal)
+    Err(last_error)
 }
 
 fn check_claims(
     claims: &Claims,
-    wanted: &[String],
+    accepted_audiences: &[String],
     now: i64,
     objects: &dyn Lister,
 ) -> std::result::Result<TokenIdentity, TokenError> {
@@ -214,7 +214,8 @@ fn check_claims(
     if now < claims.nbf.saturating_sub(CLOCK_SKEW) {
         return Err(TokenError::Invalid("not valid yet".into()));
     }
-    let audiences: Vec<String> = claims.aud.as_slice().iter().filter(|a| wanted.contains(a)).cloned().collect();
+    let audiences: Vec<String> =
+        claims.aud.as_slice().iter().filter(|a| accepted_audiences.contains(a)).cloned().collect();
     if audiences.is_empty() {
         return Err(TokenError::Invalid(format!("for another audience: {:?}", claims.aud.as_slice())));
     }
@@ -246,12 +247,13 @@ fn check_bound_object(
     reference: &BoundRef,
     now: i64,
 ) -> std::result::Result<(), TokenError> {
-    let gone = || format!("bound to {resource} {namespace}/{}, which is gone", reference.name);
+    let message = || format!("bound to {resource} {namespace}/{}, which is gone", reference.name);
     let is_same = |uid: &str| uid == reference.uid || (resource == "secrets" && reference.uid.is_empty());
     let object = objects.get("", resource, namespace, &reference.name).filter(|o| is_same(&o.metadata.uid));
-    let object = object.ok_or_else(|| TokenError::NotFound(gone()))?;
-    let dead = object.metadata.deletion_timestamp.is_some_and(|at| at.saturating_add(DELETION_GRACE) < now);
-    if dead { Err(TokenError::Invalid(gone())) } else { Ok(()) }
+    let object = object.ok_or_else(|| TokenError::NotFound(message()))?;
+    let is_deleted =
+        object.metadata.deletion_timestamp.is_some_and(|deleted_at| deleted_at.saturating_add(DELETION_GRACE) < now);
+    if is_deleted { Err(TokenError::Invalid(message())) } else { Ok(()) }
 }
 
 fn user(claims: &Claims) -> UserInfo {
@@ -259,7 +261,7 @@ fn user(claims: &Claims) -> UserInfo {
     let mut extra = BTreeMap::new();
     let mut add = |key: &str, value: &str| {
         if !value.is_empty() {
-            extra.insert(format!("{EXTRA}{key}"), vec![value.to_owned()]);
+            extra.insert(format!("{EXTRA_PREFIX}{key}"), vec![value.to_owned()]);
         }
     };
     if !claims.jti.is_empty() {

@@ -33,19 +33,19 @@ impl Identity {
     /// # Errors
     /// If the PEM is malformed, or the key does not belong to the certificate.
     pub fn new(issued: &IssuedCertificate) -> Result<Arc<Self>> {
-        Ok(Arc::new(Self(ArcSwap::from(certified(issued)?))))
+        Ok(Arc::new(Self(ArcSwap::from(certified_key(issued)?))))
     }
     /// Replaces the certificate for all further handshakes.
     ///
     /// # Errors
     /// The same as for [`Self::new`]. Then nothing changes.
     pub fn replace(&self, issued: &IssuedCertificate) -> Result<()> {
-        self.0.store(certified(issued)?);
+        self.0.store(certified_key(issued)?);
         Ok(())
     }
 }
 
-fn certified(issued: &IssuedCertificate) -> Result<Arc<CertifiedKey>> {
+fn certified_key(issued: &IssuedCertificate) -> Result<Arc<CertifiedKey>> {
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).map_err(|e| Error::malformed("key PEM", e))?;
     let signer = provider().key_provider.load_private_key(key).map_err(Error::Tls)?;
     let pair = CertifiedKey::new(certificates(&issued.chain)?, signer);

@@ -24,10 +24,10 @@ pub struct WebhookAuthenticator {
     audiences: Vec<String>,
     /// Time for which a response is cached, in seconds.
     ttl: i64,
-    fetch: Arc<dyn HttpClient>,
+    client: Arc<dyn HttpClient>,
     /// The responses by token. `None`: the webhook does not know the token.
-    answers: ExpiringCache<Option<UserInfo>>,
-    asking: Semaphore,
+    responses: ExpiringCache<Option<UserInfo>>,
+    permits: Semaphore,
 }
 
 impl std::fmt::Debug for WebhookAuthenticator {
@@ -61,14 +61,14 @@ struct User {
 
 impl WebhookAuthenticator {
     /// Creates an authenticator for the webhook at `url`. `audiences` are those of the API server.
-    pub fn new(url: &str, audiences: &[String], ttl: std::time::Duration, fetch: Arc<dyn HttpClient>) -> Self {
+    pub fn new(url: &str, audiences: &[String], ttl: std::time::Duration, client: Arc<dyn HttpClient>) -> Self {
         Self {
             url: url.to_owned(),
             audiences: audiences.to_vec(),
             ttl: i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX),
-            fetch,
-            answers: ExpiringCache::default(),
-            asking: Semaphore::new(MAX_CONCURRENT),
+            client,
+            responses: ExpiringCache::default(),
+            permits: Semaphore::new(MAX_CONCURRENT),
         }
     }
 
@@ -77,16 +77,16 @@ impl WebhookAuthenticator {
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "metadata": {},
             "spec": { "token": token, "audiences": self.audiences },
         });
-        let answer = self.fetch.post(&self.url, review.to_string().into_bytes()).await?;
+        let response = self.client.post(&self.url, review.to_string().into_bytes()).await?;
         let review: Review =
-            serde_json::from_slice(&answer).map_err(|e| format!("the response is not a TokenReview: {e}"))?;
+            serde_json::from_slice(&response).map_err(|e| format!("the response is not a TokenReview: {e}"))?;
         let status = review.status;
         if !status.authenticated {
             // The webhook's error message is logged, not returned to the client.
             return if status.error.is_empty() { Ok(None) } else { Err(status.error) };
         }
-        let for_us = |named: &Vec<String>| named.iter().any(|a| self.audiences.contains(a));
-        if status.audiences.as_ref().is_some_and(|named| !named.is_empty() && !for_us(named)) {
+        let includes_api_server = |audiences: &Vec<String>| audiences.iter().any(|a| self.audiences.contains(a));
+        if status.audiences.as_ref().is_some_and(|audiences| !audiences.is_empty() && !includes_api_server(audiences)) {
             return Err("the token is for other audiences".into());
         }
         let User { username, uid, groups, extra } = status.user;
@@ -104,7 +104,7 @@ impl Authenticator for WebhookAuthenticator {
         if !credentials.audiences.is_empty() {
             return AuthOutcome::NoOpinion;
         }
-        match self.answers.get(token.as_bytes(), credentials.now) {
+        match self.responses.get(token.as_bytes(), credentials.now) {
             None => AuthOutcome::Pending,
             Some(Some(user)) => AuthOutcome::Authenticated(user),
             Some(None) => AuthOutcome::NoOpinion,
@@ -115,19 +115,19 @@ impl Authenticator for WebhookAuthenticator {
         Box::pin(async move {
             let Some(token) = credentials.bearer else { return };
             // The semaphore is never closed. Another task may have asked meanwhile.
-            let Ok(_asking) = self.asking.acquire().await else { return };
+            let Ok(_permit) = self.permits.acquire().await else { return };
             let now = credentials.now;
-            if self.answers.get(token.as_bytes(), now).is_some() {
+            if self.responses.get(token.as_bytes(), now).is_some() {
                 return;
             }
             let (user, seconds) = match self.review_token(token).await {
                 Ok(user) => (user, self.ttl),
-                Err(why) => {
-                    tracing::warn!(url = self.url, why, "the authentication webhook failed");
+                Err(error) => {
+                    tracing::warn!(url = self.url, error, "the authentication webhook failed");
                     (None, FAILURE_TTL)
                 }
             };
-            self.answers.insert(token.as_bytes(), user, now, seconds);
+            self.responses.insert(token.as_bytes(), user, now, seconds);
         })
     }
 }

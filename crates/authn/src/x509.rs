@@ -29,11 +29,11 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const UID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
 /// The key in a user's `extra` that identifies the certificate.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
-const FINGERPRINT: &str = "X509SHA256=";
+const FINGERPRINT_PREFIX: &str = "X509SHA256=";
 /// Maximum number of cached certificates, which exceeds the clients of a large cluster.
 const CACHE_LIMIT: usize = 16_384;
 /// Maximum size of a cached certificate in bytes. Ordinary ones are smaller than 1 KB.
-const LEAF_MAX: usize = 4 << 10;
+const MAX_CACHED_SIZE: usize = 4 << 10;
 
 /// Authenticates client certificates.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl ValidityPeriod {
 #[derive(Debug)]
 struct VerifiedCertificate {
     generation: u64,
-    span: ValidityPeriod,
+    period: ValidityPeriod,
     user: UserInfo,
 }
 
@@ -104,33 +104,33 @@ impl X509Authenticator {
     }
 
     /// Returns the cached user if the CAs are unchanged and the certificate is still valid.
-    fn remembered(&self, leaf: &[u8], generation: u64, now: i64) -> Option<UserInfo> {
-        let good = self.verified.read();
-        let found = good.get(leaf)?;
-        (found.generation == generation && found.span.contains(now)).then(|| found.user.clone())
+    fn cached_user(&self, leaf: &[u8], generation: u64, now: i64) -> Option<UserInfo> {
+        let cache = self.verified.read();
+        let entry = cache.get(leaf)?;
+        (entry.generation == generation && entry.period.contains(now)).then(|| entry.user.clone())
     }
 
     fn check_revocation(&self, user: UserInfo, objects: &dyn Lister) -> AuthOutcome {
         let credential = user.extra.get(CREDENTIAL_ID).and_then(|ids| ids.first());
-        let fingerprint = credential.and_then(|id| id.strip_prefix(FINGERPRINT)).unwrap_or_default();
+        let fingerprint = credential.and_then(|id| id.strip_prefix(FINGERPRINT_PREFIX)).unwrap_or_default();
         match self.revoked.reason(fingerprint, objects) {
-            Some(why) => AuthOutcome::Rejected(format!("client certificate {fingerprint}: revoked: {why}")),
+            Some(reason) => AuthOutcome::Rejected(format!("client certificate {fingerprint}: revoked: {reason}")),
             None => AuthOutcome::Authenticated(user),
         }
     }
 
-    fn remember(&self, leaf: &[u8], found: VerifiedCertificate, now: i64) {
-        if leaf.len() > LEAF_MAX {
+    fn add_to_cache(&self, leaf: &[u8], entry: VerifiedCertificate, now: i64) {
+        if leaf.len() > MAX_CACHED_SIZE {
             return;
         }
-        let mut good = self.verified.write();
-        if good.len() >= CACHE_LIMIT {
-            good.retain(|_, g| g.generation == found.generation && g.span.contains(now));
-            if good.len() >= CACHE_LIMIT {
-                good.clear();
+        let mut cache = self.verified.write();
+        if cache.len() >= CACHE_LIMIT {
+            cache.retain(|_, cached| cached.generation == entry.generation && cached.period.contains(now));
+            if cache.len() >= CACHE_LIMIT {
+                cache.clear();
             }
         }
-        good.insert(leaf.to_vec(), found);
+        cache.insert(leaf.to_vec(), entry);
     }
 }
 
@@ -138,21 +138,21 @@ impl Authenticator for X509Authenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
         let Some((leaf, rest)) = credentials.chain.split_first() else { return AuthOutcome::NoOpinion };
         let trust = self.trust.load();
-        if let Some(user) = self.remembered(leaf, trust.generation, credentials.now) {
+        if let Some(user) = self.cached_user(leaf, trust.generation, credentials.now) {
             return self.check_revocation(user, objects);
         }
         match verify_chain(&trust, leaf, rest, credentials.now, credentials.now) {
-            Ok(found) => {
-                let user = found.user.clone();
-                self.remember(leaf, found, credentials.now);
+            Ok(verified) => {
+                let user = verified.user.clone();
+                self.add_to_cache(leaf, verified, credentials.now);
                 self.check_revocation(user, objects)
             }
-            Err(why) => match verify_expired(&trust, leaf, rest, credentials.now) {
+            Err(reason) => match verify_expired(&trust, leaf, rest, credentials.now) {
                 Some((user, end)) => match crate::expired_node::authenticate_expired_node(user, end, objects) {
                     AuthOutcome::Authenticated(user) => self.check_revocation(user, objects),
-                    refused => refused,
+                    outcome => outcome,
                 },
-                None => AuthOutcome::Rejected(format!("client certificate {}: {why}", fingerprint(leaf))),
+                None => AuthOutcome::Rejected(format!("client certificate {}: {reason}", fingerprint(leaf))),
             },
         }
     }
@@ -173,35 +173,35 @@ fn anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustAnchor<'stati
 fn verify_expired(trust: &CaSet, leaf: &[u8], rest: &[Vec<u8>], now: i64) -> Option<(UserInfo, i64)> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let end = ValidityPeriod::of(&parsed).to;
-    let good = (end < now).then(|| verify_chain(trust, leaf, rest, end, now).ok()).flatten()?;
-    Some((good.user, end))
+    let verified = (end < now).then(|| verify_chain(trust, leaf, rest, end, now).ok()).flatten()?;
+    Some((verified.user, end))
 }
 
-/// Verifies a chain at the time `at`, using the CAs that are valid `now`.
+/// Verifies a chain at the time `verify_at`, using the CAs that are valid `now`.
 fn verify_chain(
     trust: &CaSet,
     leaf: &[u8],
     rest: &[Vec<u8>],
-    at: i64,
+    verify_at: i64,
     now: i64,
 ) -> std::result::Result<VerifiedCertificate, String> {
     let (_, parsed) = X509Certificate::from_der(leaf).map_err(|e| e.to_string())?;
-    let mut span = ValidityPeriod::of(&parsed);
+    let mut period = ValidityPeriod::of(&parsed);
     let intermediates: Vec<CertificateDer<'_>> = rest.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     for der in &intermediates {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|e| e.to_string())?;
         // The client may send the CA's certificate too. It need not be part of the path.
-        span = span.intersect(ValidityPeriod::of(&parsed));
+        period = period.intersect(ValidityPeriod::of(&parsed));
     }
-    let valid: Vec<TrustAnchor<'_>> =
-        trust.anchors.iter().filter(|(_, life)| life.contains(now)).map(|(anchor, _)| anchor.clone()).collect();
+    let valid_anchors: Vec<TrustAnchor<'_>> =
+        trust.anchors.iter().filter(|(_, validity)| validity.contains(now)).map(|(anchor, _)| anchor.clone()).collect();
     let der = CertificateDer::from(leaf);
     let end_entity = EndEntityCert::try_from(&der).map_err(|e| e.to_string())?;
-    let time = u64::try_from(at).map_err(|_| "a time before 1970".to_owned())?;
+    let time = u64::try_from(verify_at).map_err(|_| "a time before 1970".to_owned())?;
     let path = end_entity
         .verify_for_usage(
             webpki::ALL_VERIFICATION_ALGS,
-            &valid,
+            &valid_anchors,
             &intermediates,
             UnixTime::since_unix_epoch(Duration::from_secs(time)),
             KeyUsage::client_auth(),
@@ -209,30 +209,31 @@ fn verify_chain(
             None,
         )
         .map_err(|e| e.to_string())?;
-    let anchor_life = trust.anchors.iter().find(|(anchor, _)| anchor == path.anchor()).map(|(_, life)| *life);
-    if let Some(life) = anchor_life {
-        span = span.intersect(life);
+    let anchor_validity =
+        trust.anchors.iter().find(|(anchor, _)| anchor == path.anchor()).map(|(_, validity)| *validity);
+    if let Some(validity) = anchor_validity {
+        period = period.intersect(validity);
     }
-    Ok(VerifiedCertificate { generation: trust.generation, span, user: user(&parsed, leaf)? })
+    Ok(VerifiedCertificate { generation: trust.generation, period, user: user(&parsed, leaf)? })
 }
 
 /// Returns the user: the common name is the username, every organization a group.
 fn user(certificate: &X509Certificate<'_>, der: &[u8]) -> std::result::Result<UserInfo, String> {
     let subject = certificate.subject();
     let texts = |oid: &Oid<'_>| crate::pki::subject_texts(subject, oid).map_err(|e| e.to_string());
-    let one = |mut values: Vec<String>, what: &str| match values.len() {
+    let at_most_one = |mut values: Vec<String>, attribute: &str| match values.len() {
         0 => Ok(String::new()),
         1 => Ok(values.remove(0)),
-        n => Err(format!("{n} {what}s in the subject")),
+        n => Err(format!("{n} {attribute}s in the subject")),
     };
-    let name = one(texts(&OID_X509_COMMON_NAME)?, "common name")?;
+    let name = at_most_one(texts(&OID_X509_COMMON_NAME)?, "common name")?;
     if name.is_empty() {
         return Err("no common name in the subject".into());
     }
-    let credential = format!("{FINGERPRINT}{}", fingerprint(der));
+    let credential = format!("{FINGERPRINT_PREFIX}{}", fingerprint(der));
     Ok(UserInfo {
         name,
-        uid: one(texts(&UID)?, "uid")?,
+        uid: at_most_one(texts(&UID)?, "uid")?,
         groups: texts(&OID_X509_ORGANIZATION_NAME)?,
         extra: BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![credential])]),
     })
@@ -250,14 +251,14 @@ mod tests {
             ("2026-01-01T00:00:00Z".parse::<jiff::Timestamp>().expect("a time"), jiff::SignedDuration::from_hours(1));
         let keys = ClusterKeys::create(start).expect("keys");
         let x509 = X509Authenticator::new(&[keys.client_ca.der().clone()]).expect("an authenticator");
-        for (groups, remembered) in [(1, 1), (1_000, 1)] {
+        for (groups, cache_size) in [(1, 1), (1_000, 1)] {
             let groups: Vec<String> = (0..groups).map(|i| format!("group-{i}")).collect();
             let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
             let issued = keys.client_certificate("jane", &groups, start, hour).expect("issued");
             let chain: Vec<_> = certificates(&issued.chain).expect("ours").iter().map(|c| c.to_vec()).collect();
             let credentials = Credentials { chain: &chain, now: start.as_second(), ..Credentials::default() };
             assert!(matches!(x509.authenticate(&credentials, &NoObjects), AuthOutcome::Authenticated(_)));
-            assert_eq!(x509.verified.read().len(), remembered);
+            assert_eq!(x509.verified.read().len(), cache_size);
         }
     }
 }

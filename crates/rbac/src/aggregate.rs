@@ -22,16 +22,16 @@ struct Expression {
 }
 
 impl Selector {
-    fn matches(&self, head: &ObjectMeta) -> bool {
-        let labels = self.match_labels.iter().flatten().all(|(key, value)| head.label(key) == Some(value));
-        labels && self.match_expressions.iter().flatten().all(|e| e.matches(head))
+    fn matches(&self, metadata: &ObjectMeta) -> bool {
+        let labels = self.match_labels.iter().flatten().all(|(key, value)| metadata.label(key) == Some(value));
+        labels && self.match_expressions.iter().flatten().all(|e| e.matches(metadata))
     }
 }
 
 impl Expression {
-    fn matches(&self, head: &ObjectMeta) -> bool {
-        let found = head.label(&self.key);
-        let listed = || found.is_some_and(|v| self.values.iter().flatten().any(|wanted| wanted == v));
+    fn matches(&self, metadata: &ObjectMeta) -> bool {
+        let found = metadata.label(&self.key);
+        let listed = || found.is_some_and(|v| self.values.iter().flatten().any(|value| value == v));
         match self.operator.as_str() {
             "In" => listed(),
             "NotIn" => !listed(),
@@ -49,7 +49,9 @@ pub fn aggregate(role: &Value, own_name: &str, others: &[(&ObjectMeta, Value)]) 
     let selectors = Vec::<Selector>::deserialize(selectors).ok()?;
     let mut matching: Vec<&(&ObjectMeta, Value)> = others
         .iter()
-        .filter(|(head, _)| head.name != own_name && selectors.iter().any(|selector| selector.matches(head)))
+        .filter(|(metadata, _)| {
+            metadata.name != own_name && selectors.iter().any(|selector| selector.matches(metadata))
+        })
         .collect();
     matching.sort_by(|a, b| a.0.name.cmp(&b.0.name));
     let mut rules: Vec<Rule> = Vec::new();

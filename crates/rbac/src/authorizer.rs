@@ -44,14 +44,14 @@ pub trait Authorizer: Send + Sync {
     /// (`{"resourceRules":[],"nonResourceRules":[],"incomplete":false}`).
     fn rules_for(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Value;
     /// Checks that a user grants no permissions beyond their own. Called for every create and update, after
-    /// admission; only roles and bindings are checked. `may` returns whether the user has a further permission.
+    /// admission; only roles and bindings are checked. `is_allowed` returns whether the user has a further permission.
     ///
     /// # Errors
     /// The message of the 403 response.
     fn check_escalation(
         &self,
         _write: &RoleWrite<'_>,
-        _may: &AccessCheck<'_>,
+        _is_allowed: &AccessCheck<'_>,
         _objects: &dyn Lister,
     ) -> Result<(), String> {
         Ok(())
@@ -67,12 +67,12 @@ pub struct RbacAuthorizer {
 impl RbacAuthorizer {
     /// Returns all rules of `user` in `namespace` (empty: cluster-wide).
     pub fn rules(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Vec<Rule> {
-        let mut held = Vec::new();
+        let mut rules = Vec::new();
         let _: ControlFlow<()> = self.index.visit(user, namespace, objects, |grant| {
-            held.extend(grant.rules.iter().cloned());
+            rules.extend(grant.rules.iter().cloned());
             ControlFlow::Continue(())
         });
-        held
+        rules
     }
 
     /// Returns the explanation of the grant that allows the request.
@@ -109,8 +109,8 @@ impl UnionAuthorizer {
         Self::default()
     }
     /// Creates an authorizer that asks these authorizers in order.
-    pub fn with(steps: Vec<AuthorizerKind<WebhookAuthorizer>>) -> Self {
-        Self { node: NodeAuthorizer::default(), rbac: RbacAuthorizer::default(), authorizers: steps }
+    pub fn with(authorizers: Vec<AuthorizerKind<WebhookAuthorizer>>) -> Self {
+        Self { node: NodeAuthorizer::default(), rbac: RbacAuthorizer::default(), authorizers }
     }
     /// Returns the RBAC authorizer.
     pub fn rbac(&self) -> &RbacAuthorizer {
@@ -135,17 +135,17 @@ impl UnionAuthorizer {
         }
         // The client already knows its request, so only further reasons are reported.
         let mut reasons = Vec::new();
-        for step in &self.authorizers {
-            let word = match step {
+        for authorizer in &self.authorizers {
+            let decision = match authorizer {
                 AuthorizerKind::Node => self.node.authorize(attributes, objects),
                 AuthorizerKind::Rbac => match self.rbac.allowed_by(attributes, objects) {
-                    Some(why) => Decision::Allow(why),
+                    Some(reason) => Decision::Allow(reason),
                     None => Decision::NoOpinion(String::new()),
                 },
                 AuthorizerKind::Webhook(webhook) => webhook.cached_decision(attributes),
             };
-            match (word, step) {
-                (Decision::NoOpinion(why), _) => reasons.extend(Some(why).filter(|why| !why.is_empty())),
+            match (decision, authorizer) {
+                (Decision::NoOpinion(reason), _) => reasons.extend(Some(reason).filter(|reason| !reason.is_empty())),
                 (Decision::Pending, AuthorizerKind::Webhook(webhook)) => return Err(webhook),
                 (decided, _) => return Ok(decided),
             }
@@ -156,7 +156,7 @@ impl UnionAuthorizer {
     fn webhook(&self) -> Option<&WebhookAuthorizer> {
         self.authorizers
             .iter()
-            .find_map(|step| if let AuthorizerKind::Webhook(webhook) = step { Some(webhook) } else { None })
+            .find_map(|authorizer| if let AuthorizerKind::Webhook(webhook) = authorizer { Some(webhook) } else { None })
     }
 }
 
@@ -189,11 +189,11 @@ impl Authorizer for UnionAuthorizer {
         let webhook =
             self.webhook().map(|w| format!("webhook authorizer {} does not support user rule resolution", w.name()));
         let node = (!complete).then(|| "node authorizer does not support user rule resolution".to_owned());
-        let unknown: Vec<String> = node.into_iter().chain(webhook).collect();
+        let errors: Vec<String> = node.into_iter().chain(webhook).collect();
         let mut status =
-            json!({ "resourceRules": resources, "nonResourceRules": paths, "incomplete": !unknown.is_empty() });
-        if !unknown.is_empty() {
-            status["evaluationError"] = unknown.join(", ").into();
+            json!({ "resourceRules": resources, "nonResourceRules": paths, "incomplete": !errors.is_empty() });
+        if !errors.is_empty() {
+            status["evaluationError"] = errors.join(", ").into();
         }
         status
     }
@@ -201,9 +201,9 @@ impl Authorizer for UnionAuthorizer {
     fn check_escalation(
         &self,
         write: &RoleWrite<'_>,
-        may: &AccessCheck<'_>,
+        is_allowed: &AccessCheck<'_>,
         objects: &dyn Lister,
     ) -> Result<(), String> {
-        escalation::EscalationCheck { authorizer: self, write, may, objects }.run()
+        escalation::EscalationCheck { authorizer: self, write, is_allowed, objects }.run()
     }
 }

@@ -121,80 +121,82 @@ impl AuthorizationConfiguration {
             return Err(format!("must be AuthorizationConfiguration of {}", VERSIONS[0]));
         }
         let mut names = BTreeSet::new();
-        let mut steps = Vec::new();
-        for (i, given) in self.authorizers.into_iter().enumerate() {
-            let at = format!("authorizers[{i}]");
-            if given.name.is_empty() || !names.insert(given.name.clone()) {
-                return Err(format!("{at}.name: must be set and unique"));
+        let mut authorizers = Vec::new();
+        for (i, entry) in self.authorizers.into_iter().enumerate() {
+            let field_path = format!("authorizers[{i}]");
+            if entry.name.is_empty() || !names.insert(entry.name.clone()) {
+                return Err(format!("{field_path}.name: must be set and unique"));
             }
-            let step = given.step(&at)?;
-            if !matches!(step, AuthorizerKind::Webhook(_)) && steps.contains(&step) {
-                return Err(format!("{at}.type: must not be used twice"));
+            let authorizer = entry.into_authorizer(&field_path)?;
+            if !matches!(authorizer, AuthorizerKind::Webhook(_)) && authorizers.contains(&authorizer) {
+                return Err(format!("{field_path}.type: must not be used twice"));
             }
-            steps.push(step);
+            authorizers.push(authorizer);
         }
         // Nodes and controllers need these authorizers for their own requests.
-        if !steps.contains(&AuthorizerKind::Node) || !steps.contains(&AuthorizerKind::Rbac) {
+        if !authorizers.contains(&AuthorizerKind::Node) || !authorizers.contains(&AuthorizerKind::Rbac) {
             return Err("authorizers: must include Node and RBAC, because nodes and controllers need them".into());
         }
-        if steps.len() > MAX_WEBHOOKS + 2 {
+        if authorizers.len() > MAX_WEBHOOKS + 2 {
             return Err(format!("authorizers: must have at most {MAX_WEBHOOKS} webhooks"));
         }
-        Ok(steps)
+        Ok(authorizers)
     }
 }
 
 impl AuthorizerEntry {
-    fn step(self, at: &str) -> Result<AuthorizerKind<WebhookSettings>, String> {
+    fn into_authorizer(self, field_path: &str) -> Result<AuthorizerKind<WebhookSettings>, String> {
         match (self.r#type.as_str(), self.webhook) {
             ("Node", None) => Ok(AuthorizerKind::Node),
             ("RBAC", None) => Ok(AuthorizerKind::Rbac),
-            ("Webhook", Some(hook)) => hook.settings(self.name, &format!("{at}.webhook")).map(AuthorizerKind::Webhook),
-            ("Webhook", None) => Err(format!("{at}.webhook: is required")),
-            ("Node" | "RBAC", Some(_)) => Err(format!("{at}.webhook: may only be specified when type=Webhook")),
-            _ => Err(format!("{at}.type: must be Webhook, Node or RBAC")),
+            ("Webhook", Some(hook)) => {
+                hook.settings(self.name, &format!("{field_path}.webhook")).map(AuthorizerKind::Webhook)
+            }
+            ("Webhook", None) => Err(format!("{field_path}.webhook: is required")),
+            ("Node" | "RBAC", Some(_)) => Err(format!("{field_path}.webhook: may only be specified when type=Webhook")),
+            _ => Err(format!("{field_path}.type: must be Webhook, Node or RBAC")),
         }
     }
 }
 
 impl WebhookEntry {
-    fn settings(self, name: String, at: &str) -> Result<WebhookSettings, String> {
+    fn settings(self, name: String, field_path: &str) -> Result<WebhookSettings, String> {
         let match_conditions: Vec<String> = self.match_conditions.into_iter().map(|c| c.expression).collect();
-        match_conditions::check(&match_conditions, &format!("{at}.matchConditions"))?;
+        match_conditions::check(&match_conditions, &format!("{field_path}.matchConditions"))?;
         if self.subject_access_review_version != "v1" {
-            return Err(format!("{at}.subjectAccessReviewVersion: must be v1"));
+            return Err(format!("{field_path}.subjectAccessReviewVersion: must be v1"));
         }
         match self.match_condition_subject_access_review_version.as_str() {
             "v1" => {}
             "" if match_conditions.is_empty() => {}
             "" => {
                 let field = "matchConditionSubjectAccessReviewVersion";
-                return Err(format!("{at}.{field}: required if match conditions are specified"));
+                return Err(format!("{field_path}.{field}: required if match conditions are specified"));
             }
-            _ => return Err(format!("{at}.matchConditionSubjectAccessReviewVersion: must be v1")),
+            _ => return Err(format!("{field_path}.matchConditionSubjectAccessReviewVersion: must be v1")),
         }
         if self.connection_info.r#type != "KubeConfigFile"
             || self.connection_info.kube_config_file.as_os_str().is_empty()
         {
-            return Err(format!("{at}.connectionInfo: must have type KubeConfigFile and a kubeConfigFile"));
+            return Err(format!("{field_path}.connectionInfo: must have type KubeConfigFile and a kubeConfigFile"));
         }
         let fails_closed = match self.failure_policy.as_str() {
             "Deny" => true,
             "NoOpinion" => false,
-            _ => return Err(format!("{at}.failurePolicy: must be Deny or NoOpinion")),
+            _ => return Err(format!("{field_path}.failurePolicy: must be Deny or NoOpinion")),
         };
-        let positive = |field: &str, given: SignedDuration| {
-            let found = Duration::try_from(given).ok().filter(|d| !d.is_zero());
-            found.ok_or_else(|| format!("{at}.{field}: must be greater than 0"))
+        let positive = |field: &str, duration: SignedDuration| {
+            let found = Duration::try_from(duration).ok().filter(|d| !d.is_zero());
+            found.ok_or_else(|| format!("{field_path}.{field}: must be greater than 0"))
         };
         let timeout = positive("timeout", self.timeout)?;
         if timeout > MAX_TIMEOUT {
-            return Err(format!("{at}.timeout: must be at most 30s"));
+            return Err(format!("{field_path}.timeout: must be at most 30s"));
         }
-        let usual = WebhookSettings::new(&name, self.connection_info.kube_config_file);
-        let ttl = |field: &str, given: Option<SignedDuration>, kept: Option<bool>, default: Duration| {
-            let given = given.map_or(Ok(default), |d| positive(field, d))?;
-            Ok::<_, String>(if kept == Some(false) { Duration::ZERO } else { given })
+        let defaults = WebhookSettings::new(&name, self.connection_info.kube_config_file);
+        let ttl = |field: &str, duration: Option<SignedDuration>, is_cached: Option<bool>, default: Duration| {
+            let duration = duration.map_or(Ok(default), |d| positive(field, d))?;
+            Ok::<_, String>(if is_cached == Some(false) { Duration::ZERO } else { duration })
         };
         Ok(WebhookSettings {
             timeout,
@@ -202,17 +204,17 @@ impl WebhookEntry {
                 "authorizedTTL",
                 self.authorized_ttl,
                 self.cache_authorized_requests,
-                usual.authorized_ttl,
+                defaults.authorized_ttl,
             )?,
             unauthorized_ttl: ttl(
                 "unauthorizedTTL",
                 self.unauthorized_ttl,
                 self.cache_unauthorized_requests,
-                usual.unauthorized_ttl,
+                defaults.unauthorized_ttl,
             )?,
             fails_closed,
             match_conditions,
-            ..usual
+            ..defaults
         })
     }
 }
@@ -227,23 +229,23 @@ mod tests {
         serde_json::from_value::<AuthorizationConfiguration>(file).map_err(|e| e.to_string())?.authorizers()
     }
 
-    fn hook(with: Value) -> Value {
+    fn hook(overrides: Value) -> Value {
         let mut hook = json!({
             "timeout": "3s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny", "authorizedTTL": "1m30s",
             "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": "/hook"},
         });
-        hook.as_object_mut().expect("an object").extend(with.as_object().expect("an object").clone());
+        hook.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
         json!({"type": "Webhook", "name": "hook", "webhook": hook})
     }
 
     #[test]
-    fn the_order_is_that_of_the_file() {
+    fn authorizers_keep_the_order_of_the_file() {
         let (node, rbac) = (json!({"type": "Node", "name": "node"}), json!({"type": "RBAC", "name": "rbac"}));
-        let with = json!({
+        let overrides = json!({
             "cacheUnauthorizedRequests": false, "matchConditions": [{"expression": "request.user != 'a'"}],
             "matchConditionSubjectAccessReviewVersion": "v1",
         });
-        let steps = read(json!([hook(with), node, rbac])).expect("good");
+        let authorizers = read(json!([hook(overrides), node, rbac])).expect("good");
         let expected = WebhookSettings {
             timeout: Duration::from_secs(3),
             authorized_ttl: Duration::from_secs(90),
@@ -252,14 +254,14 @@ mod tests {
             match_conditions: vec!["request.user != 'a'".into()],
             ..WebhookSettings::new("hook", "/hook".into())
         };
-        assert_eq!(steps, [AuthorizerKind::Webhook(expected), AuthorizerKind::Node, AuthorizerKind::Rbac]);
+        assert_eq!(authorizers, [AuthorizerKind::Webhook(expected), AuthorizerKind::Node, AuthorizerKind::Rbac]);
     }
 
     #[test]
-    fn mistakes_are_named_with_their_place() {
+    fn errors_contain_the_field_path() {
         let (node, rbac) = (json!({"type": "Node", "name": "node"}), json!({"type": "RBAC", "name": "rbac"}));
-        let said = |first: Value| read(json!([first, node, rbac])).expect_err("a mistake");
-        for (with, what) in [
+        let error_for = |first: Value| read(json!([first, node, rbac])).expect_err("a mistake");
+        for (overrides, expected) in [
             (
                 json!({"matchConditions": [{"expression": "request"}]}),
                 "authorizers[0].webhook.matchConditions[0].expression: Invalid value",
@@ -273,13 +275,13 @@ mod tests {
             (json!({"connectionInfo": {"type": "InClusterConfig"}}), "connectionInfo"),
             (json!({"other": 1}), "other"),
         ] {
-            let said = said(hook(with));
-            assert!(said.contains(what), "{said}");
+            let error_for = error_for(hook(overrides));
+            assert!(error_for.contains(expected), "{error_for}");
         }
-        assert!(said(json!({"type": "ABAC", "name": "a"})).contains("authorizers[0].type"));
-        assert!(said(json!({"type": "Node", "name": "a"})).contains("twice"));
-        assert!(said(json!({"type": "Webhook", "name": "a"})).contains("webhook: is required"));
-        assert!(said(json!({"type": "RBAC", "name": "node"})).contains("authorizers[1].name"));
+        assert!(error_for(json!({"type": "ABAC", "name": "a"})).contains("authorizers[0].type"));
+        assert!(error_for(json!({"type": "Node", "name": "a"})).contains("twice"));
+        assert!(error_for(json!({"type": "Webhook", "name": "a"})).contains("webhook: is required"));
+        assert!(error_for(json!({"type": "RBAC", "name": "node"})).contains("authorizers[1].name"));
         assert!(read(json!([node])).expect_err("no RBAC").contains("Node and RBAC"));
     }
 }

@@ -52,28 +52,28 @@ impl RoleWrite<'_> {
 pub(crate) struct EscalationCheck<'a> {
     pub(crate) authorizer: &'a UnionAuthorizer,
     pub(crate) write: &'a RoleWrite<'a>,
-    pub(crate) may: &'a AccessCheck<'a>,
+    pub(crate) is_allowed: &'a AccessCheck<'a>,
     pub(crate) objects: &'a dyn Lister,
 }
 
 impl EscalationCheck<'_> {
     pub(crate) fn run(&self) -> Result<(), String> {
         if self.write.is_any(["roles", "clusterroles"]) {
-            self.role()
+            self.check_role()
         } else if self.write.is_any(["rolebindings", "clusterrolebindings"]) {
-            self.binding()
+            self.check_binding()
         } else {
             Ok(())
         }
     }
 
-    fn role(&self) -> Result<(), String> {
+    fn check_role(&self) -> Result<(), String> {
         let RoleWrite { new, old, resource, name, .. } = *self.write;
-        if self.grants_nothing() || self.may("escalate", resource, name) {
+        if self.grants_nothing_new() || self.is_allowed("escalate", resource, name) {
             return Ok(());
         }
-        let aggregates = aggregates(new) || old.is_some_and(aggregates);
-        if aggregates && self.missing(&wildcard_rules()).is_some() {
+        let aggregates = has_aggregation_rule(new) || old.is_some_and(aggregates);
+        if aggregates && self.missing_rules(&wildcard_rules()).is_some() {
             // An aggregated role includes the rules of all matching roles.
             return Err(format!(
                 "{}must have cluster-admin privileges to use an aggregationRule",
@@ -83,10 +83,10 @@ impl EscalationCheck<'_> {
         self.require_held(&rules_of(new))
     }
 
-    fn binding(&self) -> Result<(), String> {
+    fn check_binding(&self) -> Result<(), String> {
         let RoleWrite { new, namespace, .. } = *self.write;
         let (resource, name) = referenced_role(new);
-        if self.grants_nothing() || self.may("bind", resource, &name) {
+        if self.grants_nothing_new() || self.is_allowed("bind", resource, &name) {
             return Ok(());
         }
         let namespace = if resource == "roles" { namespace } else { "" };
@@ -99,24 +99,24 @@ impl EscalationCheck<'_> {
 
     /// Returns true if an update does not change the granted permissions. The garbage collector needs such
     /// updates to remove owner references and finalizers.
-    fn grants_nothing(&self) -> bool {
+    fn grants_nothing_new(&self) -> bool {
         self.write.old.is_some_and(|old| granting_fields(old) == granting_fields(self.write.new))
     }
 
-    fn may(&self, verb: &str, resource: &str, name: &str) -> bool {
-        (self.may)(&self.write.attributes(verb, resource, name))
+    fn is_allowed(&self, verb: &str, resource: &str, name: &str) -> bool {
+        (self.is_allowed)(&self.write.attributes(verb, resource, name))
     }
 
     fn require_held(&self, granted: &[Rule]) -> Result<(), String> {
-        self.missing(granted).map_or(Ok(()), |list| {
+        self.missing_rules(granted).map_or(Ok(()), |list| {
             Err(format!("{}is attempting to grant RBAC permissions not currently held:\n{list}", self.describe_user()))
         })
     }
 
     /// Returns the rules in `granted` that the user lacks, one per line.
-    fn missing(&self, granted: &[Rule]) -> Option<String> {
+    fn missing_rules(&self, granted: &[Rule]) -> Option<String> {
         let (held, _) = self.authorizer.held_rules(self.write.user, self.write.namespace, self.objects);
-        let lines: Vec<String> = uncovered(granted, &held).iter().map(show).collect();
+        let lines: Vec<String> = uncovered(granted, &held).iter().map(format_rule).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
@@ -149,7 +149,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-fn aggregates(role: &Value) -> bool {
+fn has_aggregation_rule(role: &Value) -> bool {
     !tree::list(role, "aggregationRule.clusterRoleSelectors").is_empty()
 }
 
@@ -160,7 +160,7 @@ fn referenced_role(binding: &Value) -> (&'static str, String) {
 }
 
 /// Formats a rule like Kubernetes.
-fn show(rule: &Rule) -> String {
+fn format_rule(rule: &Rule) -> String {
     let list = |name: &str, values: &[String]| {
         if values.is_empty() { None } else { Some(format!("{name}:{values:?}")) }
     };
@@ -176,8 +176,11 @@ fn show(rule: &Rule) -> String {
 
 /// Returns the parts of `granted` that `held` does not cover, split into single permissions.
 pub fn uncovered(granted: &[Rule], held: &[Rule]) -> Vec<Rule> {
-    let mut missing: Vec<Rule> =
-        granted.iter().flat_map(single_rights).filter(|right| !held.iter().any(|rule| contains(rule, right))).collect();
+    let mut missing: Vec<Rule> = granted
+        .iter()
+        .flat_map(single_permissions)
+        .filter(|permission| !held.iter().any(|rule| contains(rule, permission)))
+        .collect();
     missing.sort();
     missing.dedup();
     missing
@@ -185,45 +188,45 @@ pub fn uncovered(granted: &[Rule], held: &[Rule]) -> Vec<Rule> {
 
 /// Splits a rule into permissions for one verb and one resource (or path), and for one object name if the rule
 /// has names.
-fn single_rights(rule: &Rule) -> Vec<Rule> {
+fn single_permissions(rule: &Rule) -> Vec<Rule> {
     let one = |text: &String| vec![text.clone()];
-    let mut rights = Vec::new();
+    let mut permissions = Vec::new();
     for verb in &rule.verbs {
         for url in &rule.non_resource_urls {
-            rights.push(Rule { verbs: one(verb), non_resource_urls: one(url), ..Rule::default() });
+            permissions.push(Rule { verbs: one(verb), non_resource_urls: one(url), ..Rule::default() });
         }
         for group in &rule.api_groups {
             for resource in &rule.resources {
-                let right =
+                let permission =
                     Rule { verbs: one(verb), api_groups: one(group), resources: one(resource), ..Rule::default() };
                 if rule.resource_names.is_empty() {
-                    rights.push(right);
+                    permissions.push(permission);
                 } else {
-                    let named = |name| Rule { resource_names: one(name), ..right.clone() };
-                    rights.extend(rule.resource_names.iter().map(named));
+                    let named = |name| Rule { resource_names: one(name), ..permission.clone() };
+                    permissions.extend(rule.resource_names.iter().map(named));
                 }
             }
         }
     }
-    rights
+    permissions
 }
 
-/// Returns true if `rule` contains a permission from [`single_rights`]. A wildcard in the permission is only
+/// Returns true if `rule` contains a permission from [`single_permissions`]. A wildcard in the permission is only
 /// covered by a wildcard.
-fn contains(rule: &Rule, right: &Rule) -> bool {
-    if !right.verbs.iter().all(|verb| has(&rule.verbs, verb)) {
+fn contains(rule: &Rule, permission: &Rule) -> bool {
+    if !permission.verbs.iter().all(|verb| has(&rule.verbs, verb)) {
         return false;
     }
-    if let Some(url) = right.non_resource_urls.first() {
+    if let Some(url) = permission.non_resource_urls.first() {
         return rule.non_resource_urls.iter().any(|held| held == url || covers_path(held, url));
     }
-    let resource_held = |right: &String| {
-        let (resource, subresource) = right.split_once('/').unwrap_or((right, ""));
-        rule.resources.iter().any(|held| held == right || covers_resource(held, resource, subresource))
+    let resource_held = |permission: &String| {
+        let (resource, subresource) = permission.split_once('/').unwrap_or((permission, ""));
+        rule.resources.iter().any(|held| held == permission || covers_resource(held, resource, subresource))
     };
-    right.api_groups.iter().all(|group| has(&rule.api_groups, group))
-        && right.resources.iter().all(resource_held)
+    permission.api_groups.iter().all(|group| has(&rule.api_groups, group))
+        && permission.resources.iter().all(resource_held)
         && (rule.resource_names.is_empty()
-            || (!right.resource_names.is_empty()
-                && right.resource_names.iter().all(|name| rule.resource_names.contains(name))))
+            || (!permission.resource_names.is_empty()
+                && permission.resource_names.iter().all(|name| rule.resource_names.contains(name))))
 }

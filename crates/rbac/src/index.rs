@@ -46,7 +46,7 @@ pub(crate) struct Index {
 
 #[derive(Debug, Default)]
 struct Snapshot {
-    stamp: [u64; 4],
+    revisions: [u64; 4],
     cluster: Arc<Grants>,
     namespaces: imbl::HashMap<SmolStr, Arc<Grants>>,
 }
@@ -58,41 +58,41 @@ struct Grants {
 }
 
 impl Index {
-    /// Calls `each` for every grant of `user` in `namespace` (empty: cluster-wide grants only).
+    /// Calls `callback` for every grant of `user` in `namespace` (empty: cluster-wide grants only).
     pub(crate) fn visit<B>(
         &self,
         user: &UserInfo,
         namespace: &str,
         objects: &dyn Lister,
-        mut each: impl FnMut(&Grant) -> ControlFlow<B>,
+        mut callback: impl FnMut(&Grant) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let snapshot = self.snapshot(objects);
-        snapshot.cluster.visit(user, &mut each)?;
+        snapshot.cluster.visit(user, &mut callback)?;
         match snapshot.namespaces.get(namespace) {
-            Some(grants) if !namespace.is_empty() => grants.visit(user, &mut each),
+            Some(grants) if !namespace.is_empty() => grants.visit(user, &mut callback),
             _ => ControlFlow::Continue(()),
         }
     }
 
     fn snapshot(&self, objects: &dyn Lister) -> Arc<Snapshot> {
-        let fresh = |stamp: &[u64; 4]| self.current.load_full().filter(|s| s.stamp == *stamp);
-        if let Some(found) = fresh(&stamp(objects)) {
+        let if_current = |revisions: &[u64; 4]| self.current.load_full().filter(|s| s.revisions == *revisions);
+        if let Some(found) = if_current(&revisions(objects)) {
             return found;
         }
         let mut parsed = self.parsed.lock();
         // The revisions are read before the objects, so a concurrent change only causes another rebuild.
-        let stamp = stamp(objects);
-        if let Some(found) = fresh(&stamp) {
+        let revisions = revisions(objects);
+        if let Some(found) = if_current(&revisions) {
             return found;
         }
-        let last = self.current.load_full();
-        let built = Arc::new(parsed.build(stamp, last.as_deref(), objects));
+        let previous = self.current.load_full();
+        let built = Arc::new(parsed.build(revisions, previous.as_deref(), objects));
         self.current.store(Some(built.clone()));
         built
     }
 }
 
-fn stamp(objects: &dyn Lister) -> [u64; 4] {
+fn revisions(objects: &dyn Lister) -> [u64; 4] {
     RESOURCES.map(|resource| objects.last_revision(GROUP, resource))
 }
 
@@ -101,10 +101,10 @@ impl Grants {
         self.users.is_empty() && self.groups.is_empty()
     }
 
-    fn visit<B>(&self, user: &UserInfo, each: &mut impl FnMut(&Grant) -> ControlFlow<B>) -> ControlFlow<B> {
+    fn visit<B>(&self, user: &UserInfo, callback: &mut impl FnMut(&Grant) -> ControlFlow<B>) -> ControlFlow<B> {
         let by_user = self.users.get(user.name.as_str()).into_iter();
         let by_group = user.groups.iter().filter_map(|group| self.groups.get(group.as_str()));
-        by_user.chain(by_group).flatten().try_for_each(each)
+        by_user.chain(by_group).flatten().try_for_each(callback)
     }
 
     fn add(&mut self, grant: &Grant) {
@@ -133,22 +133,22 @@ struct Parsed {
 type Cache<T> = BTreeMap<(SmolStr, SmolStr), (u64, Arc<T>)>;
 
 impl Parsed {
-    /// Applies the changes since `last` was built.
-    fn build(&mut self, stamp: [u64; 4], last: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
+    /// Applies the changes since `previous` was built.
+    fn build(&mut self, revisions: [u64; 4], previous: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
         let list = |i: usize| {
-            let moved = last.is_none_or(|last| last.stamp[i] != stamp[i]);
-            moved.then(|| objects.list(GROUP, RESOURCES[i], None))
+            let has_changed = previous.is_none_or(|previous| previous.revisions[i] != revisions[i]);
+            has_changed.then(|| objects.list(GROUP, RESOURCES[i], None))
         };
-        let cluster_roles = refresh(&mut self.cluster_roles, list(0), Role::read);
-        let cluster_bindings = refresh(&mut self.cluster_bindings, list(1), Binding::read);
-        let mut namespaces = refresh(&mut self.roles, list(2), Role::read);
-        namespaces.append(&mut refresh(&mut self.bindings, list(3), Binding::read));
-        let mut next = Snapshot { stamp, ..Snapshot::default() };
+        let cluster_roles = refresh(&mut self.cluster_roles, list(0), Role::parse);
+        let cluster_bindings = refresh(&mut self.cluster_bindings, list(1), Binding::parse);
+        let mut namespaces = refresh(&mut self.roles, list(2), Role::parse);
+        namespaces.append(&mut refresh(&mut self.bindings, list(3), Binding::parse));
+        let mut next = Snapshot { revisions, ..Snapshot::default() };
         // Any binding may refer to a ClusterRole.
-        match last.filter(|_| cluster_roles.is_empty()) {
-            Some(last) => {
-                next.cluster = last.cluster.clone();
-                next.namespaces = last.namespaces.clone();
+        match previous.filter(|_| cluster_roles.is_empty()) {
+            Some(previous) => {
+                next.cluster = previous.cluster.clone();
+                next.namespaces = previous.namespaces.clone();
             }
             None => namespaces.extend(self.bindings.keys().map(|(namespace, _)| namespace.clone())),
         }
@@ -156,9 +156,9 @@ impl Parsed {
             next.cluster = Arc::new(self.grants(self.cluster_bindings.values()));
         }
         for namespace in namespaces {
-            let from = (namespace.clone(), SmolStr::default());
-            let own = self.bindings.range(from..).take_while(|((n, _), _)| *n == namespace);
-            let grants = self.grants(own.map(|(_, binding)| binding));
+            let first_key = (namespace.clone(), SmolStr::default());
+            let in_namespace = self.bindings.range(first_key..).take_while(|((n, _), _)| *n == namespace);
+            let grants = self.grants(in_namespace.map(|(_, binding)| binding));
             if grants.is_empty() {
                 next.namespaces.remove(&namespace);
             } else {
@@ -190,7 +190,7 @@ impl Parsed {
 
 /// Updates a cache from the listed objects (`None`: nothing has changed). Only new revisions are parsed.
 /// Returns the namespaces with new, changed or deleted objects; the empty one stands for cluster scope.
-fn refresh<T>(cache: &mut Cache<T>, objects: Option<Vec<Object>>, read: impl Fn(&Object) -> T) -> BTreeSet<SmolStr> {
+fn refresh<T>(cache: &mut Cache<T>, objects: Option<Vec<Object>>, parse: impl Fn(&Object) -> T) -> BTreeSet<SmolStr> {
     let mut changed = BTreeSet::new();
     let Some(objects) = objects else { return changed };
     let mut old = std::mem::take(cache);
@@ -200,7 +200,7 @@ fn refresh<T>(cache: &mut Cache<T>, objects: Option<Vec<Object>>, read: impl Fn(
             Some(found) if found.0 == object.revision => found,
             _ => {
                 changed.insert(key.0.clone());
-                (object.revision, Arc::new(read(&object)))
+                (object.revision, Arc::new(parse(&object)))
             }
         };
         cache.insert(key, entry);
@@ -215,7 +215,7 @@ struct Role {
 }
 
 impl Role {
-    fn read(object: &Object) -> Self {
+    fn parse(object: &Object) -> Self {
         #[derive(Deserialize, Default)]
         struct View {
             #[serde(default)]
@@ -249,7 +249,7 @@ struct Subject {
 }
 
 impl Binding {
-    fn read(object: &Object) -> Self {
+    fn parse(object: &Object) -> Self {
         #[derive(Deserialize, Default)]
         #[serde(rename_all = "camelCase")]
         struct View {
@@ -258,14 +258,14 @@ impl Binding {
             #[serde(default)]
             subjects: Option<Vec<SubjectView>>,
         }
-        let found: View = view(object);
+        let fields: View = view(object);
         let namespace = object.metadata.namespace.clone();
-        let subjects = found.subjects.unwrap_or_default().into_iter();
+        let subjects = fields.subjects.unwrap_or_default().into_iter();
         Self {
             subjects: subjects.filter_map(|subject| subject.resolve(&namespace)).collect(),
             namespace,
             name: object.metadata.name.clone(),
-            role: found.role_ref,
+            role: fields.role_ref,
         }
     }
 }
@@ -282,8 +282,8 @@ struct SubjectView {
 
 impl SubjectView {
     /// Resolves a subject. A service account without a namespace belongs to the binding's namespace.
-    fn resolve(self, binding: &SmolStr) -> Option<Subject> {
-        let namespace = if self.namespace.is_empty() { binding } else { &self.namespace };
+    fn resolve(self, binding_namespace: &SmolStr) -> Option<Subject> {
+        let namespace = if self.namespace.is_empty() { binding_namespace } else { &self.namespace };
         match self.kind.as_str() {
             "User" => Some(Subject { is_group: false, name: self.name }),
             "Group" => Some(Subject { is_group: true, name: self.name }),

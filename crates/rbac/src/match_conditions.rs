@@ -21,48 +21,48 @@ pub(crate) struct MatchConditions(Vec<Expression>);
 impl MatchConditions {
     /// Compiles checked conditions.
     pub(crate) fn compile(sources: &[String]) -> Self {
-        let known = environment();
-        Self(sources.iter().map(|source| Expression::compile(source, &known, BOOL)).collect())
+        let env = environment();
+        Self(sources.iter().map(|source| Expression::compile(source, &env, BOOL)).collect())
     }
 
     /// Returns true if all conditions are true, and false if any is false, even if others have errors.
     ///
     /// # Errors
     /// If a condition cannot be evaluated and none is false.
-    pub(crate) fn hold(&self, asked: &Attributes) -> Result<bool, String> {
+    pub(crate) fn matches(&self, attributes: &Attributes) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
         }
-        let (request, mut error) = (request(asked), None);
+        let (request, mut error) = (request(attributes), None);
         for condition in &self.0 {
             match condition.evaluate(&[Value::dynamic(Json::from(&request))]) {
                 Ok(Value::Bool(true)) => {}
                 Ok(Value::Bool(false)) => return Ok(false),
                 Ok(_) => error = error.or_else(|| Some(format!("expression '{}' must be bool", condition.source))),
-                Err(why) => error = error.or(Some(why)),
+                Err(reason) => error = error.or(Some(reason)),
             }
         }
         error.map_or(Ok(true), Err)
     }
 }
 
-/// Checks conditions. `at` is their path in the configuration.
-pub(crate) fn check(sources: &[String], at: &str) -> Result<(), String> {
+/// Checks conditions. `field_path` is their path in the configuration.
+pub(crate) fn check(sources: &[String], field_path: &str) -> Result<(), String> {
     if sources.len() > MAX_CONDITIONS {
-        return Err(format!("{at}: Too many: {}: must have at most {MAX_CONDITIONS} items", sources.len()));
+        return Err(format!("{field_path}: Too many: {}: must have at most {MAX_CONDITIONS} items", sources.len()));
     }
     let MatchConditions(compiled) = MatchConditions::compile(sources);
-    let mut known = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for (i, expression) in compiled.iter().enumerate() {
-        let (at, source) = (format!("{at}[{i}].expression"), &expression.source);
+        let (field_path, source) = (format!("{field_path}[{i}].expression"), &expression.source);
         if source.trim().is_empty() {
-            return Err(format!("{at}: is required"));
+            return Err(format!("{field_path}: is required"));
         }
-        if !known.insert(source) {
-            return Err(format!("{at}: Duplicate value: {source:?}"));
+        if !seen.insert(source) {
+            return Err(format!("{field_path}: Duplicate value: {source:?}"));
         }
-        if let Err(why) = &expression.program {
-            return Err(format!("{at}: Invalid value: {source:?}: {why}"));
+        if let Err(reason) = &expression.program {
+            return Err(format!("{field_path}: Invalid value: {source:?}: {reason}"));
         }
     }
     Ok(())
@@ -75,8 +75,8 @@ fn object<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
 
 /// `request` is the spec of a SubjectAccessReview.
 fn environment() -> Environment {
-    let texts = || Type::list(Type::String);
-    let requirement = [("key", Type::String), ("operator", Type::String), ("values", texts())];
+    let string_list = || Type::list(Type::String);
+    let requirement = [("key", Type::String), ("operator", Type::String), ("values", string_list())];
     let requirements = Type::list(object("kubernetes.SelectorRequirement", requirement));
     let selector = |name| object(name, [("rawSelector", Type::String), ("requirements", requirements.clone())]);
     let resource = [
@@ -97,28 +97,28 @@ fn environment() -> Environment {
             object("kubernetes.NonResourceAttributes", [("path", Type::String), ("verb", Type::String)]),
         ),
         ("user", Type::String),
-        ("groups", texts()),
-        ("extra", Type::map(Type::String, texts())),
+        ("groups", string_list()),
+        ("extra", Type::map(Type::String, string_list())),
         ("uid", Type::String),
     ];
     Environment::new().with_type("request", object("kubernetes.SubjectAccessReviewSpec", spec))
 }
 
 /// Returns the spec with its empty fields, which the body of a review omits.
-fn request(asked: &Attributes) -> JsonValue {
-    let user = &asked.user;
+fn request(attributes: &Attributes) -> JsonValue {
+    let user = &attributes.user;
     let mut request = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-    if !asked.is_resource() {
-        request["nonResourceAttributes"] = json!({"path": asked.path, "verb": asked.verb});
+    if !attributes.is_resource() {
+        request["nonResourceAttributes"] = json!({"path": attributes.path, "verb": attributes.verb});
         return request;
     }
     let mut resource = json!({
-        "namespace": asked.namespace, "verb": asked.verb, "group": asked.group, "version": asked.version,
-        "resource": asked.resource, "subresource": asked.subresource, "name": asked.name,
+        "namespace": attributes.namespace, "verb": attributes.verb, "group": attributes.group, "version": attributes.version,
+        "resource": attributes.resource, "subresource": attributes.subresource, "name": attributes.name,
     });
     let selectors = [
-        ("fieldSelector", field_requirements(&asked.field_selector)),
-        ("labelSelector", label_requirements(&asked.label_selector)),
+        ("fieldSelector", field_requirements(&attributes.field_selector)),
+        ("labelSelector", label_requirements(&attributes.label_selector)),
     ];
     for (key, mut requirements) in selectors.into_iter().filter(|(_, requirements)| !requirements.is_empty()) {
         for requirement in requirements.iter_mut().filter(|requirement| requirement.get("values").is_none()) {
@@ -135,13 +135,13 @@ mod tests {
     use super::*;
     use kybern_api::attributes::UserInfo;
 
-    fn hold(sources: &[&str], asked: &Attributes) -> Result<bool, String> {
+    fn matches(sources: &[&str], attributes: &Attributes) -> Result<bool, String> {
         let sources: Vec<String> = sources.iter().map(|source| (*source).to_owned()).collect();
         check(&sources, "c").expect("good conditions");
-        MatchConditions::compile(&sources).hold(asked)
+        MatchConditions::compile(&sources).matches(attributes)
     }
 
-    fn listing() -> Attributes {
+    fn list_request() -> Attributes {
         Attributes {
             user: UserInfo { name: "jane".into(), groups: vec!["devs".into()], ..UserInfo::default() },
             verb: "list".into(),
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn conditions_see_the_spec_of_the_review() {
-        let asked = listing();
+        let attributes = list_request();
         for (source, expected) in [
             ("request.user == 'jane' && 'devs' in request.groups && request.uid == ''", true),
             ("has(request.resourceAttributes) && !has(request.nonResourceAttributes)", true),
@@ -166,24 +166,24 @@ mod tests {
             ),
             ("has(request.resourceAttributes.fieldSelector)", false),
         ] {
-            assert_eq!(hold(&[source], &asked), Ok(expected), "{source}");
+            assert_eq!(matches(&[source], &attributes), Ok(expected), "{source}");
         }
         let path = Attributes { path: "/metrics".into(), verb: "get".into(), ..Attributes::default() };
-        assert_eq!(hold(&["request.nonResourceAttributes.path == '/metrics'"], &path), Ok(true));
+        assert_eq!(matches(&["request.nonResourceAttributes.path == '/metrics'"], &path), Ok(true));
     }
 
     #[test]
     fn one_false_condition_wins_over_errors() {
-        let asked = listing();
+        let attributes = list_request();
         let broken = "request.nonResourceAttributes.path == '/'";
-        let why = hold(&[broken, "true"], &asked).expect_err("no such attribute");
-        assert!(why.ends_with("resulted in error: no such key: nonResourceAttributes"), "{why}");
-        assert_eq!(hold(&[broken, "false"], &asked), Ok(false));
-        assert_eq!(hold(&[], &asked), Ok(true));
+        let reason = matches(&[broken, "true"], &attributes).expect_err("no such attribute");
+        assert!(reason.ends_with("resulted in error: no such key: nonResourceAttributes"), "{reason}");
+        assert_eq!(matches(&[broken, "false"], &attributes), Ok(false));
+        assert_eq!(matches(&[], &attributes), Ok(true));
     }
 
     #[test]
-    fn mistakes_are_reported_with_their_place() {
+    fn errors_contain_the_field_path() {
         for (sources, expected) in [
             (vec!["true", "true"], "c[1].expression: Duplicate value"),
             (vec![" "], "c[0].expression: is required"),
@@ -195,8 +195,8 @@ mod tests {
             (vec!["true"; 65], "c: Too many: 65"),
         ] {
             let sources: Vec<String> = sources.into_iter().map(str::to_owned).collect();
-            let found = check(&sources, "c").expect_err("a mistake");
-            assert!(found.contains(expected), "{found}");
+            let error = check(&sources, "c").expect_err("a mistake");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

@@ -124,13 +124,13 @@ impl NodeAuthorizer {
         };
         match allowed {
             Ok(()) => Decision::Allow(format!("node \"{node}\"")),
-            Err(why) => Decision::NoOpinion(why),
+            Err(reason) => Decision::NoOpinion(reason),
         }
     }
 
     fn check_scope(&self, scope: Scope, node: &str, request: &Attributes, objects: &dyn Lister) -> Result<(), String> {
         let unrelated = || Err(format!("no relationship found between node '{node}' and this object"));
-        let yes = match scope {
+        let is_related = match scope {
             Scope::Referenced(kind) => {
                 let name = &*requested_name(request, "metadata.name")?;
                 self.references(node, kind, &request.namespace, name, objects)
@@ -147,7 +147,7 @@ impl NodeAuthorizer {
             Scope::Pods => return check_pods(node, request, objects),
             Scope::Own => return check_own_object(node, request),
             Scope::Lease => return check_lease(node, request),
-            Scope::Attachment => attached_to(objects, &request.name).is_some_and(|to| to == node),
+            Scope::Attachment => attached_to(objects, &request.name).is_some_and(|target| target == node),
             Scope::Devices => {
                 let selected = FieldSelector::required_value(&request.field_selector, "spec.nodeName");
                 if selected.is_none_or(|value| value != node) {
@@ -156,7 +156,7 @@ impl NodeAuthorizer {
                 true
             }
         };
-        if yes { Ok(()) } else { unrelated() }
+        if is_related { Ok(()) } else { unrelated() }
     }
 
     /// Returns true if the node needs a Secret for an Ingress that it serves, or to mount a volume of its pods.
@@ -174,22 +174,22 @@ impl NodeAuthorizer {
             return false;
         }
         let edge = Edge { node: node.into(), kind, namespace: namespace.into(), name: name.into() };
-        let known = self.referencing_pods.read().get(&edge).cloned();
-        if let Some(known) = known
-            && objects.get("", "pods", namespace, &known.pod).is_some_and(|pod| pod.metadata.uid == known.uid)
+        let cached = self.referencing_pods.read().get(&edge).cloned();
+        if let Some(cached) = cached
+            && objects.get("", "pods", namespace, &cached.pod).is_some_and(|pod| pod.metadata.uid == cached.uid)
         {
             return true;
         }
         let found = pods_on(objects, node, namespace).find(|(_, view)| view.references(kind, name)).map(|(pod, _)| pod);
-        let mut witnesses = self.referencing_pods.write();
+        let mut cache = self.referencing_pods.write();
         let Some(pod) = found else {
-            witnesses.remove(&edge);
+            cache.remove(&edge);
             return false;
         };
-        if witnesses.len() >= CACHE_LIMIT {
-            witnesses.clear();
+        if cache.len() >= CACHE_LIMIT {
+            cache.clear();
         }
-        witnesses.insert(edge, ReferencingPod { pod: pod.metadata.name.clone(), uid: pod.metadata.uid.clone() });
+        cache.insert(edge, ReferencingPod { pod: pod.metadata.name.clone(), uid: pod.metadata.uid.clone() });
         true
     }
 }
@@ -222,8 +222,8 @@ fn requested_name(request: &Attributes, field: &str) -> Result<SmolStr, String> 
     if !request.name.is_empty() {
         return Ok(request.name.as_str().into());
     }
-    let demanded = FieldSelector::required_value(&request.field_selector, field);
-    demanded.ok_or_else(|| "can only read resources of this type by name".to_owned())
+    let selected = FieldSelector::required_value(&request.field_selector, field);
+    selected.ok_or_else(|| "can only read resources of this type by name".to_owned())
 }
 
 fn check_pods(node: &str, request: &Attributes, objects: &dyn Lister) -> Result<(), String> {
@@ -233,15 +233,15 @@ fn check_pods(node: &str, request: &Attributes, objects: &dyn Lister) -> Result<
         "list" | "watch" | "deletecollection" => {
             match FieldSelector::required_value(&request.field_selector, "spec.nodeName") {
                 Some(value) if value == node => Ok(()),
-                _ if !request.name.is_empty() => own_pod(node, request, objects),
+                _ if !request.name.is_empty() => check_own_pod(node, request, objects),
                 _ => Err("can only list/watch pods with spec.nodeName field selector".to_owned()),
             }
         }
-        _ => own_pod(node, request, objects),
+        _ => check_own_pod(node, request, objects),
     }
 }
 
-fn own_pod(node: &str, request: &Attributes, objects: &dyn Lister) -> Result<(), String> {
+fn check_own_pod(node: &str, request: &Attributes, objects: &dyn Lister) -> Result<(), String> {
     let pod = objects.get("", "pods", &request.namespace, &request.name);
     match pod.as_ref().and_then(pod_view) {
         Some(view) if view.node() == node => Ok(()),

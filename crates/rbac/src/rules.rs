@@ -46,8 +46,8 @@ pub fn rules_of(role: &serde_json::Value) -> Vec<Rule> {
     role.get("rules").and_then(|rules| Vec::<Rule>::deserialize(rules).ok()).unwrap_or_default()
 }
 
-pub(crate) fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|item| item == ALL || item == wanted)
+pub(crate) fn has(list: &[String], value: &str) -> bool {
+    list.iter().any(|item| item == ALL || item == value)
 }
 
 pub(crate) fn covers_path(rule: &str, path: &str) -> bool {
@@ -63,7 +63,7 @@ pub(crate) fn covers_resource(rule: &str, resource: &str, subresource: &str) -> 
     }
     match rule.split_once('/') {
         None => subresource.is_empty() && rule == resource,
-        Some((of, sub)) => !subresource.is_empty() && sub == subresource && (of == ALL || of == resource),
+        Some((parent, sub)) => !subresource.is_empty() && sub == subresource && (parent == ALL || parent == resource),
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_cover_exactly_what_they_say() {
+    fn rule_covers_only_matching_requests() {
         let cases = [
             ("get list|core|pods", "get core pods", true),
             ("get list|core|pods", "get core pods - web", true),
@@ -131,8 +131,8 @@ mod tests {
             ("|core|pods", "get core pods", false),
             ("get||pods", "get core pods", false),
         ];
-        for (held, asked, covered) in cases {
-            assert_eq!(rule(held).covers(&request(asked)), covered, "{held} covers {asked}");
+        for (rule_text, request_text, covered) in cases {
+            assert_eq!(rule(rule_text).covers(&request(request_text)), covered, "{rule_text} covers {request_text}");
         }
     }
 

@@ -18,10 +18,10 @@ pub struct WebhookAuthorizer {
     settings: WebhookSettings,
     conditions: MatchConditions,
     url: String,
-    fetch: Arc<dyn HttpClient>,
+    client: Arc<dyn HttpClient>,
     clock: Arc<dyn Clock>,
     /// The cached decisions by the spec of the review.
-    answers: ExpiringCache<Decision>,
+    decisions: ExpiringCache<Decision>,
 }
 
 impl std::fmt::Debug for WebhookAuthorizer {
@@ -52,9 +52,9 @@ struct Status {
 
 impl WebhookAuthorizer {
     /// Creates an authorizer that calls `url` with a client that limits the time of a request.
-    pub fn new(settings: WebhookSettings, url: &str, fetch: Arc<dyn HttpClient>, clock: Arc<dyn Clock>) -> Self {
+    pub fn new(settings: WebhookSettings, url: &str, client: Arc<dyn HttpClient>, clock: Arc<dyn Clock>) -> Self {
         let conditions = MatchConditions::compile(&settings.match_conditions);
-        Self { settings, conditions, url: url.to_owned(), fetch, clock, answers: ExpiringCache::default() }
+        Self { settings, conditions, url: url.to_owned(), client, clock, decisions: ExpiringCache::default() }
     }
 
     /// Returns the webhook's name.
@@ -64,43 +64,44 @@ impl WebhookAuthorizer {
 
     /// Returns the cached decision, or [`Decision::Pending`] if the webhook must be called. It has no opinion about
     /// requests that its match conditions exclude.
-    pub(crate) fn cached_decision(&self, asked: &Attributes) -> Decision {
-        match self.conditions.hold(asked) {
-            Ok(true) => self.answers.get(&review_spec(asked), self.now()).unwrap_or(Decision::Pending),
+    pub(crate) fn cached_decision(&self, attributes: &Attributes) -> Decision {
+        match self.conditions.matches(attributes) {
+            Ok(true) => self.decisions.get(&review_spec(attributes), self.now()).unwrap_or(Decision::Pending),
             Ok(false) => Decision::NoOpinion(String::new()),
-            Err(why) => {
-                self.failure(format!("the match conditions of the webhook {} failed: {why}", self.settings.name))
-            }
+            Err(error) => self.failure_decision(format!(
+                "the match conditions of the webhook {} failed: {error}",
+                self.settings.name
+            )),
         }
     }
 
     /// Returns the decision of the failure policy after an error.
-    fn failure(&self, why: String) -> Decision {
-        if self.settings.fails_closed { Decision::Deny(why) } else { Decision::NoOpinion(why) }
+    fn failure_decision(&self, reason: String) -> Decision {
+        if self.settings.fails_closed { Decision::Deny(reason) } else { Decision::NoOpinion(reason) }
     }
 
     /// Calls the webhook and caches its decision.
-    pub(crate) async fn review(&self, asked: &Attributes) {
-        let question = review_spec(asked);
-        let (word, held) = match self.send_review(&question).await {
-            Ok(word @ Decision::Allow(_)) => (word, self.settings.authorized_ttl),
-            Ok(word) => (word, self.settings.unauthorized_ttl),
-            Err(why) => {
+    pub(crate) async fn review(&self, attributes: &Attributes) {
+        let spec = review_spec(attributes);
+        let (decision, ttl) = match self.send_review(&spec).await {
+            Ok(decision @ Decision::Allow(_)) => (decision, self.settings.authorized_ttl),
+            Ok(decision) => (decision, self.settings.unauthorized_ttl),
+            Err(error) => {
                 let name = &self.settings.name;
-                tracing::warn!(name, why, "cannot call the authorization webhook");
-                let word = self.failure(format!("cannot call the authorization webhook {name}"));
+                tracing::warn!(name, error, "cannot call the authorization webhook");
+                let decision = self.failure_decision(format!("cannot call the authorization webhook {name}"));
                 // The decision is only valid for the current request.
-                (word, Duration::ZERO)
+                (decision, Duration::ZERO)
             }
         };
-        self.answers.insert(&question, word, self.now(), i64::try_from(held.as_secs()).unwrap_or(i64::MAX));
+        self.decisions.insert(&spec, decision, self.now(), i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
     }
 
     async fn send_review(&self, spec: &[u8]) -> Result<Decision, String> {
         let head = br#"{"apiVersion":"authorization.k8s.io/v1","kind":"SubjectAccessReview","metadata":{},"spec":"#;
-        let answer = self.fetch.post(&self.url, [&head[..], spec, b"}"].concat()).await?;
+        let response = self.client.post(&self.url, [&head[..], spec, b"}"].concat()).await?;
         let review: Review =
-            serde_json::from_slice(&answer).map_err(|e| format!("the response is not a SubjectAccessReview: {e}"))?;
+            serde_json::from_slice(&response).map_err(|e| format!("the response is not a SubjectAccessReview: {e}"))?;
         let Status { allowed, denied, reason, evaluation_error } = review.status;
         if !evaluation_error.is_empty() {
             tracing::info!(
@@ -123,41 +124,41 @@ impl WebhookAuthorizer {
 }
 
 /// Returns the spec of a SubjectAccessReview as JSON.
-fn review_spec(asked: &Attributes) -> Vec<u8> {
-    let user = &asked.user;
+fn review_spec(attributes: &Attributes) -> Vec<u8> {
+    let user = &attributes.user;
     let mut spec = json!({ "user": user.name });
-    let mut set = |key: &str, value: Value, is_there: bool| {
-        if is_there {
+    let mut set = |key: &str, value: Value, is_present: bool| {
+        if is_present {
             spec[key] = value;
         }
     };
     set("uid", json!(user.uid), !user.uid.is_empty());
     set("groups", json!(user.groups), !user.groups.is_empty());
     set("extra", json!(user.extra), !user.extra.is_empty());
-    if asked.is_resource() {
-        set("resourceAttributes", resource(asked), true);
+    if attributes.is_resource() {
+        set("resourceAttributes", resource_attributes(attributes), true);
     } else {
-        set("nonResourceAttributes", json!({ "path": asked.path, "verb": asked.verb }), true);
+        set("nonResourceAttributes", json!({ "path": attributes.path, "verb": attributes.verb }), true);
     }
     spec.to_string().into_bytes()
 }
 
-fn resource(asked: &Attributes) -> Value {
+fn resource_attributes(attributes: &Attributes) -> Value {
     let parts = [
-        ("namespace", &asked.namespace),
-        ("verb", &asked.verb),
-        ("group", &asked.group),
-        ("version", &asked.version),
-        ("resource", &asked.resource),
-        ("subresource", &asked.subresource),
-        ("name", &asked.name),
+        ("namespace", &attributes.namespace),
+        ("verb", &attributes.verb),
+        ("group", &attributes.group),
+        ("version", &attributes.version),
+        ("resource", &attributes.resource),
+        ("subresource", &attributes.subresource),
+        ("name", &attributes.name),
     ];
     let mut out = Value::Object(
         parts.into_iter().filter(|(_, text)| !text.is_empty()).map(|(key, text)| (key.into(), json!(text))).collect(),
     );
     let selectors = [
-        ("fieldSelector", field_requirements(&asked.field_selector)),
-        ("labelSelector", label_requirements(&asked.label_selector)),
+        ("fieldSelector", field_requirements(&attributes.field_selector)),
+        ("labelSelector", label_requirements(&attributes.label_selector)),
     ];
     for (key, requirements) in selectors.into_iter().filter(|(_, r)| !r.is_empty()) {
         out[key] = json!({ "requirements": requirements });
@@ -168,16 +169,16 @@ fn resource(asked: &Attributes) -> Value {
 /// Returns the requirements of a field selector. An invalid selector has none, so the review is for the wider
 /// request.
 pub(crate) fn field_requirements(selector: &str) -> Vec<Value> {
-    let written = |(key, equal, value): (&str, bool, SmolStr)| {
+    let to_json = |(key, equal, value): (&str, bool, SmolStr)| {
         let operator = if equal { "In" } else { "NotIn" };
         json!({ "key": key, "operator": operator, "values": [value] })
     };
-    FieldSelector::terms(selector).unwrap_or_default().into_iter().map(written).collect()
+    FieldSelector::terms(selector).unwrap_or_default().into_iter().map(to_json).collect()
 }
 
 pub(crate) fn label_requirements(selector: &str) -> Vec<Value> {
     let Ok(Selector::All(requirements)) = Selector::parse(selector) else { return Vec::new() };
-    let written = requirements.iter().filter_map(|r| {
+    let as_json = requirements.iter().filter_map(|r| {
         let operator = match r.operator {
             Operator::In => "In",
             Operator::NotIn => "NotIn",
@@ -191,7 +192,7 @@ pub(crate) fn label_requirements(selector: &str) -> Vec<Value> {
         }
         Some(out)
     });
-    written.collect()
+    as_json.collect()
 }
 
 #[cfg(test)]
@@ -201,8 +202,8 @@ mod tests {
     use kybern_api::external::HttpFuture;
 
     /// A webhook that must not be called.
-    struct NeverAsked;
-    impl HttpClient for NeverAsked {
+    struct NeverCalled;
+    impl HttpClient for NeverCalled {
         fn get<'a>(&'a self, _: &'a str) -> HttpFuture<'a> {
             unreachable!("webhooks get reviews")
         }
@@ -223,13 +224,13 @@ mod tests {
                 ..WebhookSettings::new("hook", "".into())
             };
             let clock = Arc::new(FixedClock::new(jiff::Timestamp::UNIX_EPOCH));
-            let webhook = WebhookAuthorizer::new(settings, "", Arc::new(NeverAsked), clock);
+            let webhook = WebhookAuthorizer::new(settings, "", Arc::new(NeverCalled), clock);
             webhook.cached_decision(&Attributes { verb: "get".into(), resource: "pods".into(), ..Default::default() })
         };
         assert_eq!(decide("request.resourceAttributes.verb == 'get'", true), Decision::Pending);
         assert_eq!(decide("request.resourceAttributes.verb == 'list'", true), Decision::NoOpinion(String::new()));
         let broken = "request.nonResourceAttributes.path == '/'";
-        assert!(matches!(decide(broken, true), Decision::Deny(why) if why.contains("no such key")));
-        assert!(matches!(decide(broken, false), Decision::NoOpinion(why) if why.contains("webhook hook failed")));
+        assert!(matches!(decide(broken, true), Decision::Deny(reason) if reason.contains("no such key")));
+        assert!(matches!(decide(broken, false), Decision::NoOpinion(reason) if reason.contains("webhook hook failed")));
     }
 }

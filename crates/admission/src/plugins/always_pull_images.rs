@@ -46,8 +46,8 @@ fn applies_to(req: &Request<'_>) -> bool {
 /// Returns false for updates of a pod that keep its images. The pull policy of an existing container is immutable.
 fn has_new_image(req: &Request<'_>, pod: &Value) -> bool {
     let Some(old) = req.old.filter(|_| req.operation == Operation::Update) else { return true };
-    let known: Vec<&Value> = images(old).collect();
-    images(pod).any(|image| !known.contains(&image))
+    let old_images: Vec<&Value> = images(old).collect();
+    images(pod).any(|image| !old_images.contains(&image))
 }
 
 fn images(pod: &Value) -> impl Iterator<Item = &Value> {

@@ -1,7 +1,7 @@
 //! CertificateApproval: requires the verb `approve` on the signer to approve or deny a certificate request.
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
-use crate::plugins::certificate_signing::may_for_signer;
+use crate::plugins::certificate_signing::authorize_for_signer;
 use kybern_api::error::Status;
 use serde_json::Value;
 
@@ -14,9 +14,9 @@ impl Plugin for CertificateApproval {
     }
 
     fn validate(&self, req: &Request<'_>, _obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let concerns = req.is("certificates.k8s.io", "certificatesigningrequests")
+        let applies = req.is("certificates.k8s.io", "certificatesigningrequests")
             && req.operation == Operation::Update
             && req.subresource == "approval";
-        if concerns { may_for_signer(req, "approve", env) } else { Ok(()) }
+        if applies { authorize_for_signer(req, "approve", env) } else { Ok(()) }
     }
 }

@@ -17,21 +17,21 @@ impl Plugin for CertificateSigning {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let concerns = req.is(GROUP, "certificatesigningrequests")
+        let applies = req.is(GROUP, "certificatesigningrequests")
             && req.operation == Operation::Update
             && req.subresource == "status";
-        let (Some(new), Some(old)) = (obj.filter(|_| concerns), req.old) else { return Ok(()) };
+        let (Some(new), Some(old)) = (obj.filter(|_| applies), req.old) else { return Ok(()) };
         let same = |pointer: &str| new.pointer(pointer) == old.pointer(pointer);
         if same("/status/certificate") && same("/status/conditions") {
             return Ok(());
         }
-        may_for_signer(req, "sign", env)
+        authorize_for_signer(req, "sign", env)
     }
 }
 
 /// Checks that the user has a verb on the signer of the stored request, by its name or its domain
 /// (`example.com/*`).
-pub(crate) fn may_for_signer(req: &Request<'_>, verb: &str, env: &AdmissionContext<'_>) -> Result<(), Status> {
+pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, env: &AdmissionContext<'_>) -> Result<(), Status> {
     // Uses the stored object, because the new one could name another signer.
     let signer = req.old.map(|old| text(old, "/spec/signerName")).unwrap_or_default();
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));

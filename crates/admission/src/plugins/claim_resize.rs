@@ -15,11 +15,11 @@ impl Plugin for PersistentVolumeClaimResize {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let updates = req.is_main("", "persistentvolumeclaims", &[Operation::Update]);
-        let (Some(claim), Some(old)) = (obj.filter(|_| updates), req.old) else { return Ok(()) };
+        let is_update = req.is_main("", "persistentvolumeclaims", &[Operation::Update]);
+        let (Some(claim), Some(old)) = (obj.filter(|_| is_update), req.old) else { return Ok(()) };
         let size = |claim: &Value| {
-            let asked = claim.pointer("/spec/resources/requests/storage")?;
-            Quantity::from_value(asked).ok()
+            let requested = claim.pointer("/spec/resources/requests/storage")?;
+            Quantity::from_value(requested).ok()
         };
         if size(claim) <= size(old) {
             return Ok(());

@@ -20,15 +20,15 @@ impl Plugin for DefaultStorageClass {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let creates = req.is_main("", "persistentvolumeclaims", &[Operation::Create]);
-        let Some(claim) = obj.filter(|_| creates) else { return Ok(()) };
+        let is_create = req.is_main("", "persistentvolumeclaims", &[Operation::Create]);
+        let Some(claim) = obj.filter(|_| is_create) else { return Ok(()) };
         // The annotation is the old form of the field. An empty class explicitly requests none.
         let annotated = claim.pointer("/metadata/annotations/volume.beta.kubernetes.io~1storage-class").is_some();
         if annotated || claim.pointer("/spec/storageClassName").is_some_and(|class| !class.is_null()) {
             return Ok(());
         }
-        let marked = default_class(env, "storage.k8s.io", "storageclasses", &DEFAULT_CLASS_ANNOTATIONS);
-        if let (Some(class), Some(spec)) = (newest(marked), object_mut(claim, "spec")) {
+        let defaults = list_default_classes(env, "storage.k8s.io", "storageclasses", &DEFAULT_CLASS_ANNOTATIONS);
+        if let (Some(class), Some(spec)) = (newest(defaults), object_mut(claim, "spec")) {
             spec.insert("storageClassName".into(), class.into());
         }
         Ok(())
@@ -44,14 +44,14 @@ impl Plugin for DefaultIngressClass {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let creates = req.is_main("networking.k8s.io", "ingresses", &[Operation::Create]);
-        let Some(ingress) = obj.filter(|_| creates) else { return Ok(()) };
+        let is_create = req.is_main("networking.k8s.io", "ingresses", &[Operation::Create]);
+        let Some(ingress) = obj.filter(|_| is_create) else { return Ok(()) };
         let annotated = ingress.pointer("/metadata/annotations/kubernetes.io~1ingress.class").is_some();
         if annotated || !text(ingress, "/spec/ingressClassName").is_empty() {
             return Ok(());
         }
-        let marked = default_class(env, "networking.k8s.io", "ingressclasses", &[DEFAULT_INGRESS_CLASS]);
-        if let (Some(class), Some(spec)) = (newest(marked), object_mut(ingress, "spec")) {
+        let defaults = list_default_classes(env, "networking.k8s.io", "ingressclasses", &[DEFAULT_INGRESS_CLASS]);
+        if let (Some(class), Some(spec)) = (newest(defaults), object_mut(ingress, "spec")) {
             spec.insert("ingressClassName".into(), class.into());
         }
         Ok(())
@@ -59,7 +59,12 @@ impl Plugin for DefaultIngressClass {
 }
 
 /// Returns the classes that one of these annotations marks as default.
-fn default_class(env: &AdmissionContext<'_>, group: &str, resource: &str, marks: &[&str]) -> Vec<Object> {
+fn list_default_classes(
+    env: &AdmissionContext<'_>,
+    group: &str,
+    resource: &str,
+    annotation_keys: &[&str],
+) -> Vec<Object> {
     #[derive(Deserialize)]
     struct View {
         metadata: Metadata,
@@ -69,11 +74,11 @@ fn default_class(env: &AdmissionContext<'_>, group: &str, resource: &str, marks:
         #[serde(default)]
         annotations: HashMap<String, String>,
     }
-    let is_marked = |class: &Object| {
+    let is_default = |class: &Object| {
         let Ok(view) = class.deserialize::<View>() else { return false };
-        marks.iter().any(|mark| view.metadata.annotations.get(*mark).is_some_and(|v| v == "true"))
+        annotation_keys.iter().any(|key| view.metadata.annotations.get(*key).is_some_and(|v| v == "true"))
     };
-    env.objects.list(group, resource, None).into_iter().filter(is_marked).collect()
+    env.objects.list(group, resource, None).into_iter().filter(is_default).collect()
 }
 
 /// Returns the newest class, or the first by name if several are equally new, like Kubernetes.

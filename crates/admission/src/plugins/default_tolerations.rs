@@ -35,6 +35,6 @@ impl Plugin for DefaultTolerationSeconds {
 
 /// Returns true if the toleration applies to evictions by this taint, or by every taint.
 fn tolerates(toleration: &Value, key: &str) -> bool {
-    let (of, effect) = (text(toleration, "/key"), text(toleration, "/effect"));
-    (of == key || of.is_empty()) && (effect == "NoExecute" || effect.is_empty())
+    let (tolerated_key, effect) = (text(toleration, "/key"), text(toleration, "/effect"));
+    (tolerated_key == key || tolerated_key.is_empty()) && (effect == "NoExecute" || effect.is_empty())
 }

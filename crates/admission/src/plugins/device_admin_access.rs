@@ -19,9 +19,10 @@ impl Plugin for DeviceAdminAccess {
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_claim = req.is(GROUP, "resourceclaims") || req.is(GROUP, "resourceclaimtemplates");
-        let writes = matches!(req.operation, Operation::Create | Operation::Update);
-        let Some(obj) = obj.filter(|_| is_claim && writes) else { return Ok(()) };
-        let Some(field) = admin_access(obj).filter(|field| req.old.and_then(admin_access).as_ref() != Some(field))
+        let is_write = matches!(req.operation, Operation::Create | Operation::Update);
+        let Some(obj) = obj.filter(|_| is_claim && is_write) else { return Ok(()) };
+        let Some(field) =
+            admin_access_field(obj).filter(|field| req.old.and_then(admin_access_field).as_ref() != Some(field))
         else {
             return Ok(());
         };
@@ -38,7 +39,7 @@ impl Plugin for DeviceAdminAccess {
 }
 
 /// Returns the first field that requests or grants admin access.
-fn admin_access(claim: &Value) -> Option<String> {
+fn admin_access_field(claim: &Value) -> Option<String> {
     const LISTS: [(&str, &str); 3] = [
         ("/spec/devices/requests", "/exactly/adminAccess"),
         ("/spec/spec/devices/requests", "/exactly/adminAccess"),

@@ -46,25 +46,25 @@ pub fn event_limits(configuration: &Value) -> Result<Vec<EventLimit>, String> {
         kind: String,
         limits: Vec<EventLimit>,
     }
-    let found = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
-    if found.api_version != VERSION || found.kind != "Configuration" {
+    let parsed = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
+    if parsed.api_version != VERSION || parsed.kind != "Configuration" {
         return Err(format!("must be Configuration of {VERSION}"));
     }
-    if found.limits.is_empty() {
+    if parsed.limits.is_empty() {
         return Err("limits: at least one is required".into());
     }
-    for (i, limit) in found.limits.iter().enumerate() {
+    for (i, limit) in parsed.limits.iter().enumerate() {
         if limit.qps == 0 || limit.burst == 0 {
             return Err(format!("limits[{i}]: qps and burst must be greater than 0"));
         }
     }
-    Ok(found.limits)
+    Ok(parsed.limits)
 }
 
 /// A token bucket: the remaining events at a time.
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
-    left: f64,
+    tokens: f64,
     at: Timestamp,
 }
 
@@ -77,31 +77,31 @@ struct Limiter {
 impl Limiter {
     /// Returns the bucket's current state.
     fn refill(&self, bucket: Bucket, now: Timestamp) -> Bucket {
-        let passed = now.duration_since(bucket.at).as_secs_f64().max(0.0);
-        let left = (bucket.left + passed * f64::from(self.limit.qps)).min(f64::from(self.limit.burst));
-        Bucket { left, at: now.max(bucket.at) }
+        let elapsed = now.duration_since(bucket.at).as_secs_f64().max(0.0);
+        let tokens = (bucket.tokens + elapsed * f64::from(self.limit.qps)).min(f64::from(self.limit.burst));
+        Bucket { tokens, at: now.max(bucket.at) }
     }
 
     fn try_take(&self, key: &str, now: Timestamp) -> bool {
-        let full = f64::from(self.limit.burst);
-        let most = if self.limit.cache_size == 0 { CACHE_SIZE } else { self.limit.cache_size };
+        let capacity = f64::from(self.limit.burst);
+        let max_buckets = if self.limit.cache_size == 0 { CACHE_SIZE } else { self.limit.cache_size };
         let mut buckets = self.buckets.lock();
-        if buckets.len() >= most && !buckets.contains_key(key) {
+        if buckets.len() >= max_buckets && !buckets.contains_key(key) {
             // A full bucket is equivalent to a new one.
-            buckets.retain(|_, b| self.refill(*b, now).left < full);
-            if buckets.len() >= most
+            buckets.retain(|_, b| self.refill(*b, now).tokens < capacity);
+            if buckets.len() >= max_buckets
                 && let Some(oldest) = buckets.iter().min_by_key(|(_, b)| b.at).map(|(k, _)| k.clone())
             {
                 buckets.remove(&oldest);
             }
         }
-        let bucket = buckets.entry(key.to_owned()).or_insert(Bucket { left: full, at: now });
+        let bucket = buckets.entry(key.to_owned()).or_insert(Bucket { tokens: capacity, at: now });
         *bucket = self.refill(*bucket, now);
-        let takes = bucket.left >= 1.0;
-        if takes {
-            bucket.left -= 1.0;
+        let has_token = bucket.tokens >= 1.0;
+        if has_token {
+            bucket.tokens -= 1.0;
         }
-        takes
+        has_token
     }
 
     fn key(&self, req: &Request<'_>, event: &Value) -> String {
@@ -143,21 +143,21 @@ impl Plugin for EventRateLimit {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let counted = matches!(req.operation, Operation::Create | Operation::Update) && req.subresource.is_empty();
-        let Some(event) = obj.filter(|_| counted && !req.dry_run && req.def.kind == "Event") else { return Ok(()) };
+        let is_counted = matches!(req.operation, Operation::Create | Operation::Update) && req.subresource.is_empty();
+        let Some(event) = obj.filter(|_| is_counted && !req.dry_run && req.def.kind == "Event") else { return Ok(()) };
         // Every event counts towards all limits, even if another limit rejects it.
-        let reached: Vec<String> = self
+        let violations: Vec<String> = self
             .0
             .iter()
             .filter_map(|limiter| {
                 let key = limiter.key(req, event);
-                let says = || format!("limit reached on type {:?} for key {key}", limiter.limit.r#type);
-                (!limiter.try_take(&key, env.now)).then(says)
+                let message = || format!("limit reached on type {:?} for key {key}", limiter.limit.r#type);
+                (!limiter.try_take(&key, env.now)).then(message)
             })
             .collect();
-        match reached.as_slice() {
+        match violations.as_slice() {
             [] => Ok(()),
-            [one] => Err(Status::new(Reason::TooManyRequests, one.clone())),
+            [violation] => Err(Status::new(Reason::TooManyRequests, violation.clone())),
             all => Err(Status::new(Reason::TooManyRequests, format!("[{}]", all.join(", ")))),
         }
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_passes_and_then_a_rate() {
+    fn burst_is_allowed_and_then_the_rate_applies() {
         let l = limiter(2, 3, 0);
         let taken = |t: i64| (0..10).filter(|_| l.try_take("a", at(t))).count();
         assert_eq!([taken(0), taken(400), taken(700), taken(1600), taken(100_000)], [3, 0, 1, 2, 3]);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_take_bounded_memory_and_the_busiest_stay_limited() {
+    fn number_of_buckets_is_bounded_and_recent_keys_stay_limited() {
         let l = limiter(1, 1, 3);
         assert!(l.try_take("busy", at(0)));
         for i in 0..100 {
@@ -197,12 +197,12 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_read_and_mistakes_named() {
-        let with =
+    fn valid_limits_are_parsed_and_invalid_limits_are_rejected() {
+        let parse =
             |limits: Value| event_limits(&json!({"apiVersion": VERSION, "kind": "Configuration", "limits": limits}));
-        let good = json!([{"type": "Server", "qps": 1, "burst": 2}, {"type": "Namespace", "qps": 1, "burst": 2, "cacheSize": 9}]);
-        assert_eq!(with(good).map(|l| l.len()), Ok(2));
-        for wrong in [
+        let valid = json!([{"type": "Server", "qps": 1, "burst": 2}, {"type": "Namespace", "qps": 1, "burst": 2, "cacheSize": 9}]);
+        assert_eq!(with(valid).map(|l| l.len()), Ok(2));
+        for invalid in [
             json!([]),
             json!([{"type": "Server", "qps": 0, "burst": 1}]),
             json!([{"type": "Server", "qps": 1, "burst": 0}]),
@@ -210,7 +210,7 @@ mod tests {
             json!([{"type": "Server", "qps": -1, "burst": 1}]),
             json!([{"type": "Server", "qps": 1, "burst": 1, "more": 1}]),
         ] {
-            assert!(with(wrong.clone()).is_err(), "{wrong}");
+            assert!(with(invalid.clone()).is_err(), "{invalid}");
         }
         assert!(event_limits(&json!({"apiVersion": "v1", "kind": "Configuration", "limits": []})).is_err());
     }

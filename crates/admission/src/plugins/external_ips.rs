@@ -18,8 +18,8 @@ impl Plugin for DenyServiceExternalIPs {
         let operations = [Operation::Create, Operation::Update];
         let Some(service) = obj.filter(|_| req.is_main("", "services", &operations)) else { return Ok(()) };
         let path = "/spec/externalIPs";
-        let before = req.old.map_or(&[][..], |old| list(old, path));
-        if list(service, path).iter().any(|address| !before.contains(address)) {
+        let old_ips = req.old.map_or(&[][..], |old| list(old, path));
+        if list(service, path).iter().any(|address| !old_ips.contains(address)) {
             return Err(req.forbidden("Use of external IPs is denied by admission control."));
         }
         Ok(())

@@ -39,11 +39,11 @@ pub fn image_policy(configuration: &Value) -> Result<ImagePolicySettings, String
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Configuration {
-        image_policy: Given,
+        image_policy: RawSettings,
     }
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
-    struct Given {
+    struct RawSettings {
         kube_config_file: PathBuf,
         #[serde(rename = "allowTTL", default)]
         allow_ttl: i64,
@@ -54,20 +54,20 @@ pub fn image_policy(configuration: &Value) -> Result<ImagePolicySettings, String
         #[serde(default)]
         default_allow: bool,
     }
-    let Configuration { image_policy: given } = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
+    let Configuration { image_policy: raw } = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
     // 0 means Kubernetes' default. -1 disables the cache.
-    let within = |field: &str, given: i64, default: i64, most: i64| match given {
+    let resolve = |field: &str, raw: i64, default: i64, max: i64| match raw {
         -1 if field != "retryBackoff" => Ok(0),
         0 => Ok(default),
-        n if (1..=most).contains(&n) => Ok(n),
-        n => Err(format!("imagePolicy.{field}: {n} must be between 1 and {most}")),
+        n if (1..=max).contains(&n) => Ok(n),
+        n => Err(format!("imagePolicy.{field}: {n} must be between 1 and {max}")),
     };
-    let retry = within("retryBackoff", given.retry_backoff, 500, 5 * 60 * 1000)?;
+    let retry = resolve("retryBackoff", raw.retry_backoff, 500, 5 * 60 * 1000)?;
     Ok(ImagePolicySettings {
-        kubeconfig: given.kube_config_file,
+        kubeconfig: raw.kube_config_file,
         retry: Duration::from_millis(retry.unsigned_abs()),
-        ttl: (within("allowTTL", given.allow_ttl, 300, MAX_TTL)?, within("denyTTL", given.deny_ttl, 30, MAX_TTL)?),
-        default_allow: given.default_allow,
+        ttl: (resolve("allowTTL", raw.allow_ttl, 300, MAX_TTL)?, resolve("denyTTL", raw.deny_ttl, 30, MAX_TTL)?),
+        default_allow: raw.default_allow,
     })
 }
 
@@ -78,8 +78,8 @@ pub struct ImagePolicy(Arc<Webhook>);
 struct Webhook {
     settings: ImagePolicySettings,
     url: String,
-    fetch: Arc<dyn HttpClient>,
-    answers: ExpiringCache<ReviewStatus>,
+    client: Arc<dyn HttpClient>,
+    responses: ExpiringCache<ReviewStatus>,
 }
 
 /// The webhook's decision, or the default after a failure.
@@ -87,7 +87,7 @@ struct Webhook {
 struct ReviewStatus {
     allowed: bool,
     reason: String,
-    notes: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
 }
 
 impl std::fmt::Debug for ImagePolicy {
@@ -101,44 +101,51 @@ impl std::fmt::Debug for ImagePolicy {
 
 impl ImagePolicy {
     /// Creates a policy that calls the webhook at `url`.
-    pub fn new(settings: ImagePolicySettings, url: &str, fetch: Arc<dyn HttpClient>) -> Self {
-        Self(Arc::new(Webhook { settings, url: url.to_owned(), fetch, answers: ExpiringCache::default() }))
+    pub fn new(settings: ImagePolicySettings, url: &str, client: Arc<dyn HttpClient>) -> Self {
+        Self(Arc::new(Webhook { settings, url: url.to_owned(), client, responses: ExpiringCache::default() }))
     }
 }
 
 impl Webhook {
-    async fn review(&self, question: &[u8], now: i64) {
-        let (word, seconds) = match self.send_review(question).await {
-            Ok(word) => {
-                let (yes, no) = self.settings.ttl;
-                let seconds = if word.allowed { yes } else { no };
-                (word, seconds)
+    async fn review(&self, spec: &[u8], now: i64) {
+        let (status, seconds) = match self.send_review(spec).await {
+            Ok(status) => {
+                let (allow_ttl, deny_ttl) = self.settings.ttl;
+                let seconds = if status.allowed { allow_ttl } else { deny_ttl };
+                (status, seconds)
             }
-            Err(why) => {
+            Err(error) => {
                 tracing::warn!(
                     url = self.url,
-                    why,
+                    error,
                     allowed = self.settings.default_allow,
                     "cannot call the image policy webhook"
                 );
-                let notes =
+                let annotations =
                     if self.settings.default_allow { vec![("failed-open".into(), "true".into())] } else { Vec::new() };
                 let reason = "cannot call the webhook".to_owned();
                 // The result is only valid for the current request.
-                (ReviewStatus { allowed: self.settings.default_allow, reason, notes: notes.into_iter().collect() }, 0)
+                (
+                    ReviewStatus {
+                        allowed: self.settings.default_allow,
+                        reason,
+                        annotations: annotations.into_iter().collect(),
+                    },
+                    0,
+                )
             }
         };
-        self.answers.insert(question, word, now, seconds);
+        self.responses.insert(spec, status, now, seconds);
     }
 
     async fn send_review(&self, spec: &[u8]) -> Result<ReviewStatus, String> {
         #[derive(Deserialize)]
         struct Review {
-            status: Said,
+            status: RawStatus,
         }
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
-        struct Said {
+        struct RawStatus {
             allowed: bool,
             #[serde(default)]
             reason: String,
@@ -146,11 +153,11 @@ impl Webhook {
             audit_annotations: Option<BTreeMap<String, String>>,
         }
         let head = br#"{"apiVersion":"imagepolicy.k8s.io/v1alpha1","kind":"ImageReview","metadata":{},"spec":"#;
-        let answer = self.fetch.post(&self.url, [&head[..], spec, b"}"].concat()).await?;
+        let response = self.client.post(&self.url, [&head[..], spec, b"}"].concat()).await?;
         let review: Review =
-            serde_json::from_slice(&answer).map_err(|e| format!("the response is not an ImageReview: {e}"))?;
-        let Said { allowed, reason, audit_annotations } = review.status;
-        Ok(ReviewStatus { allowed, reason, notes: audit_annotations.unwrap_or_default() })
+            serde_json::from_slice(&response).map_err(|e| format!("the response is not an ImageReview: {e}"))?;
+        let RawStatus { allowed, reason, audit_annotations } = review.status;
+        Ok(ReviewStatus { allowed, reason, annotations: audit_annotations.unwrap_or_default() })
     }
 }
 
@@ -164,25 +171,25 @@ impl Plugin for ImagePolicyWebhook {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let concerns = req.is("", "pods")
+        let applies = req.is("", "pods")
             && ["", "ephemeralcontainers"].contains(&req.subresource)
             && matches!(req.operation, Operation::Create | Operation::Update);
-        let (Some(pod), Some(ImagePolicy(webhook))) = (obj.filter(|_| concerns), &self.0) else { return Ok(()) };
-        let question = review_spec(req, pod);
+        let (Some(pod), Some(ImagePolicy(webhook))) = (obj.filter(|_| applies), &self.0) else { return Ok(()) };
+        let spec = review_spec(req, pod);
         let now = env.now.as_second();
-        let Some(word) = webhook.answers.get(&question, now) else {
+        let Some(status) = webhook.responses.get(&spec, now) else {
             let webhook = webhook.clone();
-            (env.run_first)(Box::pin(async move { webhook.review(&question, now).await }));
+            (env.run_first)(Box::pin(async move { webhook.review(&spec, now).await }));
             return Err(req.forbidden("the image policy webhook has not been called yet"));
         };
-        for (key, value) in word.notes {
+        for (key, value) in status.annotations {
             (env.add_annotation)(format!("{AUDIT_PREFIX}{key}"), value);
         }
-        match (word.allowed, word.reason.as_str()) {
+        match (status.allowed, status.reason.as_str()) {
             (true, _) => Ok(()),
             (false, "") => Err(req.forbidden("one or more images rejected by webhook backend")),
-            (false, why) => {
-                Err(req.forbidden(&format!("image policy webhook backend denied one or more images: {why}")))
+            (false, reason) => {
+                Err(req.forbidden(&format!("image policy webhook backend denied one or more images: {reason}")))
             }
         }
     }
@@ -190,17 +197,17 @@ impl Plugin for ImagePolicyWebhook {
 
 /// Returns the spec of an ImageReview as JSON.
 fn review_spec(req: &Request<'_>, pod: &Value) -> Vec<u8> {
-    let kinds: &[&str] = match req.subresource {
+    let pointers: &[&str] = match req.subresource {
         "" => &["/spec/containers", "/spec/initContainers"],
         _ => &["/spec/ephemeralContainers"],
     };
-    let images = kinds.iter().flat_map(|kind| list(pod, kind)).map(|c| json!({ "image": text(c, "/image") }));
+    let images = pointers.iter().flat_map(|pointer| list(pod, pointer)).map(|c| json!({ "image": text(c, "/image") }));
     let mut spec = json!({ "containers": images.collect::<Vec<_>>(), "namespace": req.namespace });
     let annotations = pod.pointer("/metadata/annotations").and_then(Value::as_object).into_iter().flatten();
-    let passed: Map<String, Value> =
+    let policy_annotations: Map<String, Value> =
         annotations.filter(|(key, _)| key.contains(ANNOTATION_DOMAIN)).map(|(k, v)| (k.clone(), v.clone())).collect();
-    if !passed.is_empty() {
-        spec["annotations"] = passed.into();
+    if !policy_annotations.is_empty() {
+        spec["annotations"] = policy_annotations.into();
     }
     spec.to_string().into_bytes()
 }
@@ -210,24 +217,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_those_of_kubernetes_file() {
-        let read = |with: Value| {
-            let mut given = json!({"kubeConfigFile": "/hook"});
-            given.as_object_mut().expect("an object").extend(with.as_object().expect("an object").clone());
-            image_policy(&json!({"imagePolicy": given}))
+    fn settings_are_parsed_from_the_kubernetes_configuration_format() {
+        let read = |overrides: Value| {
+            let mut settings = json!({"kubeConfigFile": "/hook"});
+            settings.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
+            image_policy(&json!({"imagePolicy": settings}))
         };
-        let usual = read(json!({})).expect("good");
-        assert_eq!((usual.ttl, usual.retry, usual.default_allow), ((300, 30), Duration::from_millis(500), false));
-        let own = json!({"allowTTL": 50, "denyTTL": -1, "retryBackoff": 20, "defaultAllow": true});
-        let own = read(own).expect("good");
-        assert_eq!((own.ttl, own.retry, own.default_allow), ((50, 0), Duration::from_millis(20), true));
-        for (with, what) in [
+        let defaults = read(json!({})).expect("good");
+        assert_eq!(
+            (defaults.ttl, defaults.retry, defaults.default_allow),
+            ((300, 30), Duration::from_millis(500), false)
+        );
+        let custom = json!({"allowTTL": 50, "denyTTL": -1, "retryBackoff": 20, "defaultAllow": true});
+        let custom = read(custom).expect("good");
+        assert_eq!((custom.ttl, custom.retry, custom.default_allow), ((50, 0), Duration::from_millis(20), true));
+        for (overrides, field) in [
             (json!({"allowTTL": 1801}), "allowTTL"),
             (json!({"denyTTL": -2}), "denyTTL"),
             (json!({"retryBackoff": -1}), "retryBackoff"),
             (json!({"other": 1}), "other"),
         ] {
-            assert!(read(with).expect_err("a mistake").contains(what));
+            assert!(read(overrides).expect_err("a mistake").contains(field));
         }
         assert!(image_policy(&json!({})).is_err());
     }

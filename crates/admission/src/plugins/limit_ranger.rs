@@ -22,9 +22,9 @@ impl Plugin for LimitRanger {
         let limits = limits(req, env);
         let mut notes = Vec::new();
         for limit in limits.iter().filter(|limit| text(limit, "/type") == "Container") {
-            for (kind, word) in [("containers", "container"), ("initContainers", "init container")] {
+            for (kind, container_type) in [("containers", "container"), ("initContainers", "init container")] {
                 let containers = pod.pointer_mut(&format!("/spec/{kind}")).and_then(Value::as_array_mut);
-                notes.extend(containers.into_iter().flatten().flat_map(|c| apply_defaults(c, limit, word)));
+                notes.extend(containers.into_iter().flatten().flat_map(|c| apply_defaults(c, limit, container_type)));
             }
         }
         if !notes.is_empty()
@@ -38,15 +38,15 @@ impl Plugin for LimitRanger {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let pods = req.is_main("", "pods", &[Operation::Create])
+        let is_pod = req.is_main("", "pods", &[Operation::Create])
             || (req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update);
-        let claims = req.is_main("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
-        let Some(object) = obj.filter(|_| pods || claims) else { return Ok(()) };
-        let check_bounds = if pods { bounds::pod } else { bounds::claim };
-        let refusals: Vec<String> = limits(req, env).iter().flat_map(|limit| check_bounds(object, limit)).collect();
-        match refusals.as_slice() {
+        let is_claim = req.is_main("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
+        let Some(object) = obj.filter(|_| is_pod || is_claim) else { return Ok(()) };
+        let check_bounds = if is_pod { bounds::pod } else { bounds::claim };
+        let violations: Vec<String> = limits(req, env).iter().flat_map(|limit| check_bounds(object, limit)).collect();
+        match violations.as_slice() {
             [] => Ok(()),
-            [one] => Err(req.forbidden(one)),
+            [violation] => Err(req.forbidden(violation)),
             many => Err(req.forbidden(&format!("[{}]", many.join(", ")))),
         }
     }
@@ -65,17 +65,17 @@ fn limits(req: &Request<'_>, env: &AdmissionContext<'_>) -> Vec<Value> {
 }
 
 /// Sets the container's missing requests and limits. Returns the text for the annotation.
-fn apply_defaults(container: &mut Value, limit: &Value, word: &str) -> Vec<String> {
+fn apply_defaults(container: &mut Value, limit: &Value, container_type: &str) -> Vec<String> {
     let name = text(container, "/name").to_owned();
     let mut notes = Vec::new();
     let Some(resources) = object_mut(container, "resources") else { return notes };
-    for (from, to, what) in [("defaultRequest", "requests", "request"), ("default", "limits", "limit")] {
+    for (from, to, noun) in [("defaultRequest", "requests", "request"), ("default", "limits", "limit")] {
         let Some(defaults) = limit.get(from).and_then(Value::as_object) else { continue };
         let Some(target) = resources.entry(to).or_insert_with(|| Map::new().into()).as_object_mut() else { continue };
         let missing: Vec<_> = defaults.iter().filter(|(resource, _)| !target.contains_key(*resource)).collect();
         if !missing.is_empty() {
             let list: Vec<&str> = missing.iter().map(|(resource, _)| resource.as_str()).collect();
-            notes.push(format!("{} {what} for {word} {name}", list.join(", ")));
+            notes.push(format!("{} {noun} for {container_type} {name}", list.join(", ")));
         }
         target.extend(missing.into_iter().map(|(resource, amount)| (resource.clone(), amount.clone())));
     }

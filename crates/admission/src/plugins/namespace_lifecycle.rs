@@ -20,8 +20,8 @@ impl Plugin for NamespaceLifecycle {
         if req.is_main("", "namespaces", &[Operation::Delete]) && IMMORTAL.contains(&req.name) {
             return Err(req.forbidden("this namespace may not be deleted"));
         }
-        let writes = matches!(req.operation, Operation::Create | Operation::Update);
-        if !writes || !req.def.namespaced() || req.is("authorization.k8s.io", "localsubjectaccessreviews") {
+        let is_write = matches!(req.operation, Operation::Create | Operation::Update);
+        if !is_write || !req.def.namespaced() || req.is("authorization.k8s.io", "localsubjectaccessreviews") {
             return Ok(());
         }
         let Some(namespace) = env.objects.get("", "namespaces", "", req.namespace) else {

@@ -26,9 +26,9 @@ impl Plugin for NodeDeclaredFeatureValidator {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let updates = req.is("", "pods") && req.operation == Operation::Update;
-        let updates = updates && matches!(req.subresource, "" | "resize");
-        let (Some(pod), Some(old)) = (obj.filter(|_| updates), req.old) else { return Ok(()) };
+        let is_update = req.is("", "pods") && req.operation == Operation::Update;
+        let is_update = is_update && matches!(req.subresource, "" | "resize");
+        let (Some(pod), Some(old)) = (obj.filter(|_| is_update), req.old) else { return Ok(()) };
         if text(pod, "/spec/nodeName").is_empty() {
             return Ok(());
         }

@@ -50,7 +50,7 @@ impl Plugin for NodeRestriction {
         } else if req.is("coordination.k8s.io", "leases") {
             node_request.lease(obj)
         } else if req.is("storage.k8s.io", "csinodes") {
-            node_request.named_like_node(obj, "CSINode")
+            node_request.require_node_name(obj, "CSINode")
         } else if req.is("certificates.k8s.io", "certificatesigningrequests") {
             node_request.certificate_request(obj)
         } else if req.is("", "persistentvolumeclaims") {
@@ -62,8 +62,8 @@ impl Plugin for NodeRestriction {
 }
 
 impl NodeRequest<'_> {
-    fn refuse(&self, what: &str) -> Result<(), Status> {
-        Err(self.req.forbidden(&format!("node \"{}\" {what}", self.node)))
+    fn refuse(&self, reason: &str) -> Result<(), Status> {
+        Err(self.req.forbidden(&format!("node \"{}\" {reason}", self.node)))
     }
 
     /// Returns the name of the object, from the request or, for a create, from the object.
@@ -74,11 +74,11 @@ impl NodeRequest<'_> {
         }
     }
 
-    fn named_like_node(&self, obj: Option<&Value>, what: &str) -> Result<(), Status> {
+    fn require_node_name(&self, obj: Option<&Value>, kind: &str) -> Result<(), Status> {
         if self.object_name(obj) == self.node {
             Ok(())
         } else {
-            self.refuse(&format!("can only access {what} with the same name as the requesting node"))
+            self.refuse(&format!("can only access {kind} with the same name as the requesting node"))
         }
     }
 
@@ -86,7 +86,7 @@ impl NodeRequest<'_> {
         if self.req.namespace != LEASE_NAMESPACE {
             return self.refuse(&format!("can only access leases in the \"{LEASE_NAMESPACE}\" system namespace"));
         }
-        self.named_like_node(obj, "a lease")
+        self.require_node_name(obj, "a lease")
     }
 
     /// A node may only request certificates for its own name.

@@ -22,8 +22,8 @@ impl Plugin for PodResizeValidator {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let resizes = req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update;
-        let (Some(pod), Some(old)) = (obj.filter(|_| resizes), req.old) else { return Ok(()) };
+        let is_resize = req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update;
+        let (Some(pod), Some(old)) = (obj.filter(|_| is_resize), req.old) else { return Ok(()) };
         if text(pod, "/spec/nodeName").is_empty() || pod["spec"] == old["spec"] {
             return Ok(());
         }
@@ -41,11 +41,11 @@ impl Plugin for PodResizeValidator {
         if excess.is_empty() {
             return Ok(());
         }
-        let why = format!("node didn't have enough allocatable resources: {}", excess.join("; "));
-        let mut refusal = req.forbidden(&why);
+        let message = format!("node didn't have enough allocatable resources: {}", excess.join("; "));
+        let mut status = req.forbidden(&message);
         // Autoscalers recognise the refusal by its cause.
         let cause = Cause { reason: "NodeCapacity".into(), ..Cause::default() };
-        refusal.details.get_or_insert_default().causes.push(cause);
-        Err(refusal)
+        status.details.get_or_insert_default().causes.push(cause);
+        Err(status)
     }
 }

@@ -45,7 +45,7 @@ impl Plugin for PodSecurity {
             return if req.subresource.is_empty() { self.check_namespace(req, object, env) } else { Ok(()) };
         }
         if req.is("", "pods") {
-            return if concerns(req, object) { self.check_pod(req, object, env) } else { Ok(()) };
+            return if needs_check(req, object) { self.check_pod(req, object, env) } else { Ok(()) };
         }
         if req.subresource.is_empty()
             && let Some(template) = req.def.pod_template.and_then(|at| object.pointer(at))
@@ -58,7 +58,7 @@ impl Plugin for PodSecurity {
 
 /// Returns true if the request changes fields that the standards check. This excludes status and bindings, and
 /// updates of fields that may change on a running pod.
-fn concerns(req: &Request<'_>, pod: &Value) -> bool {
+fn needs_check(req: &Request<'_>, pod: &Value) -> bool {
     match req.subresource {
         "ephemeralcontainers" => true,
         "" => req.old.is_none_or(|old| !evaluated_fields(old).eq(evaluated_fields(pod))),
@@ -70,9 +70,9 @@ fn concerns(req: &Request<'_>, pod: &Value) -> bool {
 /// annotations with profiles. The image is included, because a new image is a new program with the pod's
 /// existing privileges.
 fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    const FREE: [&str; 3] = ["tolerations", "activeDeadlineSeconds", "terminationGracePeriodSeconds"];
-    let members = |at: &str| tree::pointer(pod, at).and_then(Value::as_object).into_iter().flatten();
-    let spec = members("/spec").filter(|(key, _)| !FREE.contains(&key.as_str()));
+    const IGNORED: [&str; 3] = ["tolerations", "activeDeadlineSeconds", "terminationGracePeriodSeconds"];
+    let members = |pointer: &str| tree::pointer(pod, pointer).and_then(Value::as_object).into_iter().flatten();
+    let spec = members("/spec").filter(|(key, _)| !IGNORED.contains(&key.as_str()));
     let is_profile = |key: &str| key.starts_with(pod::APPARMOR) || key.starts_with(pod::SECCOMP);
     spec.chain(members("/metadata/annotations").filter(move |(key, _)| is_profile(key)))
 }
@@ -80,12 +80,12 @@ fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
 impl PodSecurity {
     /// Returns the policy for a pod. Returns `None` for an exempt pod, and adds an audit annotation.
     fn policy_for(&self, req: &Request<'_>, pod: &Value, env: &AdmissionContext<'_>) -> Option<Policy> {
-        if let Some(why) = self.0.exempt(req, pod) {
-            (env.add_annotation)(format!("{ANNOTATION_PREFIX}exempt"), why.to_owned());
+        if let Some(reason) = self.0.exempt(req, pod) {
+            (env.add_annotation)(format!("{ANNOTATION_PREFIX}exempt"), reason.to_owned());
             return None;
         }
         let namespace = env.objects.get("", "namespaces", "", req.namespace);
-        Some(namespace.map_or(self.0.defaults, |namespace| Policy::of(&namespace, &self.0.defaults)))
+        Some(namespace.map_or(self.0.defaults, |namespace| Policy::for_namespace(&namespace, &self.0.defaults)))
     }
 
     /// Checks a pod: rejects it, or admits it with warnings. Violations are always added to the audit event.
@@ -96,8 +96,8 @@ impl PodSecurity {
         audit(&policy.audit, &pod, env);
         let findings = evaluate(&policy.enforce, &pod);
         if !findings.is_empty() {
-            let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, findings.join(", "));
-            return Err(req.forbidden(&why));
+            let message = format!("violates PodSecurity \"{}\": {}", policy.enforce, findings.join(", "));
+            return Err(req.forbidden(&message));
         }
         warn(&policy.warn, &pod, env);
         Ok(())
@@ -115,21 +115,21 @@ impl PodSecurity {
     /// stricter level.
     fn check_namespace(&self, req: &Request<'_>, object: &Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let (labels, name) = (object.pointer("/metadata/labels"), text(object, "/metadata/name"));
-        let mistakes = policy::validate_labels(&Field::root(object));
+        let errors = policy::validate_labels(&Field::root(object));
         // Existing errors do not prevent other updates.
-        if !mistakes.is_empty() && req.old.is_none_or(|old| policy::validate_labels(&Field::root(old)) != mistakes) {
-            return Err(Status::invalid(&req.def.group, &req.def.kind, name, mistakes));
+        if !errors.is_empty() && req.old.is_none_or(|old| policy::validate_labels(&Field::root(old)) != errors) {
+            return Err(Status::invalid(&req.def.group, &req.def.kind, name, errors));
         }
-        let before = req.old.and_then(|old| old.pointer("/metadata/labels"));
-        let [new, old] = [labels, before].map(|labels| Policy::read(labels, &self.0.defaults));
+        let old_labels = req.old.and_then(|old| old.pointer("/metadata/labels"));
+        let [new, old] = [labels, old_labels].map(|labels| Policy::from_labels(labels, &self.0.defaults));
         if self.0.exempts_namespace(name) {
-            let asked = new.describe(labels);
-            if !asked.is_empty() {
-                let why = "is exempt from Pod Security, and the policy";
-                (env.warn)(format!("namespace \"{name}\" {why} ({asked}) will be ignored"));
+            let policy = new.describe(labels);
+            if !policy.is_empty() {
+                let phrase = "is exempt from Pod Security, and the policy";
+                (env.warn)(format!("namespace \"{name}\" {phrase} ({policy}) will be ignored"));
             }
         } else if req.old.is_some() && new.enforce != old.enforce && new.enforce.level != Level::Privileged {
-            warn_of_existing(&new.enforce, name, env);
+            warn_about_existing_pods(&new.enforce, name, env);
         }
         Ok(())
     }
@@ -142,17 +142,17 @@ fn violations(standard: &Standard, pod: &Pod<'_>) -> Option<String> {
 }
 
 fn warn(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
-    violations(standard, pod).into_iter().for_each(|found| (env.warn)(found));
+    violations(standard, pod).into_iter().for_each(|message| (env.warn)(message));
 }
 
 fn audit(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
     violations(standard, pod)
         .into_iter()
-        .for_each(|found| (env.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), found));
+        .for_each(|message| (env.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), message));
 }
 
 /// Warns of the violations of existing pods, grouped by kind of violation.
-fn warn_of_existing(standard: &Standard, namespace: &str, env: &AdmissionContext<'_>) {
+fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &AdmissionContext<'_>) {
     let mut groups: Vec<(Vec<String>, String, usize)> = Vec::new();
     for object in env.objects.list("", "pods", Some(namespace)).into_iter().take(MAX_EXISTING_PODS) {
         let Ok(tree) = object.tree() else { continue };
@@ -160,7 +160,7 @@ fn warn_of_existing(standard: &Standard, namespace: &str, env: &AdmissionContext
         if findings.is_empty() {
             continue;
         }
-        match groups.iter_mut().find(|(known, _, _)| *known == findings) {
+        match groups.iter_mut().find(|(group_findings, _, _)| *group_findings == findings) {
             Some((_, first, count)) => {
                 *count += 1;
                 let name = object.metadata.name.to_string();

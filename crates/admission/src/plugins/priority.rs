@@ -51,8 +51,8 @@ impl Plugin for Priority {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let system = SYSTEM_PRIORITIES.iter().any(|(name, _)| *name == req.name);
-        if system && req.is_main(GROUP, "priorityclasses", &[Operation::Delete]) {
+        let is_system = SYSTEM_PRIORITIES.iter().any(|(name, _)| *name == req.name);
+        if is_system && req.is_main(GROUP, "priorityclasses", &[Operation::Delete]) {
             return Err(req.forbidden("this is a system priority class and cannot be deleted"));
         }
         let operations = [Operation::Create, Operation::Update];
@@ -100,20 +100,20 @@ impl Priority {
         let class = if name.is_empty() { Some(self.default_class(env)) } else { self.find(&name, env) };
         let class = class.ok_or_else(|| req.forbidden(&format!("no PriorityClass with name {name} was found")))?;
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
-        if let Some(given) = spec.get("priority").and_then(Value::as_i64)
-            && given != i64::from(class.value)
+        if let Some(specified) = spec.get("priority").and_then(Value::as_i64)
+            && specified != i64::from(class.value)
         {
             return Err(req.forbidden(&format!(
-                "the integer value of priority ({given}) must not be provided in pod spec; priority admission \
+                "the integer value of priority ({specified}) must not be provided in pod spec; priority admission \
                  controller computed {} from the given PriorityClass name",
                 class.value
             )));
         }
-        if let Some(given) = spec.get("preemptionPolicy").and_then(Value::as_str)
-            && given != class.policy
+        if let Some(specified) = spec.get("preemptionPolicy").and_then(Value::as_str)
+            && specified != class.policy
         {
             return Err(req.forbidden(&format!(
-                "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission \
+                "the string value of PreemptionPolicy ({specified}) must not be provided in pod spec; priority admission \
                  controller computed {} from the given PriorityClass name",
                 class.policy
             )));
@@ -136,7 +136,7 @@ impl Priority {
         let stored = env.objects.get(GROUP, "priorityclasses", "", name).and_then(|object| self.class(&object));
         let built_in = || {
             // These classes exist in every cluster, even before their objects are created.
-            let (_, value) = SYSTEM_PRIORITIES.iter().find(|(known, _)| *known == name)?;
+            let (_, value) = SYSTEM_PRIORITIES.iter().find(|(system_name, _)| *system_name == name)?;
             Some(Class { name: name.to_owned(), value: i32::try_from(*value).ok()?, policy: DEFAULT_POLICY.to_owned() })
         };
         stored.or_else(built_in)

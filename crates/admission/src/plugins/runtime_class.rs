@@ -18,8 +18,8 @@ impl Plugin for RuntimeClass {
         let Some(class) = class_of(req, pod, env)? else { return Ok(()) };
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
         if let Some(overhead) = class.pointer("/overhead/podFixed") {
-            match spec.get("overhead").filter(|given| !given.is_null()) {
-                Some(given) if given != overhead => {
+            match spec.get("overhead").filter(|pod_overhead| !pod_overhead.is_null()) {
+                Some(pod_overhead) if pod_overhead != overhead => {
                     return Err(
                         req.forbidden("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")
                     );
@@ -30,16 +30,16 @@ impl Plugin for RuntimeClass {
                 }
             }
         }
-        select_nodes(req, spec, &class)?;
-        tolerate(spec, &class);
+        merge_node_selector(req, spec, &class)?;
+        merge_tolerations(spec, &class);
         Ok(())
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
-        let defined = class_of(req, pod, env)?.and_then(|class| class.pointer("/overhead/podFixed").cloned());
-        let given = pod.pointer("/spec/overhead").filter(|value| !value.is_null());
-        if given.is_some() && given != defined.as_ref() {
+        let class_overhead = class_of(req, pod, env)?.and_then(|class| class.pointer("/overhead/podFixed").cloned());
+        let pod_overhead = pod.pointer("/spec/overhead").filter(|value| !value.is_null());
+        if pod_overhead.is_some() && pod_overhead != class_overhead.as_ref() {
             return Err(
                 req.forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead")
             );
@@ -59,15 +59,17 @@ fn class_of(req: &Request<'_>, pod: &Value, env: &AdmissionContext<'_>) -> Resul
     object.tree().map(Some).map_err(|e| Status::internal(e.to_string()))
 }
 
-fn select_nodes(req: &Request<'_>, spec: &mut Map<String, Value>, class: &Value) -> Result<(), Status> {
-    let Some(wanted) = class.pointer("/scheduling/nodeSelector").and_then(Value::as_object) else { return Ok(()) };
+fn merge_node_selector(req: &Request<'_>, spec: &mut Map<String, Value>, class: &Value) -> Result<(), Status> {
+    let Some(class_selector) = class.pointer("/scheduling/nodeSelector").and_then(Value::as_object) else {
+        return Ok(());
+    };
     let selector = spec.entry("nodeSelector").or_insert(Value::Null);
     if selector.is_null() {
         *selector = Value::Object(Map::new());
     }
     let Some(selector) = selector.as_object_mut() else { return Ok(()) };
-    for (key, value) in wanted {
-        if selector.get(key).is_some_and(|given| given != value) {
+    for (key, value) in class_selector {
+        if selector.get(key).is_some_and(|existing| existing != value) {
             return Err(req.forbidden(&format!(
                 "pod rejected: conflict: runtimeClass.scheduling.nodeSelector[{key}] differs from pod.spec.nodeSelector[{key}]"
             )));
@@ -77,10 +79,10 @@ fn select_nodes(req: &Request<'_>, spec: &mut Map<String, Value>, class: &Value)
     Ok(())
 }
 
-fn tolerate(spec: &mut Map<String, Value>, class: &Value) {
-    let Some(wanted) = class.pointer("/scheduling/tolerations").and_then(Value::as_array) else { return };
+fn merge_tolerations(spec: &mut Map<String, Value>, class: &Value) {
+    let Some(class_tolerations) = class.pointer("/scheduling/tolerations").and_then(Value::as_array) else { return };
     let Some(tolerations) = list_mut(spec, "tolerations") else { return };
-    for toleration in wanted {
+    for toleration in class_tolerations {
         if !tolerations.contains(toleration) {
             tolerations.push(toleration.clone());
         }

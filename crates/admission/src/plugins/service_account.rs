@@ -50,14 +50,14 @@ impl Plugin for ServiceAccount {
             return Ok(());
         }
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
-        let named = spec.get("serviceAccountName").and_then(Value::as_str).unwrap_or_default();
-        let name = if named.is_empty() { DEFAULT_ACCOUNT.to_owned() } else { named.to_owned() };
+        let specified_name = spec.get("serviceAccountName").and_then(Value::as_str).unwrap_or_default();
+        let name = if specified_name.is_empty() { DEFAULT_ACCOUNT.to_owned() } else { specified_name.to_owned() };
         let account = self.find(req, &name, env)?;
         spec.insert("serviceAccountName".into(), name.clone().into());
         // The deprecated field has the same value.
         spec.insert("serviceAccount".into(), name.into());
-        let wanted = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
-        if wanted.or(account.automount_service_account_token).unwrap_or(true) {
+        let automount = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
+        if automount.or(account.automount_service_account_token).unwrap_or(true) {
             mount_token(spec, env);
         }
         if spec.get("imagePullSecrets").and_then(Value::as_array).is_none_or(Vec::is_empty)
@@ -69,15 +69,15 @@ impl Plugin for ServiceAccount {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
-        let debugs =
+        let is_debugging =
             req.is("", "pods") && req.subresource == "ephemeralcontainers" && req.operation == Operation::Update;
-        let applies = debugs || req.is_main("", "pods", &[Operation::Create]);
+        let applies = is_debugging || req.is_main("", "pods", &[Operation::Create]);
         let Some(pod) = obj.filter(|_| applies) else { return Ok(()) };
         let name = text(pod, "/spec/serviceAccountName");
-        if debugs && name.is_empty() {
+        if is_debugging && name.is_empty() {
             return Ok(());
         }
-        if debugs || !is_mirror_pod(pod) {
+        if is_debugging || !is_mirror_pod(pod) {
             let account = self.find(req, name, env)?;
             return secrets::check(req, pod, name, &account);
         }
@@ -96,15 +96,16 @@ impl Plugin for ServiceAccount {
 
 impl ServiceAccount {
     fn find(&self, req: &Request<'_>, name: &str, env: &AdmissionContext<'_>) -> Result<Arc<AccountView>, Status> {
-        let refuse =
-            |why: &str| req.forbidden(&format!("error looking up service account {}/{name}: {why}", req.namespace));
+        let lookup_error = |reason: &str| {
+            req.forbidden(&format!("error looking up service account {}/{name}: {reason}", req.namespace))
+        };
         let Some(account) = env.objects.get("", "serviceaccounts", req.namespace, name) else {
             if name == DEFAULT_ACCOUNT {
                 (env.await_object)();
             }
-            return Err(refuse(&format!("serviceaccount \"{name}\" not found")));
+            return Err(lookup_error(&format!("serviceaccount \"{name}\" not found")));
         };
-        self.accounts.read(&account).map_err(|e| refuse(&e.to_string()))
+        self.accounts.read(&account).map_err(|e| lookup_error(&e.to_string()))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use kybern_admission::{Chain, ChainOptions, Error};
 
-fn switches(enable: &[&str], disable: &[&str]) -> ChainOptions {
+fn options(enable: &[&str], disable: &[&str]) -> ChainOptions {
     let list = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
     ChainOptions { enable: list(enable), disable: list(disable), ..ChainOptions::default() }
 }
@@ -10,7 +10,7 @@ fn switches(enable: &[&str], disable: &[&str]) -> ChainOptions {
 #[test]
 fn plugins_run_in_kubernetes_order() {
     let names = Chain::new(&ChainOptions::default()).expect("a chain").names();
-    let place = |name: &str| names.iter().position(|n| *n == name).unwrap_or_else(|| panic!("{name} runs"));
+    let position = |name: &str| names.iter().position(|n| *n == name).unwrap_or_else(|| panic!("{name} runs"));
     let order = [
         "NamespaceLifecycle",
         "LimitRanger",
@@ -33,18 +33,18 @@ fn plugins_run_in_kubernetes_order() {
         "PodResizeValidator",
         "ResourceQuota",
     ];
-    assert!(order.windows(2).all(|pair| place(pair[0]) < place(pair[1])), "{names:?}");
+    assert!(order.windows(2).all(|pair| position(pair[0]) < position(pair[1])), "{names:?}");
     assert_eq!(names.last(), Some(&"ResourceQuota"), "requests rejected by other plugins are not counted");
     assert!(!names.contains(&"AlwaysPullImages"), "it is off by default");
 }
 
 #[test]
-fn switches_name_plugins_and_off_wins() {
+fn options_must_name_known_plugins_and_disable_takes_precedence() {
     let names = |s: &ChainOptions| Chain::new(s).expect("a chain").names();
-    assert!(!names(&switches(&[], &["Priority"])).contains(&"Priority"));
-    assert!(!names(&switches(&["Priority"], &["Priority"])).contains(&"Priority"));
-    assert!(names(&switches(&["Priority"], &[])).contains(&"Priority"));
-    assert_eq!(Chain::new(&switches(&[], &["priority"])).err(), Some(Error::UnknownPlugin("priority".into())));
-    let unlimited = Chain::new(&switches(&["EventRateLimit"], &[])).err();
-    assert_eq!(unlimited, Some(Error::NotConfigured("EventRateLimit")));
+    assert!(!names(&options(&[], &["Priority"])).contains(&"Priority"));
+    assert!(!names(&options(&["Priority"], &["Priority"])).contains(&"Priority"));
+    assert!(names(&options(&["Priority"], &[])).contains(&"Priority"));
+    assert_eq!(Chain::new(&options(&[], &["priority"])).err(), Some(Error::UnknownPlugin("priority".into())));
+    let error = Chain::new(&options(&["EventRateLimit"], &[])).err();
+    assert_eq!(error, Some(Error::NotConfigured("EventRateLimit")));
 }

@@ -7,20 +7,20 @@ use serde_json::{Value, json};
 const STORAGE: &str = "storageclass.kubernetes.io/is-default-class";
 const INGRESS: &str = "ingressclass.kubernetes.io/is-default-class";
 
-fn world() -> FakeLister {
-    let mut world = FakeLister::new();
-    let marked = |annotation: &str, value: &str| json!({ "metadata": { "annotations": { annotation: value } } });
+fn lister() -> FakeLister {
+    let mut lister = FakeLister::new();
+    let annotated = |annotation: &str, value: &str| json!({ "metadata": { "annotations": { annotation: value } } });
     for (name, value) in [("slow", "false"), ("fast", "true"), ("faster", "true")] {
-        world.put("storage.k8s.io", "storageclasses", "", name, marked(STORAGE, value));
+        lister.put("storage.k8s.io", "storageclasses", "", name, annotated(STORAGE, value));
     }
-    world.put("networking.k8s.io", "ingressclasses", "", "web", marked(INGRESS, "true"));
-    world.put("node.k8s.io", "runtimeclasses", "", "plain", json!({ "handler": "runc" }));
+    lister.put("networking.k8s.io", "ingressclasses", "", "web", annotated(INGRESS, "true"));
+    lister.put("node.k8s.io", "runtimeclasses", "", "plain", json!({ "handler": "runc" }));
     let vm = json!({
         "handler": "vm", "overhead": { "podFixed": { "memory": "64Mi" } },
         "scheduling": { "nodeSelector": { "vm": "yes" }, "tolerations": [{ "key": "vm", "operator": "Exists" }] },
     });
-    world.put("node.k8s.io", "runtimeclasses", "", "vm", vm);
-    world
+    lister.put("node.k8s.io", "runtimeclasses", "", "vm", vm);
+    lister
 }
 
 fn enabled(plugin: &str) -> ChainOptions {
@@ -31,7 +31,7 @@ fn enabled(plugin: &str) -> ChainOptions {
 fn a_claim_without_a_class_gets_the_default() {
     let class = |claim: Value| {
         let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
-        call.send(&world(), claim).expect("admitted")["spec"]["storageClassName"].clone()
+        call.send(&lister(), claim).expect("admitted")["spec"]["storageClassName"].clone()
     };
     assert_eq!(class(json!({ "spec": {} })), json!("fast"), "of equally old defaults the first by name");
     assert_eq!(class(json!({ "spec": { "storageClassName": "slow" } })), json!("slow"));
@@ -42,18 +42,18 @@ fn a_claim_without_a_class_gets_the_default() {
 }
 
 #[test]
-fn the_old_annotation_makes_a_storage_class_the_default_too() {
-    let mut world = FakeLister::new();
-    let mark = json!({ "storageclass.beta.kubernetes.io/is-default-class": "true" });
-    world.put("storage.k8s.io", "storageclasses", "", "old", json!({ "metadata": { "annotations": mark } }));
+fn beta_annotation_also_marks_the_default_storage_class() {
+    let mut lister = FakeLister::new();
+    let annotations = json!({ "storageclass.beta.kubernetes.io/is-default-class": "true" });
+    lister.put("storage.k8s.io", "storageclasses", "", "old", json!({ "metadata": { "annotations": annotations } }));
     let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
-    assert_eq!(call.send(&world, json!({ "spec": {} })).expect("admitted")["spec"]["storageClassName"], "old");
+    assert_eq!(call.send(&lister, json!({ "spec": {} })).expect("admitted")["spec"]["storageClassName"], "old");
 }
 
 #[test]
 fn an_ingress_without_a_class_gets_the_default() {
     let call = || Call { group: "networking.k8s.io", resource: "ingresses", ..Call::default() };
-    let class = |ingress: Value| call().send(&world(), ingress).expect("admitted")["spec"]["ingressClassName"].clone();
+    let class = |ingress: Value| call().send(&lister(), ingress).expect("admitted")["spec"]["ingressClassName"].clone();
     assert_eq!(class(json!({ "spec": {} })), json!("web"));
     assert_eq!(class(json!({ "spec": { "ingressClassName": "own" } })), json!("own"));
     let annotated = json!({ "metadata": { "annotations": { "kubernetes.io/ingress.class": "old" } }, "spec": {} });
@@ -78,10 +78,10 @@ fn storage_in_use_is_protected() {
 }
 
 #[test]
-fn a_claim_grows_where_its_class_can() {
-    let mut world = FakeLister::new();
-    for (name, grows) in [("elastic", true), ("stiff", false)] {
-        world.put("storage.k8s.io", "storageclasses", "", name, json!({ "allowVolumeExpansion": grows }));
+fn claim_can_be_expanded_only_if_its_class_allows_it() {
+    let mut lister = FakeLister::new();
+    for (name, expandable) in [("elastic", true), ("stiff", false)] {
+        lister.put("storage.k8s.io", "storageclasses", "", name, json!({ "allowVolumeExpansion": expandable }));
     }
     let claim = |class: &str, size: &str, phase: &str| {
         let spec = json!({ "storageClassName": class, "resources": { "requests": { "storage": size } } });
@@ -90,19 +90,19 @@ fn a_claim_grows_where_its_class_can() {
     let resize = |class: &str, phase: &str, size: &str| {
         let old = Some(claim(class, "2Gi", phase));
         let call = Call { resource: "persistentvolumeclaims", operation: Operation::Update, old, ..Call::default() };
-        call.send(&world, claim(class, size, phase)).map(drop).map_err(|status| status.message)
+        call.send(&lister, claim(class, size, phase)).map(drop).map_err(|status| status.message)
     };
     assert_eq!(resize("elastic", "Bound", "3Gi"), Ok(()));
     assert_eq!(resize("stiff", "Bound", "2048Mi"), Ok(()), "the same size");
-    let refused = resize("stiff", "Bound", "3Gi").expect_err("refused");
-    assert!(refused.contains("only dynamically provisioned pvc can be resized"), "{refused}");
-    let refused = resize("elastic", "Pending", "3Gi").expect_err("refused");
-    assert!(refused.contains("Only bound persistent volume claims can be expanded"), "{refused}");
+    let error = resize("stiff", "Bound", "3Gi").expect_err("refused");
+    assert!(error.contains("only dynamically provisioned pvc can be resized"), "{error}");
+    let error = resize("elastic", "Pending", "3Gi").expect_err("refused");
+    assert!(error.contains("Only bound persistent volume claims can be expanded"), "{error}");
 }
 
 #[test]
-fn a_pod_carries_what_its_runtime_class_says() {
-    let send = |spec: Value| Call::default().send(&world(), json!({ "spec": spec })).map(|pod| pod["spec"].clone());
+fn pod_gets_the_overhead_and_scheduling_rules_of_its_runtime_class() {
+    let send = |spec: Value| Call::default().send(&lister(), json!({ "spec": spec })).map(|pod| pod["spec"].clone());
     let vm = send(json!({ "runtimeClassName": "vm", "nodeSelector": { "a": "b" } })).expect("admitted");
     assert_eq!(vm["overhead"], json!({ "memory": "64Mi" }));
     assert_eq!(vm["nodeSelector"], json!({ "a": "b", "vm": "yes" }));
@@ -117,13 +117,13 @@ fn a_pod_carries_what_its_runtime_class_says() {
         (json!({ "overhead": { "memory": "1" } }), "without corresponding"),
         (json!({ "runtimeClassName": "vm", "nodeSelector": { "vm": "no" } }), "conflict"),
     ] {
-        let refused = send(spec).expect_err(text);
-        assert!(refused.code == 403 && refused.message.contains(text), "{}", refused.message);
+        let error = send(spec).expect_err(text);
+        assert!(error.code == 403 && error.message.contains(text), "{}", error.message);
     }
 }
 
 #[test]
-fn images_are_always_pulled_where_that_is_switched_on() {
+fn always_pull_images_sets_the_pull_policy_of_all_containers() {
     let pod = json!({ "spec": {
         "initContainers": [{ "name": "i", "imagePullPolicy": "Never" }], "containers": [{ "name": "c" }],
     } });

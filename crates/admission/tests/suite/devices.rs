@@ -10,16 +10,16 @@ fn claim(admin: bool) -> Value {
 }
 
 #[test]
-fn only_labelled_namespaces_have_claims_with_admin_access() {
-    let mut world = FakeLister::new();
+fn claims_with_admin_access_require_a_labelled_namespace() {
+    let mut lister = FakeLister::new();
     let label = json!({"resource.kubernetes.io/admin-access": "true"});
-    world.put("", "namespaces", "", "admins", json!({"metadata": {"labels": label}}));
+    lister.put("", "namespaces", "", "admins", json!({"metadata": {"labels": label}}));
     let send = |resource, namespace, object| {
         let call = Call { group: "resource.k8s.io", resource, namespace, ..Call::default() };
-        call.send(&world, object).map(drop).map_err(|status| status.message)
+        call.send(&lister, object).map(drop).map_err(|status| status.message)
     };
-    let refused = send("resourceclaims", "ns", claim(true)).expect_err("no label");
-    assert!(refused.contains("spec.devices.requests[0].exactly.adminAccess: Forbidden: admin access"), "{refused}");
+    let error = send("resourceclaims", "ns", claim(true)).expect_err("no label");
+    assert!(error.contains("spec.devices.requests[0].exactly.adminAccess: Forbidden: admin access"), "{error}");
     let template = json!({"spec": claim(true)});
     assert!(send("resourceclaimtemplates", "ns", template.clone()).is_err());
     assert_eq!(send("resourceclaimtemplates", "admins", template), Ok(()));

@@ -3,10 +3,10 @@
 use crate::world::{Call, FakeLister};
 use serde_json::{Value, json};
 
-fn world(limits: Value) -> FakeLister {
-    let mut world = FakeLister::new();
-    world.put("", "limitranges", "ns", "bounds", json!({ "spec": { "limits": limits } }));
-    world
+fn lister(limits: Value) -> FakeLister {
+    let mut lister = FakeLister::new();
+    lister.put("", "limitranges", "ns", "bounds", json!({ "spec": { "limits": limits } }));
+    lister
 }
 
 fn pod(containers: Value) -> Value {
@@ -14,12 +14,12 @@ fn pod(containers: Value) -> Value {
 }
 
 #[test]
-fn containers_get_the_defaults_they_leave_open() {
-    let world = world(json!([{
+fn defaults_fill_in_missing_requests_and_limits() {
+    let lister = lister(json!([{
         "type": "Container", "default": { "cpu": "300m", "memory": "200Mi" }, "defaultRequest": { "cpu": "100m" },
     }]));
-    let own = json!({ "name": "b", "resources": { "limits": { "cpu": "1" }, "requests": { "cpu": "500m" } } });
-    let stored = Call::default().send(&world, pod(json!([{ "name": "a" }, own]))).expect("admitted");
+    let explicit = json!({ "name": "b", "resources": { "limits": { "cpu": "1" }, "requests": { "cpu": "500m" } } });
+    let stored = Call::default().send(&lister, pod(json!([{ "name": "a" }, explicit]))).expect("admitted");
     let resources = |index: usize| stored["spec"]["containers"][index]["resources"].clone();
     assert_eq!(resources(0), json!({ "requests": { "cpu": "100m" }, "limits": { "cpu": "300m", "memory": "200Mi" } }));
     assert_eq!(resources(1), json!({ "requests": { "cpu": "500m" }, "limits": { "cpu": "1", "memory": "200Mi" } }));
@@ -27,14 +27,14 @@ fn containers_get_the_defaults_they_leave_open() {
         stored["metadata"]["annotations"]["kubernetes.io/limit-ranger"],
         "LimitRanger plugin set: cpu request for container a; cpu, memory limit for container a; memory limit for container b"
     );
-    let elsewhere = Call { namespace: "default", ..Call::default() };
-    let stored = elsewhere.send(&world, pod(json!([{ "name": "a" }]))).expect("admitted");
+    let other_namespace = Call { namespace: "default", ..Call::default() };
+    let stored = other_namespace.send(&lister, pod(json!([{ "name": "a" }]))).expect("admitted");
     assert!(stored["metadata"]["annotations"].is_null() && stored["spec"]["containers"][0]["resources"].is_null());
 }
 
 /// Item of the LimitRange, resources of two containers, and the expected rejection.
 #[test]
-fn nothing_leaves_the_bounds() {
+fn resources_outside_the_limit_range_are_rejected() {
     let cases = [
         (json!({ "type": "Container", "max": { "cpu": "1" } }), ["500m/1", "1/1"], None),
         (
@@ -68,15 +68,15 @@ fn nothing_leaves_the_bounds() {
         ),
         (json!({ "type": "PersistentVolumeClaim", "max": { "cpu": "1" } }), ["1/9", "1/9"], None),
     ];
-    for (limit, amounts, refusal) in cases {
+    for (limit, amounts, expected_error) in cases {
         let container = |text: &str| {
-            let (request, most) = text.split_once('/').expect("REQUEST/LIMIT");
+            let (request, cpu_limit) = text.split_once('/').expect("REQUEST/LIMIT");
             let amount = |text: &str| if text == "-" { json!({}) } else { json!({ "cpu": text }) };
-            json!({ "name": "c", "resources": { "requests": amount(request), "limits": amount(most) } })
+            json!({ "name": "c", "resources": { "requests": amount(request), "limits": amount(cpu_limit) } })
         };
-        let world = world(json!([limit]));
-        let outcome = Call::default().send(&world, pod(json!([container(amounts[0]), container(amounts[1])])));
-        match (outcome, refusal) {
+        let lister = lister(json!([limit]));
+        let outcome = Call::default().send(&lister, pod(json!([container(amounts[0]), container(amounts[1])])));
+        match (outcome, expected_error) {
             (Ok(_), None) => {}
             (Err(status), Some(text)) => {
                 assert!(status.code == 403 && status.message.contains(text), "{}", status.message)
@@ -87,42 +87,45 @@ fn nothing_leaves_the_bounds() {
 }
 
 #[test]
-fn claims_have_bounds_too() {
-    let world =
-        world(json!([{ "type": "PersistentVolumeClaim", "min": { "storage": "1Gi" }, "max": { "storage": "2Gi" } }]));
-    let ask = |size: &str| {
+fn claim_size_must_be_within_the_limit_range() {
+    let lister =
+        lister(json!([{ "type": "PersistentVolumeClaim", "min": { "storage": "1Gi" }, "max": { "storage": "2Gi" } }]));
+    let create_claim = |size: &str| {
         let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
-        call.send(&world, json!({ "spec": { "resources": { "requests": { "storage": size } } } })).map(|_| ())
+        call.send(&lister, json!({ "spec": { "resources": { "requests": { "storage": size } } } })).map(|_| ())
     };
-    assert_eq!(ask("1Gi"), Ok(()));
-    assert_eq!(ask("2048Mi"), Ok(()));
+    assert_eq!(create_claim("1Gi"), Ok(()));
+    assert_eq!(create_claim("2048Mi"), Ok(()));
     assert!(
-        ask("1023Mi")
+        create_claim("1023Mi")
             .expect_err("too small")
             .message
             .contains("minimum storage usage per PersistentVolumeClaim is 1Gi")
     );
     assert!(
-        ask("3Gi").expect_err("too large").message.contains("maximum storage usage per PersistentVolumeClaim is 2Gi")
+        create_claim("3Gi")
+            .expect_err("too large")
+            .message
+            .contains("maximum storage usage per PersistentVolumeClaim is 2Gi")
     );
 }
 
 #[test]
 fn resources_limited_by_a_quota_must_be_specified() {
-    let mut world = FakeLister::new();
-    world.put(
+    let mut lister = FakeLister::new();
+    lister.put(
         "",
         "resourcequotas",
         "ns",
         "q",
         json!({ "metadata": { "name": "q" }, "spec": { "hard": { "limits.cpu": "1", "pods": "5" } } }),
     );
-    let refused = Call::default().send(&world, pod(json!([{ "name": "c" }]))).expect_err("no limit is stated");
+    let error = Call::default().send(&lister, pod(json!([{ "name": "c" }]))).expect_err("no limit is stated");
     assert_eq!(
-        (refused.code, refused.message.as_str()),
+        (error.code, error.message.as_str()),
         (403, "pods \"x\" is forbidden: failed quota: q: must specify limits.cpu for: c")
     );
-    let stated = json!([{ "name": "c", "resources": { "limits": { "cpu": "9" } } }]);
-    assert!(Call::default().send(&world, pod(stated)).is_ok(), "the usage is checked when the object is written");
-    assert!(Call { namespace: "default", ..Call::default() }.send(&world, pod(json!([{ "name": "c" }]))).is_ok());
+    let with_limit = json!([{ "name": "c", "resources": { "limits": { "cpu": "9" } } }]);
+    assert!(Call::default().send(&lister, pod(with_limit)).is_ok(), "the usage is checked when the object is written");
+    assert!(Call { namespace: "default", ..Call::default() }.send(&lister, pod(json!([{ "name": "c" }]))).is_ok());
 }

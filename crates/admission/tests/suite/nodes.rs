@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 const NODE: &str = "system:node:n1,system:nodes";
 
-fn world() -> FakeLister {
-    let mut world = FakeLister::new();
-    world.put("", "namespaces", "", "kube-node-lease", json!({}));
-    world.put("", "nodes", "", "n1", json!({ "metadata": { "uid": "n1-uid" } }));
+fn lister() -> FakeLister {
+    let mut lister = FakeLister::new();
+    lister.put("", "namespaces", "", "kube-node-lease", json!({}));
+    lister.put("", "nodes", "", "n1", json!({ "metadata": { "uid": "n1-uid" } }));
     let pod = |node: &str, token: Value| {
         json!({
             "metadata": { "uid": "u" },
@@ -23,26 +23,26 @@ fn world() -> FakeLister {
     };
     for (driver, audience) in [("inline.example.com", "files"), ("disks.example.com", "disks")] {
         let body = json!({ "spec": { "tokenRequests": [{ "audience": audience }] } });
-        world.put("storage.k8s.io", "csidrivers", "", driver, body);
+        lister.put("storage.k8s.io", "csidrivers", "", driver, body);
     }
-    world.put("", "persistentvolumeclaims", "ns", "data", json!({ "spec": { "volumeName": "v" } }));
-    world.put("", "persistentvolumes", "", "v", json!({ "spec": { "csi": { "driver": "disks.example.com" } } }));
-    let of_the_api = json!({ "serviceAccountToken": { "path": "token" } });
-    world.put("", "pods", "ns", "mine", pod("n1", of_the_api.clone()));
-    world.put("", "pods", "ns", "other", pod("n2", of_the_api));
-    world.put("", "pods", "ns", "closed", pod("n1", json!({ "downwardAPI": {} })));
-    world
+    lister.put("", "persistentvolumeclaims", "ns", "data", json!({ "spec": { "volumeName": "v" } }));
+    lister.put("", "persistentvolumes", "", "v", json!({ "spec": { "csi": { "driver": "disks.example.com" } } }));
+    let api_token = json!({ "serviceAccountToken": { "path": "token" } });
+    lister.put("", "pods", "ns", "mine", pod("n1", api_token.clone()));
+    lister.put("", "pods", "ns", "other", pod("n2", api_token));
+    lister.put("", "pods", "ns", "closed", pod("n1", json!({ "downwardAPI": {} })));
+    lister
 }
 
 /// Returns the message of the rejection.
 fn send(call: Call<'_>, object: Value) -> Result<(), String> {
-    Call { user: NODE, ..call }.send(&world(), object).map(|_| ()).map_err(|status| {
+    Call { user: NODE, ..call }.send(&lister(), object).map(|_| ()).map_err(|status| {
         assert_eq!(status.code, 403, "{}", status.message);
         status.message
     })
 }
 
-fn node(operation: Operation, name: &'static str, new: Value, old: Value) -> Result<(), String> {
+fn write_node(operation: Operation, name: &'static str, new: Value, old: Value) -> Result<(), String> {
     let call = Call { resource: "nodes", namespace: "", name, operation, old: Some(old), ..Call::default() };
     send(call, new)
 }
@@ -50,15 +50,15 @@ fn node(operation: Operation, name: &'static str, new: Value, old: Value) -> Res
 #[test]
 fn a_node_writes_its_own_node() {
     let named = |name: &str| json!({ "metadata": { "name": name } });
-    assert_eq!(node(Create, "n1", named("n1"), Value::Null), Ok(()));
-    assert_eq!(node(Create, "", named("n1"), Value::Null), Ok(()));
-    assert!(node(Create, "", named("n2"), Value::Null).is_err());
-    assert!(node(Update, "n2", named("n2"), named("n2")).is_err());
-    assert!(node(Delete, "n2", Value::Null, named("n2")).is_err());
+    assert_eq!(write_node(Create, "n1", named("n1"), Value::Null), Ok(()));
+    assert_eq!(write_node(Create, "", named("n1"), Value::Null), Ok(()));
+    assert!(write_node(Create, "", named("n2"), Value::Null).is_err());
+    assert!(write_node(Update, "n2", named("n2"), named("n2")).is_err());
+    assert!(write_node(Delete, "n2", Value::Null, named("n2")).is_err());
 }
 
 #[test]
-fn a_node_labels_itself_only_with_what_it_knows() {
+fn node_may_only_set_allowed_labels() {
     for (label, allowed) in [
         ("kubernetes.io/hostname", true),
         ("kubernetes.io/arch", true),
@@ -78,36 +78,36 @@ fn a_node_labels_itself_only_with_what_it_knows() {
         let bare = json!({ "metadata": { "name": "n1" } });
         let labelled = |value: &str| json!({ "metadata": { "name": "n1", "labels": { label: value } } });
         let (one, two) = (labelled("1"), labelled("2"));
-        for (what, operation, new, old) in [
+        for (case, operation, new, old) in [
             ("create", Create, &one, &Value::Null),
             ("add", Update, &one, &bare),
             ("change", Update, &two, &one),
             ("remove", Update, &bare, &one),
         ] {
-            assert_eq!(node(operation, "n1", new.clone(), old.clone()).is_ok(), allowed, "{what} {label}");
+            assert_eq!(write_node(operation, "n1", new.clone(), old.clone()).is_ok(), allowed, "{case} {label}");
         }
-        assert_eq!(node(Update, "n1", one.clone(), one), Ok(()), "keeping {label}");
+        assert_eq!(write_node(Update, "n1", one.clone(), one), Ok(()), "keeping {label}");
     }
 }
 
 #[test]
-fn a_node_does_not_shed_its_taints() {
+fn node_cannot_modify_its_taints() {
     let tainted =
         json!({ "metadata": { "name": "n1" }, "spec": { "taints": [{ "key": "a", "effect": "NoSchedule" }] } });
     let bare = json!({ "metadata": { "name": "n1" }, "spec": { "taints": [] } });
-    assert!(node(Update, "n1", bare.clone(), tainted.clone()).is_err());
-    assert!(node(Update, "n1", tainted.clone(), bare.clone()).is_err());
-    assert_eq!(node(Update, "n1", tainted.clone(), tainted.clone()), Ok(()));
-    assert_eq!(node(Update, "n1", bare, json!({ "metadata": { "name": "n1" } })), Ok(()), "empty is none");
-    assert_eq!(node(Create, "n1", tainted, Value::Null), Ok(()), "it may come with taints");
+    assert!(write_node(Update, "n1", bare.clone(), tainted.clone()).is_err());
+    assert!(write_node(Update, "n1", tainted.clone(), bare.clone()).is_err());
+    assert_eq!(write_node(Update, "n1", tainted.clone(), tainted.clone()), Ok(()));
+    assert_eq!(write_node(Update, "n1", bare, json!({ "metadata": { "name": "n1" } })), Ok(()), "empty is none");
+    assert_eq!(write_node(Create, "n1", tainted, Value::Null), Ok(()), "it may come with taints");
 }
 
 #[test]
-fn cve_2025_5187_a_node_does_not_have_itself_collected() {
+fn cve_2025_5187_node_cannot_modify_its_owner_references() {
     let owned = json!({ "metadata": { "name": "n1", "ownerReferences": [{ "kind": "ConfigMap", "name": "x" }] } });
     let bare = json!({ "metadata": { "name": "n1" } });
-    assert!(node(Update, "n1", owned.clone(), bare.clone()).is_err());
-    assert!(node(Update, "n1", bare, owned).is_err());
+    assert!(write_node(Update, "n1", owned.clone(), bare.clone()).is_err());
+    assert!(write_node(Update, "n1", bare, owned).is_err());
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_node_reports_only_the_expansion_of_a_claim() {
         *new.pointer_mut(pointer).expect("a field") = value;
         new
     };
-    for (what, subresource, new, allowed) in [
+    for (case, subresource, new, allowed) in [
         ("its size", "status", with("/status/capacity", json!({ "storage": "2Gi" })), true),
         ("its phase", "status", with("/status/phase", json!("Lost")), false),
         ("its name", "status", with("/metadata", json!({ "name": "data", "labels": { "a": "b" } })), false),
@@ -127,7 +127,7 @@ fn a_node_reports_only_the_expansion_of_a_claim() {
     ] {
         let (resource, operation, old) = ("persistentvolumeclaims", Update, Some(old.clone()));
         let call = Call { resource, subresource, name: "data", operation, old, ..Call::default() };
-        assert_eq!(send(call, new).is_ok(), allowed, "{what}");
+        assert_eq!(send(call, new).is_ok(), allowed, "{case}");
     }
 }
 
@@ -148,7 +148,7 @@ fn mirror(change: impl FnOnce(&mut Value)) -> Value {
 }
 
 #[test]
-fn a_node_makes_mirror_pods_that_open_nothing() {
+fn node_may_only_create_mirror_pods_without_references() {
     type Change = fn(&mut Value);
     let cases: &[(&str, Change, bool)] = &[
         ("as it should be", |_| {}, true),
@@ -205,16 +205,16 @@ fn a_node_makes_mirror_pods_that_open_nothing() {
             true,
         ),
     ];
-    for (what, change, passes) in cases {
-        assert_eq!(send(Call { name: "m", ..Call::default() }, mirror(change)).is_ok(), *passes, "{what}");
+    for (case, change, allowed) in cases {
+        assert_eq!(send(Call { name: "m", ..Call::default() }, mirror(change)).is_ok(), *allowed, "{case}");
     }
 }
 
 #[test]
-fn a_node_touches_only_pods_bound_to_it() {
+fn node_may_only_write_pods_bound_to_it() {
     let stored =
         |node: &str| json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "nodeName": node }, "status": {} });
-    for (subresource, operation, mine, other) in [
+    for (subresource, operation, own_pod_allowed, other_pod_allowed) in [
         ("", Delete, true, false),
         ("status", Update, true, false),
         ("eviction", Create, true, false),
@@ -224,25 +224,25 @@ fn a_node_touches_only_pods_bound_to_it() {
         ("exec", Create, false, false),
     ] {
         let cases = [
-            ("mine", Some(stored("n1")), mine),
-            ("other", Some(stored("n2")), other),
+            ("mine", Some(stored("n1")), own_pod_allowed),
+            ("other", Some(stored("n2")), other_pod_allowed),
             // Without the stored pod, the new status is compared with an empty one.
-            ("mine", None, mine && subresource != "status"),
-            ("other", None, other),
+            ("mine", None, own_pod_allowed && subresource != "status"),
+            ("other", None, other_pod_allowed),
             ("ghost", None, false),
             // The stored pod of the request counts, not another pod with the same name.
             ("mine", Some(stored("n2")), false),
         ];
         for (name, old, allowed) in cases {
             let call = Call { subresource, operation, name, old: old.clone(), ..Call::default() };
-            let why = format!("{subresource} {operation:?} {name} {old:?}");
-            assert_eq!(send(call, stored("n1")).is_ok(), allowed, "{why}");
+            let case = format!("{subresource} {operation:?} {name} {old:?}");
+            assert_eq!(send(call, stored("n1")).is_ok(), allowed, "{case}");
         }
     }
 }
 
 #[test]
-fn pod_status_changes_status_only() {
+fn pod_status_update_cannot_change_labels_or_resource_claims() {
     let old = json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "nodeName": "n1" }, "status": {} });
     let with = |pointer: &str, value: Value| {
         let mut new = old.clone();
@@ -263,7 +263,7 @@ fn pod_status_changes_status_only() {
 #[test]
 fn a_node_gets_the_tokens_that_its_pods_use() {
     let spec = |kind: &str, name: &str, uid: &str, audiences: Value| json!({ "spec": { "boundObjectRef": { "kind": kind, "apiVersion": "v1", "name": name, "uid": uid }, "audiences": audiences } });
-    for (what, account, object, passes) in [
+    for (case, account, object, allowed) in [
         ("its pod", "web", spec("Pod", "mine", "u", json!(["vault"])), true),
         ("an audience that the pod does not use", "web", spec("Pod", "mine", "u", json!(["api"])), false),
         ("the API's", "web", spec("Pod", "mine", "u", json!([])), true),
@@ -281,9 +281,9 @@ fn a_node_gets_the_tokens_that_its_pods_use() {
         ("unbound", "web", json!({ "spec": {} }), false),
     ] {
         let call = Call { resource: "serviceaccounts", subresource: "token", name: account, ..Call::default() };
-        assert_eq!(send(call, object).is_ok(), passes, "{what}");
+        assert_eq!(send(call, object).is_ok(), allowed, "{case}");
     }
-    for (namespace, account, object, passes) in [
+    for (namespace, account, object, allowed) in [
         ("kube-system", "ingress", spec("Node", "n1", "", json!([])), true),
         ("kube-system", "ingress", spec("Node", "n2", "", json!([])), false),
         ("kube-system", "ingress", spec("Node", "n1", "", json!(["vault"])), false),
@@ -293,19 +293,19 @@ fn a_node_gets_the_tokens_that_its_pods_use() {
     ] {
         let call =
             Call { resource: "serviceaccounts", subresource: "token", namespace, name: account, ..Call::default() };
-        assert_eq!(send(call, object.clone()).is_ok(), passes, "the proxy's: {namespace}/{account} {object}");
+        assert_eq!(send(call, object.clone()).is_ok(), allowed, "the proxy's: {namespace}/{account} {object}");
     }
 }
 
 #[test]
-fn leases_and_certificate_requests_are_the_nodes_own() {
+fn node_may_only_write_its_own_lease_and_certificate_requests() {
     let lease = |namespace: &'static str, name: &'static str| {
         let call = Call { group: "coordination.k8s.io", resource: "leases", namespace, name, ..Call::default() };
         send(call, json!({ "metadata": { "name": name } })).is_ok()
     };
     assert!(lease("kube-node-lease", "n1"));
     assert!(!lease("kube-node-lease", "n2") && !lease("kube-system", "n1"));
-    let ask = |subject: &str, signer: &str| {
+    let create_csr = |subject: &str, signer: &str| {
         let call = Call {
             group: "certificates.k8s.io",
             resource: "certificatesigningrequests",
@@ -314,16 +314,16 @@ fn leases_and_certificate_requests_are_the_nodes_own() {
         };
         send(call, request(subject, signer)).is_ok()
     };
-    assert!(ask("/O=system:nodes/CN=system:node:n1", "kube-apiserver-client-kubelet"));
-    assert!(!ask("/O=system:nodes/CN=system:node:n2", "kube-apiserver-client-kubelet"));
-    assert!(!ask("/O=system:nodes/CN=system:node:n2", "kubelet-serving"));
-    assert!(!ask("/O=system:nodes/CN=system:node:n1/CN=system:node:n2", "kubelet-serving"));
+    assert!(create_csr("/O=system:nodes/CN=system:node:n1", "kube-apiserver-client-kubelet"));
+    assert!(!create_csr("/O=system:nodes/CN=system:node:n2", "kube-apiserver-client-kubelet"));
+    assert!(!create_csr("/O=system:nodes/CN=system:node:n2", "kubelet-serving"));
+    assert!(!create_csr("/O=system:nodes/CN=system:node:n1/CN=system:node:n2", "kubelet-serving"));
 }
 
 #[test]
-fn a_member_of_the_group_without_a_node_name_writes_nothing() {
+fn user_in_the_nodes_group_without_a_node_name_is_denied() {
     for user in ["jane,system:nodes", "system:node:,system:nodes"] {
         let call = Call { user, resource: "configmaps", ..Call::default() };
-        assert_eq!(call.send(&world(), json!({})).expect_err(user).code, 403);
+        assert_eq!(call.send(&lister(), json!({})).expect_err(user).code, 403);
     }
 }

@@ -10,32 +10,32 @@ fn pod(spec: Value) -> Value {
     json!({ "metadata": { "name": "x", "namespace": "ns" }, "spec": spec })
 }
 
-fn plain() -> Value {
+fn plain_pod() -> Value {
     pod(json!({ "containers": [{ "name": "c", "image": "i" }] }))
 }
 
 /// Creates a pod and returns its spec.
-fn spec(world: &FakeLister, pod: Value) -> Value {
-    Call::default().send(world, pod).expect("admitted")["spec"].clone()
+fn spec(lister: &FakeLister, pod: Value) -> Value {
+    Call::default().send(lister, pod).expect("admitted")["spec"].clone()
 }
 
 #[test]
-fn nothing_is_made_in_a_missing_or_dying_namespace() {
-    let world = FakeLister::new();
+fn objects_cannot_be_created_in_a_missing_or_terminating_namespace() {
+    let lister = FakeLister::new();
     let config = |namespace: &'static str, operation| {
         let call = Call { resource: "configmaps", namespace, operation, old: Some(json!({})), ..Call::default() };
-        call.send(&world, json!({ "metadata": { "name": "x" } }))
+        call.send(&lister, json!({ "metadata": { "name": "x" } }))
     };
     assert!(config("ns", Operation::Create).is_ok());
     let missing = config("missing", Operation::Create).expect_err("refused");
     assert_eq!((missing.code, missing.message.as_str()), (404, "namespaces \"missing\" not found"));
     assert_eq!(config("missing", Operation::Update).expect_err("refused").code, 404);
     assert!(config("missing", Operation::Delete).is_ok());
-    let dying = config("dying", Operation::Create).expect_err("refused");
-    assert_eq!(dying.reason, Reason::Forbidden);
+    let terminating = config("dying", Operation::Create).expect_err("refused");
+    assert_eq!(terminating.reason, Reason::Forbidden);
     let text = "unable to create new content in namespace dying because it is being terminated";
-    assert!(dying.message.contains(text), "{}", dying.message);
-    assert_eq!(dying.details.expect("details").causes[0].reason, "NamespaceTerminating");
+    assert!(terminating.message.contains(text), "{}", terminating.message);
+    assert_eq!(terminating.details.expect("details").causes[0].reason, "NamespaceTerminating");
     assert!(config("dying", Operation::Update).is_ok());
     assert!(config("dying", Operation::Delete).is_ok());
     let review = Call {
@@ -44,21 +44,21 @@ fn nothing_is_made_in_a_missing_or_dying_namespace() {
         namespace: "missing",
         ..Call::default()
     };
-    assert!(review.send(&world, json!({})).is_ok());
+    assert!(review.send(&lister, json!({})).is_ok());
 }
 
 #[test]
-fn some_namespaces_are_immortal() {
-    for (name, dies) in [("default", false), ("kube-system", false), ("kube-public", false), ("ns", true)] {
+fn system_namespaces_cannot_be_deleted() {
+    for (name, deletable) in [("default", false), ("kube-system", false), ("kube-public", false), ("ns", true)] {
         let call =
             Call { resource: "namespaces", namespace: "", name, operation: Operation::Delete, ..Call::default() };
-        assert_eq!(call.send(&FakeLister::new(), Value::Null).is_ok(), dies, "{name}");
+        assert_eq!(call.send(&FakeLister::new(), Value::Null).is_ok(), deletable, "{name}");
     }
 }
 
 #[test]
 fn a_pod_gets_the_default_account_and_its_token() {
-    let spec = spec(&FakeLister::new(), plain());
+    let spec = spec(&FakeLister::new(), plain_pod());
     assert_eq!((&spec["serviceAccountName"], &spec["serviceAccount"]), (&json!("default"), &json!("default")));
     assert_eq!(
         spec["volumes"],
@@ -75,53 +75,53 @@ fn a_pod_gets_the_default_account_and_its_token() {
 }
 
 #[test]
-fn the_token_is_mounted_where_it_is_wanted() {
-    let mut world = FakeLister::new();
-    world.put("", "serviceaccounts", "ns", "quiet", json!({ "automountServiceAccountToken": false }));
-    world.put("", "serviceaccounts", "ns", "pulls", json!({ "imagePullSecrets": [{ "name": "reg" }] }));
+fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
+    let mut lister = FakeLister::new();
+    lister.put("", "serviceaccounts", "ns", "quiet", json!({ "automountServiceAccountToken": false }));
+    lister.put("", "serviceaccounts", "ns", "pulls", json!({ "imagePullSecrets": [{ "name": "reg" }] }));
     // Service account, the pod's own value, whether the token is mounted.
-    for (account, own, mounted) in
+    for (account, custom_mounts, mounted) in
         [("default", None, true), ("default", Some(false), false), ("quiet", None, false), ("quiet", Some(true), true)]
     {
-        let mut pod = plain();
+        let mut pod = plain_pod();
         pod["spec"]["serviceAccountName"] = account.into();
-        if let Some(own) = own {
-            pod["spec"]["automountServiceAccountToken"] = own.into();
+        if let Some(custom_mounts) = custom_mounts {
+            pod["spec"]["automountServiceAccountToken"] = custom_mounts.into();
         }
-        assert_eq!(spec(&world, pod)["volumes"].is_array(), mounted, "{account} {own:?}");
+        assert_eq!(spec(&lister, pod)["volumes"].is_array(), mounted, "{account} {custom_mounts:?}");
     }
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
-    let own = json!([{ "name": "mine", "mountPath": path }]);
+    let custom_mounts = json!([{ "name": "mine", "mountPath": path }]);
     let spec_of =
-        |containers: Value| spec(&world, pod(json!({ "containers": containers, "serviceAccountName": "pulls" })));
-    let all = spec_of(json!([{ "name": "a", "volumeMounts": own.clone() }]));
-    assert!(all["volumes"].is_null(), "no container needs the token volume: {all}");
-    assert_eq!(all["imagePullSecrets"], json!([{ "name": "reg" }]));
-    let some = spec_of(json!([{ "name": "a", "volumeMounts": own }, { "name": "b" }]));
-    assert_eq!(some["containers"][0]["volumeMounts"].as_array().map(Vec::len), Some(1));
-    assert_eq!(some["containers"][1]["volumeMounts"][0]["mountPath"], path);
-    let mut pod = plain();
+        |containers: Value| spec(&lister, pod(json!({ "containers": containers, "serviceAccountName": "pulls" })));
+    let all_custom = spec_of(json!([{ "name": "a", "volumeMounts": custom_mounts.clone() }]));
+    assert!(all_custom["volumes"].is_null(), "no container needs the token volume: {all_custom}");
+    assert_eq!(all_custom["imagePullSecrets"], json!([{ "name": "reg" }]));
+    let one_custom = spec_of(json!([{ "name": "a", "volumeMounts": custom_mounts }, { "name": "b" }]));
+    assert_eq!(one_custom["containers"][0]["volumeMounts"].as_array().map(Vec::len), Some(1));
+    assert_eq!(one_custom["containers"][1]["volumeMounts"][0]["mountPath"], path);
+    let mut pod = plain_pod();
     pod["spec"]["imagePullSecrets"] = json!([{ "name": "own" }]);
     pod["spec"]["serviceAccountName"] = "pulls".into();
-    assert_eq!(spec(&world, pod)["imagePullSecrets"], json!([{ "name": "own" }]));
+    assert_eq!(spec(&lister, pod)["imagePullSecrets"], json!([{ "name": "own" }]));
 }
 
 #[test]
-fn a_missing_account_is_named_and_only_awaited_if_a_controller_creates_it() {
-    let mut world = FakeLister::default();
-    world.put("", "namespaces", "", "ns", json!({}));
-    for (name, awaits) in [("ghost", false), ("default", true)] {
-        let (mut pod, call) = (plain(), Call::default());
+fn missing_account_is_rejected_and_only_the_default_account_is_awaited() {
+    let mut lister = FakeLister::default();
+    lister.put("", "namespaces", "", "ns", json!({}));
+    for (name, awaits_object) in [("ghost", false), ("default", true)] {
+        let (mut pod, call) = (plain_pod(), Call::default());
         pod["spec"]["serviceAccountName"] = name.into();
-        let refused = call.send(&world, pod).expect_err("refused");
-        let why = format!("error looking up service account ns/{name}: serviceaccount \"{name}\" not found");
-        assert_eq!(refused.message, format!("pods \"x\" is forbidden: {why}"));
-        assert_eq!(call.awaits.into_inner(), awaits, "{name}");
+        let error = call.send(&lister, pod).expect_err("refused");
+        let reason = format!("error looking up service account ns/{name}: serviceaccount \"{name}\" not found");
+        assert_eq!(error.message, format!("pods \"x\" is forbidden: {reason}"));
+        assert_eq!(call.awaits_object.into_inner(), awaits_object, "{name}");
     }
 }
 
 #[test]
-fn new_nodes_wait_until_they_are_ready() {
+fn new_nodes_get_the_not_ready_taint() {
     let call = Call { resource: "nodes", namespace: "", name: "n1", ..Call::default() };
     let taint = json!({ "key": "node.kubernetes.io/not-ready", "effect": "NoSchedule" });
     let stored = call.send(&FakeLister::new(), json!({ "metadata": { "name": "n1" } })).expect("admitted");
@@ -131,31 +131,31 @@ fn new_nodes_wait_until_they_are_ready() {
 }
 
 fn classes() -> FakeLister {
-    let mut world = FakeLister::new();
+    let mut lister = FakeLister::new();
     let class = |value: i32, default: bool| json!({ "value": value, "globalDefault": default });
-    world.put("scheduling.k8s.io", "priorityclasses", "", "high", class(1000, false));
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "high", class(1000, false));
     let mut polite = class(500, false);
     polite["preemptionPolicy"] = "Never".into();
-    world.put("scheduling.k8s.io", "priorityclasses", "", "polite", polite);
-    world
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "polite", polite);
+    lister
 }
 
 #[test]
-fn the_systems_classes_cannot_be_deleted() {
+fn system_priority_classes_cannot_be_deleted() {
     let delete = |name| {
         let call =
             Call { group: "scheduling.k8s.io", resource: "priorityclasses", namespace: "", name, ..Call::default() };
         Call { operation: Operation::Delete, ..call }.send(&classes(), json!({}))
     };
     assert!(delete("high").is_ok());
-    let refused = delete("system-node-critical").expect_err("a refusal");
-    assert!(refused.message.contains("this is a system priority class and cannot be deleted"), "{}", refused.message);
+    let error = delete("system-node-critical").expect_err("a refusal");
+    assert!(error.message.contains("this is a system priority class and cannot be deleted"), "{}", error.message);
 }
 
 #[test]
-fn a_class_becomes_a_number() {
+fn priority_is_resolved_from_the_priority_class() {
     let with = |fields: Value| {
-        let mut pod = plain();
+        let mut pod = plain_pod();
         pod["spec"].as_object_mut().expect("spec").extend(fields.as_object().expect("fields").clone());
         pod
     };
@@ -182,24 +182,24 @@ fn a_class_becomes_a_number() {
             (Err(status), Err(text)) => {
                 assert!(status.code == 403 && status.message.contains(text), "{}", status.message)
             }
-            (got, wanted) => panic!("{fields}: got {got:?}, wanted {wanted:?}"),
+            (actual, wanted) => panic!("{fields}: got {actual:?}, wanted {wanted:?}"),
         }
     }
-    let mut world = classes();
-    world.put("scheduling.k8s.io", "priorityclasses", "", "usual", json!({ "value": 7, "globalDefault": true }));
-    let usual = spec(&world, plain());
-    assert_eq!((&usual["priority"], &usual["priorityClassName"]), (&json!(7), &json!("usual")));
+    let mut lister = classes();
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "usual", json!({ "value": 7, "globalDefault": true }));
+    let defaulted = spec(&lister, plain_pod());
+    assert_eq!((&defaulted["priority"], &defaulted["priorityClassName"]), (&json!(7), &json!("usual")));
 }
 
 #[test]
-fn one_class_is_the_default() {
-    let mut world = FakeLister::new();
+fn second_default_priority_class_is_rejected() {
+    let mut lister = FakeLister::new();
     let default = json!({ "value": 7, "globalDefault": true });
-    world.put("scheduling.k8s.io", "priorityclasses", "", "usual", default.clone());
+    lister.put("scheduling.k8s.io", "priorityclasses", "", "usual", default.clone());
     let send = |name: &'static str| {
         let call =
             Call { group: "scheduling.k8s.io", resource: "priorityclasses", namespace: "", name, ..Call::default() };
-        call.send(&world, default.clone())
+        call.send(&lister, default.clone())
     };
     assert!(send("usual").is_ok());
     assert_eq!(send("other").expect_err("refused").code, 403);
@@ -209,28 +209,28 @@ fn one_class_is_the_default() {
 fn an_update_keeps_the_computed_priority() {
     let old = json!({ "spec": { "priority": 1000, "preemptionPolicy": "Never" } });
     let call = Call { operation: Operation::Update, old: Some(old), ..Call::default() };
-    let stored = call.send(&FakeLister::new(), plain()).expect("admitted");
+    let stored = call.send(&FakeLister::new(), plain_pod()).expect("admitted");
     assert_eq!((&stored["spec"]["priority"], &stored["spec"]["preemptionPolicy"]), (&json!(1000), &json!("Never")));
 }
 
 #[test]
-fn pods_tolerate_a_silent_node_for_five_minutes() {
-    let tolerations = |own: Value| {
-        let mut pod = plain();
-        pod["spec"]["tolerations"] = own;
+fn pods_tolerate_a_not_ready_or_unreachable_node_for_five_minutes() {
+    let tolerations = |custom: Value| {
+        let mut pod = plain_pod();
+        pod["spec"]["tolerations"] = custom;
         spec(&FakeLister::new(), pod)["tolerations"].as_array().expect("a list").clone()
     };
-    let keys = |list: &[Value]| list.iter().filter(|t| t["tolerationSeconds"] == 300).count();
+    let count_defaults = |list: &[Value]| list.iter().filter(|t| t["tolerationSeconds"] == 300).count();
     let both = tolerations(Value::Null);
-    assert_eq!(keys(&both), 2);
+    assert_eq!(count_defaults(&both), 2);
     assert_eq!(
         both[0],
         json!({ "key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300 })
     );
-    let own = json!([{ "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5 }]);
-    assert_eq!(keys(&tolerations(own)), 1);
-    assert_eq!(keys(&tolerations(json!([{ "operator": "Exists" }]))), 0);
-    assert_eq!(keys(&tolerations(json!([{ "operator": "Exists", "effect": "NoSchedule" }]))), 2);
+    let custom = json!([{ "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5 }]);
+    assert_eq!(count_defaults(&tolerations(custom)), 1);
+    assert_eq!(count_defaults(&tolerations(json!([{ "operator": "Exists" }]))), 0);
+    assert_eq!(count_defaults(&tolerations(json!([{ "operator": "Exists", "effect": "NoSchedule" }]))), 2);
 }
 
 #[test]
@@ -239,18 +239,18 @@ fn cve_2020_8554_external_ips_are_denied() {
     let send = |operation, old: Option<Value>, new| {
         Call { resource: "services", operation, old, ..Call::default() }.send(&FakeLister::new(), new)
     };
-    let refused = send(Operation::Create, None, service(&["1.2.3.4"])).expect_err("refused");
-    assert!(refused.code == 403 && refused.message.ends_with("Use of external IPs is denied by admission control."));
+    let error = send(Operation::Create, None, service(&["1.2.3.4"])).expect_err("refused");
+    assert!(error.code == 403 && error.message.ends_with("Use of external IPs is denied by admission control."));
     assert!(send(Operation::Create, None, service(&[])).is_ok());
     assert!(send(Operation::Update, Some(service(&["1.2.3.4"])), service(&["1.2.3.4"])).is_ok(), "it was there");
     assert!(send(Operation::Update, Some(service(&["1.2.3.4"])), service(&[])).is_ok());
     assert!(send(Operation::Update, Some(service(&[])), service(&["1.2.3.4"])).is_err());
 }
 
-const REQUESTS: (&str, &str) = ("certificates.k8s.io", "certificatesigningrequests");
+const CSR: (&str, &str) = ("certificates.k8s.io", "certificatesigningrequests");
 
 #[test]
-fn approval_and_signature_take_rights_on_the_signer() {
+fn approving_and_signing_require_permission_on_the_signer() {
     let stored = json!({ "spec": { "signerName": "example.com/serving" }, "status": {} });
     // Subresource, change, the user's permissions, whether the request is allowed.
     let cases: &[(&str, Value, &[&str], bool)] = &[
@@ -264,20 +264,20 @@ fn approval_and_signature_take_rights_on_the_signer() {
         ("status", json!({ "conditions": [1] }), &[], false),
         ("status", json!({}), &[], true),
     ];
-    for (subresource, status, may, passes) in cases {
+    for (subresource, status, permissions, allowed) in cases {
         let call = Call {
-            group: REQUESTS.0,
-            resource: REQUESTS.1,
+            group: CSR.0,
+            resource: CSR.1,
             subresource,
             namespace: "",
             operation: Operation::Update,
             old: Some(stored.clone()),
-            may,
+            permissions,
             ..Call::default()
         };
         // A signer in the new object has no effect.
         let new = json!({ "spec": { "signerName": "kubernetes.io/mine" }, "status": status });
-        assert_eq!(call.send(&FakeLister::new(), new).is_ok(), *passes, "{subresource} {status} {may:?}");
+        assert_eq!(call.send(&FakeLister::new(), new).is_ok(), *allowed, "{subresource} {status} {permissions:?}");
     }
 }
 
@@ -295,10 +295,9 @@ pub fn request(subject: &str, signer: &str) -> Value {
 }
 
 #[test]
-fn nobody_asks_for_a_certificate_of_the_masters_or_of_a_server() {
+fn client_csr_for_the_masters_or_servers_group_is_rejected() {
     let send = |object| {
-        Call { group: REQUESTS.0, resource: REQUESTS.1, namespace: "", ..Call::default() }
-            .send(&FakeLister::new(), object)
+        Call { group: CSR.0, resource: CSR.1, namespace: "", ..Call::default() }.send(&FakeLister::new(), object)
     };
     let signer = "kube-apiserver-client";
     assert!(send(request("/O=dev/CN=jane", signer)).is_ok());
@@ -319,75 +318,76 @@ fn nobody_asks_for_a_certificate_of_the_masters_or_of_a_server() {
 
 /// CVE-2023-2728, CVE-2024-3177: some references to Secrets were not checked.
 #[test]
-fn pods_of_a_bounded_account_name_no_other_secrets_in_any_place() {
-    let mut world = FakeLister::new();
-    let bounded = json!({
+fn enforce_mountable_secrets_applies_to_every_secret_reference() {
+    let mut lister = FakeLister::new();
+    let account = json!({
         "metadata": { "annotations": { "kubernetes.io/enforce-mountable-secrets": "true" } },
         "secrets": [{ "name": "own" }], "imagePullSecrets": [{ "name": "pull" }],
     });
-    world.put("", "serviceaccounts", "ns", "bounded", bounded);
+    lister.put("", "serviceaccounts", "ns", "bounded", account);
     let env = |s: &str| json!({ "env": [{ "name": "E", "valueFrom": { "secretKeyRef": { "name": s, "key": "k" } } }] });
-    let from = |s: &str| json!({ "envFrom": [{ "secretRef": { "name": s } }] });
-    let container = |mut more: Value| {
-        more["name"] = "c".into();
-        more["image"] = "i".into();
-        more
+    let env_from = |s: &str| json!({ "envFrom": [{ "secretRef": { "name": s } }] });
+    let container = |mut fields: Value| {
+        fields["name"] = "c".into();
+        fields["image"] = "i".into();
+        fields
     };
     let with = |field: &str, value: Value| {
         let mut spec = json!({ "serviceAccountName": "bounded", "containers": [{ "name": "m", "image": "i" }] });
         spec[field] = value;
         pod(spec)
     };
-    let places = |s: &str| {
+    let pods_using = |s: &str| {
         [
             with("volumes", json!([{ "name": "v", "secret": { "secretName": s } }])),
             with("containers", json!([container(env(s))])),
-            with("containers", json!([container(from(s))])),
+            with("containers", json!([container(env_from(s))])),
             with("initContainers", json!([container(env(s))])),
-            with("initContainers", json!([container(from(s))])),
+            with("initContainers", json!([container(env_from(s))])),
         ]
     };
-    for (own, foreign) in places("own").into_iter().zip(places("foreign")) {
-        Call::default().send(&world, own.clone()).unwrap_or_else(|e| panic!("{own}: {e}"));
-        let refused = Call::default().send(&world, foreign.clone()).expect_err("refused");
-        assert_eq!(refused.code, 403, "{foreign}");
-        assert!(refused.message.contains("service account bounded does not reference that secret"), "{refused}");
+    for (listed, unlisted) in pods_using("own").into_iter().zip(pods_using("foreign")) {
+        Call::default().send(&lister, listed.clone()).unwrap_or_else(|e| panic!("{listed}: {e}"));
+        let error = Call::default().send(&lister, unlisted.clone()).expect_err("refused");
+        assert_eq!(error.code, 403, "{unlisted}");
+        assert!(error.message.contains("service account bounded does not reference that secret"), "{error}");
     }
-    for debugged in [env("foreign"), from("foreign")] {
+    for debug_container in [env("foreign"), env_from("foreign")] {
         let call = Call {
             subresource: "ephemeralcontainers",
             operation: Operation::Update,
             old: Some(with("volumes", json!([]))),
             ..Call::default()
         };
-        let refused =
-            call.send(&world, with("ephemeralContainers", json!([container(debugged)]))).expect_err("refused");
-        assert!(refused.message.contains("ephemeral container c with env"), "{refused}");
+        let error =
+            call.send(&lister, with("ephemeralContainers", json!([container(debug_container)]))).expect_err("refused");
+        assert!(error.message.contains("ephemeral container c with env"), "{error}");
     }
-    let pull = Call::default().send(&world, with("imagePullSecrets", json!([{ "name": "own" }]))).expect_err("refused");
+    let pull =
+        Call::default().send(&lister, with("imagePullSecrets", json!([{ "name": "own" }]))).expect_err("refused");
     assert!(pull.message.contains("imagePullSecrets[0].name=\"own\" is not allowed"), "{pull}");
-    let mut free = places("foreign")[2].clone();
-    free["spec"]["serviceAccountName"] = "default".into();
-    Call::default().send(&world, free).expect("another account is not bounded");
+    let mut unrestricted = pods_using("foreign")[2].clone();
+    unrestricted["spec"]["serviceAccountName"] = "default".into();
+    Call::default().send(&lister, unrestricted).expect("another account is not bounded");
 }
 
 #[test]
-fn events_beyond_the_rate_are_refused_and_nothing_else_is() {
+fn rate_limit_rejects_excess_events_but_no_other_kinds() {
     let limits = json!({
         "apiVersion": "eventratelimit.admission.k8s.io/v1alpha1", "kind": "Configuration",
         "limits": [{ "type": "Namespace", "qps": 1, "burst": 2 }, { "type": "User", "qps": 1, "burst": 3 }],
     });
     let event_limits = kybern_admission::event_limits(&limits).expect("limits");
-    let switches = ChainOptions { enable: vec!["EventRateLimit".into()], event_limits, ..ChainOptions::default() };
-    let (world, chain) = (FakeLister::new(), Chain::new(&switches).expect("a chain"));
+    let options = ChainOptions { enable: vec!["EventRateLimit".into()], event_limits, ..ChainOptions::default() };
+    let (lister, chain) = (FakeLister::new(), Chain::new(&options).expect("a chain"));
     let send = |group: &'static str, resource: &'static str, namespace: &'static str| {
         let call = Call { group, resource, namespace, ..Call::default() };
-        call.send_by(&chain, &world, json!({ "metadata": { "name": "e", "namespace": namespace } }))
+        call.send_by(&chain, &lister, json!({ "metadata": { "name": "e", "namespace": namespace } }))
             .map_err(|s| (s.code, s.message))
     };
-    let of = |r: Result<Value, (u16, String)>| r.map(drop).map_err(|(code, text)| format!("{code} {text}"));
+    let outcome = |r: Result<Value, (u16, String)>| r.map(drop).map_err(|(code, text)| format!("{code} {text}"));
     assert!(send("", "events", "ns").is_ok() && send("events.k8s.io", "events", "ns").is_ok());
-    assert_eq!(of(send("", "events", "ns")), Err("429 limit reached on type Namespace for key ns".into()));
-    assert_eq!(of(send("", "events", "default")), Err("429 limit reached on type User for key jane".into()));
+    assert_eq!(outcome(send("", "events", "ns")), Err("429 limit reached on type Namespace for key ns".into()));
+    assert_eq!(outcome(send("", "events", "default")), Err("429 limit reached on type User for key jane".into()));
     assert!((0..9).all(|_| send("", "configmaps", "ns").is_ok()));
 }

@@ -4,13 +4,13 @@ use crate::world::{Call, FakeLister};
 use kybern_admission::Operation;
 use serde_json::{Value, json};
 
-fn world() -> FakeLister {
-    let mut world = FakeLister::new();
+fn lister() -> FakeLister {
+    let mut lister = FakeLister::new();
     let node = |features: Value| json!({"status": {"declaredFeatures": features, "allocatable": {"cpu": "2", "memory": "1Gi"}}});
-    world.put("", "nodes", "", "new", node(json!(["GuaranteedQoSPodCPUResize"])));
-    world.put("", "nodes", "", "static-cpus", node(json!(["InPlacePodVerticalScalingInitContainers"])));
-    world.put("", "nodes", "", "old", node(Value::Null));
-    world
+    lister.put("", "nodes", "", "new", node(json!(["GuaranteedQoSPodCPUResize"])));
+    lister.put("", "nodes", "", "static-cpus", node(json!(["InPlacePodVerticalScalingInitContainers"])));
+    lister.put("", "nodes", "", "old", node(Value::Null));
+    lister
 }
 
 /// Returns a guaranteed pod with an init container.
@@ -23,13 +23,13 @@ fn pod(node: &str, cpu: &str, init_cpu: &str) -> Value {
 }
 
 /// The message and the causes of a refusal.
-type Refusal = (String, Vec<String>);
+type Rejection = (String, Vec<String>);
 
 /// Resizes a pod from one CPU, also for its init container.
-fn resize(node: &str, cpu: &str, init_cpu: &str) -> Result<(), Refusal> {
+fn resize(node: &str, cpu: &str, init_cpu: &str) -> Result<(), Rejection> {
     let old = Some(pod(node, "1", "1"));
     let call = Call { operation: Operation::Update, subresource: "resize", old, ..Call::default() };
-    call.send(&world(), pod(node, cpu, init_cpu)).map(drop).map_err(|status| {
+    call.send(&lister(), pod(node, cpu, init_cpu)).map(drop).map_err(|status| {
         assert_eq!(status.code, 403, "{}", status.message);
         let causes = status.details.unwrap_or_default().causes;
         let message = status.message.trim_start_matches("pods \"x\" is forbidden: ").to_owned();
@@ -37,13 +37,13 @@ fn resize(node: &str, cpu: &str, init_cpu: &str) -> Result<(), Refusal> {
     })
 }
 
-fn missing(features: &str, node: &str) -> Result<(), Refusal> {
+fn missing(features: &str, node: &str) -> Result<(), Rejection> {
     let message = format!("pod update requires features {features} which are not available on node \"{node}\"");
     Err((message, Vec::new()))
 }
 
 #[test]
-fn a_pod_changes_only_as_its_node_supports() {
+fn resize_requires_the_features_that_the_node_declares() {
     assert_eq!(resize("new", "1500m", "1"), Ok(()));
     assert_eq!(resize("new", "1", "2"), missing("InPlacePodVerticalScalingInitContainers", "new"));
     assert_eq!(resize("static-cpus", "2", "1"), missing("GuaranteedQoSPodCPUResize", "static-cpus"));
@@ -54,9 +54,9 @@ fn a_pod_changes_only_as_its_node_supports() {
 }
 
 #[test]
-fn a_pod_grows_only_as_far_as_its_node() {
+fn resize_beyond_the_nodes_allocatable_resources_is_rejected() {
     let message = "node didn't have enough allocatable resources: cpu, requested: 2100, allocatable: 2000";
-    let refusal = Err((message.to_owned(), vec!["NodeCapacity".to_owned()]));
-    assert_eq!(resize("new", "2100m", "1"), refusal);
-    assert_eq!(resize("old", "1", "2100m"), refusal);
+    let rejection = Err((message.to_owned(), vec!["NodeCapacity".to_owned()]));
+    assert_eq!(resize("new", "2100m", "1"), rejection);
+    assert_eq!(resize("old", "1", "2100m"), rejection);
 }

@@ -24,20 +24,20 @@ struct Case {
     at: BTreeMap<String, String>,
 }
 
-fn merge(into: &mut Value, patch: &Value) {
+fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
         if !patch.is_null() {
-            *into = patch.clone();
+            *target = patch.clone();
         }
         return;
     };
-    if !into.is_object() {
-        *into = json!({});
+    if !target.is_object() {
+        *target = json!({});
     }
     for (key, value) in patch {
         match value {
-            Value::Null => _ = into.as_object_mut().expect("an object").remove(key),
-            _ => merge(&mut into[key], value),
+            Value::Null => _ = target.as_object_mut().expect("an object").remove(key),
+            _ => merge(&mut target[key], value),
         }
     }
 }
@@ -61,15 +61,15 @@ fn pod(case: &Case) -> Value {
 
 /// A lister whose namespace `ns` has these labels.
 fn labelled(labels: &Value) -> FakeLister {
-    let mut world = FakeLister::new();
+    let mut lister = FakeLister::new();
     let labels: serde_json::Map<String, Value> = labels
         .as_object()
         .expect("labels")
         .iter()
         .map(|(key, value)| (format!("pod-security.kubernetes.io/{key}"), value.clone()))
         .collect();
-    world.put("", "namespaces", "", "ns", json!({"metadata": {"labels": labels}}));
-    world
+    lister.put("", "namespaces", "", "ns", json!({"metadata": {"labels": labels}}));
+    lister
 }
 
 fn enforced(standard: &str) -> FakeLister {
@@ -78,7 +78,7 @@ fn enforced(standard: &str) -> FakeLister {
 }
 
 #[test]
-fn every_rule_at_every_level_and_version() {
+fn each_check_reports_the_expected_findings_at_each_level_and_version() {
     let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../../cases/pod-security.yaml")).expect("cases");
     let mut checked = 0;
     for case in &cases {
@@ -87,12 +87,12 @@ fn every_rule_at_every_level_and_version() {
         let others = case.at.iter().map(|(standard, findings)| (standard.as_str(), findings.as_str()));
         for (standard, findings) in newest.into_iter().chain(others) {
             let outcome = Call::default().send(&enforced(standard), pod(case));
-            let said = outcome.err().map(|refusal| refusal.message).unwrap_or_default();
+            let message = outcome.err().map(|error| error.message).unwrap_or_default();
             let expected = match findings {
                 "" => String::new(),
                 f => format!("pods \"x\" is forbidden: violates PodSecurity \"{standard}\": {f}"),
             };
-            assert_eq!(said, expected, "{} at {standard}", case.why);
+            assert_eq!(message, expected, "{} at {standard}", case.why);
             checked += 1;
         }
     }
@@ -106,12 +106,12 @@ fn privileged() -> Value {
 }
 
 #[test]
-fn warn_lets_a_pod_in_and_tells() {
+fn warn_mode_admits_the_pod_with_a_warning() {
     let call = Call::default();
     call.send(&labelled(&json!({"warn": "baseline"})), privileged()).expect("admitted");
-    let said = call.warned.into_inner().expect("warnings");
+    let warnings = call.warnings.into_inner().expect("warnings");
     assert_eq!(
-        said,
+        warnings,
         [
             "would violate PodSecurity \"baseline:latest\": privileged (container \"a\" must not set securityContext.privileged=true)"
         ]
@@ -119,7 +119,7 @@ fn warn_lets_a_pod_in_and_tells() {
 }
 
 #[test]
-fn workloads_are_told_of_and_never_refused() {
+fn workloads_get_warnings_and_are_never_rejected() {
     let kinds = [
         ("", "podtemplates", "/template"),
         ("", "replicationcontrollers", "/spec/template"),
@@ -134,30 +134,30 @@ fn workloads_are_told_of_and_never_refused() {
         let object = pointer.rsplit('/').filter(|p| !p.is_empty()).fold(privileged(), |inner, key| json!({key: inner}));
         let call = Call { group, resource, ..Call::default() };
         call.send(&labelled(&json!({"enforce": "baseline", "warn": "baseline"})), object).expect("admitted");
-        assert_eq!(call.warned.into_inner().expect("warnings").len(), 1, "{resource}");
+        assert_eq!(call.warnings.into_inner().expect("warnings").len(), 1, "{resource}");
     }
 }
 
 #[test]
 fn updates_are_checked_if_they_change_relevant_fields() {
-    let world = enforced("baseline:latest");
+    let lister = enforced("baseline:latest");
     let update =
         |old: Value, subresource| Call { operation: Operation::Update, old: Some(old), subresource, ..Call::default() };
     let mut other = privileged();
     other["metadata"]["labels"] = json!({"a": "b"});
     other["spec"]["activeDeadlineSeconds"] = json!(60);
-    update(privileged(), "").send(&world, other).expect("labels and the deadline are not checked");
+    update(privileged(), "").send(&lister, other).expect("labels and the deadline are not checked");
     for containers in ["containers", "initContainers"] {
         let mut old = privileged();
         old["spec"]["initContainers"] = json!([{"name": "first", "image": "i"}]);
         let mut other_image = old.clone();
         other_image["spec"][containers][0]["image"] = json!("j");
-        update(old, "").send(&world, other_image).expect_err("a new image is checked again");
+        update(old, "").send(&lister, other_image).expect_err("a new image is checked again");
     }
-    update(hardened(), "status").send(&world, privileged()).expect("the status is not checked");
-    update(hardened(), "").send(&world, privileged()).expect_err("a privileged container is rejected");
+    update(hardened(), "status").send(&lister, privileged()).expect("the status is not checked");
+    update(hardened(), "").send(&lister, privileged()).expect_err("a privileged container is rejected");
     update(hardened(), "ephemeralcontainers")
-        .send(&world, privileged())
+        .send(&lister, privileged())
         .expect_err("a privileged ephemeral container is rejected");
 }
 
@@ -169,17 +169,17 @@ fn namespace(labels: &Value) -> Value {
 fn labels_must_be_levels_and_versions() {
     let create = || Call { resource: "namespaces", namespace: "", name: "ns", ..Call::default() };
     let key = |k: &str| format!("pod-security.kubernetes.io/{k}");
-    let wrong = namespace(&json!({key("enforce"): "strict", key("warn-version"): "1.30", key("audit"): "baseline"}));
-    let refusal = create().send(&FakeLister::new(), wrong.clone()).expect_err("refused");
-    assert_eq!(refusal.code, 422);
+    let invalid = namespace(&json!({key("enforce"): "strict", key("warn-version"): "1.30", key("audit"): "baseline"}));
+    let error = create().send(&FakeLister::new(), invalid.clone()).expect_err("refused");
+    assert_eq!(error.code, 422);
     for part in [
         "metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"strict\": must be one of privileged, baseline, restricted",
         "metadata.labels[pod-security.kubernetes.io/warn-version]: Invalid value: \"1.30\": must be \"latest\" or \"v1.x\"",
     ] {
-        assert!(refusal.message.contains(part), "{}", refusal.message);
+        assert!(error.message.contains(part), "{}", error.message);
     }
-    let again = Call { operation: Operation::Update, old: Some(wrong.clone()), ..create() };
-    again.send(&FakeLister::new(), wrong).expect("existing errors may stay");
+    let update = Call { operation: Operation::Update, old: Some(invalid.clone()), ..create() };
+    update.send(&FakeLister::new(), invalid).expect("existing errors may stay");
     for good in ["latest", "v1.0", "v1.36", "v1.99"] {
         let labels = json!({key("enforce"): "restricted", key("enforce-version"): good});
         create().send(&FakeLister::new(), namespace(&labels)).expect(good);
@@ -191,17 +191,17 @@ fn labels_must_be_levels_and_versions() {
 }
 
 #[test]
-fn an_unreadable_level_is_the_strictest() {
+fn invalid_enforce_level_counts_as_restricted() {
     let mut pod = hardened();
     pod["spec"]["securityContext"] = json!({});
     Call::default().send(&labelled(&json!({"enforce": "restrictde"})), pod).expect_err("refused");
 }
 
 #[test]
-fn a_stricter_namespace_tells_of_the_pods_it_has() {
-    let mut world = FakeLister::new();
+fn stricter_enforce_level_warns_about_existing_pods() {
+    let mut lister = FakeLister::new();
     for (name, body) in [("b", privileged()), ("a", privileged()), ("c", hardened())] {
-        world.put("", "pods", "ns", name, body);
+        lister.put("", "pods", "ns", name, body);
     }
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     let call = Call {
@@ -212,9 +212,9 @@ fn a_stricter_namespace_tells_of_the_pods_it_has() {
         old: Some(namespace(&json!({}))),
         ..Call::default()
     };
-    call.send(&world, namespace(&labels)).expect("admitted");
+    call.send(&lister, namespace(&labels)).expect("admitted");
     assert_eq!(
-        call.warned.into_inner().expect("warnings"),
+        call.warnings.into_inner().expect("warnings"),
         [
             "existing pods in namespace \"ns\" violate the new PodSecurity enforce level \"baseline:latest\"",
             "a (and 1 other pod): privileged",
@@ -223,7 +223,7 @@ fn a_stricter_namespace_tells_of_the_pods_it_has() {
 }
 
 /// Returns options with these defaults and exemptions.
-fn governed(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, String> {
+fn options_with(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, String> {
     let configuration = json!({
         "apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
         "defaults": defaults, "exemptions": exemptions,
@@ -233,42 +233,43 @@ fn governed(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, String
 }
 
 #[test]
-fn a_namespace_that_says_nothing_has_the_clusters_levels() {
-    let baseline = governed(&json!({"enforce": "baseline", "enforce-version": "v1.30"}), &json!({})).expect("settings");
-    let send = |world: &FakeLister| Call::default().send_through(&baseline, world, privileged());
-    let refusal = send(&FakeLister::new()).expect_err("refused");
-    assert!(refusal.message.contains("violates PodSecurity \"baseline:v1.30\""), "{}", refusal.message);
+fn namespace_without_labels_uses_the_cluster_defaults() {
+    let baseline =
+        options_with(&json!({"enforce": "baseline", "enforce-version": "v1.30"}), &json!({})).expect("settings");
+    let send = |lister: &FakeLister| Call::default().send_through(&baseline, lister, privileged());
+    let error = send(&FakeLister::new()).expect_err("refused");
+    assert!(error.message.contains("violates PodSecurity \"baseline:v1.30\""), "{}", error.message);
     send(&labelled(&json!({"enforce": "privileged"}))).expect("the namespace's label takes precedence");
-    for wrong in [json!({"enforce": "strict"}), json!({"enforced": "baseline"}), json!({"warn-version": "1.30"})] {
-        governed(&wrong, &json!({})).expect_err("no level, mode or version");
+    for invalid in [json!({"enforce": "strict"}), json!({"enforced": "baseline"}), json!({"warn-version": "1.30"})] {
+        options_with(&invalid, &json!({})).expect_err("no level, mode or version");
     }
 }
 
 #[test]
 fn exempt_pods_are_not_checked() {
-    let mut world = FakeLister::new();
-    world.put("node.k8s.io", "runtimeclasses", "", "kata", json!({"handler": "kata"}));
+    let mut lister = FakeLister::new();
+    lister.put("node.k8s.io", "runtimeclasses", "", "kata", json!({"handler": "kata"}));
     let mut sandboxed = privileged();
     sandboxed["spec"]["runtimeClassName"] = json!("kata");
-    for (exemptions, why) in [
+    for (exemptions, reason) in [
         (json!({}), None),
         (json!({"namespaces": ["other"], "usernames": ["other"], "runtimeClasses": ["other"]}), None),
         (json!({"namespaces": ["ns"]}), Some("namespace")),
         (json!({"usernames": ["jane"]}), Some("user")),
         (json!({"runtimeClasses": ["kata"]}), Some("runtimeClass")),
     ] {
-        let (call, settings) = (Call::default(), governed(&json!({"enforce": "baseline"}), &exemptions));
-        let sent = call.send_through(&settings.expect("settings"), &world, sandboxed.clone());
-        assert_eq!(sent.is_ok(), why.is_some(), "{exemptions}");
-        let noted = call.noted.into_inner().expect("notes");
-        assert_eq!(noted.get("pod-security.kubernetes.io/exempt").map(String::as_str), why);
+        let (call, settings) = (Call::default(), options_with(&json!({"enforce": "baseline"}), &exemptions));
+        let result = call.send_through(&settings.expect("settings"), &lister, sandboxed.clone());
+        assert_eq!(result.is_ok(), reason.is_some(), "{exemptions}");
+        let annotations = call.annotations.into_inner().expect("notes");
+        assert_eq!(annotations.get("pod-security.kubernetes.io/exempt").map(String::as_str), reason);
     }
 }
 
 #[test]
-fn authors_are_warned_of_what_is_enforced() {
+fn enforce_level_also_warns_about_workloads() {
     let call = Call { group: "apps", resource: "deployments", ..Call::default() };
     let workload = json!({"spec": {"template": privileged()}});
     call.send(&labelled(&json!({"enforce": "baseline"})), workload).expect("a workload is never refused");
-    assert_eq!(call.warned.into_inner().expect("warnings").len(), 1);
+    assert_eq!(call.warnings.into_inner().expect("warnings").len(), 1);
 }

@@ -20,13 +20,13 @@ impl FakeLister {
     /// Creates the namespaces `ns`, `kube-system` and `default`, a terminating one, and default service
     /// accounts.
     pub fn new() -> Self {
-        let mut world = Self::default();
+        let mut lister = Self::default();
         for namespace in ["ns", "kube-system", "default"] {
-            world.put("", "namespaces", "", namespace, json!({}));
-            world.put("", "serviceaccounts", namespace, "default", json!({}));
+            lister.put("", "namespaces", "", namespace, json!({}));
+            lister.put("", "serviceaccounts", namespace, "default", json!({}));
         }
-        world.put("", "namespaces", "", "dying", json!({ "metadata": { "deletionTimestamp": "x" } }));
-        world
+        lister.put("", "namespaces", "", "dying", json!({ "metadata": { "deletionTimestamp": "x" } }));
+        lister
     }
     /// Adds an object.
     pub fn put(&mut self, group: &str, resource: &str, namespace: &str, name: &str, body: Value) {
@@ -34,7 +34,7 @@ impl FakeLister {
         let deleting = body.pointer("/metadata/deletionTimestamp").map(|_| 1);
         let labels = body.pointer("/metadata/labels").and_then(Value::as_object).into_iter().flatten();
         let labels = labels.map(|(key, value)| (key.into(), value.as_str().unwrap_or_default().into())).collect();
-        let head = ObjectMeta {
+        let metadata = ObjectMeta {
             name: name.into(),
             namespace: namespace.into(),
             uid,
@@ -42,7 +42,7 @@ impl FakeLister {
             labels,
             ..ObjectMeta::default()
         };
-        let object = Object { metadata: Arc::new(head), revision: 1, bytes: body.to_string().into() };
+        let object = Object { metadata: Arc::new(metadata), revision: 1, bytes: body.to_string().into() };
         self.0.insert((group.into(), resource.into(), namespace.into(), name.into()), object);
     }
 }
@@ -52,8 +52,8 @@ impl Lister for FakeLister {
         self.0.get(&(group.into(), resource.into(), namespace.into(), name.into())).cloned()
     }
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object> {
-        let wanted = |k: &Key| k.0 == group && k.1 == resource && namespace.is_none_or(|n| n == k.2);
-        self.0.iter().filter(|(k, _)| wanted(k)).map(|(_, o)| o.clone()).collect()
+        let is_match = |k: &Key| k.0 == group && k.1 == resource && namespace.is_none_or(|n| n == k.2);
+        self.0.iter().filter(|(k, _)| is_match(k)).map(|(_, o)| o.clone()).collect()
     }
     fn last_revision(&self, _group: &str, _resource: &str) -> u64 {
         0
@@ -82,13 +82,13 @@ pub struct Call<'a> {
     pub name: &'a str,
     pub old: Option<Value>,
     /// `VERB NAME` pairs that the authorizer allows on signers.
-    pub may: &'a [&'a str],
+    pub permissions: &'a [&'a str],
     /// The warnings for the client.
-    pub warned: Mutex<Vec<String>>,
+    pub warnings: Mutex<Vec<String>>,
     /// The audit annotations.
-    pub noted: Mutex<BTreeMap<String, String>>,
+    pub annotations: Mutex<BTreeMap<String, String>>,
     /// True if the request waits for an object.
-    pub awaits: AtomicBool,
+    pub awaits_object: AtomicBool,
 }
 
 impl Default for Call<'_> {
@@ -102,64 +102,65 @@ impl Default for Call<'_> {
             namespace: "ns",
             name: "x",
             old: None,
-            may: &[],
-            warned: Mutex::default(),
-            noted: Mutex::default(),
-            awaits: AtomicBool::default(),
+            permissions: &[],
+            warnings: Mutex::default(),
+            annotations: Mutex::default(),
+            awaits_object: AtomicBool::default(),
         }
     }
 }
 
 impl Call<'_> {
     /// Sends the request through the default chain with a second mutation. Returns the object to be stored.
-    pub fn send(&self, world: &FakeLister, object: Value) -> Result<Value, Status> {
-        self.send_through(&ChainOptions::default(), world, object)
+    pub fn send(&self, lister: &FakeLister, object: Value) -> Result<Value, Status> {
+        self.send_through(&ChainOptions::default(), lister, object)
     }
 
     /// Sends the request through a chain with these options.
-    pub fn send_through(&self, switches: &ChainOptions, world: &FakeLister, object: Value) -> Result<Value, Status> {
-        self.send_by(&Chain::new(switches).expect("a chain"), world, object)
+    pub fn send_through(&self, options: &ChainOptions, lister: &FakeLister, object: Value) -> Result<Value, Status> {
+        self.send_by(&Chain::new(options).expect("a chain"), lister, object)
     }
 
     /// Sends the request through this chain, which may have state from earlier requests.
-    pub fn send_by(&self, chain: &Chain, world: &FakeLister, object: Value) -> Result<Value, Status> {
+    pub fn send_by(&self, chain: &Chain, lister: &FakeLister, object: Value) -> Result<Value, Status> {
         let mut object = object;
-        let deletes = self.operation == Operation::Delete;
-        self.with(chain, world, |chain, request, env| {
-            chain.mutate(request, (!deletes).then_some(&mut object), env)?;
-            let once = object.clone();
-            chain.mutate(request, (!deletes).then_some(&mut object), env)?;
-            assert_eq!(object, once, "mutation is idempotent");
-            chain.validate(request, (!deletes).then_some(&object), env)
+        let is_delete = self.operation == Operation::Delete;
+        self.with_context(chain, lister, |chain, request, env| {
+            chain.mutate(request, (!is_delete).then_some(&mut object), env)?;
+            let after_first_pass = object.clone();
+            chain.mutate(request, (!is_delete).then_some(&mut object), env)?;
+            assert_eq!(object, after_first_pass, "mutation is idempotent");
+            chain.validate(request, (!is_delete).then_some(&object), env)
         })?;
         Ok(object)
     }
 
-    fn with<T>(
+    fn with_context<T>(
         &self,
         chain: &Chain,
-        world: &FakeLister,
-        act: impl FnOnce(&Chain, &Request<'_>, &AdmissionContext<'_>) -> T,
+        lister: &FakeLister,
+        run: impl FnOnce(&Chain, &Request<'_>, &AdmissionContext<'_>) -> T,
     ) -> T {
-        let mut words = self.user.split(',');
+        let mut parts = self.user.split(',');
         let user = UserInfo {
-            name: words.next().unwrap_or_default().into(),
-            groups: words.map(str::to_owned).collect(),
+            name: parts.next().unwrap_or_default().into(),
+            groups: parts.map(str::to_owned).collect(),
             ..UserInfo::default()
         };
-        let may = |asked: &Attributes| self.may.contains(&format!("{} {}", asked.verb, asked.name).as_str());
-        let warn = |text| self.warned.lock().expect("warnings").push(text);
+        let is_allowed =
+            |attrs: &Attributes| self.permissions.contains(&format!("{} {}", attrs.verb, attrs.name).as_str());
+        let warn = |text| self.warnings.lock().expect("warnings").push(text);
         let now = jiff::Timestamp::UNIX_EPOCH;
-        let note = |key, value| drop(self.noted.lock().expect("notes").insert(key, value));
-        let first = |_| unreachable!("these tests call no webhook");
-        let await_object = || self.awaits.store(true, Ordering::Relaxed);
+        let add_annotation = |key, value| drop(self.annotations.lock().expect("notes").insert(key, value));
+        let no_webhook = |_| unreachable!("these tests call no webhook");
+        let await_object = || self.awaits_object.store(true, Ordering::Relaxed);
         let env = AdmissionContext {
-            objects: world,
+            objects: lister,
             ids: &FixedIds,
-            is_allowed: &may,
-            run_first: &first,
+            is_allowed: &is_allowed,
+            run_first: &no_webhook,
             await_object: &await_object,
-            add_annotation: &note,
+            add_annotation: &add_annotation,
             warn: &warn,
             now,
         };
@@ -174,6 +175,6 @@ impl Call<'_> {
             dry_run: false,
             options: &Value::Null,
         };
-        act(chain, &request, &env)
+        run(chain, &request, &env)
     }
 }

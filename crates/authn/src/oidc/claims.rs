@@ -11,13 +11,18 @@ use std::collections::BTreeMap;
 const CLOCK_SKEW: i64 = 300;
 
 /// Checks a token's times, issuer and audience.
-pub(super) fn check(issuer: &str, wanted: &[String], claims: &Map<String, Value>, now: i64) -> Result<(), String> {
+pub(super) fn check(
+    issuer: &str,
+    accepted_audiences: &[String],
+    claims: &Map<String, Value>,
+    now: i64,
+) -> Result<(), String> {
     check_times(claims, now)?;
     if claims.get("iss").and_then(Value::as_str) != Some(issuer) {
         return Err("the token has another issuer".into());
     }
     let audiences = texts(claims.get("aud").unwrap_or(&Value::Null)).unwrap_or_default();
-    if !audiences.iter().any(|a| wanted.contains(a)) {
+    if !audiences.iter().any(|a| accepted_audiences.contains(a)) {
         return Err(format!("the token has another audience: {audiences:?}"));
     }
     Ok(())
@@ -56,7 +61,7 @@ fn check_times(claims: &Map<String, Value>, now: i64) -> Result<(), String> {
     if time("exp")?.ok_or("claim exp is missing")? <= now {
         return Err("expired".into());
     }
-    if time("nbf")?.is_some_and(|from| from > now.saturating_add(CLOCK_SKEW)) {
+    if time("nbf")?.is_some_and(|not_before| not_before > now.saturating_add(CLOCK_SKEW)) {
         return Err("not valid yet".into());
     }
     Ok(())

@@ -135,13 +135,15 @@ impl ClaimOrExpression {
         self.prefix.as_deref().unwrap_or_default()
     }
 
-    fn check(&self, at: &str, takes_prefix: bool) -> Result<(), String> {
+    fn check(&self, field_path: &str, takes_prefix: bool) -> Result<(), String> {
         match (self.claim.is_empty(), self.expression.is_empty(), &self.prefix) {
-            (false, false, _) => Err(format!("{at}: claim and expression can't both be set")),
-            (_, false, Some(_)) => Err(format!("{at}.prefix: may not be specified when expression is set")),
-            (_, false, None) => check_expression(&compile_mapping(&self.expression), &format!("{at}.expression")),
+            (false, false, _) => Err(format!("{field_path}: claim and expression can't both be set")),
+            (_, false, Some(_)) => Err(format!("{field_path}.prefix: may not be specified when expression is set")),
+            (_, false, None) => {
+                check_expression(&compile_mapping(&self.expression), &format!("{field_path}.expression"))
+            }
             (false, _, None) if takes_prefix => Err(format!(
-                "{at}.prefix: is required when claim is set; it can be set to an empty string to disable prefixing"
+                "{field_path}.prefix: is required when claim is set; it can be set to an empty string to disable prefixing"
             )),
             _ => Ok(()),
         }
@@ -149,9 +151,9 @@ impl ClaimOrExpression {
 }
 
 /// Reports an expression that does not compile.
-fn check_expression(expression: &Expression, at: &str) -> Result<(), String> {
+fn check_expression(expression: &Expression, field_path: &str) -> Result<(), String> {
     let error = expression.program.as_ref().err();
-    error.map_or(Ok(()), |why| Err(format!("{at}: Invalid value: {:?}: {why}", expression.source)))
+    error.map_or(Ok(()), |reason| Err(format!("{field_path}: Invalid value: {:?}: {reason}", expression.source)))
 }
 
 /// Checks a list of conditions, each with its path and text. Duplicates are invalid.
@@ -159,25 +161,25 @@ fn check_conditions<'a>(
     conditions: impl Iterator<Item = (String, &'a str)>,
     compile: impl Fn(&str) -> Expression,
 ) -> Result<(), String> {
-    let mut known = BTreeSet::new();
-    for (at, source) in conditions {
+    let mut seen = BTreeSet::new();
+    for (field_path, source) in conditions {
         if source.is_empty() {
-            return Err(format!("{at}: is required"));
+            return Err(format!("{field_path}: is required"));
         }
-        if !known.insert(source) {
-            return Err(format!("{at}: Duplicate value: {source:?}"));
+        if !seen.insert(source) {
+            return Err(format!("{field_path}: Duplicate value: {source:?}"));
         }
-        check_expression(&compile(source), &at)?;
+        check_expression(&compile(source), &field_path)?;
     }
     Ok(())
 }
 
 impl AuthenticationConfiguration {
-    /// Returns the first error. `own` is the issuer of the cluster's own tokens.
+    /// Returns the first error. `cluster_issuer` is the issuer of the cluster's own tokens.
     ///
     /// # Errors
     /// The path of the field and the reason.
-    pub fn check(&self, own: &str) -> Result<(), String> {
+    pub fn check(&self, cluster_issuer: &str) -> Result<(), String> {
         if !VERSIONS.contains(&self.api_version.as_str()) || self.kind != "AuthenticationConfiguration" {
             return Err(format!("must be AuthenticationConfiguration of {}", VERSIONS[0]));
         }
@@ -187,16 +189,18 @@ impl AuthenticationConfiguration {
         if self.jwt.len() > MAX_ISSUERS {
             return Err(format!("jwt: must have at most {MAX_ISSUERS} issuers"));
         }
-        let (mut urls, mut discovery) = (BTreeSet::from([own]), BTreeSet::new());
+        let (mut urls, mut discovery_urls) = (BTreeSet::from([cluster_issuer]), BTreeSet::new());
         for (i, jwt) in self.jwt.iter().enumerate() {
-            let at = format!("jwt[{i}]");
-            jwt.check(&at)?;
+            let field_path = format!("jwt[{i}]");
+            jwt.check(&field_path)?;
             if !urls.insert(jwt.issuer.url.as_str()) {
-                return Err(format!("{at}.issuer.url: must be unique and differ from the cluster's own issuer"));
+                return Err(format!(
+                    "{field_path}.issuer.url: must be unique and differ from the cluster's own issuer"
+                ));
             }
-            let document = jwt.issuer.discovery_url.as_str();
-            if !document.is_empty() && !discovery.insert(document) {
-                return Err(format!("{at}.issuer.discoveryURL: must be unique"));
+            let discovery_url = jwt.issuer.discovery_url.as_str();
+            if !discovery_url.is_empty() && !discovery_urls.insert(discovery_url) {
+                return Err(format!("{field_path}.issuer.discoveryURL: must be unique"));
             }
         }
         Ok(())
@@ -204,63 +208,67 @@ impl AuthenticationConfiguration {
 }
 
 impl JwtAuthenticator {
-    fn check(&self, at: &str) -> Result<(), String> {
-        self.issuer.check(&format!("{at}.issuer"))?;
-        self.check_claim_rules(at)?;
+    fn check(&self, field_path: &str) -> Result<(), String> {
+        self.issuer.check(&format!("{field_path}.issuer"))?;
+        self.check_claim_rules(field_path)?;
         let mappings = &self.claim_mappings;
         if mappings.username.claim.is_empty() && mappings.username.expression.is_empty() {
-            return Err(format!("{at}.claimMappings.username: claim or expression is required"));
+            return Err(format!("{field_path}.claimMappings.username: claim or expression is required"));
         }
-        mappings.username.check(&format!("{at}.claimMappings.username"), true)?;
-        mappings.groups.check(&format!("{at}.claimMappings.groups"), true)?;
-        mappings.uid.check(&format!("{at}.claimMappings.uid"), false)?;
+        mappings.username.check(&format!("{field_path}.claimMappings.username"), true)?;
+        mappings.groups.check(&format!("{field_path}.claimMappings.groups"), true)?;
+        mappings.uid.check(&format!("{field_path}.claimMappings.uid"), false)?;
         if mappings.uid.prefix.is_some() {
-            return Err(format!("{at}.claimMappings.uid.prefix: can't be set"));
+            return Err(format!("{field_path}.claimMappings.uid.prefix: can't be set"));
         }
         let mut keys = BTreeSet::new();
         for (i, extra) in mappings.extra.iter().enumerate() {
-            let at = format!("{at}.claimMappings.extra[{i}]");
-            check_key(&extra.key).map_err(|why| format!("{at}.key: {why}"))?;
+            let field_path = format!("{field_path}.claimMappings.extra[{i}]");
+            check_key(&extra.key).map_err(|reason| format!("{field_path}.key: {reason}"))?;
             if !keys.insert(extra.key.as_str()) {
-                return Err(format!("{at}.key: must be unique"));
+                return Err(format!("{field_path}.key: must be unique"));
             }
             if extra.value_expression.is_empty() {
-                return Err(format!("{at}.valueExpression: is required"));
+                return Err(format!("{field_path}.valueExpression: is required"));
             }
-            check_expression(&compile_mapping(&extra.value_expression), &format!("{at}.valueExpression"))?;
+            check_expression(&compile_mapping(&extra.value_expression), &format!("{field_path}.valueExpression"))?;
         }
-        self.check_email(at)?;
+        self.check_email(field_path)?;
         let rules = self.user_validation_rules.iter().enumerate();
-        let rules = rules.map(|(i, rule)| (format!("{at}.userValidationRules[{i}].expression"), &*rule.expression));
+        let rules =
+            rules.map(|(i, rule)| (format!("{field_path}.userValidationRules[{i}].expression"), &*rule.expression));
         check_conditions(rules, compile_user_rule)
     }
 
-    fn check_claim_rules(&self, at: &str) -> Result<(), String> {
-        let mut known = BTreeSet::new();
+    fn check_claim_rules(&self, field_path: &str) -> Result<(), String> {
+        let mut seen = BTreeSet::new();
         for (i, rule) in self.claim_validation_rules.iter().enumerate() {
-            let at = format!("{at}.claimValidationRules[{i}]");
+            let field_path = format!("{field_path}.claimValidationRules[{i}]");
             match (rule.claim.as_str(), rule.expression.as_str()) {
-                ("", "") => return Err(format!("{at}: claim or expression is required")),
+                ("", "") => return Err(format!("{field_path}: claim or expression is required")),
                 ("", _) if !rule.required_value.is_empty() => {
-                    return Err(format!("{at}.requiredValue: may not be specified when expression is set"));
+                    return Err(format!("{field_path}.requiredValue: may not be specified when expression is set"));
                 }
                 ("", _) => {}
                 (_, "") if !rule.message.is_empty() => {
-                    return Err(format!("{at}.message: may not be specified when claim is set"));
+                    return Err(format!("{field_path}.message: may not be specified when claim is set"));
                 }
-                (claim, "") if !known.insert(claim) => return Err(format!("{at}.claim: Duplicate value: {claim:?}")),
+                (claim, "") if !seen.insert(claim) => {
+                    return Err(format!("{field_path}.claim: Duplicate value: {claim:?}"));
+                }
                 (_, "") => {}
-                _ => return Err(format!("{at}: claim and expression can't both be set")),
+                _ => return Err(format!("{field_path}: claim and expression can't both be set")),
             }
         }
         let rules = self.claim_validation_rules.iter().enumerate().filter(|(_, rule)| !rule.expression.is_empty());
-        let rules = rules.map(|(i, rule)| (format!("{at}.claimValidationRules[{i}].expression"), &*rule.expression));
+        let rules =
+            rules.map(|(i, rule)| (format!("{field_path}.claimValidationRules[{i}].expression"), &*rule.expression));
         check_conditions(rules, compile_claim_rule)
     }
 
     /// Checks that some expression uses `email_verified` if the username uses the email address. An unverified address
     /// can be any text that the user has entered.
-    fn check_email(&self, at: &str) -> Result<(), String> {
+    fn check_email(&self, field_path: &str) -> Result<(), String> {
         let username = self.claim_mappings.username.expression.as_str();
         let extra = self.claim_mappings.extra.iter().map(|extra| extra.value_expression.as_str());
         let rules = self.claim_validation_rules.iter().map(|rule| rule.expression.as_str());
@@ -269,27 +277,27 @@ impl JwtAuthenticator {
             return Ok(());
         }
         Err(format!(
-            "{at}.claimMappings.username.expression: Invalid value: {username:?}: claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression"
+            "{field_path}.claimMappings.username.expression: Invalid value: {username:?}: claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression"
         ))
     }
 }
 
 impl Issuer {
-    fn check(&self, at: &str) -> Result<(), String> {
-        check_url(&self.url).map_err(|why| format!("{at}.url: {why}"))?;
+    fn check(&self, field_path: &str) -> Result<(), String> {
+        check_url(&self.url).map_err(|reason| format!("{field_path}.url: {reason}"))?;
         if !self.discovery_url.is_empty() {
-            check_url(&self.discovery_url).map_err(|why| format!("{at}.discoveryURL: {why}"))?;
+            check_url(&self.discovery_url).map_err(|reason| format!("{field_path}.discoveryURL: {reason}"))?;
             if self.discovery_url.trim_end_matches('/') == self.url.trim_end_matches('/') {
-                return Err(format!("{at}.discoveryURL: must differ from url"));
+                return Err(format!("{field_path}.discoveryURL: must differ from url"));
             }
         }
         if self.audiences.is_empty() || self.audiences.iter().any(String::is_empty) {
-            return Err(format!("{at}.audiences: at least one is required, and none may be empty"));
+            return Err(format!("{field_path}.audiences: at least one is required, and none may be empty"));
         }
         match (self.audiences.len(), self.audience_match_policy.as_str()) {
             (_, "MatchAny") | (1, "") => Ok(()),
-            (_, "") => Err(format!("{at}.audienceMatchPolicy: must be MatchAny with several audiences")),
-            _ => Err(format!("{at}.audienceMatchPolicy: must be MatchAny")),
+            (_, "") => Err(format!("{field_path}.audienceMatchPolicy: must be MatchAny with several audiences")),
+            _ => Err(format!("{field_path}.audienceMatchPolicy: must be MatchAny")),
         }
     }
 }
@@ -310,10 +318,11 @@ fn check_url(url: &str) -> Result<(), &'static str> {
 
 fn check_key(key: &str) -> Result<(), &'static str> {
     let (domain, path) = key.split_once('/').ok_or("must be a domain-prefixed path such as example.com/key")?;
-    let of = |text: &str, more: &str| {
-        !text.is_empty() && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || more.contains(c))
+    let is_valid = |text: &str, punctuation: &str| {
+        !text.is_empty()
+            && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || punctuation.contains(c))
     };
-    if !of(domain, "-.") || !of(path, "-._/") || !domain.contains('.') {
+    if !is_valid(domain, "-.") || !is_valid(path, "-._/") || !domain.contains('.') {
         return Err("must be a lower-case path such as example.com/key");
     }
     let reserved = ["k8s.io", "kubernetes.io"];

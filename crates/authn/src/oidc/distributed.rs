@@ -62,13 +62,13 @@ impl DistributedClaims {
     /// Fetches the claim of a token from its source.
     pub(super) async fn fetch(&self, config: &JwtAuthenticator, token: &str, source: &ClaimSource, now: i64) {
         // The semaphore is never closed. Another task may have fetched the value meanwhile.
-        let Ok(_asking) = self.permits.acquire().await else { return };
+        let Ok(_permit) = self.permits.acquire().await else { return };
         if self.value(token, now).is_some() {
             return;
         }
         let value = self.resolve(config, source, now).await;
-        if let Err(why) = &value {
-            tracing::warn!(endpoint = source.endpoint, why, "cannot fetch the groups of a user");
+        if let Err(error) = &value {
+            tracing::warn!(endpoint = source.endpoint, error, "cannot fetch the groups of a user");
         }
         let seconds = if value.is_ok() { TTL } else { FAILURE_TTL };
         self.values.insert(token.as_bytes(), value, now, seconds);
@@ -78,17 +78,17 @@ impl DistributedClaims {
         if !source.endpoint.starts_with("https://") {
             return Err("the source must use https".into());
         }
-        let answer = self.fetch.get_with_token(&source.endpoint, &source.access_token).await?;
-        let token = String::from_utf8(answer).map_err(|_| "the source's response is not a token")?;
+        let response = self.fetch.get_with_token(&source.endpoint, &source.access_token).await?;
+        let token = String::from_utf8(response).map_err(|_| "the source's response is not a token")?;
         let token = token.trim();
         let issuer = self.issuer(&unverified_issuer(token).ok_or("the source's response is not a token")?)?;
         if !issuer.is_fresh(now) || issuer.verify(token)?.is_none() {
             issuer.refresh_keys(now).await;
         }
-        let mut found = issuer.verify(token)?.ok_or("the source's token is signed with an unknown key")?;
-        claims::check(issuer.url(), &config.issuer.audiences, &found, now)?;
+        let mut source_claims = issuer.verify(token)?.ok_or("the source's token is signed with an unknown key")?;
+        claims::check(issuer.url(), &config.issuer.audiences, &source_claims, now)?;
         let claim = &config.claim_mappings.groups.claim;
-        found.remove(claim).ok_or_else(|| format!("the source's token has no claim {claim}"))
+        source_claims.remove(claim).ok_or_else(|| format!("the source's token has no claim {claim}"))
     }
 
     /// Returns the issuer of the source's tokens. The token that refers to the source makes it trusted.
@@ -100,8 +100,8 @@ impl DistributedClaims {
         if issuers.len() >= MAX_ISSUERS && !issuers.contains_key(url) {
             issuers.clear();
         }
-        let known = issuers.entry(url.to_owned());
-        Ok(known.or_insert_with(|| Arc::new(Issuer::new(url, "", self.fetch.clone()))).clone())
+        let entry = issuers.entry(url.to_owned());
+        Ok(entry.or_insert_with(|| Arc::new(Issuer::new(url, "", self.fetch.clone()))).clone())
     }
 }
 
@@ -111,29 +111,29 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_source_counts_only_for_a_claim_that_is_missing() {
+    fn source_is_only_used_for_a_claim_that_the_token_lacks() {
         let sources = json!({"s": {"endpoint": "https://g.example", "access_token": "t"}, "own": {"JWT": "a.b.c"}});
-        let of = |claims: Value| claim_source(claims.as_object().unwrap(), "groups");
-        let found = of(json!({"_claim_names": {"groups": "s"}, "_claim_sources": sources.clone()}));
+        let source_of = |claims: Value| claim_source(claims.as_object().unwrap(), "groups");
+        let found = source_of(json!({"_claim_names": {"groups": "s"}, "_claim_sources": sources.clone()}));
         assert_eq!(
             found.unwrap().unwrap(),
             ClaimSource { endpoint: "https://g.example".into(), access_token: "t".into() }
         );
-        for none in [
+        for without_source in [
             json!({}),
             json!({"groups": [], "_claim_names": {"groups": "s"}}),
             json!({"_claim_names": {"other": "s"}}),
             json!({"_claim_names": {"groups": "own"}, "_claim_sources": sources.clone()}),
         ] {
-            assert_eq!(of(none.clone()), Ok(None), "{none}");
+            assert_eq!(source_of(without_source.clone()), Ok(None), "{without_source}");
         }
-        for wrong in [
+        for invalid in [
             json!({"_claim_names": {"groups": "s"}}),
             json!({"_claim_names": {"groups": "x"}, "_claim_sources": sources}),
             json!({"_claim_names": {"groups": 1}}),
             json!({"_claim_names": {"groups": "s"}, "_claim_sources": {"s": {"endpoint": 1}}}),
         ] {
-            assert!(of(wrong.clone()).is_err(), "{wrong}");
+            assert!(source_of(invalid.clone()).is_err(), "{invalid}");
         }
     }
 }

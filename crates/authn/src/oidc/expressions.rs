@@ -89,12 +89,12 @@ pub(super) fn compile_claim_rule(source: &str) -> Expression {
 
 /// Compiles a condition on the mapped user.
 pub(super) fn compile_user_rule(source: &str) -> Expression {
-    let texts = || Type::list(Type::String);
+    let string_list = || Type::list(Type::String);
     let fields = [
         ("username", Type::String),
         ("uid", Type::String),
-        ("groups", texts()),
-        ("extra", Type::map(Type::String, texts())),
+        ("groups", string_list()),
+        ("extra", Type::map(Type::String, string_list())),
     ];
     let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, 0, 1))));
     let user = Type::Object(Arc::new(ObjectType::new("kubernetes.UserInfo", fields)));
@@ -115,15 +115,15 @@ pub(super) fn evaluate_text(mapping: &Expression, claims: &Document) -> Result<S
 
 /// Returns the string results of a mapping, without empty ones. Null is an empty list.
 pub(super) fn evaluate_texts(mapping: &Expression, claims: &Document) -> Result<Vec<String>, String> {
-    let wrong = || format!("expression '{}' must return a string or a list of strings", mapping.source);
+    let type_error = || format!("expression '{}' must return a string or a list of strings", mapping.source);
     let mut texts = match mapping.evaluate(&[Value::dynamic(claims.json())])? {
         Value::Null => Vec::new(),
         Value::String(text) => vec![text.to_string()],
         Value::List(list) => {
-            let text = |item| if let Ok(Value::String(text)) = item { Ok(text.to_string()) } else { Err(wrong()) };
+            let text = |item| if let Ok(Value::String(text)) = item { Ok(text.to_string()) } else { Err(type_error()) };
             list.iter().map(text).collect::<Result<_, _>>()?
         }
-        _ => return Err(wrong()),
+        _ => return Err(type_error()),
     };
     texts.retain(|text| !text.is_empty());
     Ok(texts)

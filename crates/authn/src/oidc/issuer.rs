@@ -19,8 +19,8 @@ const MAX_STALENESS: i64 = 24 * 3600;
 pub(super) struct Issuer {
     url: String,
     /// The URL of its discovery document.
-    document: String,
-    fetch: Arc<dyn HttpClient>,
+    discovery_url: String,
+    client: Arc<dyn HttpClient>,
     keys: ArcSwap<KeySet>,
     /// Time of the last request, in seconds since the epoch.
     last_refresh: AtomicI64,
@@ -30,21 +30,21 @@ pub(super) struct Issuer {
 
 #[derive(Default)]
 struct KeySet {
-    at: i64,
+    fetched_at: i64,
     keys: Vec<Key>,
 }
 
 impl Issuer {
-    /// Creates an issuer. Its discovery document is below `url` unless `document` is set.
-    pub(super) fn new(url: &str, document: &str, fetch: Arc<dyn HttpClient>) -> Self {
-        let document = match document {
+    /// Creates an issuer. Its discovery document is below `url` unless `discovery_url` is set.
+    pub(super) fn new(url: &str, discovery_url: &str, client: Arc<dyn HttpClient>) -> Self {
+        let discovery_url = match discovery_url {
             "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
             other => other.to_owned(),
         };
         Self {
             url: url.to_owned(),
-            document,
-            fetch,
+            discovery_url,
+            client,
             keys: ArcSwap::default(),
             last_refresh: AtomicI64::new(i64::MIN),
             refresh_lock: Mutex::default(),
@@ -58,16 +58,16 @@ impl Issuer {
 
     /// Returns the claims of a token of this issuer, or `None` if the key is not known.
     pub(super) fn verify(&self, token: &str) -> Result<Option<Map<String, Value>>, String> {
-        let header = Header::of(token)?;
-        let fetched = self.keys.load();
-        let mut refusal = None;
-        for key in fetched.keys.iter().filter(|key| header.matches(key)) {
+        let header = Header::from_token(token)?;
+        let key_set = self.keys.load();
+        let mut last_error = None;
+        for key in key_set.keys.iter().filter(|key| header.matches(key)) {
             match key.claims(token, &header) {
                 Ok(claims) => return Ok(Some(claims)),
-                Err(why) => refusal = Some(why),
+                Err(error) => last_error = Some(error),
             }
         }
-        refusal.map_or(Ok(None), Err)
+        last_error.map_or(Ok(None), Err)
     }
 
     /// Returns true if its keys may be fetched now.
@@ -77,21 +77,21 @@ impl Issuer {
 
     /// Returns true if its keys were fetched recently.
     pub(super) fn is_fresh(&self, now: i64) -> bool {
-        now.saturating_sub(self.keys.load().at) < REFRESH_INTERVAL
+        now.saturating_sub(self.keys.load().fetched_at) < REFRESH_INTERVAL
     }
 
     /// Fetches its keys if that is allowed now.
     pub(super) async fn refresh_keys(&self, now: i64) {
-        let _asking = self.refresh_lock.lock().await;
+        let _guard = self.refresh_lock.lock().await;
         if !self.may_refresh(now) {
             return;
         }
         self.last_refresh.store(now, Ordering::Relaxed);
         match self.fetch_keys().await {
-            Ok(keys) => self.keys.store(Arc::new(KeySet { at: now, keys })),
-            Err(why) => {
-                tracing::warn!(issuer = self.url, why, "cannot fetch the keys of an issuer");
-                if now.saturating_sub(self.keys.load().at) > MAX_STALENESS {
+            Ok(keys) => self.keys.store(Arc::new(KeySet { fetched_at: now, keys })),
+            Err(error) => {
+                tracing::warn!(issuer = self.url, error, "cannot fetch the keys of an issuer");
+                if now.saturating_sub(self.keys.load().fetched_at) > MAX_STALENESS {
                     self.keys.store(Arc::default());
                 }
             }
@@ -99,7 +99,7 @@ impl Issuer {
     }
 
     async fn fetch_keys(&self) -> Result<Vec<Key>, String> {
-        let jwks = keys::jwks_uri(&self.fetch.get(&self.document).await?, &self.url)?;
-        keys::parse_jwks(&self.fetch.get(&jwks).await?)
+        let jwks = keys::jwks_uri(&self.client.get(&self.discovery_url).await?, &self.url)?;
+        keys::parse_jwks(&self.client.get(&jwks).await?)
     }
 }

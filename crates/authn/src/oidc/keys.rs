@@ -27,7 +27,7 @@ pub(super) struct Key {
 
 enum PublicKey {
     /// A key that the library supports.
-    Known(Box<DecodingKey>),
+    Supported(Box<DecodingKey>),
     /// A point on P-521, which the library does not support.
     P521(Vec<u8>),
 }
@@ -45,11 +45,11 @@ pub(super) struct Header {
 
 impl Header {
     /// Returns the header of a token whose signature algorithm is accepted.
-    pub(super) fn of(token: &str) -> Result<Self, String> {
+    pub(super) fn from_token(token: &str) -> Result<Self, String> {
         let text = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default()).map_err(|e| e.to_string())?;
         let header: Self = serde_json::from_slice(&text).map_err(|e| format!("its header: {e}"))?;
-        let believed = RSA.into_iter().chain(EC.map(|(_, name)| name)).any(|name| name == header.algorithm);
-        if !believed || header.crit.is_some() {
+        let is_accepted = RSA.into_iter().chain(EC.map(|(_, name)| name)).any(|name| name == header.algorithm);
+        if !is_accepted || header.crit.is_some() {
             return Err(format!("signature algorithm {:?} is not accepted", header.algorithm));
         }
         Ok(header)
@@ -57,8 +57,8 @@ impl Header {
 
     /// Returns true if the key may have created the signature: it has the same id, or one of them has none.
     pub(super) fn matches(&self, key: &Key) -> bool {
-        let named = self.id.is_none() || key.id.is_none() || key.id == self.id;
-        named && key.algorithms.contains(&self.algorithm.as_str())
+        let id_matches = self.id.is_none() || key.id.is_none() || key.id == self.id;
+        id_matches && key.algorithms.contains(&self.algorithm.as_str())
     }
 }
 
@@ -66,7 +66,7 @@ impl Key {
     /// Returns the claims of a token that was signed with this key.
     pub(super) fn claims(&self, token: &str, header: &Header) -> Result<Map<String, Value>, String> {
         match &self.public {
-            PublicKey::Known(key) => {
+            PublicKey::Supported(key) => {
                 let algorithm: Algorithm = header.algorithm.parse().map_err(|_| "an unknown signature")?;
                 let mut validation = Validation::new(algorithm);
                 // The library would use the system's clock. `claims` checks times and audiences.
@@ -96,14 +96,14 @@ pub(super) fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, String> 
         issuer: String,
         jwks_uri: String,
     }
-    let found: Discovery = serde_json::from_slice(document).map_err(|e| format!("the discovery document: {e}"))?;
-    if found.issuer != issuer {
-        return Err(format!("the discovery document belongs to {}", found.issuer));
+    let discovery: Discovery = serde_json::from_slice(document).map_err(|e| format!("the discovery document: {e}"))?;
+    if discovery.issuer != issuer {
+        return Err(format!("the discovery document belongs to {}", discovery.issuer));
     }
-    if !found.jwks_uri.starts_with("https://") {
-        return Err(format!("the keys' URL must use https: {}", found.jwks_uri));
+    if !discovery.jwks_uri.starts_with("https://") {
+        return Err(format!("the keys' URL must use https: {}", discovery.jwks_uri));
     }
-    Ok(found.jwks_uri)
+    Ok(discovery.jwks_uri)
 }
 
 /// Returns the keys of a JWKS document that can verify accepted signatures. Other keys are ignored.
@@ -118,12 +118,12 @@ pub(super) fn parse_jwks(document: &[u8]) -> Result<Vec<Key>, String> {
 
 fn key(mut value: Value) -> Option<Key> {
     // The library would reject algorithms that it does not know.
-    let said = value.as_object_mut()?.remove("alg").filter(|alg| !alg.is_null());
+    let declared_alg = value.as_object_mut()?.remove("alg").filter(|alg| !alg.is_null());
     let jwk: Jwk = serde_json::from_value(value).ok()?;
     if jwk.common.public_key_use.as_ref().is_some_and(|u| *u != PublicKeyUse::Signature) {
         return None;
     }
-    let fitting: Vec<&'static str> = match &jwk.algorithm {
+    let compatible: Vec<&'static str> = match &jwk.algorithm {
         AlgorithmParameters::RSA(_) => RSA.to_vec(),
         AlgorithmParameters::EllipticCurve(ec) => {
             EC.into_iter().filter(|(curve, _)| *curve == ec.curve).map(|(_, name)| name).collect()
@@ -134,9 +134,9 @@ fn key(mut value: Value) -> Option<Key> {
         AlgorithmParameters::EllipticCurve(ec) if ec.curve == EllipticCurve::P521 => {
             PublicKey::P521([vec![4], coordinate(&ec.x)?, coordinate(&ec.y)?].concat())
         }
-        _ => PublicKey::Known(Box::new(DecodingKey::from_jwk(&jwk).ok()?)),
+        _ => PublicKey::Supported(Box::new(DecodingKey::from_jwk(&jwk).ok()?)),
     };
-    let algorithms = fitting.into_iter().filter(|name| said.as_ref().is_none_or(|s| s == name)).collect();
+    let algorithms = compatible.into_iter().filter(|name| declared_alg.as_ref().is_none_or(|s| s == name)).collect();
     Some(Key { id: jwk.common.key_id, algorithms, public })
 }
 

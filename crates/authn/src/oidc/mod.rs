@@ -89,7 +89,7 @@ impl Provider {
         match self.issuer.verify(token) {
             Ok(Some(claims)) => self.user(token, claims, now).unwrap_or_else(TokenOutcome::Invalid),
             Ok(None) => TokenOutcome::UnknownKey,
-            Err(why) => TokenOutcome::Invalid(why),
+            Err(reason) => TokenOutcome::Invalid(reason),
         }
     }
 
@@ -132,7 +132,9 @@ impl Authenticator for OidcAuthenticator {
             TokenOutcome::MissingGroups(_) => AuthOutcome::Pending,
             TokenOutcome::UnknownKey if provider.issuer.may_refresh(now) => AuthOutcome::Pending,
             TokenOutcome::UnknownKey => AuthOutcome::rejected("OIDC token: signed with an unknown key"),
-            TokenOutcome::Invalid(why) => AuthOutcome::rejected(format!("token of {}: {why}", provider.issuer.url())),
+            TokenOutcome::Invalid(reason) => {
+                AuthOutcome::rejected(format!("token of {}: {reason}", provider.issuer.url()))
+            }
         }
     }
 

@@ -87,8 +87,8 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = calendar(now.saturating_sub(super::BACKDATE))?;
-        params.not_after = calendar(now.saturating_add(lifetime))?;
+        params.not_before = to_date_time(now.saturating_sub(super::BACKDATE))?;
+        params.not_after = to_date_time(now.saturating_add(lifetime))?;
         let certificate = params.self_signed(&key).map_err(Error::key("a CA"))?;
         Self::assemble(vec![certificate.der().clone()], key)
     }
@@ -122,14 +122,14 @@ impl Authority {
     /// If the key cannot be created or used.
     pub fn issue(&self, subject: &Subject<'_>, now: Timestamp, lifetime: SignedDuration) -> Result<IssuedCertificate> {
         let key = KeyPair::generate().map_err(Error::key("a certificate"))?;
-        let mut names = vec!["digital signature", "key encipherment"];
-        names.extend(subject.server.then_some("server auth"));
-        names.extend(subject.client.then_some("client auth"));
+        let mut usages = vec!["digital signature", "key encipherment"];
+        usages.extend(subject.server.then_some("server auth"));
+        usages.extend(subject.client.then_some("client auth"));
         let leaf = Leaf {
             subject: &subject_name(subject.common_name, subject.organizations),
             public_key: &key.subject_public_key_info(),
             sans: subject.sans,
-            usages: &Usages::parse(&names)?,
+            usages: &Usages::parse(&usages)?,
             lifetime,
         };
         let certificate = sign(&leaf, self, now)?;
@@ -187,7 +187,7 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-fn calendar(at: std::result::Result<Timestamp, jiff::Error>) -> Result<OffsetDateTime> {
-    let at = at.map_err(|e| Error::malformed("lifetime", e))?;
-    OffsetDateTime::from_unix_timestamp(at.as_second()).map_err(|e| Error::malformed("lifetime", e))
+fn to_date_time(timestamp: std::result::Result<Timestamp, jiff::Error>) -> Result<OffsetDateTime> {
+    let timestamp = timestamp.map_err(|e| Error::malformed("lifetime", e))?;
+    OffsetDateTime::from_unix_timestamp(timestamp.as_second()).map_err(|e| Error::malformed("lifetime", e))
 }

@@ -40,8 +40,8 @@ pub(crate) struct Leaf<'a> {
 /// Signs `leaf` with the authority's key. Returns DER.
 pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Result<Vec<u8>> {
     let not_before = now.saturating_sub(BACKDATE).map_err(|e| Error::malformed("time", e))?;
-    let wanted = now.saturating_add(leaf.lifetime).map_err(|e| Error::malformed("lifetime", e))?;
-    let not_after = wanted.min(authority.not_after());
+    let requested_end = now.saturating_add(leaf.lifetime).map_err(|e| Error::malformed("lifetime", e))?;
+    let not_after = requested_end.min(authority.not_after());
     let algorithm = signature_algorithm(authority)?;
     let tbs = der::sequence(&[
         &[0xa0, 3, der::INTEGER, 1, 2], // version 3
@@ -110,7 +110,7 @@ fn signature_algorithm(authority: &Authority) -> Result<&'static [u8]> {
         (&rcgen::PKCS_ED25519, ED25519),
     ]
     .into_iter()
-    .find_map(|(known, encoded)| (algorithm == known).then_some(encoded))
+    .find_map(|(supported, encoded)| (algorithm == supported).then_some(encoded))
     .ok_or(Error::Crypto("the type of the CA's key is not supported for signing"))
 }
 

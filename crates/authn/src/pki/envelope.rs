@@ -55,13 +55,13 @@ pub struct EncryptedKeys {
 impl Envelope {
     /// Creates an envelope from a data key and its form encrypted by the KMS.
     pub fn new(data_key: [u8; 32], wrapped: WrappedKey) -> Self {
-        Self { ring: KeyRing::of(data_key), wrapped }
+        Self { ring: KeyRing::from_key(data_key), wrapped }
     }
 
     pub(super) fn encrypt(&self, bundle: &str) -> Result<String> {
         let keys = STANDARD.encode(self.ring.seal(bundle.as_bytes(), CONTEXT)?);
-        let closed = EncryptedKeys { wrapped_key: self.wrapped.clone(), keys };
-        serde_json::to_string(&closed).map_err(|e| Error::malformed("encrypted keys", e))
+        let encrypted = EncryptedKeys { wrapped_key: self.wrapped.clone(), keys };
+        serde_json::to_string(&encrypted).map_err(|e| Error::malformed("encrypted keys", e))
     }
 }
 

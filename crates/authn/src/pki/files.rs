@@ -6,13 +6,13 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Writes a file that only its owner may read. A missing directory is created with mode 700. With `own_dir`,
+/// Writes a file that only its owner may read. A missing directory is created with mode 700. With `restrict_dir`,
 /// the mode of an existing directory is set to 700 too.
 ///
 /// # Errors
 /// If the file cannot be written.
-pub fn write_private(path: &Path, content: &[u8], own_dir: bool) -> Result<()> {
-    write(path, content, own_dir).map_err(|source| Error::Write { path: path.to_owned(), source })
+pub fn write_private(path: &Path, content: &[u8], restrict_dir: bool) -> Result<()> {
+    write(path, content, restrict_dir).map_err(|source| Error::Write { path: path.to_owned(), source })
 }
 
 /// Reads a private file.
@@ -23,23 +23,23 @@ pub fn read_private(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })
 }
 
-fn write(path: &Path, content: &[u8], own_dir: bool) -> std::io::Result<()> {
+fn write(path: &Path, content: &[u8], restrict_dir: bool) -> std::io::Result<()> {
     let dir = path.parent().ok_or_else(|| std::io::Error::other("the path has no directory"))?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    if own_dir {
+    if restrict_dir {
         fs::set_permissions(dir, Permissions::from_mode(0o700))?;
     }
     let mut name = path.file_name().ok_or_else(|| std::io::Error::other("the path has no file name"))?.to_owned();
     name.push(".new");
-    let fresh = dir.join(name);
+    let temp_path = dir.join(name);
     // The file of an interrupted write may have other permissions.
-    match fs::remove_file(&fresh) {
+    match fs::remove_file(&temp_path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(&fresh, path)?;
+    fs::rename(&temp_path, path)?;
     File::open(dir)?.sync_all()
 }

@@ -50,10 +50,10 @@ fn derive(client_ca: &Authority) -> Result<Authority> {
     let key = Ed25519KeyPair::from_seed_unchecked(&seed).ok().and_then(|key| key.to_pkcs8v1().ok());
     let key = key.ok_or(Error::Crypto("making the key of the front-proxy CA"))?;
     let key = KeyPair::try_from(key.as_ref()).map_err(Error::key("the front-proxy CA"))?;
-    let (from, until) = validity(client_ca.der())?;
-    let created = from.saturating_add(BACKDATE).map_err(|e| Error::malformed("lifetime", e))?;
+    let (not_before, not_after) = validity(client_ca.der())?;
+    let created = not_before.saturating_add(BACKDATE).map_err(|e| Error::malformed("lifetime", e))?;
     let name = format!("kybern-front-proxy-ca@{}", created.as_second());
-    Authority::self_signed(key, &name, created, until.duration_since(created))
+    Authority::self_signed(key, &name, created, not_after.duration_since(created))
 }
 
 #[cfg(test)]

@@ -164,7 +164,7 @@ impl ClusterKeys {
         }
         let text = read_private(&file)?;
         Ok(Some(match EncryptedKeys::read(&text) {
-            Some(closed) => StoredKeys::Encrypted(closed),
+            Some(encrypted) => StoredKeys::Encrypted(encrypted),
             None => StoredKeys::Plaintext(Box::new(Self::from_bundle(&text)?)),
         }))
     }
@@ -233,6 +233,6 @@ impl ClusterKeys {
 }
 
 /// Creates a CA. The time in its name distinguishes clusters, and a CA from its successor.
-pub(super) fn new_authority(domain: &str, now: Timestamp) -> Result<Authority> {
-    Authority::create(&format!("kybern-{domain}-ca@{}", now.as_second()), now, CA_LIFETIME)
+pub(super) fn new_authority(purpose: &str, now: Timestamp) -> Result<Authority> {
+    Authority::create(&format!("kybern-{purpose}-ca@{}", now.as_second()), now, CA_LIFETIME)
 }

@@ -41,18 +41,18 @@ impl CertificateRequest {
     /// # Errors
     /// The same as for [`Self::from_pem`].
     pub fn from_der(der: &[u8]) -> Result<Self> {
-        let bad = |why: String| Error::malformed("certificate request", why);
-        let (rest, request) = X509CertificationRequest::from_der(der).map_err(|e| bad(e.to_string()))?;
+        let malformed = |reason: String| Error::malformed("certificate request", reason);
+        let (rest, request) = X509CertificationRequest::from_der(der).map_err(|e| malformed(e.to_string()))?;
         if !rest.is_empty() {
-            return Err(bad("bytes after its end".into()));
+            return Err(malformed("bytes after its end".into()));
         }
-        request.verify_signature().map_err(|_| bad("its signature is not valid".into()))?;
+        request.verify_signature().map_err(|_| malformed("its signature is not valid".into()))?;
         let info = &request.certification_request_info;
         Ok(Self {
             subject: info.subject.as_raw().to_vec(),
             public_key: info.subject_pki.raw.to_vec(),
-            common_names: texts(&info.subject, &x509_parser::oid_registry::OID_X509_COMMON_NAME)?,
-            organizations: texts(&info.subject, &x509_parser::oid_registry::OID_X509_ORGANIZATION_NAME)?,
+            common_names: subject_texts(&info.subject, &x509_parser::oid_registry::OID_X509_COMMON_NAME)?,
+            organizations: subject_texts(&info.subject, &x509_parser::oid_registry::OID_X509_ORGANIZATION_NAME)?,
             sans: requested_names(&request)?,
         })
     }
@@ -82,7 +82,7 @@ impl CertificateRequest {
 }
 
 /// Returns all values of an attribute, including those in multi-valued RDNs.
-pub(crate) fn texts(name: &X509Name<'_>, oid: &x509_parser::der_parser::Oid<'_>) -> Result<Vec<String>> {
+pub(crate) fn subject_texts(name: &X509Name<'_>, oid: &x509_parser::der_parser::Oid<'_>) -> Result<Vec<String>> {
     name.iter_attributes()
         .filter(|a| a.attr_type() == oid)
         .map(|a| {

@@ -75,14 +75,14 @@ impl ClusterKeys {
     /// If another rotation is in progress.
     pub fn announce(&self, request: &str, now: Timestamp) -> Result<Self> {
         self.require_phase(RotationPhase::Idle)?;
-        let [client, server, peer] = self.authorities().map(|(domain, old)| {
-            let new = new_authority(domain, now)?;
+        let [client, server, peer] = self.authorities().map(|(purpose, old)| {
+            let new = new_authority(purpose, now)?;
             let both = Authority::from_pem(&(old.issuing_pem() + &new.issuing_pem()), &old.key_pem())?;
             Ok::<_, Error>((both, PemPair::of(&new)))
         });
         let ((client_ca, client), (server_ca, server), (peer_ca, peer)) = (client?, server?, peer?);
         let rotation = Rotation { request: request.to_owned(), ..self.next_rotation(false) };
-        Ok(self.with([client_ca, server_ca, peer_ca], Some(Successors { client, server, peer }), rotation))
+        Ok(self.with_authorities([client_ca, server_ca, peer_ca], Some(Successors { client, server, peer }), rotation))
     }
 
     /// First step of a rotation of the encryption key: creates a new key, which decrypts from now on.
@@ -107,7 +107,7 @@ impl ClusterKeys {
         let [client, server, peer] =
             [(&self.client_ca, &next.client), (&self.server_ca, &next.server), (&self.peer_ca, &next.peer)]
                 .map(|(old, new)| Authority::from_pem(&(new.certificate.clone() + &old.issuing_pem()), &new.key));
-        Ok(self.with([client?, server?, peer?], None, self.next_rotation(true)))
+        Ok(self.with_authorities([client?, server?, peer?], None, self.next_rotation(true)))
     }
 
     /// Third step: the old CAs are no longer trusted, or the old key is removed.
@@ -123,7 +123,7 @@ impl ClusterKeys {
             self.authorities().map(|(_, ca)| Authority::from_pem(&ca.issuing_pem(), &ca.key_pem()));
         let mut rotation = self.next_rotation(false);
         rotation.retired.extend(self.server_ca.trusted().iter().skip(1).map(|old| fingerprint(old)));
-        Ok(self.with([client?, server?, peer?], None, rotation))
+        Ok(self.with_authorities([client?, server?, peer?], None, rotation))
     }
 
     /// Requests new leaf certificates without changing the CAs.
@@ -143,13 +143,13 @@ impl ClusterKeys {
     /// Returns the same keys with another rotation state.
     fn with_rotation(&self, rotation: Rotation) -> Result<Self> {
         let [client, server, peer] = self.authorities().map(|(_, ca)| PemPair::of(ca).load());
-        Ok(self.with([client?, server?, peer?], None, rotation))
+        Ok(self.with_authorities([client?, server?, peer?], None, rotation))
     }
 
     /// Returns true if this is the SHA-256 of a current or former server CA of the cluster.
     pub fn knows_server_ca(&self, hash: &str) -> bool {
-        let present = self.server_ca.trusted().iter().any(|ca| fingerprint(ca) == hash);
-        present || self.rotation.retired.iter().any(|old| old == hash)
+        let is_current = self.server_ca.trusted().iter().any(|ca| fingerprint(ca) == hash);
+        is_current || self.rotation.retired.iter().any(|old| old == hash)
     }
 
     /// Issues a new certificate for the user of a certificate (PEM) that one of the trusted CAs has signed,
@@ -158,19 +158,19 @@ impl ClusterKeys {
     /// # Errors
     /// If the PEM is malformed, or signing fails.
     pub fn reissue(&self, chain: &str, now: Timestamp) -> Result<Option<IssuedCertificate>> {
-        let bad = |e| Error::malformed("client certificate", e);
+        let malformed = |e| Error::malformed("client certificate", e);
         let list = certificates(chain)?;
         let Some(der) = list.first() else { return Ok(None) };
-        let ((_, leaf), (from, until)) = (X509Certificate::from_der(der).map_err(bad)?, validity(der)?);
-        let ours = self.client_ca.trusted().iter().any(|ca| {
+        let ((_, leaf), (not_before, not_after)) = (X509Certificate::from_der(der).map_err(malformed)?, validity(der)?);
+        let is_trusted = self.client_ca.trusted().iter().any(|ca| {
             X509Certificate::from_der(ca).is_ok_and(|(_, ca)| leaf.verify_signature(Some(ca.public_key())).is_ok())
         });
         let names = subject_texts(leaf.subject(), &OID_X509_COMMON_NAME)?;
-        let ([user], true) = (names.as_slice(), ours) else { return Ok(None) };
+        let ([user], true) = (names.as_slice(), is_trusted) else { return Ok(None) };
         let groups = subject_texts(leaf.subject(), &OID_X509_ORGANIZATION_NAME)?;
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
-        let life = until.duration_since(from) - BACKDATE;
-        self.client_certificate(user, &groups, now, life.min(LEAF_LIFETIME)).map(Some)
+        let lifetime = not_after.duration_since(not_before) - BACKDATE;
+        self.client_certificate(user, &groups, now, lifetime.min(LEAF_LIFETIME)).map(Some)
     }
 
     fn require_phase(&self, phase: RotationPhase) -> Result<()> {
@@ -187,7 +187,7 @@ impl ClusterKeys {
         Rotation { generation, leaves, ..self.rotation.clone() }
     }
 
-    fn with(
+    fn with_authorities(
         &self,
         [client_ca, server_ca, peer_ca]: [Authority; 3],
         successors: Option<Successors>,

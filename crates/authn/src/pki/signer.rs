@@ -55,7 +55,7 @@ impl NodeApproval {
 impl Signer {
     /// Returns the signer with this name, or `None` for other signers.
     pub fn from_name(name: &str) -> Option<Self> {
-        SIGNERS.iter().find(|(known, _)| *known == name).map(|(_, signer)| *signer)
+        SIGNERS.iter().find(|(signer_name, _)| *signer_name == name).map(|(_, signer)| *signer)
     }
 
     /// Checks that this signer may sign the request.
@@ -70,14 +70,14 @@ impl Signer {
             Self::ApiserverClientKubelet => {
                 check_node_subject(request)?;
                 if !request.sans.is_empty() {
-                    return refuse("a node's client certificate has no subject alternative names");
+                    return reject("a node's client certificate has no subject alternative names");
                 }
                 check_usages(usages, "client auth", &["client auth", "digital signature", "key encipherment"])
             }
             Self::KubeletServing => {
                 check_node_subject(request)?;
                 if request.sans.is_empty() || request.sans.iter().any(|s| !matches!(s, San::Dns(_) | San::Ip(_))) {
-                    return refuse("a node's serving certificate needs DNS names or IP addresses, and nothing else");
+                    return reject("a node's serving certificate needs DNS names or IP addresses, and nothing else");
                 }
                 check_usages(usages, "server auth", &["server auth", "digital signature", "key encipherment"])
             }
@@ -87,16 +87,21 @@ impl Signer {
 
     /// Returns the permission with which the request is approved automatically, or `None` if it must be
     /// approved manually.
-    pub fn approval(self, request: &CertificateRequest, usages: &[String], asker: &UserInfo) -> Option<NodeApproval> {
+    pub fn approval(
+        self,
+        request: &CertificateRequest,
+        usages: &[String],
+        requester: &UserInfo,
+    ) -> Option<NodeApproval> {
         if self != Self::ApiserverClientKubelet || self.check(request, usages).is_err() {
             return None;
         }
-        if request.common_name() == Some(asker.name.as_str()) {
+        if request.common_name() == Some(requester.name.as_str()) {
             return Some(NodeApproval::SelfNodeClient);
         }
         // A node may only request its own certificate. Users that are not nodes need the permission to
         // bootstrap nodes.
-        asker.node_name().is_none().then_some(NodeApproval::NodeClient)
+        requester.node_name().is_none().then_some(NodeApproval::NodeClient)
     }
 }
 
@@ -106,26 +111,26 @@ pub fn lifetime(expiration_seconds: Option<i64>) -> SignedDuration {
     expiration_seconds.map_or(MAX_LIFETIME, |s| SignedDuration::from_secs(s).clamp(MIN_LIFETIME, MAX_LIFETIME))
 }
 
-fn refuse<T>(why: &str) -> Result<T> {
-    Err(Error::Refused(why.to_owned()))
+fn reject<T>(reason: &str) -> Result<T> {
+    Err(Error::Refused(reason.to_owned()))
 }
 
 fn check_node_subject(request: &CertificateRequest) -> Result<()> {
     if request.organizations != ["system:nodes"] {
-        return refuse("subject organization is not system:nodes");
+        return reject("subject organization is not system:nodes");
     }
     match request.common_name().and_then(|name| name.strip_prefix("system:node:")) {
         Some(node) if !node.is_empty() => Ok(()),
-        _ => refuse("subject common name does not begin with system:node:"),
+        _ => reject("subject common name does not begin with system:node:"),
     }
 }
 
 fn check_usages(usages: &[String], needed: &str, allowed: &[&str]) -> Result<()> {
     if !usages.iter().any(|u| u == needed) {
-        return refuse(&format!("usages must include \"{needed}\""));
+        return reject(&format!("usages must include \"{needed}\""));
     }
     match usages.iter().find(|u| !allowed.contains(&u.as_str())) {
-        Some(other) => refuse(&format!("usage \"{other}\" is not allowed by this signer")),
+        Some(other) => reject(&format!("usage \"{other}\" is not allowed by this signer")),
         None => Ok(()),
     }
 }

@@ -59,7 +59,7 @@ impl Usages {
             let name = name.as_ref();
             let (_, meaning) = NAMES
                 .iter()
-                .find(|(known, _)| *known == name)
+                .find(|(usage_name, _)| *usage_name == name)
                 .ok_or_else(|| Error::Refused(format!("unrecognized key usage \"{name}\"")))?;
             usages.add(*meaning);
         }

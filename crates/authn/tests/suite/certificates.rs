@@ -1,6 +1,6 @@
 //! Tests of client certificates, and of certificate requests created by openssl.
 
-use crate::support::{Cluster, at, known, loaded, refusal};
+use crate::support::{Cluster, at, expect_rejection, expect_user, load_keys};
 use jiff::SignedDuration;
 use kybern_api::attributes::UserInfo;
 use kybern_authn::pki::signer::{NodeApproval, Signer, lifetime};
@@ -16,45 +16,49 @@ const HOUR: SignedDuration = SignedDuration::from_hours(1);
 fn common_name_is_the_user_and_organizations_are_groups() {
     let cluster = Cluster::new();
     let issued = cluster.keys.client_certificate("jane", &["dev", "ops", "dev:eu"], at(0), HOUR).expect("issued");
-    let user = known(cluster.certificate(&issued.chain, 1));
+    let user = expect_user(cluster.certificate(&issued.chain, 1));
     assert_eq!(user.name, "jane");
     assert_eq!(user.groups, ["dev", "ops", "dev:eu", "system:authenticated"]);
     assert!(user.extra["authentication.kubernetes.io/credential-id"][0].starts_with("X509SHA256="));
 }
 
 #[test]
-fn a_remembered_verdict_never_outlives_the_certificate() {
+fn cached_result_never_outlives_the_certificate() {
     let cluster = Cluster::new();
     let issued = cluster.keys.client_certificate("jane", &[], at(0), HOUR).expect("issued");
-    known(cluster.certificate(&issued.chain, 0));
-    known(cluster.certificate(&issued.chain, 3600));
-    assert!(refusal(cluster.certificate(&issued.chain, 3601)).contains("xpired"));
-    refusal(cluster.certificate(&issued.chain, -301));
-    known(cluster.certificate(&issued.chain, -299));
+    expect_user(cluster.certificate(&issued.chain, 0));
+    expect_user(cluster.certificate(&issued.chain, 3600));
+    assert!(expect_rejection(cluster.certificate(&issued.chain, 3601)).contains("xpired"));
+    expect_rejection(cluster.certificate(&issued.chain, -301));
+    expect_user(cluster.certificate(&issued.chain, -299));
 }
 
 #[test]
-fn a_revoked_certificate_is_refused_also_where_it_is_remembered() {
+fn revoked_certificate_is_rejected_even_if_it_is_cached() {
     let cluster = Cluster::new();
     let leaked = cluster.keys.client_certificate("jane", &["ops"], at(0), HOUR).expect("issued");
     let renewed = cluster.keys.client_certificate("jane", &["ops"], at(1), HOUR).expect("issued");
-    let user = known(cluster.certificate(&leaked.chain, 1));
+    let user = expect_user(cluster.certificate(&leaked.chain, 1));
     let id = user.extra["authentication.kubernetes.io/credential-id"][0].clone();
     let fingerprint = id.strip_prefix("X509SHA256=").expect("a fingerprint");
     let list = format!("{{\"data\":{{\"{fingerprint}\":\"lost laptop\"}}}}");
-    cluster.world.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &list);
-    assert!(refusal(cluster.certificate(&leaked.chain, 2)).contains("revoked: lost laptop"));
-    assert!(refusal(cluster.certificate(&leaked.chain, 3)).contains("revoked"), "and again");
-    assert_eq!(known(cluster.certificate(&renewed.chain, 2)).name, "jane", "the user's certificate is still accepted");
+    cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &list);
+    assert!(expect_rejection(cluster.certificate(&leaked.chain, 2)).contains("revoked: lost laptop"));
+    assert!(expect_rejection(cluster.certificate(&leaked.chain, 3)).contains("revoked"), "and again");
+    assert_eq!(
+        expect_user(cluster.certificate(&renewed.chain, 2)).name,
+        "jane",
+        "the user's certificate is still accepted"
+    );
 }
 
 #[test]
-fn an_expired_ca_vouches_for_nobody() {
+fn certificates_of_an_expired_ca_are_rejected() {
     let cluster = Cluster::new();
-    let years = 11 * 365 * 24;
+    let hours = 11 * 365 * 24;
     let issued =
-        cluster.keys.client_certificate("jane", &[], at(0), SignedDuration::from_hours(years)).expect("issued");
-    refusal(cluster.certificate(&issued.chain, years * 3600 - 10));
+        cluster.keys.client_certificate("jane", &[], at(0), SignedDuration::from_hours(hours)).expect("issued");
+    expect_rejection(cluster.certificate(&issued.chain, hours * 3600 - 10));
 }
 
 #[test]
@@ -75,10 +79,10 @@ fn foreign_and_misused_certificates_are_refused() {
         ),
         ("a NUL in the name", cluster.keys.client_certificate("a\0b", &[], at(0), HOUR).expect("issued").chain),
     ];
-    for (what, chain) in cases {
-        refusal(cluster.certificate(&chain, 1));
+    for (case_name, chain) in cases {
+        expect_rejection(cluster.certificate(&chain, 1));
         // A second request, which may be cached, has the same result.
-        assert!(!refusal(cluster.certificate(&chain, 2)).is_empty(), "{what}");
+        assert!(!expect_rejection(cluster.certificate(&chain, 2)).is_empty(), "{case_name}");
     }
 }
 
@@ -87,14 +91,14 @@ fn broken_certificates_are_refused() {
     let cluster = Cluster::new();
     let issued = cluster.keys.client_certificate("jane", &["g"], at(0), HOUR).expect("issued");
     let der = certificates(&issued.chain).expect("PEM")[0].to_vec();
-    for cut in 0..der.len() {
-        refusal(cluster.chain(&[der[..cut].to_vec()], 1));
+    for offset in 0..der.len() {
+        expect_rejection(cluster.chain(&[der[..offset].to_vec()], 1));
         let mut flipped = der.clone();
-        flipped[cut] ^= 0x01;
-        refusal(cluster.chain(&[flipped], 1));
+        flipped[offset] ^= 0x01;
+        expect_rejection(cluster.chain(&[flipped], 1));
     }
-    refusal(cluster.chain(&[der.clone(), b"rubbish".to_vec()], 1));
-    known(cluster.chain(&[der], 1));
+    expect_rejection(cluster.chain(&[der.clone(), b"rubbish".to_vec()], 1));
+    expect_user(cluster.chain(&[der], 1));
 }
 
 #[test]
@@ -103,36 +107,36 @@ fn the_ca_set_changes_while_connections_are_open() {
     let next = ClusterKeys::create(at(0)).expect("keys");
     let old = cluster.keys.admin_certificate(at(0)).expect("issued").chain;
     let new = next.admin_certificate(at(0)).expect("issued").chain;
-    known(cluster.certificate(&old, 1));
+    expect_user(cluster.certificate(&old, 1));
     let both = [cluster.keys.client_ca.trusted(), next.client_ca.trusted()].concat();
     cluster.authentication.x509.set_authorities(&both).expect("set");
-    known(cluster.certificate(&old, 1));
-    known(cluster.certificate(&new, 1));
+    expect_user(cluster.certificate(&old, 1));
+    expect_user(cluster.certificate(&new, 1));
     cluster.authentication.x509.set_authorities(next.client_ca.trusted()).expect("set");
-    refusal(cluster.certificate(&old, 1));
-    known(cluster.certificate(&new, 1));
+    expect_rejection(cluster.certificate(&old, 1));
+    expect_user(cluster.certificate(&new, 1));
 }
 
 #[test]
-fn keys_survive_disk_and_bundle_with_private_modes() {
+fn keys_round_trip_through_private_files_and_the_bundle() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("dir");
-    let home = dir.path().join("keys");
-    assert!(ClusterKeys::load(&home).expect("empty").is_none());
+    let key_dir = dir.path().join("keys");
+    assert!(ClusterKeys::load(&key_dir).expect("empty").is_none());
     let keys = ClusterKeys::create(at(0)).expect("keys");
-    keys.save(&home, None).expect("saved");
-    keys.save(&home, None).expect("saved twice");
-    assert_eq!(std::fs::metadata(&home).expect("dir").permissions().mode() & 0o777, 0o700);
-    for entry in std::fs::read_dir(&home).expect("dir") {
+    keys.save(&key_dir, None).expect("saved");
+    keys.save(&key_dir, None).expect("saved twice");
+    assert_eq!(std::fs::metadata(&key_dir).expect("dir").permissions().mode() & 0o777, 0o700);
+    for entry in std::fs::read_dir(&key_dir).expect("dir") {
         let entry = entry.expect("entry");
         assert_eq!(entry.metadata().expect("file").permissions().mode() & 0o777, 0o600, "{entry:?}");
     }
-    let loaded = loaded(&home);
+    let loaded = load_keys(&key_dir);
     let bundle = keys.to_bundle().expect("bundle");
     assert_eq!(loaded.to_bundle().expect("bundle"), bundle);
     assert_eq!(ClusterKeys::from_bundle(&bundle).expect("bundle").to_bundle().expect("bundle"), bundle);
-    let shown = format!("{keys:?}");
-    assert!(!shown.contains("PRIVATE") && shown.contains(&keys.client_ca.fingerprint()));
+    let debug_output = format!("{keys:?}");
+    assert!(!debug_output.contains("PRIVATE") && debug_output.contains(&keys.client_ca.fingerprint()));
 }
 
 #[test]
@@ -143,14 +147,17 @@ fn keys_in_an_envelope_need_its_data_key() {
     keys.save(dir.path(), Some(&Envelope::new([7; 32], wrapped.clone()))).expect("saved");
     let text = std::fs::read_to_string(dir.path().join("keys.json")).expect("the file");
     assert!(!text.contains("PRIVATE") && !text.contains("secret"), "{text}");
-    let closed = || match ClusterKeys::load(dir.path()).expect("loaded") {
-        Some(StoredKeys::Encrypted(closed)) => closed,
+    let encrypted = || match ClusterKeys::load(dir.path()).expect("loaded") {
+        Some(StoredKeys::Encrypted(encrypted)) => encrypted,
         other => panic!("{other:?}"),
     };
-    assert_eq!(closed().wrapped_key, wrapped);
-    assert!(closed().decrypt(&[8; 32]).is_err() && closed().decrypt(&[7; 31]).is_err());
-    let (opened, envelope) = closed().decrypt(&[7; 32]).expect("opened");
-    assert_eq!((opened.to_bundle().expect("bundle"), envelope.wrapped), (keys.to_bundle().expect("bundle"), wrapped));
+    assert_eq!(encrypted().wrapped_key, wrapped);
+    assert!(encrypted().decrypt(&[8; 32]).is_err() && encrypted().decrypt(&[7; 31]).is_err());
+    let (decrypted, envelope) = encrypted().decrypt(&[7; 32]).expect("opened");
+    assert_eq!(
+        (decrypted.to_bundle().expect("bundle"), envelope.wrapped),
+        (keys.to_bundle().expect("bundle"), wrapped)
+    );
 }
 
 fn openssl(dir: &Path, args: &[&str]) -> String {
@@ -176,23 +183,23 @@ const REQUESTS: &[(&str, &[&str], &str, &[&str])] = &[
 ];
 
 #[test]
-fn requests_made_by_openssl_are_signed_as_asked() {
+fn openssl_requests_are_signed_with_their_subject_key_and_sans() {
     let cluster = Cluster::new();
-    let now = cluster_time();
+    let now = system_time();
     let keys = ClusterKeys::create(now).expect("keys");
     let dir = tempfile::tempdir().expect("dir");
     std::fs::write(dir.path().join("ca.pem"), keys.client_ca.certificate_pem()).expect("written");
     let usages = [&["client auth"][..], &["digital signature", "key encipherment", "client auth"]];
     cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
-    for (what, key, subject, extra) in REQUESTS {
+    for (case_name, key, subject, extra) in REQUESTS {
         let mut args =
             vec!["req", "-new", "-nodes", "-keyout", "key.pem", "-out", "csr.pem", "-subj", subject, "-newkey"];
         args.extend_from_slice(key);
         args.extend_from_slice(extra);
         openssl(dir.path(), &args);
         let text = std::fs::read(dir.path().join("csr.pem")).expect("request");
-        let request = CertificateRequest::from_pem(&text).unwrap_or_else(|e| panic!("{what}: {e}"));
-        assert_eq!(request.common_name(), Some("jane"), "{what}");
+        let request = CertificateRequest::from_pem(&text).unwrap_or_else(|e| panic!("{case_name}: {e}"));
+        assert_eq!(request.common_name(), Some("jane"), "{case_name}");
         let [_, pem] = usages.map(|names| {
             let usages = Usages::parse(names).expect("usages");
             let pem = request.sign(&keys.client_ca, &usages, now, lifetime(Some(600))).expect("signed");
@@ -200,43 +207,43 @@ fn requests_made_by_openssl_are_signed_as_asked() {
             openssl(dir.path(), &["verify", "-x509_strict", "-purpose", "sslclient", "-CAfile", "ca.pem", "crt.pem"]);
             pem
         });
-        let of = |args: &[&str]| openssl(dir.path(), args);
+        let run_openssl = |args: &[&str]| openssl(dir.path(), args);
         assert_eq!(
-            of(&["x509", "-in", "crt.pem", "-noout", "-pubkey"]),
-            of(&["pkey", "-in", "key.pem", "-pubout"]),
-            "{what}"
+            run_openssl(&["x509", "-in", "crt.pem", "-noout", "-pubkey"]),
+            run_openssl(&["pkey", "-in", "key.pem", "-pubout"]),
+            "{case_name}"
         );
         assert_eq!(
-            of(&["x509", "-in", "crt.pem", "-noout", "-subject"]),
-            of(&["req", "-in", "csr.pem", "-noout", "-subject"]),
-            "{what}"
+            run_openssl(&["x509", "-in", "crt.pem", "-noout", "-subject"]),
+            run_openssl(&["req", "-in", "csr.pem", "-noout", "-subject"]),
+            "{case_name}"
         );
-        let shown = of(&["x509", "-in", "crt.pem", "-noout", "-text"]);
+        let dump = run_openssl(&["x509", "-in", "crt.pem", "-noout", "-text"]);
         for name in &request.sans {
             let text = match name {
                 San::Dns(t) | San::Email(t) | San::Uri(t) => t.clone(),
                 San::Ip(std::net::IpAddr::V4(ip)) => ip.to_string(),
                 San::Ip(_) => "FD00:0:0:0:0:0:0:1".into(),
             };
-            assert!(shown.contains(&text), "{what}: {text} in {shown}");
+            assert!(dump.contains(&text), "{case_name}: {text} in {dump}");
         }
         let chain: Vec<Vec<u8>> = certificates(&pem).expect("PEM").iter().map(|d| d.to_vec()).collect();
         let seconds = now.as_second() - crate::support::START;
-        let user = known(cluster.chain(&chain, seconds));
-        assert_eq!(user.groups.len(), request.organizations.len() + 1, "{what}");
-        refusal(cluster.chain(&chain, seconds + 601));
+        let user = expect_user(cluster.chain(&chain, seconds));
+        assert_eq!(user.groups.len(), request.organizations.len() + 1, "{case_name}");
+        expect_rejection(cluster.chain(&chain, seconds + 601));
     }
 }
 
 /// openssl uses the system's clock.
 #[expect(clippy::disallowed_methods, reason = "an outside program reads the same clock")]
-fn cluster_time() -> jiff::Timestamp {
+fn system_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
 #[test]
-fn our_own_certificates_please_openssl() {
-    let now = cluster_time();
+fn openssl_verifies_the_serving_certificate() {
+    let now = system_time();
     let keys = ClusterKeys::create(now).expect("keys");
     let dir = tempfile::tempdir().expect("dir");
     let sans = [San::host("10.43.0.1"), San::host("s1")];
@@ -359,9 +366,9 @@ const CLIENT: &[&str] = &["digital signature", "client auth"];
 const SERVER: &[&str] = &["digital signature", "key encipherment", "server auth"];
 
 #[test]
-fn signers_sign_and_approve_only_what_is_theirs() {
+fn each_signer_signs_and_approves_only_requests_that_meet_its_rules() {
     let dir = tempfile::tempdir().expect("dir");
-    for case @ (subject, sans, signer, usages, asker, signs, approval) in SIGNERS {
+    for case @ (subject, sans, signer, usages, requester, signs, approval) in SIGNERS {
         let names = format!("subjectAltName={sans}");
         let mut args = vec!["req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
         args.extend(["-keyout", "k", "-out", "c", "-multivalue-rdn", "-subj", subject]);
@@ -372,10 +379,10 @@ fn signers_sign_and_approve_only_what_is_theirs() {
         let request = CertificateRequest::from_pem(&std::fs::read(dir.path().join("c")).expect("file")).expect("good");
         let signer = Signer::from_name(&format!("kubernetes.io/{signer}")).expect("a signer");
         let usages: Vec<String> = usages.iter().map(|u| (*u).to_owned()).collect();
-        let groups = if asker.starts_with("system:node:") { vec!["system:nodes".to_owned()] } else { Vec::new() };
-        let asker = UserInfo { name: (*asker).to_owned(), groups, ..UserInfo::default() };
+        let groups = if requester.starts_with("system:node:") { vec!["system:nodes".to_owned()] } else { Vec::new() };
+        let requester = UserInfo { name: (*requester).to_owned(), groups, ..UserInfo::default() };
         assert_eq!(signer.check(&request, &usages).is_ok(), *signs, "{case:?}");
-        assert_eq!(signer.approval(&request, &usages, &asker), *approval, "{case:?}");
+        assert_eq!(signer.approval(&request, &usages, &requester), *approval, "{case:?}");
     }
     assert_eq!(Signer::from_name("example.com/custom"), None);
 }

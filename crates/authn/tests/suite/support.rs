@@ -18,7 +18,7 @@ pub fn at(seconds: i64) -> jiff::Timestamp {
 }
 
 /// Loads the keys of a directory, which must not be encrypted.
-pub fn loaded(dir: &Path) -> ClusterKeys {
+pub fn load_keys(dir: &Path) -> ClusterKeys {
     match ClusterKeys::load(dir).expect("loaded") {
         Some(StoredKeys::Plaintext(keys)) => *keys,
         other => panic!("expected keys, got {other:?}"),
@@ -26,7 +26,7 @@ pub fn loaded(dir: &Path) -> ClusterKeys {
 }
 
 /// Returns the authenticated user.
-pub fn known(outcome: AuthOutcome) -> UserInfo {
+pub fn expect_user(outcome: AuthOutcome) -> UserInfo {
     match outcome {
         AuthOutcome::Authenticated(user) => user,
         other => panic!("expected a user, got {other:?}"),
@@ -34,9 +34,9 @@ pub fn known(outcome: AuthOutcome) -> UserInfo {
 }
 
 /// Returns the reason for the rejection.
-pub fn refusal(outcome: AuthOutcome) -> String {
+pub fn expect_rejection(outcome: AuthOutcome) -> String {
     match outcome {
-        AuthOutcome::Rejected(why) => why,
+        AuthOutcome::Rejected(reason) => reason,
         other => panic!("expected a refusal, got {other:?}"),
     }
 }
@@ -47,15 +47,15 @@ pub struct FakeLister(Mutex<BTreeMap<(String, String, String), Object>>);
 
 impl FakeLister {
     /// Adds an object of the core group, or replaces it.
-    pub fn put(&self, resource: &str, namespace: &str, name: &str, uid: &str, deleting: Option<i64>, body: &str) {
-        let head = ObjectMeta {
+    pub fn put(&self, resource: &str, namespace: &str, name: &str, uid: &str, deleted_at: Option<i64>, body: &str) {
+        let metadata = ObjectMeta {
             name: name.into(),
             namespace: namespace.into(),
             uid: uid.into(),
-            deletion_timestamp: deleting,
+            deletion_timestamp: deleted_at,
             ..ObjectMeta::default()
         };
-        let object = Object { metadata: Arc::new(head), revision: 1, bytes: body.to_owned().into() };
+        let object = Object { metadata: Arc::new(metadata), revision: 1, bytes: body.to_owned().into() };
         self.0.lock().expect("lock").insert((resource.into(), namespace.into(), name.into()), object);
     }
     /// Removes an object.
@@ -80,14 +80,14 @@ impl Lister for FakeLister {
 pub struct Cluster {
     pub keys: ClusterKeys,
     pub authentication: Authentication,
-    pub world: FakeLister,
+    pub lister: FakeLister,
 }
 
 impl Cluster {
     pub fn new() -> Self {
         let keys = ClusterKeys::create(at(0)).expect("keys");
-        let assembly = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("assembly");
-        Self { keys, authentication: assembly, world: FakeLister::default() }
+        let authentication = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("assembly");
+        Self { keys, authentication, lister: FakeLister::default() }
     }
     /// Authenticates a certificate chain `seconds` after the start.
     pub fn certificate(&self, pem: &str, seconds: i64) -> AuthOutcome {
@@ -98,12 +98,12 @@ impl Cluster {
     /// Authenticates a DER chain.
     pub fn chain(&self, chain: &[Vec<u8>], seconds: i64) -> AuthOutcome {
         let credentials = Credentials { chain, now: START + seconds, path: "/api/v1/pods", ..Credentials::default() };
-        self.authentication.authenticator.authenticate(&credentials, &self.world)
+        self.authentication.authenticator.authenticate(&credentials, &self.lister)
     }
     /// Authenticates a bearer token.
     pub fn bearer(&self, token: &str, seconds: i64) -> AuthOutcome {
         let credentials =
             Credentials { bearer: Some(token), now: START + seconds, path: "/healthz", ..Credentials::default() };
-        self.authentication.authenticator.authenticate(&credentials, &self.world)
+        self.authentication.authenticator.authenticate(&credentials, &self.lister)
     }
 }

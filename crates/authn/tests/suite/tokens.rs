@@ -1,6 +1,6 @@
 //! Tests of service account tokens, bootstrap tokens and join tokens.
 
-use crate::support::{Cluster, FakeLister, START, at, known, refusal};
+use crate::support::{Cluster, FakeLister, START, at, expect_rejection, expect_user};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jiff::SignedDuration;
@@ -28,14 +28,14 @@ fn claim() -> KubernetesClaim {
 /// A cluster with all objects to which [`claim`] is bound.
 fn cluster() -> Cluster {
     let cluster = Cluster::new();
-    populate(&cluster.world);
+    populate(&cluster.lister);
     cluster
 }
 
-fn populate(world: &FakeLister) {
-    world.put("serviceaccounts", "ns", "web", "web-uid", None, "{}");
-    world.put("pods", "ns", "pod", "pod-uid", None, "{}");
-    world.put("nodes", "", "node", "node-uid", None, "{}");
+fn populate(lister: &FakeLister) {
+    lister.put("serviceaccounts", "ns", "web", "web-uid", None, "{}");
+    lister.put("pods", "ns", "pod", "pod-uid", None, "{}");
+    lister.put("nodes", "", "node", "node-uid", None, "{}");
 }
 
 fn mint(issuer: &Issuer, audiences: &[String], lifetime: SignedDuration) -> String {
@@ -47,40 +47,40 @@ fn mint_for(claim: KubernetesClaim, issuer: &Issuer, audiences: &[String], lifet
     issuer.mint(&spec, &SystemIdGenerator, at(0)).expect("minted").token
 }
 
-fn absence(outcome: AuthOutcome) -> String {
+fn expect_not_found(outcome: AuthOutcome) -> String {
     match outcome {
-        AuthOutcome::NotFound(why) => why,
+        AuthOutcome::NotFound(reason) => reason,
         other => panic!("expected an absence, got {other:?}"),
     }
 }
 
 #[test]
-fn a_token_is_good_for_the_audiences_that_it_names() {
+fn token_is_only_valid_for_its_audiences() {
     let cluster = cluster();
     let vault = vec!["vault".to_owned()];
     let token = mint(&cluster.authentication.issuer, &vault, HOUR);
-    assert!(refusal(cluster.bearer(&token, 1)).contains("another audience"));
-    let ask = |token: &str, audiences: &[String]| {
+    assert!(expect_rejection(cluster.bearer(&token, 1)).contains("another audience"));
+    let authenticate = |token: &str, audiences: &[String]| {
         let credentials =
             kybern_authn::Credentials { bearer: Some(token), audiences, now: START + 1, ..Default::default() };
-        cluster.authentication.authenticator.authenticate(&credentials, &cluster.world)
+        cluster.authentication.authenticator.authenticate(&credentials, &cluster.lister)
     };
-    assert_eq!(known(ask(&token, &vault)).name, "system:serviceaccount:ns:web");
-    refusal(ask(&token, &["other".to_owned()]));
+    assert_eq!(expect_user(authenticate(&token, &vault)).name, "system:serviceaccount:ns:web");
+    expect_rejection(authenticate(&token, &["other".to_owned()]));
     bootstrap_secret(
-        &cluster.world,
+        &cluster.lister,
         "bootstrap.kubernetes.io/token",
         &[("token-id", "abcdef"), ("token-secret", "0123456789abcdef"), ("usage-bootstrap-authentication", "true")],
     );
-    known(ask("abcdef.0123456789abcdef", &[]));
-    refusal(ask("abcdef.0123456789abcdef", &vault));
+    expect_user(authenticate("abcdef.0123456789abcdef", &[]));
+    expect_rejection(authenticate("abcdef.0123456789abcdef", &vault));
 }
 
 #[test]
 fn a_bound_token_names_its_account_pod_and_node() {
     let cluster = cluster();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
-    let user = known(cluster.bearer(&token, 1));
+    let user = expect_user(cluster.bearer(&token, 1));
     assert_eq!(user.name, "system:serviceaccount:ns:web");
     assert_eq!(user.uid, "web-uid");
     assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:ns", "system:authenticated"]);
@@ -88,36 +88,36 @@ fn a_bound_token_names_its_account_pod_and_node() {
     assert_eq!((extra("pod-name"), extra("pod-uid")), ("pod".into(), "pod-uid".into()));
     assert_eq!((extra("node-name"), extra("node-uid")), ("node".into(), "node-uid".into()));
     assert!(extra("credential-id").starts_with("JTI="));
-    assert_eq!(known(cluster.bearer(&token, 2)), user, "the cached result is the same");
+    assert_eq!(expect_user(cluster.bearer(&token, 2)), user, "the cached result is the same");
 }
 
 #[test]
-fn lifetimes_keep_their_bounds_also_when_remembered() {
+fn lifetime_is_clamped_and_enforced_for_cached_tokens() {
     let cluster = cluster();
-    for (asked, lives) in [(1, 600), (600, 600), (3607, 3607), (10 * 365 * 86_400, 365 * 86_400)] {
-        let token = mint(&cluster.authentication.issuer, &[], SignedDuration::from_secs(asked));
-        known(cluster.bearer(&token, lives - 1));
-        assert!(refusal(cluster.bearer(&token, lives)).contains("expired"), "asked for {asked}");
-        known(cluster.bearer(&token, -59));
-        assert!(refusal(cluster.bearer(&token, -61)).contains("not valid yet"), "asked for {asked}");
+    for (requested, lifetime) in [(1, 600), (600, 600), (3607, 3607), (10 * 365 * 86_400, 365 * 86_400)] {
+        let token = mint(&cluster.authentication.issuer, &[], SignedDuration::from_secs(requested));
+        expect_user(cluster.bearer(&token, lifetime - 1));
+        assert!(expect_rejection(cluster.bearer(&token, lifetime)).contains("expired"), "asked for {requested}");
+        expect_user(cluster.bearer(&token, -59));
+        assert!(expect_rejection(cluster.bearer(&token, -61)).contains("not valid yet"), "asked for {requested}");
     }
 }
 
 #[test]
-fn a_token_dies_with_what_it_is_bound_to() {
+fn token_is_rejected_once_its_bound_object_is_gone() {
     for (resource, namespace, name) in [("serviceaccounts", "ns", "web"), ("pods", "ns", "pod"), ("nodes", "", "node")]
     {
         let cluster = cluster();
         let pod = claim().pod.filter(|_| resource != "nodes");
         let token = mint_for(KubernetesClaim { pod, ..claim() }, &cluster.authentication.issuer, &[], HOUR);
-        known(cluster.bearer(&token, 1));
-        cluster.world.put(resource, namespace, name, "another-uid", None, "{}");
-        assert!(absence(cluster.bearer(&token, 1)).contains("gone"), "{resource} replaced");
-        cluster.world.put(resource, namespace, name, &format!("{name}-uid"), Some(START + 10), "{}");
-        known(cluster.bearer(&token, 70));
-        assert!(refusal(cluster.bearer(&token, 71)).contains("gone"), "{resource} long deleted");
-        cluster.world.remove(resource, namespace, name);
-        assert!(absence(cluster.bearer(&token, 1)).contains("gone"), "{resource} removed");
+        expect_user(cluster.bearer(&token, 1));
+        cluster.lister.put(resource, namespace, name, "another-uid", None, "{}");
+        assert!(expect_not_found(cluster.bearer(&token, 1)).contains("gone"), "{resource} replaced");
+        cluster.lister.put(resource, namespace, name, &format!("{name}-uid"), Some(START + 10), "{}");
+        expect_user(cluster.bearer(&token, 70));
+        assert!(expect_rejection(cluster.bearer(&token, 71)).contains("gone"), "{resource} long deleted");
+        cluster.lister.remove(resource, namespace, name);
+        assert!(expect_not_found(cluster.bearer(&token, 1)).contains("gone"), "{resource} removed");
     }
 }
 
@@ -125,24 +125,24 @@ fn a_token_dies_with_what_it_is_bound_to() {
 fn a_pods_token_outlives_its_node_object() {
     let cluster = cluster();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
-    cluster.world.remove("nodes", "", "node");
-    known(cluster.bearer(&token, 1));
-    cluster.world.put("nodes", "", "node", "another-uid", None, "{}");
-    known(cluster.bearer(&token, 1));
+    cluster.lister.remove("nodes", "", "node");
+    expect_user(cluster.bearer(&token, 1));
+    cluster.lister.put("nodes", "", "node", "another-uid", None, "{}");
+    expect_user(cluster.bearer(&token, 1));
 }
 
 #[test]
-fn audiences_are_kept_apart() {
+fn review_returns_only_the_matching_audiences() {
     let cluster = cluster();
     let tokens = &cluster.authentication.tokens;
     let vault = ["vault".to_owned()];
     let token = mint(&cluster.authentication.issuer, &vault, HOUR);
-    assert!(refusal(cluster.bearer(&token, 1)).contains("audience"));
+    assert!(expect_rejection(cluster.bearer(&token, 1)).contains("audience"));
     let identity =
-        tokens.review(&token, &["x".to_owned(), "vault".to_owned()], START + 1, &cluster.world).expect("good");
+        tokens.review(&token, &["x".to_owned(), "vault".to_owned()], START + 1, &cluster.lister).expect("good");
     assert_eq!(identity.audiences, vault);
-    let ours = mint(&cluster.authentication.issuer, &[], HOUR);
-    assert!(tokens.review(&ours, &vault, START + 1, &cluster.world).is_err());
+    let api_token = mint(&cluster.authentication.issuer, &[], HOUR);
+    assert!(tokens.review(&api_token, &vault, START + 1, &cluster.lister).is_err());
 }
 
 /// Returns a token with a changed header or payload and the original signature.
@@ -164,12 +164,12 @@ fn forged_tokens_are_refused() {
     let foreign = Authentication::new(&foreign_keys, &TokenConfig::for_domain("cluster.local")).expect("assembly");
     let other_issuer = Authentication::new(&cluster.keys, &TokenConfig::for_domain("other.local")).expect("assembly");
     let signature = token.rsplit('.').next().expect("parts").to_owned();
-    let public = cluster.authentication.issuer.jwks().expect("jwks")["keys"][0].to_string();
+    let public_key = cluster.authentication.issuer.jwks().expect("jwks")["keys"][0].to_string();
     // HMAC with the public key as the shared secret (algorithm confusion).
     let confused = {
         let body = forge(&token, |header, _| header["alg"] = "HS256".into());
         let signed = body.rsplit_once('.').expect("parts").0.to_owned();
-        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, public.as_bytes());
+        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, public_key.as_bytes());
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(aws_lc_rs::hmac::sign(&key, signed.as_bytes())))
     };
     let cases = [
@@ -194,15 +194,15 @@ fn forged_tokens_are_refused() {
         ("empty", String::new()),
         ("dots", "..".into()),
     ];
-    for (what, forged) in cases {
-        assert_ne!(forged, token, "{what}");
-        refusal(cluster.bearer(&forged, 1));
+    for (case, forged) in cases {
+        assert_ne!(forged, token, "{case}");
+        expect_rejection(cluster.bearer(&forged, 1));
     }
-    known(cluster.bearer(&token, 1));
+    expect_user(cluster.bearer(&token, 1));
 }
 
 #[test]
-fn every_flipped_bit_of_a_token_is_noticed() {
+fn changing_any_character_invalidates_a_token() {
     let cluster = cluster();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     for index in 0..token.len() {
@@ -212,16 +212,16 @@ fn every_flipped_bit_of_a_token_is_noticed() {
         let changed = String::from_utf8(bytes).expect("ASCII");
         // The last character of the signature has bits that are not decoded.
         if index + 1 < token.len() {
-            refusal(cluster.bearer(&changed, 1));
+            expect_rejection(cluster.bearer(&changed, 1));
         }
     }
 }
 
 #[test]
-fn keys_rotate_live_and_rsa_keys_work() {
+fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     let cluster = cluster();
     let old = mint(&cluster.authentication.issuer, &[], HOUR);
-    known(cluster.bearer(&old, 1));
+    expect_user(cluster.bearer(&old, 1));
     let config = TokenConfig::for_domain("cluster.local");
     let rsa = std::process::Command::new("openssl")
         .args(["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"])
@@ -232,19 +232,19 @@ fn keys_rotate_live_and_rsa_keys_work() {
     let next = Issuer::new(&config.issuer, &config.audiences, &both).expect("issuer");
     cluster.authentication.tokens.set_issuer(&next).expect("set");
     let new = mint(&next, &[], HOUR);
-    known(cluster.bearer(&old, 1));
-    known(cluster.bearer(&new, 1));
+    expect_user(cluster.bearer(&old, 1));
+    expect_user(cluster.bearer(&new, 1));
     let keys = next.jwks().expect("jwks");
     let kinds: Vec<&str> = keys["keys"].as_array().expect("keys").iter().filter_map(|k| k["kty"].as_str()).collect();
     assert_eq!(kinds, ["RSA", "EC"]);
     let last = Issuer::new(&config.issuer, &config.audiences, &[rsa]).expect("issuer");
     cluster.authentication.tokens.set_issuer(&last).expect("set");
-    refusal(cluster.bearer(&old, 1));
-    known(cluster.bearer(&new, 1));
+    expect_rejection(cluster.bearer(&old, 1));
+    expect_user(cluster.bearer(&new, 1));
 }
 
 #[test]
-fn published_keys_verify_what_is_minted() {
+fn published_keys_verify_issued_tokens() {
     let cluster = cluster();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     let document: jsonwebtoken::jwk::JwkSet =
@@ -263,18 +263,18 @@ fn published_keys_verify_what_is_minted() {
 }
 
 /// Creates the Secret of a bootstrap token with these plain values.
-fn bootstrap_secret(world: &FakeLister, kind: &str, values: &[(&str, &str)]) {
+fn bootstrap_secret(lister: &FakeLister, kind: &str, values: &[(&str, &str)]) {
     let data: serde_json::Map<String, Value> =
         values.iter().map(|(k, v)| ((*k).to_owned(), STANDARD.encode(v).into())).collect();
     let body = json!({ "type": kind, "data": data }).to_string();
-    world.put("secrets", "kube-system", "bootstrap-token-abcdef", "u", None, &body);
+    lister.put("secrets", "kube-system", "bootstrap-token-abcdef", "u", None, &body);
 }
 
 #[test]
-fn bootstrap_tokens_follow_their_secret() {
+fn bootstrap_token_is_validated_against_its_secret() {
     const TOKEN: &str = "abcdef.0123456789abcdef";
     const KIND: &str = "bootstrap.kubernetes.io/token";
-    let good = [
+    let valid = [
         ("token-id", "abcdef"),
         ("token-secret", "0123456789abcdef"),
         ("usage-bootstrap-authentication", "true"),
@@ -282,12 +282,12 @@ fn bootstrap_tokens_follow_their_secret() {
         ("expiration", "2027-01-15T09:00:00Z"), // an hour after the start
     ];
     let with = |key: &'static str, value: Option<&'static str>| {
-        let mut list: Vec<(&str, &str)> = good.iter().copied().filter(|(k, _)| *k != key).collect();
+        let mut list: Vec<(&str, &str)> = valid.iter().copied().filter(|(k, _)| *k != key).collect();
         list.extend(value.map(|v| (key, v)));
         list
     };
     let cases = [
-        ("as it should be", KIND, good.to_vec(), true),
+        ("as it should be", KIND, valid.to_vec(), true),
         ("without expiration", KIND, with("expiration", None), true),
         ("without groups", KIND, with("auth-extra-groups", None), true),
         ("expired", KIND, with("expiration", Some("2027-01-15T08:00:00Z")), false),
@@ -305,33 +305,33 @@ fn bootstrap_tokens_follow_their_secret() {
             with("auth-extra-groups", Some("system:bootstrappers:a,system:nodes")),
             false,
         ),
-        ("another type of Secret", "Opaque", good.to_vec(), false),
+        ("another type of Secret", "Opaque", valid.to_vec(), false),
     ];
-    for (what, kind, values, passes) in cases {
+    for (case, kind, values, accepted) in cases {
         let cluster = Cluster::new();
-        bootstrap_secret(&cluster.world, kind, &values);
+        bootstrap_secret(&cluster.lister, kind, &values);
         let outcome = cluster.bearer(TOKEN, 10);
-        assert_eq!(matches!(outcome, AuthOutcome::Authenticated(_)), passes, "{what}: {outcome:?}");
-        if passes {
-            let user = known(outcome);
+        assert_eq!(matches!(outcome, AuthOutcome::Authenticated(_)), accepted, "{case}: {outcome:?}");
+        if accepted {
+            let user = expect_user(outcome);
             assert_eq!(user.name, "system:bootstrap:abcdef");
             assert_eq!(user.groups[0], "system:bootstrappers");
         } else {
-            assert!(matches!(outcome, AuthOutcome::Rejected(_)), "{what}");
+            assert!(matches!(outcome, AuthOutcome::Rejected(_)), "{case}");
         }
     }
     let cluster = Cluster::new();
-    absence(cluster.bearer(TOKEN, 10));
-    bootstrap_secret(&cluster.world, KIND, &good);
-    for wrong in
+    expect_not_found(cluster.bearer(TOKEN, 10));
+    bootstrap_secret(&cluster.lister, KIND, &valid);
+    for malformed in
         ["abcdef.0123456789abcde", "ABCDEF.0123456789abcdef", "abcdef0123456789abcdef", "../../.0123456789abcdef"]
     {
-        refusal(cluster.bearer(wrong, 10));
+        expect_rejection(cluster.bearer(malformed, 10));
     }
 }
 
 #[test]
-fn join_tokens_carry_pin_role_and_lifetime() {
+fn join_token_carries_the_ca_hash_the_role_and_an_expiration() {
     let cluster = Cluster::new();
     for (role, other) in [(Role::Server, Role::Agent), (Role::Agent, Role::Server)] {
         let token = JoinToken::generate(cluster.keys.server_ca.der()).expect("token");
@@ -341,14 +341,14 @@ fn join_tokens_carry_pin_role_and_lifetime() {
         assert!(!format!("{token:?}").contains(token.bearer().split_once('.').expect("parts").1));
         let secret = token.to_secret(role, Some(at(3600)), "test");
         let name = secret["metadata"]["name"].as_str().expect("name").to_owned();
-        cluster.world.put("secrets", "kube-system", &name, "u", None, &secret.to_string());
-        let user = known(cluster.bearer(&token.bearer(), 1));
+        cluster.lister.put("secrets", "kube-system", &name, "u", None, &secret.to_string());
+        let user = expect_user(cluster.bearer(&token.bearer(), 1));
         assert_eq!(Role::of(&user), Some(role));
         assert!(!user.is_in(other.group()));
-        refusal(cluster.bearer(&token.bearer(), 3600));
+        expect_rejection(cluster.bearer(&token.bearer(), 3600));
     }
-    let pretender = UserInfo { groups: vec![Role::Server.group().into()], ..UserInfo::default() };
-    assert_eq!(Role::of(&pretender), None, "the group alone does not authorize a server to join");
+    let impostor = UserInfo { groups: vec![Role::Server.group().into()], ..UserInfo::default() };
+    assert_eq!(Role::of(&impostor), None, "the group alone does not authorize a server to join");
 }
 
 #[test]
@@ -375,10 +375,10 @@ fn malformed_join_tokens_are_refused_with_a_reason() {
 }
 
 #[test]
-fn a_bad_credential_is_refused_where_none_would_pass() {
+fn invalid_token_is_rejected_even_where_anonymous_requests_are_allowed() {
     let cluster = Cluster::new();
     // `bearer` requests /healthz, which needs no credentials.
-    refusal(cluster.bearer("rubbish", 1));
+    expect_rejection(cluster.bearer("rubbish", 1));
 }
 
 #[test]
@@ -399,15 +399,15 @@ fn tokens_in_the_secrets_of_imported_clusters_are_valid() {
     let token = |uid: &str| jsonwebtoken::encode(&header, &claims(uid), &key).expect("a token");
     let store = |token: &str| {
         let body = json!({"data": {"token": STANDARD.encode(token)}}).to_string();
-        cluster.world.put("secrets", "ns", "ci", "ci-uid", None, &body);
+        cluster.lister.put("secrets", "ns", "ci", "ci-uid", None, &body);
     };
     let valid = token("web-uid");
-    absence(cluster.bearer(&valid, 1));
+    expect_not_found(cluster.bearer(&valid, 1));
     store(&valid);
-    assert_eq!(known(cluster.bearer(&valid, 1)).name, "system:serviceaccount:ns:web");
+    assert_eq!(expect_user(cluster.bearer(&valid, 1)).name, "system:serviceaccount:ns:web");
     store("the token of a new Secret");
-    absence(cluster.bearer(&valid, 1));
+    expect_not_found(cluster.bearer(&valid, 1));
     let other = token("another-uid");
     store(&other);
-    absence(cluster.bearer(&other, 1));
+    expect_not_found(cluster.bearer(&other, 1));
 }

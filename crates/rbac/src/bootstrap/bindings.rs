@@ -14,11 +14,11 @@ enum Subject {
 use Subject::{Account, Group, User};
 
 /// Machines that join the cluster: agents, and servers that also run an agent.
-const JOINING: &[Subject] =
+const JOINING_MACHINES: &[Subject] =
     &[Group("system:bootstrappers:kybern:agents"), Group("system:bootstrappers:kybern:servers")];
 
 /// Name of the binding, ClusterRole, subjects.
-const CLUSTER: &[(&str, &str, &[Subject])] = &[
+const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
     ("cluster-admin", "cluster-admin", &[Group("system:masters")]),
     ("system:monitoring", "system:monitoring", &[Group("system:monitoring")]),
     ("system:discovery", "system:discovery", &[Group("system:authenticated")]),
@@ -40,8 +40,12 @@ const CLUSTER: &[(&str, &str, &[Subject])] = &[
     ("system:node-proxier", "system:node-proxier", &[User("system:kube-proxy")]),
     // The Node authorizer gives nodes their permissions, because these depend on the node.
     ("system:node", "system:node", &[]),
-    ("kybern:node-bootstrapper", "system:node-bootstrapper", JOINING),
-    ("kybern:approve-node-client", "system:certificates.k8s.io:certificatesigningrequests:nodeclient", JOINING),
+    ("kybern:node-bootstrapper", "system:node-bootstrapper", JOINING_MACHINES),
+    (
+        "kybern:approve-node-client",
+        "system:certificates.k8s.io:certificatesigningrequests:nodeclient",
+        JOINING_MACHINES,
+    ),
     (
         "kybern:approve-node-renewal",
         "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
@@ -59,7 +63,7 @@ const CLUSTER: &[(&str, &str, &[Subject])] = &[
 ];
 
 /// Namespace, name of the binding and of its Role, subjects.
-const NAMESPACED: &[(&str, &str, &str, &[Subject])] = &[
+const ROLE_BINDINGS: &[(&str, &str, &str, &[Subject])] = &[
     (
         "kube-system",
         "system:controller:bootstrap-signer",
@@ -101,7 +105,7 @@ const NAMESPACED: &[(&str, &str, &str, &[Subject])] = &[
 ];
 
 fn subjects(list: &[Subject]) -> Vec<Value> {
-    let subject = |who: &Subject| match who {
+    let subject = |entry: &Subject| match entry {
         Group(name) => group(name),
         User(name) => user(name),
         Account(name) => service_account("kube-system", name),
@@ -110,9 +114,12 @@ fn subjects(list: &[Subject]) -> Vec<Value> {
 }
 
 pub(super) fn cluster() -> Vec<Value> {
-    CLUSTER.iter().map(|(name, role, who)| binding("", name, "ClusterRole", role, &subjects(who))).collect()
+    CLUSTER_ROLE_BINDINGS
+        .iter()
+        .map(|(name, role, members)| binding("", name, "ClusterRole", role, &subjects(members)))
+        .collect()
 }
 
 pub(super) fn namespaced() -> Vec<Value> {
-    NAMESPACED.iter().map(|(ns, name, role, who)| binding(ns, name, "Role", role, &subjects(who))).collect()
+    ROLE_BINDINGS.iter().map(|(ns, name, role, members)| binding(ns, name, "Role", role, &subjects(members))).collect()
 }

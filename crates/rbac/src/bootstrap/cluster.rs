@@ -262,41 +262,41 @@ const USER_FACING_ROLES: [(&str, &[Row], Option<&str>); 3] =
 
 pub(super) fn roles() -> Vec<Value> {
     let plain = PLAIN.iter().map(|(name, rows)| cluster_role(name, &rules(rows)));
-    let ladder = USER_FACING_ROLES.iter().flat_map(|(name, rows, wider)| aggregated_role(name, rows, *wider));
-    plain.chain(ladder).chain([metrics_reader()]).collect()
+    let user_facing = USER_FACING_ROLES.iter().flat_map(|(name, rows, parent)| aggregated_role(name, rows, *parent));
+    plain.chain(user_facing).chain([metrics_reader()]).collect()
 }
 
 /// Users who may view pods may also view their resource usage. The role has its own name, because
 /// metrics-server installs one too.
 fn metrics_reader() -> Value {
-    let markers = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
-    let markers: Vec<(&str, &str)> = markers.iter().map(|m| (m.as_str(), "true")).collect();
-    label(cluster_role("kybern:metrics-reader", &rules(METRICS)), &markers)
+    let labels = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
+    let labels: Vec<(&str, &str)> = labels.iter().map(|m| (m.as_str(), "true")).collect();
+    label(cluster_role("kybern:metrics-reader", &rules(METRICS)), &labels)
 }
 
 /// Returns two roles: one with the rules, and one that aggregates them with those of other labelled roles. The
 /// aggregated rules are included immediately, so the role works before any controller runs.
-fn aggregated_role(name: &str, rows: &[Row], wider: Option<&str>) -> [Value; 2] {
-    let marker = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
-    let own = marker(name);
-    let part = label(cluster_role(&format!("system:aggregate-to-{name}"), &rules(rows)), &[(&own, "true")]);
-    let mut whole = json!({
+fn aggregated_role(name: &str, rows: &[Row], parent: Option<&str>) -> [Value; 2] {
+    let label_key = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
+    let selector_key = label_key(name);
+    let source = label(cluster_role(&format!("system:aggregate-to-{name}"), &rules(rows)), &[(&selector_key, "true")]);
+    let mut aggregated = json!({
         "apiVersion": super::GROUP_VERSION,
         "kind": "ClusterRole",
         "metadata": metadata("", name),
-        "aggregationRule": { "clusterRoleSelectors": [{ "matchLabels": { &own: "true" } }] },
+        "aggregationRule": { "clusterRoleSelectors": [{ "matchLabels": { &selector_key: "true" } }] },
         "rules": rules(&aggregated_rows(name)),
     });
-    if let Some(wider) = wider {
-        whole = label(whole, &[(&marker(wider), "true")]);
+    if let Some(parent) = parent {
+        aggregated = label(aggregated, &[(&label_key(parent), "true")]);
     }
-    [part, whole]
+    [source, aggregated]
 }
 
 /// Returns the rows of a user-facing role, those of the roles that it includes, and those of the metrics
 /// reader.
 fn aggregated_rows(name: &str) -> Vec<Row> {
-    let upto = USER_FACING_ROLES.iter().position(|(step, ..)| *step == name).map_or(0, |at| at + 1);
-    let own = USER_FACING_ROLES[..upto].iter().rev().flat_map(|(_, rows, _)| rows.iter().copied());
-    own.chain(METRICS.iter().copied()).collect()
+    let end = USER_FACING_ROLES.iter().position(|(role, ..)| *role == name).map_or(0, |index| index + 1);
+    let included = USER_FACING_ROLES[..end].iter().rev().flat_map(|(_, rows, _)| rows.iter().copied());
+    included.chain(METRICS.iter().copied()).collect()
 }

@@ -58,21 +58,21 @@ fn rule((groups, resources, verbs): &Row) -> Rule {
     if *groups == PATHS {
         return Rule { verbs: words(verbs), non_resource_urls: words(resources), ..Rule::default() };
     }
-    let mut found = Rule {
+    let mut rule = Rule {
         verbs: words(verbs),
         api_groups: words(groups).into_iter().map(|g| if g == "core" { String::new() } else { g }).collect(),
         ..Rule::default()
     };
     for word in resources.split_whitespace() {
         let (resource, name) = word.split_once('=').unwrap_or((word, ""));
-        if !found.resources.iter().any(|known| known == resource) {
-            found.resources.push(resource.to_owned());
+        if !rule.resources.iter().any(|existing| existing == resource) {
+            rule.resources.push(resource.to_owned());
         }
         if !name.is_empty() {
-            found.resource_names.push(name.to_owned());
+            rule.resource_names.push(name.to_owned());
         }
     }
-    found
+    rule
 }
 
 fn metadata(namespace: &str, name: &str) -> Value {
@@ -125,9 +125,9 @@ fn user(name: &str) -> Value {
 
 /// Adds labels to an object made by [`cluster_role`].
 fn label(mut object: Value, labels: &[(&str, &str)]) -> Value {
-    if let Some(found) = object.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
+    if let Some(existing) = object.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
         let added: Map<String, Value> = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).into())).collect();
-        found.extend(added);
+        existing.extend(added);
     }
     object
 }

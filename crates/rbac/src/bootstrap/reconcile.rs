@@ -7,57 +7,57 @@ use serde_json::{Value, json};
 /// Default objects are updated at every start unless this annotation is `false`.
 pub(super) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// Returns the object to store in place of `stored` so that it includes `wanted`, or `None` if it needs no
+/// Returns the object to store in place of `stored` so that it includes `desired`, or `None` if it needs no
 /// change.
 ///
 /// As in Kubernetes, additions are kept: only missing rules, subjects and labels are added. The role of a
 /// binding cannot be changed, so the binding must be deleted and created again; the result then has another
 /// `roleRef` than the stored object.
-pub fn reconciled(stored: &Value, wanted: &Value) -> Option<Value> {
+pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
     let annotation = format!("/metadata/annotations/{}", AUTOUPDATE.replace('/', "~1"));
     if stored.pointer(&annotation).and_then(Value::as_str) == Some("false") {
         return None;
     }
-    if wanted.get("roleRef").is_some() && wanted.get("roleRef") != stored.get("roleRef") {
-        return Some(wanted.clone());
+    if desired.get("roleRef").is_some() && desired.get("roleRef") != stored.get("roleRef") {
+        return Some(desired.clone());
     }
     let mut result = stored.clone();
-    for part in ["labels", "annotations"] {
-        complete_map(&mut result, wanted, part);
+    for field in ["labels", "annotations"] {
+        merge_map(&mut result, desired, field);
     }
-    if wanted.get("aggregationRule").is_some() {
+    if desired.get("aggregationRule").is_some() {
         // The aggregation controller manages the rules of this role.
-        result["aggregationRule"] = wanted["aggregationRule"].clone();
-    } else if wanted.get("rules").is_some() {
-        let missing = uncovered(&rules_of(wanted), &rules_of(stored));
-        complete_list(&mut result, "rules", missing.iter().map(|rule| json!(rule)));
+        result["aggregationRule"] = desired["aggregationRule"].clone();
+    } else if desired.get("rules").is_some() {
+        let missing = uncovered(&rules_of(desired), &rules_of(stored));
+        merge_list(&mut result, "rules", missing.iter().map(|rule| json!(rule)));
     }
-    if let Some(subjects) = wanted.get("subjects").and_then(Value::as_array) {
-        complete_list(&mut result, "subjects", subjects.iter().cloned());
+    if let Some(subjects) = desired.get("subjects").and_then(Value::as_array) {
+        merge_list(&mut result, "subjects", subjects.iter().cloned());
     }
     (result != *stored).then_some(result)
 }
 
-fn complete_map(result: &mut Value, wanted: &Value, part: &str) {
-    let Some(wanted) = wanted.pointer(&format!("/metadata/{part}")).and_then(Value::as_object) else { return };
+fn merge_map(result: &mut Value, desired: &Value, field: &str) {
+    let Some(desired) = desired.pointer(&format!("/metadata/{field}")).and_then(Value::as_object) else { return };
     let Some(metadata) = result.get_mut("metadata").and_then(Value::as_object_mut) else { return };
-    let slot = metadata.entry(part).or_insert_with(|| json!({}));
+    let slot = metadata.entry(field).or_insert_with(|| json!({}));
     if let Some(map) = slot.as_object_mut() {
-        map.extend(wanted.iter().map(|(key, value)| (key.clone(), value.clone())));
+        map.extend(desired.iter().map(|(key, value)| (key.clone(), value.clone())));
     }
 }
 
-fn complete_list(result: &mut Value, part: &str, wanted: impl Iterator<Item = Value>) {
+fn merge_list(result: &mut Value, field: &str, desired: impl Iterator<Item = Value>) {
     let Some(object) = result.as_object_mut() else { return };
-    let mut list = object.get(part).and_then(Value::as_array).cloned().unwrap_or_default();
-    let before = list.len();
-    for item in wanted {
+    let mut list = object.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
+    let old_len = list.len();
+    for item in desired {
         if !list.contains(&item) {
             list.push(item);
         }
     }
-    if list.len() > before {
-        object.insert(part.to_owned(), list.into());
+    if list.len() > old_len {
+        object.insert(field.to_owned(), list.into());
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn every_default_is_content_with_itself() {
+    fn unchanged_defaults_need_no_update() {
         for object in objects(&[]) {
             assert_eq!(reconciled(&object, &object), None, "{}", object["metadata"]["name"]);
         }
@@ -79,44 +79,44 @@ mod tests {
 
     #[test]
     fn missing_rules_are_added_and_additions_are_kept() {
-        let wanted = find("ClusterRole", "system:basic-user");
-        let mut stored = wanted.clone();
+        let desired = find("ClusterRole", "system:basic-user");
+        let mut stored = desired.clone();
         stored["rules"] = json!([{ "verbs": ["get"], "apiGroups": ["x"], "resources": ["y"] }]);
         stored["metadata"]["labels"] = json!({ "own": "label" });
-        let result = reconciled(&stored, &wanted).expect("a change");
+        let result = reconciled(&stored, &desired).expect("a change");
         assert_eq!(result["metadata"]["labels"]["own"], "label");
         assert_eq!(result["metadata"]["labels"]["kubernetes.io/bootstrapping"], "rbac-defaults");
         let rules = rules_of(&result);
-        assert!(uncovered(&rules_of(&wanted), &rules).is_empty() && rules.contains(&rules_of(&stored)[0]));
-        assert_eq!(reconciled(&result, &wanted), None);
+        assert!(uncovered(&rules_of(&desired), &rules).is_empty() && rules.contains(&rules_of(&stored)[0]));
+        assert_eq!(reconciled(&result, &desired), None);
     }
 
     #[test]
-    fn subjects_come_back_unless_updates_are_switched_off() {
-        let wanted = find("ClusterRoleBinding", "system:basic-user");
-        let mut stored = wanted.clone();
+    fn subjects_are_restored_unless_autoupdate_is_false() {
+        let desired = find("ClusterRoleBinding", "system:basic-user");
+        let mut stored = desired.clone();
         stored["subjects"] = json!([{ "kind": "User", "name": "jane" }]);
-        let result = reconciled(&stored, &wanted).expect("a change");
+        let result = reconciled(&stored, &desired).expect("a change");
         assert_eq!(result["subjects"].as_array().map(Vec::len), Some(2));
         stored["metadata"]["annotations"][AUTOUPDATE] = "false".into();
-        assert_eq!(reconciled(&stored, &wanted), None);
+        assert_eq!(reconciled(&stored, &desired), None);
     }
 
     #[test]
     fn a_binding_to_another_role_is_replaced() {
-        let wanted = find("ClusterRoleBinding", "cluster-admin");
-        let mut stored = wanted.clone();
+        let desired = find("ClusterRoleBinding", "cluster-admin");
+        let mut stored = desired.clone();
         stored["roleRef"]["name"] = "view".into();
-        assert_eq!(reconciled(&stored, &wanted), Some(wanted));
+        assert_eq!(reconciled(&stored, &desired), Some(desired));
     }
 
     #[test]
-    fn collected_rules_of_aggregated_roles_are_left_alone() {
-        let wanted = find("ClusterRole", "view");
-        let mut stored = wanted.clone();
+    fn rules_of_aggregated_roles_are_not_reconciled() {
+        let desired = find("ClusterRole", "view");
+        let mut stored = desired.clone();
         stored["rules"] = json!([]);
-        assert_eq!(reconciled(&stored, &wanted), None);
+        assert_eq!(reconciled(&stored, &desired), None);
         stored["aggregationRule"] = json!({});
-        assert_eq!(reconciled(&stored, &wanted).expect("a change")["aggregationRule"], wanted["aggregationRule"]);
+        assert_eq!(reconciled(&stored, &desired).expect("a change")["aggregationRule"], desired["aggregationRule"]);
     }
 }

@@ -14,10 +14,10 @@ fn stored_node(node: &str, objects: &dyn Lister) -> Option<Object> {
 /// Returns true if this is the proxy's service account and the node runs the proxy.
 pub(super) fn may_use_proxy_account(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
     (namespace, name) == (NAMESPACE, SERVICE_ACCOUNT)
-        && stored_node(node, objects).is_some_and(|n| serves_any(&n.metadata))
+        && stored_node(node, objects).is_some_and(|n| serves_ingresses(&n.metadata))
 }
 
-fn serves_any(node: &ObjectMeta) -> bool {
+fn serves_ingresses(node: &ObjectMeta) -> bool {
     node.label(ingress::NODE_LABEL) != Some("false")
 }
 
@@ -28,22 +28,22 @@ pub(super) fn references_certificate(node: &str, namespace: &str, name: &str, ob
     }
     // Stored objects are compact JSON, so the encoded form of every matching Ingress contains this text.
     let needle = format!("\"secretName\":\"{name}\"");
-    let mut naming = objects
+    let mut referencing = objects
         .list(GROUP, "ingresses", Some(namespace))
         .into_iter()
         .filter(|object| memmem::find(&object.bytes, needle.as_bytes()).is_some())
-        .filter_map(|object| read(&object))
+        .filter_map(|object| decode(&object))
         .filter(|ingress| ingress.secrets().any(|secret| secret == name))
         .peekable();
-    let Some(node) = naming.peek().and_then(|_| stored_node(node, objects)) else { return false };
+    let Some(node) = referencing.peek().and_then(|_| stored_node(node, objects)) else { return false };
     let classes = objects.list(GROUP, "ingressclasses", None);
-    let mut served = ingress::classes(classes.iter());
-    served.retain(|class| class.is_served_by(&node.metadata));
-    naming.any(|ingress| served.iter().any(|class| class.name == ingress.class))
+    let mut served_classes = ingress::classes(classes.iter());
+    served_classes.retain(|class| class.is_served_by(&node.metadata));
+    referencing.any(|ingress| served_classes.iter().any(|class| class.name == ingress.class))
 }
 
 /// Decodes an Ingress. One that cannot be decoded gives no access.
-fn read(object: &Object) -> Option<Ingress> {
+fn decode(object: &Object) -> Option<Ingress> {
     Ingress::from_object(object)
         .inspect_err(
             |error| tracing::error!(ingress = %object.metadata.key(), %error, "cannot decode a stored Ingress"),

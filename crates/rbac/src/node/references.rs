@@ -146,7 +146,7 @@ struct EnvFrom {
     config_map_ref: Option<Named>,
 }
 
-fn is(reference: Option<&Named>, name: &str) -> bool {
+fn refers_to(reference: Option<&Named>, name: &str) -> bool {
     reference.is_some_and(|r| r.name == name)
 }
 
@@ -164,7 +164,7 @@ impl PodView {
         }
         match kind {
             Referenced::ServiceAccount => self.spec.service_account_name == name,
-            Referenced::Claim => self.spec.volumes.iter().any(|v| v.claim(&self.metadata.name, name)),
+            Referenced::Claim => self.spec.volumes.iter().any(|v| v.uses_claim(&self.metadata.name, name)),
             Referenced::ResourceClaim => {
                 let status = &self.status;
                 let created = status.resource_claim_statuses.iter().chain(&status.extended_resource_claim_status);
@@ -193,17 +193,17 @@ impl Volume {
         let by_name = [&self.secret, &self.azure_file].into_iter().flatten().any(|s| s.secret_name == name);
         let drivers = [&self.cephfs, &self.flex_volume, &self.iscsi, &self.rbd, &self.scale_io, &self.storageos];
         by_name
-            || drivers.into_iter().flatten().any(|d| is(d.secret_ref.as_ref(), name))
-            || self.csi.as_ref().is_some_and(|c| is(c.node_publish_secret_ref.as_ref(), name))
-            || self.sources().any(|s| is(s.secret.as_ref(), name))
+            || drivers.into_iter().flatten().any(|d| refers_to(d.secret_ref.as_ref(), name))
+            || self.csi.as_ref().is_some_and(|c| refers_to(c.node_publish_secret_ref.as_ref(), name))
+            || self.sources().any(|s| refers_to(s.secret.as_ref(), name))
     }
 
     fn config_map(&self, name: &str) -> bool {
-        is(self.config_map.as_ref(), name) || self.sources().any(|s| is(s.config_map.as_ref(), name))
+        refers_to(self.config_map.as_ref(), name) || self.sources().any(|s| refers_to(s.config_map.as_ref(), name))
     }
 
     /// Returns true if the volume uses this claim, by name or as a generic ephemeral volume.
-    fn claim(&self, pod: &str, name: &str) -> bool {
+    fn uses_claim(&self, pod: &str, name: &str) -> bool {
         self.persistent_volume_claim.as_ref().is_some_and(|c| c.claim_name == name)
             || (self.ephemeral.is_some()
                 && name.strip_prefix(pod).and_then(|n| n.strip_prefix('-')) == Some(&self.name))
@@ -216,16 +216,16 @@ impl Volume {
 
 impl Container {
     fn secret(&self, name: &str) -> bool {
-        self.values().any(|v| is(v.secret_key_ref.as_ref(), name))
-            || self.env_from.iter().any(|f| is(f.secret_ref.as_ref(), name))
+        self.value_sources().any(|v| refers_to(v.secret_key_ref.as_ref(), name))
+            || self.env_from.iter().any(|f| refers_to(f.secret_ref.as_ref(), name))
     }
 
     fn config_map(&self, name: &str) -> bool {
-        self.values().any(|v| is(v.config_map_key_ref.as_ref(), name))
-            || self.env_from.iter().any(|f| is(f.config_map_ref.as_ref(), name))
+        self.value_sources().any(|v| refers_to(v.config_map_key_ref.as_ref(), name))
+            || self.env_from.iter().any(|f| refers_to(f.config_map_ref.as_ref(), name))
     }
 
-    fn values(&self) -> impl Iterator<Item = &ValueFrom> {
+    fn value_sources(&self) -> impl Iterator<Item = &ValueFrom> {
         self.env.iter().filter_map(|e| e.value_from.as_ref())
     }
 }

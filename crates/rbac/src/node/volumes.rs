@@ -49,9 +49,9 @@ struct AzureFile {
 impl Spec {
     fn needs_secret(&self, namespace: &str, name: &str) -> bool {
         if let Some(share) = self.azure_file.as_ref().filter(|share| share.secret_name == name) {
-            let own = share.secret_namespace.as_deref().filter(|namespace| !namespace.is_empty());
-            let of_claim = self.claim_ref.as_ref().map(|claim| claim.namespace.as_str());
-            return own.or(of_claim) == Some(namespace);
+            let secret_namespace = share.secret_namespace.as_deref().filter(|namespace| !namespace.is_empty());
+            let claim_namespace = self.claim_ref.as_ref().map(|claim| claim.namespace.as_str());
+            return secret_namespace.or(claim_namespace) == Some(namespace);
         }
         let Some(csi) = &self.csi else { return false };
         let all = [&csi.node_stage_secret_ref, &csi.node_publish_secret_ref, &csi.node_expand_secret_ref];
@@ -67,14 +67,14 @@ pub(super) fn claims_with_secret(objects: &dyn Lister, namespace: &str, name: &s
     let volumes = objects.list("", "persistentvolumes", None).into_iter();
     volumes
         .filter(|volume| memmem::find(&volume.bytes, needle.as_bytes()).is_some())
-        .filter_map(|volume| read(&volume))
+        .filter_map(|volume| decode(&volume))
         .filter(|spec| spec.needs_secret(namespace, name))
         .filter_map(|spec| spec.claim_ref)
         .collect()
 }
 
 /// Decodes a volume. One that cannot be decoded gives no access.
-fn read(volume: &Object) -> Option<Spec> {
+fn decode(volume: &Object) -> Option<Spec> {
     let view: Result<VolumeView, _> = volume.deserialize();
     view.inspect_err(|error| tracing::error!(volume = %volume.metadata.name, %error, "cannot decode a stored volume"))
         .ok()

@@ -1,28 +1,28 @@
 //! Tests of roles and bindings.
 
-use crate::world::{FakeLister, LISTS, RBAC, ask, binding, role, user};
+use crate::world::{FakeLister, LISTS, RBAC, attributes, binding, role, user};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
 use serde_json::json;
 
-fn allowed(standard: &UnionAuthorizer, world: &FakeLister, who: &str, what: &str) -> bool {
-    matches!(standard.authorize(&ask(&user(who), what), world), Decision::Allow(_))
+fn allowed(authorizer: &UnionAuthorizer, lister: &FakeLister, username: &str, request: &str) -> bool {
+    matches!(authorizer.authorize(&attributes(&user(username), request), lister), Decision::Allow(_))
 }
 
-fn three_ways() -> FakeLister {
-    let world = FakeLister::default();
-    world.apply(&role("", "reader", "get list|core|pods"));
-    world.apply(&role("blue", "reader", "get list|core|secrets"));
-    world.apply(&binding("", "all", "ClusterRole/reader", "User:ann"));
-    world.apply(&binding("blue", "some", "ClusterRole/reader", "Group:team"));
-    world.apply(&binding("blue", "own", "Role/reader", "ServiceAccount:tools:bot"));
-    world
+fn sample_bindings() -> FakeLister {
+    let lister = FakeLister::default();
+    lister.apply(&role("", "reader", "get list|core|pods"));
+    lister.apply(&role("blue", "reader", "get list|core|secrets"));
+    lister.apply(&binding("", "all", "ClusterRole/reader", "User:ann"));
+    lister.apply(&binding("blue", "some", "ClusterRole/reader", "Group:team"));
+    lister.apply(&binding("blue", "own", "Role/reader", "ServiceAccount:tools:bot"));
+    lister
 }
 
 #[test]
-fn the_three_ways_of_binding() {
-    let (standard, world) = (UnionAuthorizer::new(), three_ways());
+fn role_applies_in_the_scope_of_its_binding() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
     let bot = "system:serviceaccount:tools:bot";
-    for (who, what, expected) in [
+    for (username, request, expected) in [
         // A ClusterRole with a ClusterRoleBinding applies everywhere.
         ("ann", "list blue - pods", true),
         ("ann", "list - - pods", true),
@@ -43,56 +43,56 @@ fn the_three_ways_of_binding() {
         ("eve", "get /metrics", false),
         ("", "get blue - pods", false),
     ] {
-        assert_eq!(allowed(&standard, &world, who, what), expected, "{who}: {what}");
+        assert_eq!(allowed(&authorizer, &lister, username, request), expected, "{username}: {request}");
     }
 }
 
 #[test]
-fn an_account_without_a_namespace_is_of_the_bindings() {
-    let (standard, world) = (UnionAuthorizer::new(), three_ways());
+fn service_account_without_a_namespace_defaults_to_the_namespace_of_the_binding() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
     let account = json!([{ "kind": "ServiceAccount", "name": "bot" }]);
-    for mut bound in
+    for mut object in
         [binding("blue", "short", "Role/reader", "User:x"), binding("", "odd", "ClusterRole/reader", "User:x")]
     {
-        bound["subjects"] = account.clone();
-        world.apply(&bound);
+        object["subjects"] = account.clone();
+        lister.apply(&object);
     }
-    assert!(allowed(&standard, &world, "system:serviceaccount:blue:bot", "get blue - secrets x"));
+    assert!(allowed(&authorizer, &lister, "system:serviceaccount:blue:bot", "get blue - secrets x"));
     for other in ["system:serviceaccount:red:bot", "system:serviceaccount::bot"] {
-        assert!(!allowed(&standard, &world, other, "get blue - secrets x"), "{other}");
-        assert!(!allowed(&standard, &world, other, "get blue - pods x"), "{other}");
+        assert!(!allowed(&authorizer, &lister, other, "get blue - secrets x"), "{other}");
+        assert!(!allowed(&authorizer, &lister, other, "get blue - pods x"), "{other}");
     }
 }
 
 #[test]
-fn an_answer_reflects_every_change_at_once_and_rebuilds_only_then() {
-    let (standard, world) = (UnionAuthorizer::new(), three_ways());
-    let may = |what: &str| allowed(&standard, &world, "ann", what);
-    assert!(may("list blue - pods"));
+fn changes_take_effect_immediately_and_only_changes_rebuild_the_index() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
+    let is_allowed = |request: &str| allowed(&authorizer, &lister, "ann", request);
+    assert!(is_allowed("list blue - pods"));
     LISTS.set(0);
-    assert!(may("get - - pods x") && !may("watch - - pods"));
+    assert!(is_allowed("get - - pods x") && !is_allowed("watch - - pods"));
     assert_eq!(LISTS.get(), 0, "the index is up to date");
-    world.apply(&role("", "reader", "watch|core|pods"));
-    assert!(may("watch - - pods") && !may("list - - pods"));
+    lister.apply(&role("", "reader", "watch|core|pods"));
+    assert!(is_allowed("watch - - pods") && !is_allowed("list - - pods"));
     assert_eq!(LISTS.get(), 1, "only the changed resource is listed");
-    world.remove(RBAC, "clusterroles", "", "reader");
-    assert!(!may("watch - - pods"));
-    world.apply(&role("", "reader", "watch|core|pods"));
-    assert!(may("watch - - pods"), "the binding takes effect when its role exists");
-    world.remove(RBAC, "clusterrolebindings", "", "all");
-    assert!(!may("watch - - pods"));
+    lister.remove(RBAC, "clusterroles", "", "reader");
+    assert!(!is_allowed("watch - - pods"));
+    lister.apply(&role("", "reader", "watch|core|pods"));
+    assert!(is_allowed("watch - - pods"), "the binding takes effect when its role exists");
+    lister.remove(RBAC, "clusterrolebindings", "", "all");
+    assert!(!is_allowed("watch - - pods"));
 }
 
 /// An index that is updated after every change gives the same decisions as a new one.
 #[test]
-fn an_index_that_is_kept_answers_like_a_new_one() {
-    let (kept, world) = (UnionAuthorizer::new(), FakeLister::default());
+fn incrementally_updated_index_matches_a_rebuilt_index() {
+    let (incremental, lister) = (UnionAuthorizer::new(), FakeLister::default());
     let (scopes, names) = (["", "blue", "red"], ["a", "b"]);
     // A fixed pseudo-random sequence that changes every kind of object in every scope.
     let mut random = 7u64;
-    let mut draw = |below: u64| {
+    let mut draw = |bound: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (random >> 33) % below
+        (random >> 33) % bound
     };
     for step in 0..400 {
         let (scope, name) = (scopes[draw(3) as usize], names[draw(2) as usize]);
@@ -100,18 +100,19 @@ fn an_index_that_is_kept_answers_like_a_new_one() {
         let kind = ["Role", "ClusterRole"][draw(2) as usize];
         let prefix = if scope.is_empty() { "cluster" } else { "" };
         match draw(6) {
-            0 => world.remove(RBAC, &format!("{prefix}roles"), scope, name),
-            1 => world.remove(RBAC, &format!("{prefix}rolebindings"), scope, name),
-            2 | 3 => world.apply(&role(scope, name, &format!("{verb}|core|pods"))),
-            _ => world.apply(&binding(scope, name, &format!("{kind}/{}", names[draw(2) as usize]), subject)),
+            0 => lister.remove(RBAC, &format!("{prefix}roles"), scope, name),
+            1 => lister.remove(RBAC, &format!("{prefix}rolebindings"), scope, name),
+            2 | 3 => lister.apply(&role(scope, name, &format!("{verb}|core|pods"))),
+            _ => lister.apply(&binding(scope, name, &format!("{kind}/{}", names[draw(2) as usize]), subject)),
         }
         let new = UnionAuthorizer::new();
-        for who in ["ann", "bob,team"] {
-            for what in
+        for username in ["ann", "bob,team"] {
+            for request in
                 ["get blue - pods x", "list blue - pods", "get red - pods x", "list red - pods", "list - - pods"]
             {
-                let (old, new) = (allowed(&kept, &world, who, what), allowed(&new, &world, who, what));
-                assert_eq!(old, new, "after step {step}: {who}: {what}");
+                let (actual, new) =
+                    (allowed(&incremental, &lister, username, request), allowed(&new, &lister, username, request));
+                assert_eq!(actual, new, "after step {step}: {username}: {request}");
             }
         }
     }
@@ -119,31 +120,31 @@ fn an_index_that_is_kept_answers_like_a_new_one() {
 
 #[test]
 fn malformed_objects_grant_nothing_and_break_nothing() {
-    let (standard, world) = (UnionAuthorizer::new(), three_ways());
-    world.put(RBAC, "clusterroles", "", "odd", json!({ "rules": [{ "verbs": 7 }] }));
-    world.put(
+    let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
+    lister.put(RBAC, "clusterroles", "", "odd", json!({ "rules": [{ "verbs": 7 }] }));
+    lister.put(
         RBAC,
         "clusterrolebindings",
         "",
         "odd",
         json!({ "roleRef": "x", "subjects": [{ "kind": "User", "name": "eve" }] }),
     );
-    world.apply(&binding("", "stray", "Role/reader", "User:eve"));
-    world.put(
+    lister.apply(&binding("", "stray", "Role/reader", "User:eve"));
+    lister.put(
         RBAC,
         "clusterrolebindings",
         "",
         "nobody",
         json!({ "roleRef": { "kind": "ClusterRole", "name": "reader" } }),
     );
-    assert!(allowed(&standard, &world, "ann", "list blue - pods"));
-    assert!(!allowed(&standard, &world, "eve", "list blue - pods"));
+    assert!(allowed(&authorizer, &lister, "ann", "list blue - pods"));
+    assert!(!allowed(&authorizer, &lister, "eve", "list blue - pods"));
 }
 
 #[test]
 fn reasons_do_not_repeat_the_request() {
-    let (standard, world) = (UnionAuthorizer::new(), three_ways());
-    let decide = |who: &str, what: &str| standard.authorize(&ask(&user(who), what), &world);
+    let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
+    let decide = |username: &str, request: &str| authorizer.authorize(&attributes(&user(username), request), &lister);
     // The API server reports the request itself; `kubectl auth can-i` then prints only "no".
     assert_eq!(decide("x", "list default - pods"), Decision::NoOpinion(String::new()));
     assert_eq!(decide("x", "get /metrics"), Decision::NoOpinion(String::new()));
@@ -154,9 +155,9 @@ fn reasons_do_not_repeat_the_request() {
 }
 
 #[test]
-fn rules_review_lists_what_is_held_there() {
-    let (standard, world) = (UnionAuthorizer::new(), three_ways());
-    let rules = |who: &str, ns: &str| standard.rules_for(&user(who), ns, &world);
+fn rules_review_lists_the_users_rules_in_the_namespace() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
+    let rules = |username: &str, ns: &str| authorizer.rules_for(&user(username), ns, &lister);
     assert_eq!(
         rules("bob,team", "blue"),
         json!({
@@ -171,13 +172,13 @@ fn rules_review_lists_what_is_held_there() {
 
 #[test]
 fn ten_thousand_bindings_are_found_by_subject() {
-    let world = FakeLister::default();
-    world.apply(&role("", "reader", "get|core|pods"));
+    let lister = FakeLister::default();
+    lister.apply(&role("", "reader", "get|core|pods"));
     for index in 0..10_000 {
         let namespace = format!("ns{}", index % 100);
-        world.apply(&binding(&namespace, &format!("b{index}"), "ClusterRole/reader", &format!("User:u{index}")));
+        lister.apply(&binding(&namespace, &format!("b{index}"), "ClusterRole/reader", &format!("User:u{index}")));
     }
-    let standard = UnionAuthorizer::new();
-    assert!(allowed(&standard, &world, "u4242", "get ns42 - pods"));
-    assert!(!allowed(&standard, &world, "u4242", "get ns43 - pods"));
+    let authorizer = UnionAuthorizer::new();
+    assert!(allowed(&authorizer, &lister, "u4242", "get ns42 - pods"));
+    assert!(!allowed(&authorizer, &lister, "u4242", "get ns43 - pods"));
 }

@@ -1,6 +1,6 @@
 //! Tests of the default roles and bindings.
 
-use crate::world::{FakeLister, ask, user};
+use crate::world::{FakeLister, attributes, user};
 use kybern_api::object::ObjectMeta;
 use kybern_rbac::bootstrap::{ControllerRole, objects};
 use kybern_rbac::{Authorizer, Decision, Rule, UnionAuthorizer, aggregate, rules_of};
@@ -19,12 +19,12 @@ fn controller() -> ControllerRole {
 }
 
 fn cluster() -> FakeLister {
-    let world = FakeLister::default();
-    objects(&[controller()]).iter().for_each(|object| world.apply(object));
-    world.apply(&crate::world::binding("blue", "viewer", "ClusterRole/view", "User:vera"));
-    world.apply(&crate::world::binding("blue", "editor", "ClusterRole/edit", "User:ed"));
-    world.apply(&crate::world::binding("blue", "admin", "ClusterRole/admin", "User:ada"));
-    world
+    let lister = FakeLister::default();
+    objects(&[controller()]).iter().for_each(|object| lister.apply(object));
+    lister.apply(&crate::world::binding("blue", "viewer", "ClusterRole/view", "User:vera"));
+    lister.apply(&crate::world::binding("blue", "editor", "ClusterRole/edit", "User:ed"));
+    lister.apply(&crate::world::binding("blue", "admin", "ClusterRole/admin", "User:ada"));
+    lister
 }
 
 /// User, request, and whether it is allowed.
@@ -124,16 +124,16 @@ const MATRIX: &[(&str, &str, bool)] = &[
 ];
 
 #[test]
-fn default_roles_open_what_kubernetes_opens() {
-    let (standard, world) = (UnionAuthorizer::new(), cluster());
-    for (who, what, expected) in MATRIX {
-        let decision = standard.authorize(&ask(&user(who), what), &world);
-        assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{who}: {what}: {decision:?}");
+fn default_roles_grant_the_same_access_as_in_kubernetes() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), cluster());
+    for (username, request, expected) in MATRIX {
+        let decision = authorizer.authorize(&attributes(&user(username), request), &lister);
+        assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{username}: {request}: {decision:?}");
     }
 }
 
 #[test]
-fn every_default_object_is_whole_and_unique() {
+fn every_default_object_is_complete_and_unique() {
     let all = objects(&[controller()]);
     let mut seen = BTreeSet::new();
     let text =
@@ -155,17 +155,17 @@ fn every_default_object_is_whole_and_unique() {
 #[test]
 fn every_resource_named_in_a_default_role_exists() {
     // Groups that no longer exist but are still named for old clients, and names that are not stored resources.
-    let words = ["extensions", "signers", "users", kybern_api::kinds::metrics::GROUP];
+    let exceptions = ["extensions", "signers", "users", kybern_api::kinds::metrics::GROUP];
     for object in objects(&[]) {
         for rule in rules_of(&object) {
-            for group in rule.api_groups.iter().filter(|g| *g != "*" && !words.contains(&g.as_str())) {
-                let known = kybern_api::kinds::table().iter().any(|def| def.group == group.as_str());
-                assert!(known, "{group} in {}", object["metadata"]["name"]);
+            for group in rule.api_groups.iter().filter(|g| *g != "*" && !exceptions.contains(&g.as_str())) {
+                let exists = kybern_api::kinds::table().iter().any(|def| def.group == group.as_str());
+                assert!(exists, "{group} in {}", object["metadata"]["name"]);
             }
-            for resource in rule.resources.iter().filter(|r| *r != "*" && !words.contains(&r.as_str())) {
+            for resource in rule.resources.iter().filter(|r| *r != "*" && !exceptions.contains(&r.as_str())) {
                 let plural = resource.split('/').next().unwrap_or_default();
                 let in_group = |g: &String| {
-                    g == "*" || words.contains(&g.as_str()) || kybern_api::kinds::find(g, plural).is_some()
+                    g == "*" || exceptions.contains(&g.as_str()) || kybern_api::kinds::find(g, plural).is_some()
                 };
                 assert!(rule.api_groups.iter().any(in_group), "{resource} in {}", object["metadata"]["name"]);
             }
@@ -187,9 +187,9 @@ fn aggregated_roles_are_complete_from_the_start() {
             (ObjectMeta { name, labels, ..ObjectMeta::default() }, o.clone())
         })
         .collect();
-    let others: Vec<(&ObjectMeta, Value)> = roles.iter().map(|(head, tree)| (head, tree.clone())).collect();
+    let others: Vec<(&ObjectMeta, Value)> = roles.iter().map(|(metadata, tree)| (metadata, tree.clone())).collect();
     for name in ["view", "edit", "admin"] {
-        let (_, role) = roles.iter().find(|(head, _)| head.name == name).expect("a role");
+        let (_, role) = roles.iter().find(|(metadata, _)| metadata.name == name).expect("a role");
         let mut computed = aggregate(role, name, &others).expect("it aggregates");
         let mut stored = rules_of(role);
         computed.sort();
@@ -206,13 +206,13 @@ fn aggregation_selects_by_labels() {
         ..ObjectMeta::default()
     };
     let role = |resource: &str| json!({ "rules": [{ "verbs": ["get"], "apiGroups": [""], "resources": [resource] }] });
-    let heads =
+    let metadata =
         [labels(&[("", "a"), ("x", "1")]), labels(&[("", "b"), ("x", "2")]), labels(&[("", "self"), ("x", "1")])];
     let others: Vec<(&ObjectMeta, Value)> =
-        heads.iter().zip(["pods", "nodes", "secrets"]).map(|(h, r)| (h, role(r))).collect();
+        metadata.iter().zip(["pods", "nodes", "secrets"]).map(|(h, r)| (h, role(r))).collect();
     let select = |selector: Value| {
-        let own = json!({ "aggregationRule": { "clusterRoleSelectors": [selector] } });
-        let rules = aggregate(&own, "self", &others)?;
+        let aggregated = json!({ "aggregationRule": { "clusterRoleSelectors": [selector] } });
+        let rules = aggregate(&aggregated, "self", &others)?;
         Some(rules.iter().map(|r| r.resources[0].clone()).collect::<Vec<_>>().join(" "))
     };
     assert_eq!(select(json!({ "matchLabels": { "x": "1" } })).as_deref(), Some("pods"));

@@ -5,28 +5,28 @@ use kybern_api::attributes::Attributes;
 use kybern_rbac::{Authorizer, Decision, RoleWrite, Rule, UnionAuthorizer, uncovered};
 use serde_json::{Value, json};
 
-fn world() -> FakeLister {
-    let world = FakeLister::default();
+fn lister() -> FakeLister {
+    let lister = FakeLister::default();
     for (name, rule) in [
         ("reader", "get list|core|pods"),
         ("everything", "*|*|*"),
         ("binder", "bind|rbac.authorization.k8s.io|clusterroles"),
         ("escalator", "escalate|rbac.authorization.k8s.io|clusterroles roles"),
     ] {
-        world.apply(&role("", name, rule));
-        world.apply(&binding("", name, &format!("ClusterRole/{name}"), &format!("User:{name}")));
+        lister.apply(&role("", name, rule));
+        lister.apply(&binding("", name, &format!("ClusterRole/{name}"), &format!("User:{name}")));
     }
-    world.apply(&role("", "secrets", "get|core|secrets"));
-    world.apply(&binding("blue", "local", "ClusterRole/secrets", "User:local"));
-    world
+    lister.apply(&role("", "secrets", "get|core|secrets"));
+    lister.apply(&binding("blue", "local", "ClusterRole/secrets", "User:local"));
+    lister
 }
 
-fn review(who: &str, new: &Value, old: Option<&Value>) -> Result<(), String> {
-    let who = user(who);
+fn check_escalation_as(username: &str, new: &Value, old: Option<&Value>) -> Result<(), String> {
+    let username = user(username);
     let text = |pointer: &str| new.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let resource = format!("{}s", text("/kind").to_lowercase());
     let write = RoleWrite {
-        user: &who,
+        user: &username,
         group: RBAC,
         resource: &resource,
         namespace: text("/metadata/namespace"),
@@ -34,13 +34,13 @@ fn review(who: &str, new: &Value, old: Option<&Value>) -> Result<(), String> {
         new,
         old,
     };
-    let (standard, world) = (UnionAuthorizer::new(), world());
-    let may = |asked: &Attributes| matches!(standard.authorize(asked, &world), Decision::Allow(_));
-    standard.check_escalation(&write, &may, &world)
+    let (authorizer, lister) = (UnionAuthorizer::new(), lister());
+    let is_allowed = |attributes: &Attributes| matches!(authorizer.authorize(attributes, &lister), Decision::Allow(_));
+    authorizer.check_escalation(&write, &is_allowed, &lister)
 }
 
 #[test]
-fn roles_hold_no_more_than_their_writer() {
+fn role_may_only_contain_permissions_that_its_author_holds() {
     let cases = [
         ("reader", role("", "r", "get|core|pods"), true),
         ("reader", role("", "r", "get list|core|pods"), true),
@@ -58,16 +58,16 @@ fn roles_hold_no_more_than_their_writer() {
         ("eve,system:masters", role("", "r", "*|*|*"), true),
         ("binder", role("", "r", "get|core|secrets"), false),
     ];
-    for (who, role, passes) in cases {
-        assert_eq!(review(who, &role, None).is_ok(), passes, "{who}: {role}");
+    for (username, role, allowed) in cases {
+        assert_eq!(check_escalation_as(username, &role, None).is_ok(), allowed, "{username}: {role}");
     }
-    let text = review("reader", &role("", "r", "get|core|secrets"), None).expect_err("refused");
-    assert!(text.contains("is attempting to grant RBAC permissions not currently held:\n"), "{text}");
-    assert!(text.contains("Resources:[\"secrets\"]"), "{text}");
+    let error = check_escalation_as("reader", &role("", "r", "get|core|secrets"), None).expect_err("refused");
+    assert!(error.contains("is attempting to grant RBAC permissions not currently held:\n"), "{error}");
+    assert!(error.contains("Resources:[\"secrets\"]"), "{error}");
 }
 
 #[test]
-fn bindings_give_no_more_than_their_writer_has() {
+fn binding_may_only_grant_permissions_that_its_author_holds() {
     let cases = [
         ("reader", binding("", "b", "ClusterRole/reader", "User:eve"), true),
         ("reader", binding("", "b", "ClusterRole/everything", "User:reader"), false),
@@ -81,61 +81,61 @@ fn bindings_give_no_more_than_their_writer_has() {
         ("everything", binding("", "b", "ClusterRole/later", "User:eve"), true),
         ("reader", binding("", "b", "ClusterRole/later", "User:eve"), false),
     ];
-    for (who, binding, passes) in cases {
-        assert_eq!(review(who, &binding, None).is_ok(), passes, "{who}: {binding}");
+    for (username, binding, allowed) in cases {
+        assert_eq!(check_escalation_as(username, &binding, None).is_ok(), allowed, "{username}: {binding}");
     }
 }
 
 #[test]
-fn whoever_changes_a_role_or_binding_holds_all_of_it() {
-    let wide = role("", "r", "*|*|*");
-    let bound = binding("", "b", "ClusterRole/everything", "User:ann");
-    let mut more = bound.clone();
-    more["subjects"].as_array_mut().expect("list").push(json!({ "kind": "User", "name": "reader" }));
-    assert!(review("reader", &more, Some(&bound)).is_err(), "one more subject");
-    assert!(review("reader", &wide, Some(&role("", "r", "get|core|pods"))).is_err());
-    for old in [wide, bound] {
-        let mut released = old.clone();
-        released["metadata"]["ownerReferences"] = json!([{ "name": "o" }]);
-        released["metadata"]["finalizers"] = json!(["x.io/f"]);
-        released["metadata"]["labels"] = json!({});
+fn updating_a_role_or_binding_requires_all_of_its_permissions() {
+    let wildcard_role = role("", "r", "*|*|*");
+    let wildcard_binding = binding("", "b", "ClusterRole/everything", "User:ann");
+    let mut extended = wildcard_binding.clone();
+    extended["subjects"].as_array_mut().expect("list").push(json!({ "kind": "User", "name": "reader" }));
+    assert!(check_escalation_as("reader", &extended, Some(&wildcard_binding)).is_err(), "one more subject");
+    assert!(check_escalation_as("reader", &wildcard_role, Some(&role("", "r", "get|core|pods"))).is_err());
+    for old in [wildcard_role, wildcard_binding] {
+        let mut with_owner = old.clone();
+        with_owner["metadata"]["ownerReferences"] = json!([{ "name": "o" }]);
+        with_owner["metadata"]["finalizers"] = json!(["x.io/f"]);
+        with_owner["metadata"]["labels"] = json!({});
         assert!(
-            review("reader", &released, Some(&old)).is_ok(),
+            check_escalation_as("reader", &with_owner, Some(&old)).is_ok(),
             "the garbage collector may remove owner references: {old}"
         );
-        assert!(review("reader", &old, Some(&released)).is_ok(), "{old}");
-        let mut noted = old.clone();
-        noted["metadata"]["annotations"] = json!({ "a": "b" });
-        assert!(review("reader", &noted, Some(&old)).is_err(), "{old}");
-        assert!(review("eve,system:masters", &noted, Some(&old)).is_ok(), "{old}");
+        assert!(check_escalation_as("reader", &old, Some(&with_owner)).is_ok(), "{old}");
+        let mut annotated = old.clone();
+        annotated["metadata"]["annotations"] = json!({ "a": "b" });
+        assert!(check_escalation_as("reader", &annotated, Some(&old)).is_err(), "{old}");
+        assert!(check_escalation_as("eve,system:masters", &annotated, Some(&old)).is_ok(), "{old}");
     }
 }
 
 #[test]
-fn a_label_carries_no_rights_into_an_aggregated_role() {
+fn adding_an_aggregation_label_requires_the_permissions_of_the_role() {
     let labelled = |rule: &str| {
         let mut role = role("", "r", rule);
         role["metadata"]["labels"] = json!({ "rbac.authorization.k8s.io/aggregate-to-view": "true" });
         role
     };
     let secrets = "get|core|secrets";
-    assert!(review("reader", &labelled(secrets), Some(&role("", "r", secrets))).is_err());
-    assert!(review("escalator", &labelled(secrets), Some(&role("", "r", secrets))).is_ok());
+    assert!(check_escalation_as("reader", &labelled(secrets), Some(&role("", "r", secrets))).is_err());
+    assert!(check_escalation_as("escalator", &labelled(secrets), Some(&role("", "r", secrets))).is_ok());
     let held = "get|core|pods";
-    assert!(review("reader", &labelled(held), Some(&role("", "r", held))).is_ok());
+    assert!(check_escalation_as("reader", &labelled(held), Some(&role("", "r", held))).is_ok());
 }
 
 #[test]
-fn aggregation_takes_cluster_admin() {
+fn aggregation_rule_requires_cluster_admin() {
     let plain = role("", "r", "get|core|pods");
     let mut aggregated = plain.clone();
     aggregated["aggregationRule"] = json!({ "clusterRoleSelectors": [{ "matchLabels": { "x": "y" } }] });
     let mut relabelled = aggregated.clone();
     relabelled["metadata"]["labels"] = json!({ "a": "b" });
     for (new, old) in [(&aggregated, None), (&relabelled, Some(&aggregated)), (&plain, Some(&aggregated))] {
-        assert!(review("reader", new, old).is_err(), "{new}");
-        assert!(review("escalator", new, old).is_ok(), "{new}");
-        assert!(review("eve,system:masters", new, old).is_ok(), "{new}");
+        assert!(check_escalation_as("reader", new, old).is_err(), "{new}");
+        assert!(check_escalation_as("escalator", new, old).is_ok(), "{new}");
+        assert!(check_escalation_as("eve,system:masters", new, old).is_ok(), "{new}");
     }
 }
 
@@ -167,21 +167,21 @@ fn coverage_is_checked_for_each_permission() {
         (urls("/healthz/*"), urls("*"), true),
         (urls("*"), urls("/*"), false),
     ];
-    for (asked, held, covered) in cases {
+    for (requested, held, covered) in cases {
         assert_eq!(
-            uncovered(std::slice::from_ref(&asked), std::slice::from_ref(&held)).is_empty(),
+            uncovered(std::slice::from_ref(&requested), std::slice::from_ref(&held)).is_empty(),
             covered,
-            "{asked:?} by {held:?}"
+            "{requested:?} by {held:?}"
         );
     }
 }
 
 #[test]
 fn other_kinds_are_not_checked() {
-    let who = user("eve");
+    let requester = user("eve");
     let object = json!({ "rules": [{ "verbs": ["*"], "apiGroups": ["*"], "resources": ["*"] }] });
     let write = RoleWrite {
-        user: &who,
+        user: &requester,
         group: "example.com",
         resource: "roles",
         namespace: "",
@@ -189,5 +189,5 @@ fn other_kinds_are_not_checked() {
         new: &object,
         old: None,
     };
-    assert!(UnionAuthorizer::new().check_escalation(&write, &|_| false, &world()).is_ok());
+    assert!(UnionAuthorizer::new().check_escalation(&write, &|_| false, &lister()).is_ok());
 }

@@ -21,7 +21,7 @@ pub struct ResourceName {
 }
 
 impl ResourceName {
-    fn read(text: &str) -> Self {
+    fn parse(text: &str) -> Self {
         let (group, rest) = text.trim().split_once(' ').expect("GROUP RESOURCE");
         let (resource, name) = rest.split_once('=').unwrap_or((rest, ""));
         let group = if group == "core" { "" } else { group };
@@ -40,46 +40,46 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns all tested resources: those in both files.
 pub fn resources() -> BTreeSet<ResourceName> {
-    let people = lines(include_str!("../../cases/people.txt"))
-        .map(|l| ResourceName::read(l.split('|').next().expect("a resource")));
-    let named = lines(include_str!("../../cases/system.txt"))
+    let user_facing = lines(include_str!("../../cases/people.txt"))
+        .map(|l| ResourceName::parse(l.split('|').next().expect("a resource")));
+    let system = lines(include_str!("../../cases/system.txt"))
         .filter(|l| l.starts_with(' '))
-        .map(|l| ResourceName::read(l.split('|').next().expect("a resource")))
-        .filter(|what| what.group != "*");
-    people.chain(named).collect()
+        .map(|l| ResourceName::parse(l.split('|').next().expect("a resource")))
+        .filter(|target| target.group != "*");
+    user_facing.chain(system).collect()
 }
 
 /// The expected permissions of a role.
 #[derive(Default)]
-struct Wanted {
+struct Permissions {
     allowed: BTreeSet<(ResourceName, &'static str)>,
-    everywhere: BTreeSet<&'static str>,
+    on_all_resources: BTreeSet<&'static str>,
 }
 
-impl Wanted {
-    fn allow(&mut self, what: &ResourceName, verb: &'static str) {
-        if what.group == "*" {
-            self.everywhere.insert(verb);
+impl Permissions {
+    fn allow(&mut self, target: &ResourceName, verb: &'static str) {
+        if target.group == "*" {
+            self.on_all_resources.insert(verb);
         } else {
-            self.allowed.insert((what.clone(), verb));
+            self.allowed.insert((target.clone(), verb));
         }
     }
-    fn covers(&self, what: &ResourceName, verb: &'static str) -> bool {
-        let unnamed = ResourceName { name: String::new(), ..what.clone() };
-        self.everywhere.contains(verb)
-            || self.allowed.contains(&(what.clone(), verb))
+    fn covers(&self, target: &ResourceName, verb: &'static str) -> bool {
+        let unnamed = ResourceName { name: String::new(), ..target.clone() };
+        self.on_all_resources.contains(verb)
+            || self.allowed.contains(&(target.clone(), verb))
             || self.allowed.contains(&(unnamed, verb))
     }
 }
 
-fn wanted() -> BTreeMap<String, Wanted> {
-    let mut roles: BTreeMap<String, Wanted> = BTreeMap::new();
+fn expected() -> BTreeMap<String, Permissions> {
+    let mut roles: BTreeMap<String, Permissions> = BTreeMap::new();
     for line in lines(include_str!("../../cases/people.txt")) {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
-        let what = ResourceName::read(columns[0]);
+        let target = ResourceName::parse(columns[0]);
         for (role, letters) in ["view", "edit", "admin"].into_iter().zip(&columns[1..]) {
             let role = roles.entry(role.into()).or_default();
-            let of = |letter: char| -> &[&'static str] {
+            let verbs_for = |letter: char| -> &[&'static str] {
                 match letter {
                     'r' => &READ,
                     'w' => &WRITE,
@@ -89,84 +89,87 @@ fn wanted() -> BTreeMap<String, Wanted> {
                     other => panic!("{other} in {line}"),
                 }
             };
-            letters.chars().flat_map(of).for_each(|verb| role.allow(&what, verb));
+            letters.chars().flat_map(verbs_for).for_each(|verb| role.allow(&target, verb));
         }
     }
-    let mut present = String::new();
+    let mut current_role = String::new();
     for line in lines(include_str!("../../cases/system.txt")) {
         if !line.starts_with(' ') {
-            line.clone_into(&mut present);
-            roles.entry(present.clone()).or_default();
+            line.clone_into(&mut current_role);
+            roles.entry(current_role.clone()).or_default();
             continue;
         }
-        let (what, allowed) = line.split_once('|').expect("RESOURCE | VERBS");
-        let (what, role) = (ResourceName::read(what), roles.get_mut(&present).expect("a role first"));
+        let (target, allowed) = line.split_once('|').expect("RESOURCE | VERBS");
+        let (target, role) = (ResourceName::parse(target), roles.get_mut(&current_role).expect("a role first"));
         for word in allowed.split_whitespace() {
-            verbs().filter(|v| word == "*" || *v == word).for_each(|verb| role.allow(&what, verb));
+            verbs().filter(|v| word == "*" || *v == word).for_each(|verb| role.allow(&target, verb));
         }
     }
     roles
 }
 
-/// Returns a request of `who`.
-pub fn asked(who: &UserInfo, what: &ResourceName, verb: &str) -> Attributes {
-    let (resource, subresource) = what.resource.split_once('/').unwrap_or((&what.resource, ""));
+/// Returns a request of `requester`.
+pub fn request_for(requester: &UserInfo, target: &ResourceName, verb: &str) -> Attributes {
+    let (resource, subresource) = target.resource.split_once('/').unwrap_or((&target.resource, ""));
     Attributes {
-        user: who.clone(),
+        user: requester.clone(),
         verb: verb.into(),
-        group: what.group.clone(),
+        group: target.group.clone(),
         version: "v1".into(),
         resource: resource.into(),
         subresource: subresource.into(),
-        name: what.name.clone(),
+        name: target.name.clone(),
         namespace: "blue".into(),
         ..Attributes::default()
     }
 }
 
 #[test]
-fn every_default_role_allows_exactly_what_is_published() {
-    let (wanted, resources, all) = (wanted(), resources(), objects(&[]));
-    let (mut asked_for, mut wrong) = (0, Vec::new());
-    for (role, wanted) in &wanted {
-        let (standard, world, who) = (UnionAuthorizer::new(), FakeLister::default(), user("u"));
-        all.iter().filter(|o| o["kind"] == "ClusterRole").for_each(|o| world.apply(o));
-        world.apply(&binding("", "b", &format!("ClusterRole/{role}"), "User:u"));
-        for what in &resources {
+fn every_default_role_allows_exactly_the_documented_permissions() {
+    let (expected, resources, all) = (expected(), resources(), objects(&[]));
+    let (mut checks, mut mismatches) = (0, Vec::new());
+    for (role, expected) in &expected {
+        let (authorizer, lister, requester) = (UnionAuthorizer::new(), FakeLister::default(), user("u"));
+        all.iter().filter(|o| o["kind"] == "ClusterRole").for_each(|o| lister.apply(o));
+        lister.apply(&binding("", "b", &format!("ClusterRole/{role}"), "User:u"));
+        for target in &resources {
             for verb in verbs() {
-                let decision = standard.authorize(&asked(&who, what, verb), &world);
-                let (allowed, should) = (matches!(decision, Decision::Allow(_)), wanted.covers(what, verb));
-                asked_for += 1;
-                if allowed != should {
-                    wrong.push(format!("{role}: {verb} {what:?}: {}", if allowed { "allowed" } else { "refused" }));
+                let decision = authorizer.authorize(&request_for(&requester, target, verb), &lister);
+                let (allowed, should_allow) = (matches!(decision, Decision::Allow(_)), expected.covers(target, verb));
+                checks += 1;
+                if allowed != should_allow {
+                    mismatches
+                        .push(format!("{role}: {verb} {target:?}: {}", if allowed { "allowed" } else { "refused" }));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{} of {asked_for} are wrong:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(asked_for > 50_000, "only {asked_for} questions were asked");
+    assert!(mismatches.is_empty(), "{} of {checks} are wrong:\n{}", mismatches.len(), mismatches.join("\n"));
+    assert!(checks > 50_000, "only {checks} questions were asked");
 }
 
 #[test]
 fn every_default_cluster_role_of_kubernetes_is_in_the_matrix() {
-    let parts = ["system:aggregate-to-", "kybern:"];
-    let made: BTreeSet<String> = objects(&[])
+    let skipped_prefixes = ["system:aggregate-to-", "kybern:"];
+    let default_roles: BTreeSet<String> = objects(&[])
         .iter()
         .filter(|o| o["kind"] == "ClusterRole")
         .filter_map(|o| o["metadata"]["name"].as_str().map(str::to_owned))
-        .filter(|name| !parts.iter().any(|part| name.starts_with(part)))
+        .filter(|name| !skipped_prefixes.iter().any(|prefix| name.starts_with(prefix)))
         .collect();
-    assert_eq!(wanted().into_keys().collect::<BTreeSet<_>>(), made);
+    assert_eq!(expected().into_keys().collect::<BTreeSet<_>>(), default_roles);
 }
 
 #[test]
 fn every_resource_that_is_served_is_in_the_matrix() {
-    let known: BTreeSet<(String, String)> = resources().into_iter().map(|w| (w.group, w.resource)).collect();
+    let tested: BTreeSet<(String, String)> = resources().into_iter().map(|w| (w.group, w.resource)).collect();
     let mut missing = Vec::new();
     for row in kybern_api::kinds::table() {
-        let whole = [row.plural.to_string()].into_iter();
-        let parts = row.subresources.iter().map(|s| format!("{}/{}", row.plural, s.name));
-        for resource in whole.chain(parts).filter(|r| !known.contains(&(row.group.to_string(), r.clone()))) {
+        let main_resource = [row.plural.to_string()].into_iter();
+        let subresources = row.subresources.iter().map(|s| format!("{}/{}", row.plural, s.name));
+        for resource in
+            main_resource.chain(subresources).filter(|r| !tested.contains(&(row.group.to_string(), r.clone())))
+        {
             missing.push(format!("{} {resource}", row.group));
         }
     }

@@ -1,6 +1,6 @@
 //! Tests that a node may access its own objects, and none of another node.
 
-use crate::world::{FakeLister, ask, user};
+use crate::world::{FakeLister, attributes, user};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -12,8 +12,8 @@ fn pod(name: &str, node: &str, spec: Value) -> Value {
 }
 
 /// Two nodes. The pod on n1 references every possible kind of object, each by its own name.
-fn world() -> FakeLister {
-    let world = FakeLister::default();
+fn lister() -> FakeLister {
+    let lister = FakeLister::default();
     let spec = json!({
         "serviceAccountName": "web",
         "imagePullSecrets": [{ "name": "s-pull" }],
@@ -46,26 +46,26 @@ fn world() -> FakeLister {
         "resourceClaimStatuses": [{ "name": "i", "resourceClaimName": "one-i-x" }, { "name": "j" }],
         "extendedResourceClaimStatus": { "resourceClaimName": "one-extended" },
     });
-    world.put("", "pods", "ns", "one", one);
-    world.put(
+    lister.put("", "pods", "ns", "one", one);
+    lister.put(
         "",
         "pods",
         "ns",
         "two",
         pod("two", "n2", json!({ "imagePullSecrets": [{ "name": "s-two" }], "serviceAccountName": "other" })),
     );
-    world.put("", "pods", "ns", "loose", pod("loose", "", json!({ "imagePullSecrets": [{ "name": "s-loose" }] })));
+    lister.put("", "pods", "ns", "loose", pod("loose", "", json!({ "imagePullSecrets": [{ "name": "s-loose" }] })));
     let mut mirror = pod("mirror", "n1", json!({ "imagePullSecrets": [{ "name": "s-mirror" }] }));
     mirror["metadata"]["annotations"] = json!({ "kubernetes.io/config.mirror": "hash" });
-    world.put("", "pods", "ns", "mirror", mirror);
+    lister.put("", "pods", "ns", "mirror", mirror);
     let volume = |claim: &str| json!({ "spec": { "claimRef": { "namespace": "ns", "name": claim } } });
-    world.put("", "persistentvolumes", "", "pv", volume("claim"));
-    world.put("", "persistentvolumes", "", "pv-two", volume("claim-two"));
+    lister.put("", "persistentvolumes", "", "pv", volume("claim"));
+    lister.put("", "persistentvolumes", "", "pv-two", volume("claim-two"));
     let secret = |name: &str| json!({ "namespace": "csi", "name": name });
     for (claim, suffix) in [("claim", ""), ("claim-two", "-two")] {
         let mut share = volume(claim);
         share["spec"]["azureFile"] = json!({ "secretName": format!("s-share{suffix}"), "shareName": "x" });
-        world.put("", "persistentvolumes", "", &format!("pv-share{suffix}"), share);
+        lister.put("", "persistentvolumes", "", &format!("pv-share{suffix}"), share);
         let mut volume = volume(claim);
         volume["spec"]["csi"] = json!({
             "driver": "d", "volumeHandle": "h",
@@ -74,11 +74,11 @@ fn world() -> FakeLister {
             "nodePublishSecretRef": secret(&format!("s-publish{suffix}")),
             "nodeExpandSecretRef": secret(&format!("s-expand{suffix}")),
         });
-        world.put("", "persistentvolumes", "", &format!("pv-csi{suffix}"), volume);
+        lister.put("", "persistentvolumes", "", &format!("pv-csi{suffix}"), volume);
     }
-    world.put("storage.k8s.io", "volumeattachments", "", "att", json!({ "spec": { "nodeName": "n1" } }));
-    world.put("storage.k8s.io", "volumeattachments", "", "att-two", json!({ "spec": { "nodeName": "n2" } }));
-    world
+    lister.put("storage.k8s.io", "volumeattachments", "", "att", json!({ "spec": { "nodeName": "n1" } }));
+    lister.put("storage.k8s.io", "volumeattachments", "", "att-two", json!({ "spec": { "nodeName": "n2" } }));
+    lister
 }
 
 /// Requests of n1, and whether they are allowed.
@@ -201,12 +201,12 @@ const MATRIX: &[(&str, bool)] = &[
 ];
 
 #[test]
-fn a_node_reaches_its_own_and_no_more() {
-    let (standard, world, node) = (UnionAuthorizer::new(), world(), user("system:node:n1,system:nodes"));
-    for round in ["cold", "warm"] {
-        for (what, expected) in MATRIX {
-            let decision = standard.authorize(&ask(&node, what), &world);
-            assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{round}: {what}: {decision:?}");
+fn node_may_only_access_its_own_objects() {
+    let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
+    for cache_state in ["cold", "warm"] {
+        for (request, expected) in MATRIX {
+            let decision = authorizer.authorize(&attributes(&node, request), &lister);
+            assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{cache_state}: {request}: {decision:?}");
         }
     }
 }
@@ -232,48 +232,49 @@ fn node_lines() -> BTreeMap<(&'static str, &'static str), Line> {
 
 /// Tests every served resource with every verb, for own, foreign and unnamed objects.
 #[test]
-fn a_node_may_do_what_its_lines_say_and_nothing_else() {
-    let (standard, world, node) = (UnionAuthorizer::new(), world(), user("system:node:n1,system:nodes"));
-    let (lines, mut asked, mut wrong) = (node_lines(), 0, Vec::new());
-    let nothing = Line { namespace: "ns", names: [("n1", "-"), ("n2", "-"), ("", "-")] };
+fn node_permissions_match_the_case_file_exactly() {
+    let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
+    let (lines, mut checks, mut mismatches) = (node_lines(), 0, Vec::new());
+    let no_access = Line { namespace: "ns", names: [("n1", "-"), ("n2", "-"), ("", "-")] };
     let served = crate::matrix::resources();
-    for what in lines.keys() {
-        let known = served.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *what);
-        assert!(known, "{what:?} is served");
+    for target in lines.keys() {
+        let is_served = served.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *target);
+        assert!(is_served, "{target:?} is served");
     }
-    for what in served {
-        let line = lines.get(&(what.group.as_str(), what.resource.as_str())).unwrap_or(&nothing);
+    for target in served {
+        let line = lines.get(&(target.group.as_str(), target.resource.as_str())).unwrap_or(&no_access);
         for verb in crate::matrix::verbs() {
             for (name, allowed) in line.names {
-                let mut request = crate::matrix::asked(&node, &what, verb);
+                let mut request = crate::matrix::request_for(&node, &target, verb);
                 (request.name, request.namespace) = (name.into(), line.namespace.into());
-                let decision = standard.authorize(&request, &world);
-                let (may, should) = (matches!(decision, Decision::Allow(_)), allowed.split(' ').any(|v| v == verb));
-                asked += 1;
-                if may != should {
-                    wrong.push(format!("{verb} {} {} {name:?}: {decision:?}", what.group, what.resource));
+                let decision = authorizer.authorize(&request, &lister);
+                let (is_allowed, should_allow) =
+                    (matches!(decision, Decision::Allow(_)), allowed.split(' ').any(|v| v == verb));
+                checks += 1;
+                if is_allowed != should_allow {
+                    mismatches.push(format!("{verb} {} {} {name:?}: {decision:?}", target.group, target.resource));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{} of {asked} are wrong:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(asked > 5_000, "only {asked} questions were asked");
+    assert!(mismatches.is_empty(), "{} of {checks} are wrong:\n{}", mismatches.len(), mismatches.join("\n"));
+    assert!(checks > 5_000, "only {checks} questions were asked");
 }
 
 /// Nodes with and without Ingress proxies, and Ingresses of this proxy's and other classes.
 fn with_ingress() -> FakeLister {
-    let world = FakeLister::default();
+    let lister = FakeLister::default();
     for (node, labels) in [
         ("edge", json!({ "role": "edge" })),
         ("plain", json!({})),
         ("off", json!({ "role": "edge", "kybern.io/ingress": "false" })),
     ] {
-        world.put("", "nodes", "", node, json!({ "metadata": { "name": node, "labels": labels } }));
+        lister.put("", "nodes", "", node, json!({ "metadata": { "name": node, "labels": labels } }));
     }
     let class = |name: &str, controller: &str, annotations: Value| {
         let body =
             json!({ "metadata": { "name": name, "annotations": annotations }, "spec": { "controller": controller } });
-        world.put("networking.k8s.io", "ingressclasses", "", name, body);
+        lister.put("networking.k8s.io", "ingressclasses", "", name, body);
     };
     class("kybern", "kybern.io/ingress", Value::Null);
     class("edge", "kybern.io/ingress", json!({ "kybern.io/node-selector": "role=edge" }));
@@ -282,9 +283,9 @@ fn with_ingress() -> FakeLister {
     for name in ["kybern", "edge", "broken", "nginx", "gone"] {
         let spec = json!({ "ingressClassName": name, "tls": [{ "secretName": format!("c-{name}") }] });
         let body = json!({ "metadata": { "name": name, "namespace": "ns" }, "spec": spec });
-        world.put("networking.k8s.io", "ingresses", "ns", name, body);
+        lister.put("networking.k8s.io", "ingresses", "ns", name, body);
     }
-    world
+    lister
 }
 
 /// Node, request, and whether it is allowed.
@@ -314,39 +315,40 @@ const INGRESS: &[(&str, &str, bool)] = &[
 
 #[test]
 fn a_node_reads_the_certificates_of_the_ingresses_it_serves() {
-    let (standard, world) = (UnionAuthorizer::new(), with_ingress());
-    for (node, what, expected) in INGRESS {
+    let (authorizer, lister) = (UnionAuthorizer::new(), with_ingress());
+    for (node, request, expected) in INGRESS {
         let node = user(&format!("system:node:{node},system:nodes"));
-        let decision = standard.authorize(&ask(&node, what), &world);
-        assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{}: {what}: {decision:?}", node.name);
+        let decision = authorizer.authorize(&attributes(&node, request), &lister);
+        assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{}: {request}: {decision:?}", node.name);
     }
 }
 
 #[test]
-fn only_the_group_makes_a_node() {
-    let (standard, world) = (UnionAuthorizer::new(), world());
-    for who in ["system:node:n1", "n1,system:nodes", "system:nodes:n1,system:nodes", "system:node:,system:nodes"] {
-        let decision = standard.authorize(&ask(&user(who), "get ns - secrets s-pull"), &world);
-        assert!(!matches!(decision, Decision::Allow(_)), "{who}");
+fn node_needs_both_the_name_prefix_and_the_group() {
+    let (authorizer, lister) = (UnionAuthorizer::new(), lister());
+    for username in ["system:node:n1", "n1,system:nodes", "system:nodes:n1,system:nodes", "system:node:,system:nodes"] {
+        let decision = authorizer.authorize(&attributes(&user(username), "get ns - secrets s-pull"), &lister);
+        assert!(!matches!(decision, Decision::Allow(_)), "{username}");
     }
 }
 
 #[test]
-fn a_secret_closes_with_the_last_pod_that_references_it() {
-    let (standard, world, node) = (UnionAuthorizer::new(), world(), user("system:node:n1,system:nodes"));
-    let open = || matches!(standard.authorize(&ask(&node, "get ns - secrets s-pull"), &world), Decision::Allow(_));
-    assert!(open());
-    let again = || pod("again", "n1", json!({ "imagePullSecrets": [{ "name": "s-pull" }] }));
-    world.put("", "pods", "ns", "again", again());
-    world.remove("", "pods", "ns", "one");
-    assert!(open(), "another pod references it");
-    world.remove("", "pods", "ns", "again");
-    assert!(!open());
+fn access_to_a_secret_ends_with_the_last_pod_that_references_it() {
+    let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
+    let can_read =
+        || matches!(authorizer.authorize(&attributes(&node, "get ns - secrets s-pull"), &lister), Decision::Allow(_));
+    assert!(can_read());
+    let second_pod = || pod("again", "n1", json!({ "imagePullSecrets": [{ "name": "s-pull" }] }));
+    lister.put("", "pods", "ns", "again", second_pod());
+    lister.remove("", "pods", "ns", "one");
+    assert!(can_read(), "another pod references it");
+    lister.remove("", "pods", "ns", "again");
+    assert!(!can_read());
     // A pod with the same name that was recreated on another node gives no access.
-    world.put("", "pods", "ns", "again", again());
-    assert!(open());
+    lister.put("", "pods", "ns", "again", second_pod());
+    assert!(can_read());
     let mut moved = pod("again", "n2", json!({ "imagePullSecrets": [{ "name": "s-pull" }] }));
     moved["metadata"]["uid"] = "new".into();
-    world.put("", "pods", "ns", "again", moved);
-    assert!(!open());
+    lister.put("", "pods", "ns", "again", moved);
+    assert!(!can_read());
 }

@@ -22,19 +22,20 @@ type Key = (String, String, String, String);
 #[derive(Default)]
 pub struct FakeLister {
     objects: Mutex<BTreeMap<Key, Object>>,
-    changed: Mutex<BTreeMap<(String, String), u64>>,
+    last_revisions: Mutex<BTreeMap<(String, String), u64>>,
     revision: AtomicU64,
 }
 
 impl FakeLister {
     /// Creates or replaces an object.
     pub fn put(&self, group: &str, resource: &str, namespace: &str, name: &str, body: Value) {
-        let revision = self.next(group, resource);
+        let revision = self.bump_revision(group, resource);
         let uid = body.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or_default().into();
         let labels = body.pointer("/metadata/labels").and_then(Value::as_object).into_iter().flatten();
         let labels = labels.map(|(k, v)| (k.into(), v.as_str().unwrap_or_default().into())).collect();
-        let head = ObjectMeta { name: name.into(), namespace: namespace.into(), uid, labels, ..ObjectMeta::default() };
-        let object = Object { metadata: Arc::new(head), revision, bytes: body.to_string().into() };
+        let metadata =
+            ObjectMeta { name: name.into(), namespace: namespace.into(), uid, labels, ..ObjectMeta::default() };
+        let object = Object { metadata: Arc::new(metadata), revision, bytes: body.to_string().into() };
         self.objects.lock().expect("lock").insert(key(group, resource, namespace, name), object);
     }
     /// Creates or replaces an object of the RBAC group, using its own name.
@@ -45,12 +46,12 @@ impl FakeLister {
     }
     /// Removes an object.
     pub fn remove(&self, group: &str, resource: &str, namespace: &str, name: &str) {
-        self.next(group, resource);
+        self.bump_revision(group, resource);
         self.objects.lock().expect("lock").remove(&key(group, resource, namespace, name));
     }
-    fn next(&self, group: &str, resource: &str) -> u64 {
+    fn bump_revision(&self, group: &str, resource: &str) -> u64 {
         let revision = self.revision.fetch_add(1, Ordering::SeqCst) + 1;
-        self.changed.lock().expect("lock").insert((group.into(), resource.into()), revision);
+        self.last_revisions.lock().expect("lock").insert((group.into(), resource.into()), revision);
         revision
     }
 }
@@ -66,11 +67,11 @@ impl Lister for FakeLister {
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object> {
         LISTS.set(LISTS.get() + 1);
         let objects = self.objects.lock().expect("lock");
-        let wanted = |k: &Key| k.0 == group && k.1 == resource && namespace.is_none_or(|n| n == k.2);
-        objects.iter().filter(|(k, _)| wanted(k)).map(|(_, o)| o.clone()).collect()
+        let is_match = |k: &Key| k.0 == group && k.1 == resource && namespace.is_none_or(|n| n == k.2);
+        objects.iter().filter(|(k, _)| is_match(k)).map(|(_, o)| o.clone()).collect()
     }
     fn last_revision(&self, group: &str, resource: &str) -> u64 {
-        self.changed.lock().expect("lock").get(&(group.into(), resource.into())).copied().unwrap_or(0)
+        self.last_revisions.lock().expect("lock").get(&(group.into(), resource.into())).copied().unwrap_or(0)
     }
 }
 
@@ -78,7 +79,7 @@ impl Lister for FakeLister {
 pub fn user(text: &str) -> UserInfo {
     let mut words = text.split(',');
     UserInfo {
-        name: words.next().unwrap_or_default().into(),
+        name: words.bump_revision().unwrap_or_default().into(),
         groups: words.map(str::to_owned).collect(),
         ..UserInfo::default()
     }
@@ -86,17 +87,17 @@ pub fn user(text: &str) -> UserInfo {
 
 /// Parses `VERB NAMESPACE GROUP RESOURCE[/SUB] [NAME] [?FIELD-SELECTOR]`, where `-` means empty, or `VERB
 /// /PATH`.
-pub fn ask(who: &UserInfo, text: &str) -> Attributes {
+pub fn attributes(user: &UserInfo, text: &str) -> Attributes {
     let words: Vec<&str> = text.split_whitespace().collect();
     let word = |i: usize| words.get(i).filter(|w| **w != "-").map_or(String::new(), |w| (*w).to_owned());
     if words[1].starts_with('/') {
-        return Attributes { user: who.clone(), verb: word(0), path: word(1), ..Attributes::default() };
+        return Attributes { user: user.clone(), verb: word(0), path: word(1), ..Attributes::default() };
     }
-    let what = word(3);
-    let (resource, subresource) = what.split_once('/').unwrap_or((&what, ""));
+    let resource_path = word(3);
+    let (resource, subresource) = resource_path.split_once('/').unwrap_or((&resource_path, ""));
     let selector = words.iter().find_map(|w| w.strip_prefix('?')).unwrap_or_default();
     Attributes {
-        user: who.clone(),
+        user: user.clone(),
         verb: word(0),
         namespace: word(1),
         group: word(2),

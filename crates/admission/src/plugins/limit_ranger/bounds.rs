@@ -41,49 +41,49 @@ pub(super) fn claim(claim: &Value, limit: &Value) -> Vec<String> {
     if text(limit, "/type") != "PersistentVolumeClaim" {
         return Vec::new();
     }
-    let asked = amounts(claim, "/spec/resources/requests");
+    let requests = amounts(claim, "/spec/resources/requests");
     // A claim has no limits: its request is the size of the volume.
-    check_bounds(&Usage { limits: asked.clone(), requests: asked }, limit, "PersistentVolumeClaim")
+    check_bounds(&Usage { limits: requests.clone(), requests }, limit, "PersistentVolumeClaim")
 }
 
 /// Returns a pod's resources: the sum of the containers that run together (including sidecars), or those of the
 /// largest init container if they are higher.
 fn total(pod: &Value) -> Usage {
-    let of = |container: &Value| Usage::of(container.get("resources").unwrap_or(&Value::Null));
+    let usage_of = |container: &Value| Usage::of(container.get("resources").unwrap_or(&Value::Null));
     let (sidecars, inits): (Vec<&Value>, Vec<&Value>) =
         list(pod, "/spec/initContainers").iter().partition(|c| text(c, "/restartPolicy") == "Always");
     let mut sum = Usage::default();
     for container in list(pod, "/spec/containers").iter().chain(sidecars) {
-        let usage = of(container);
+        let usage = usage_of(container);
         merge(&mut sum.requests, usage.requests, |a, b| a + b);
         merge(&mut sum.limits, usage.limits, |a, b| a + b);
     }
     for container in inits {
-        let usage = of(container);
+        let usage = usage_of(container);
         merge(&mut sum.requests, usage.requests, Ord::max);
         merge(&mut sum.limits, usage.limits, Ord::max);
     }
     sum
 }
 
-fn merge(into: &mut Amounts, from: Amounts, join: impl Fn(Quantity, Quantity) -> Quantity) {
-    for (resource, amount) in from {
-        let joined = into.get(&resource).map_or(amount, |known| join(*known, amount));
-        into.insert(resource, joined);
+fn merge(target: &mut Amounts, source: Amounts, join: impl Fn(Quantity, Quantity) -> Quantity) {
+    for (resource, amount) in source {
+        let joined = target.get(&resource).map_or(amount, |current| join(*current, amount));
+        target.insert(resource, joined);
     }
 }
 
-fn check_bounds(usage: &Usage, limit: &Value, what: &str) -> Vec<String> {
-    let minimum = amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(usage, &r, bound, what));
-    let maximum = amounts(limit, "/max").into_iter().filter_map(|(r, bound)| above_max(usage, &r, bound, what));
+fn check_bounds(usage: &Usage, limit: &Value, limit_type: &str) -> Vec<String> {
+    let minimum = amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(usage, &r, bound, limit_type));
+    let maximum = amounts(limit, "/max").into_iter().filter_map(|(r, bound)| above_max(usage, &r, bound, limit_type));
     let ratio = amounts(limit, "/maxLimitRequestRatio")
         .into_iter()
-        .filter_map(|(r, bound)| above_ratio(usage, &r, bound, what));
+        .filter_map(|(r, bound)| above_ratio(usage, &r, bound, limit_type));
     minimum.chain(maximum).chain(ratio).collect()
 }
 
-fn below_min(usage: &Usage, resource: &str, bound: Quantity, what: &str) -> Option<String> {
-    let text = format!("minimum {resource} usage per {what} is {bound}");
+fn below_min(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+    let text = format!("minimum {resource} usage per {limit_type} is {bound}");
     match (usage.requests.get(resource), usage.limits.get(resource)) {
         (None, _) => Some(format!("{text}. No request is specified")),
         (Some(request), _) if *request < bound => Some(format!("{text}, but request is {request}")),
@@ -92,8 +92,8 @@ fn below_min(usage: &Usage, resource: &str, bound: Quantity, what: &str) -> Opti
     }
 }
 
-fn above_max(usage: &Usage, resource: &str, bound: Quantity, what: &str) -> Option<String> {
-    let text = format!("maximum {resource} usage per {what} is {bound}");
+fn above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+    let text = format!("maximum {resource} usage per {limit_type} is {bound}");
     match (usage.limits.get(resource), usage.requests.get(resource)) {
         (None, _) => Some(format!("{text}. No limit is specified")),
         (Some(limit), _) if *limit > bound => Some(format!("{text}, but limit is {limit}")),
@@ -102,8 +102,8 @@ fn above_max(usage: &Usage, resource: &str, bound: Quantity, what: &str) -> Opti
     }
 }
 
-fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, what: &str) -> Option<String> {
-    let text = format!("{resource} max limit to request ratio per {what} is {bound}");
+fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+    let text = format!("{resource} max limit to request ratio per {limit_type} is {bound}");
     let (request, limit) = (usage.requests.get(resource), usage.limits.get(resource));
     let (Some(request), Some(limit)) = (request.filter(|r| !r.is_zero()), limit.filter(|l| !l.is_zero())) else {
         return Some(format!("{text}, but no request is specified or request is 0"));

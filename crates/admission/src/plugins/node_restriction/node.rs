@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// Prefix of labels that only administrators may set, to keep workloads on trusted nodes.
 const RESERVED_PREFIX: &str = "node-restriction.kubernetes.io/";
 /// Labels in Kubernetes' domains that a node may set on itself.
-const OWN_LABELS: [&str; 12] = [
+const ALLOWED_LABELS: [&str; 12] = [
     "kubernetes.io/hostname",
     "kubernetes.io/arch",
     "kubernetes.io/os",
@@ -23,7 +23,7 @@ const OWN_LABELS: [&str; 12] = [
     "failure-domain.beta.kubernetes.io/region",
     "node.kubernetes.io/windows-build",
 ];
-const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
+const ALLOWED_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 impl NodeRequest<'_> {
     pub(super) fn node(&self, obj: Option<&Value>) -> Result<(), Status> {
@@ -53,11 +53,12 @@ impl NodeRequest<'_> {
     }
 
     fn labels(&self, new: &Value, old: &Value) -> Result<(), Status> {
-        let refused: Vec<&str> = changed_labels(new, old).into_iter().filter(|label| !may_set(label)).collect();
-        if refused.is_empty() {
+        let forbidden_labels: Vec<&str> =
+            changed_labels(new, old).into_iter().filter(|label| !may_set(label)).collect();
+        if forbidden_labels.is_empty() {
             return Ok(());
         }
-        self.refuse(&format!("is not allowed to modify labels: {}", refused.join(", ")))
+        self.refuse(&format!("is not allowed to modify labels: {}", forbidden_labels.join(", ")))
     }
 }
 
@@ -86,11 +87,11 @@ fn may_set(label: &str) -> bool {
         return false;
     }
     let Some((domain, _)) = label.split_once('/') else { return true };
-    let inside = |root: &str| domain == root || domain.strip_suffix(root).is_some_and(|rest| rest.ends_with('.'));
-    if !inside("kubernetes.io") && !inside("k8s.io") {
+    let is_under = |root: &str| domain == root || domain.strip_suffix(root).is_some_and(|rest| rest.ends_with('.'));
+    if !is_under("kubernetes.io") && !is_under("k8s.io") {
         return true;
     }
-    OWN_LABELS.contains(&label) || OWN_DOMAINS.into_iter().any(inside)
+    ALLOWED_LABELS.contains(&label) || ALLOWED_DOMAINS.into_iter().any(is_under)
 }
 
 /// Returns the uid of the stored Node.

@@ -10,9 +10,9 @@ impl NodeRequest<'_> {
     pub(super) fn pod(&self, obj: Option<&Value>) -> Result<(), Status> {
         match (self.req.subresource, self.req.operation) {
             ("", Operation::Create) => obj.map_or(Ok(()), |pod| self.mirror_pod(pod)),
-            ("", Operation::Delete) | ("eviction", Operation::Create) => self.on_this_node(),
+            ("", Operation::Delete) | ("eviction", Operation::Create) => self.require_bound_to_node(),
             ("status", Operation::Update) => {
-                self.on_this_node()?;
+                self.require_bound_to_node()?;
                 obj.map_or(Ok(()), |pod| self.pod_status(pod))
             }
             ("", _) => self.refuse("can only create and delete mirror pods, and delete pods bound to itself"),
@@ -21,12 +21,12 @@ impl NodeRequest<'_> {
     }
 
     /// Checks that the pod is bound to the node. Uses the stored pod of the request if there is one.
-    fn on_this_node(&self) -> Result<(), Status> {
-        let here = match self.req.old {
+    fn require_bound_to_node(&self) -> Result<(), Status> {
+        let is_bound = match self.req.old {
             Some(pod) => text(pod, "/spec/nodeName") == self.node,
             None => self.bound_pod(self.req.name).is_some(),
         };
-        match here {
+        match is_bound {
             true => Ok(()),
             false => self.refuse("can only act on pods with spec.nodeName set to itself"),
         }
@@ -43,8 +43,8 @@ impl NodeRequest<'_> {
         if !matches!(list(pod, "/metadata/ownerReferences"), [owner] if is_self(self, owner)) {
             return self.refuse("can only create pods with an owner reference set to itself");
         }
-        match readable_reference(pod) {
-            Some(what) => self.refuse(&format!("can not create pods that reference {what}")),
+        match forbidden_reference(pod) {
+            Some(kind) => self.refuse(&format!("can not create pods that reference {kind}")),
             None => Ok(()),
         }
     }
@@ -70,7 +70,7 @@ impl NodeRequest<'_> {
 }
 
 /// Returns the kind of a reference that would give the node access to an object.
-fn readable_reference(pod: &Value) -> Option<&'static str> {
+fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Some("a service account");
     }
@@ -83,7 +83,7 @@ fn readable_reference(pod: &Value) -> Option<&'static str> {
     let by_volume = list(pod, "/spec/volumes").iter().find_map(volume);
     let kinds = ["containers", "initContainers", "ephemeralContainers"];
     let mut containers = kinds.iter().flat_map(|kind| list(pod, &format!("/spec/{kind}")));
-    by_volume.or_else(|| containers.find_map(environment))
+    by_volume.or_else(|| containers.find_map(env_reference))
 }
 
 /// Returns the kind of a volume, except for volumes that only contain the node's own data.
@@ -97,7 +97,7 @@ fn volume(volume: &Value) -> Option<&'static str> {
     })
 }
 
-fn environment(container: &Value) -> Option<&'static str> {
+fn env_reference(container: &Value) -> Option<&'static str> {
     let from_variable = list(container, "/env").iter().find_map(|variable| {
         let source = variable.get("valueFrom")?;
         source.get("secretKeyRef").map(|_| "secrets").or(source.get("configMapKeyRef").map(|_| "config maps"))

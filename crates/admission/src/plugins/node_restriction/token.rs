@@ -8,31 +8,31 @@ use serde_json::Value;
 impl NodeRequest<'_> {
     pub(super) fn token(&self, obj: Option<&Value>) -> Result<(), Status> {
         let Some(request) = obj else { return Ok(()) };
-        let bound = |key: &str| text(request, &format!("/spec/boundObjectRef/{key}"));
-        if (self.req.namespace, self.req.name) == (NAMESPACE, SERVICE_ACCOUNT) && bound("kind") == "Node" {
-            return self.proxy_token(request, bound("name"));
+        let bound_ref = |key: &str| text(request, &format!("/spec/boundObjectRef/{key}"));
+        if (self.req.namespace, self.req.name) == (NAMESPACE, SERVICE_ACCOUNT) && bound_ref("kind") == "Node" {
+            return self.proxy_token(request, bound_ref("name"));
         }
-        if bound("kind") != "Pod" || bound("apiVersion") != "v1" {
+        if bound_ref("kind") != "Pod" || bound_ref("apiVersion") != "v1" {
             return self.refuse("may only create tokens bound to a pod");
         }
-        let Some(pod) = self.bound_pod(bound("name")) else {
+        let Some(pod) = self.bound_pod(bound_ref("name")) else {
             return self.refuse("requested token bound to a pod scheduled on a different node");
         };
-        if bound("uid").is_empty() || bound("uid") != text(&pod, "/metadata/uid") {
+        if bound_ref("uid").is_empty() || bound_ref("uid") != text(&pod, "/metadata/uid") {
             return self.refuse("requested token with a pod binding without the pod's uid");
         }
         if text(&pod, "/spec/serviceAccountName") != self.req.name {
             return self.refuse("requested token for a service account that the pod does not run as");
         }
-        let wanted = match list(request, "/spec/audiences") {
+        let audience = match list(request, "/spec/audiences") {
             [] => "",
-            [one] => one.as_str().unwrap_or_default(),
+            [only] => only.as_str().unwrap_or_default(),
             _ => return self.refuse("may only request a token for one audience at a time"),
         };
-        if audiences(&pod).any(|offered| offered == wanted) || self.is_csi_audience(&pod, wanted) {
+        if audiences(&pod).any(|projected| projected == audience) || self.is_csi_audience(&pod, audience) {
             return Ok(());
         }
-        self.refuse(&format!("requested a token for audience \"{wanted}\", which the pod does not use"))
+        self.refuse(&format!("requested a token for audience \"{audience}\", which the pod does not use"))
     }
 }
 
@@ -52,19 +52,19 @@ impl NodeRequest<'_> {
 impl NodeRequest<'_> {
     /// Returns true if the CSI driver of one of the pod's volumes needs tokens with this audience.
     fn is_csi_audience(&self, pod: &Value, audience: &str) -> bool {
-        let needs = |driver: String| {
+        let requests_audience = |driver: String| {
             let driver = self.env.objects.get("storage.k8s.io", "csidrivers", "", &driver).and_then(|d| d.tree().ok());
             let requests = driver.as_ref().map_or(&[][..], |driver| list(driver, "/spec/tokenRequests"));
             requests.iter().any(|request| text(request, "/audience") == audience)
         };
-        list(pod, "/spec/volumes").iter().filter_map(|volume| self.csi_driver(pod, volume)).any(needs)
+        list(pod, "/spec/volumes").iter().filter_map(|volume| self.csi_driver(pod, volume)).any(requests_audience)
     }
 
     /// Returns the driver of a volume that the pod uses directly or through a claim.
     fn csi_driver(&self, pod: &Value, volume: &Value) -> Option<String> {
-        let own = text(volume, "/csi/driver");
-        if !own.is_empty() {
-            return Some(own.to_owned());
+        let inline_driver = text(volume, "/csi/driver");
+        if !inline_driver.is_empty() {
+            return Some(inline_driver.to_owned());
         }
         let claim = match volume.get("ephemeral") {
             Some(_) => format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")),

@@ -6,24 +6,24 @@ use crate::paths::{list, text};
 use serde_json::Value;
 
 /// Returns a finding, or `None` if there are no details.
-pub(super) fn finding(reason: &'static str, details: Vec<String>, joint: &str) -> Option<Finding> {
-    (!details.is_empty()).then(|| Finding { reason, detail: details.join(joint) })
+pub(super) fn finding(reason: &'static str, details: Vec<String>, separator: &str) -> Option<Finding> {
+    (!details.is_empty()).then(|| Finding { reason, detail: details.join(separator) })
 }
 
-/// Returns `container "a" must ...` for the containers that satisfy `test`.
-pub(super) fn containers(pod: &Pod<'_>, must: &str, test: impl Fn(&Value) -> bool) -> Vec<String> {
-    let names = pod.containers_where(test);
-    if names.is_empty() { Vec::new() } else { vec![format!("{} {must}", named("container", &names))] }
+/// Returns `container "a" must ...` for the containers that satisfy `predicate`.
+pub(super) fn containers(pod: &Pod<'_>, requirement: &str, predicate: impl Fn(&Value) -> bool) -> Vec<String> {
+    let names = pod.containers_where(predicate);
+    if names.is_empty() { Vec::new() } else { vec![format!("{} {requirement}", named("container", &names))] }
 }
 
 pub(super) fn host_namespaces(pod: &Pod<'_>) -> Option<Finding> {
-    let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|key| pod.is(&format!("/{key}")));
+    let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|key| pod.is_true(&format!("/{key}")));
     finding("host namespaces", shared.map(|key| format!("{key}=true")).collect(), ", ")
 }
 
 pub(super) fn privileged(pod: &Pod<'_>) -> Option<Finding> {
-    let test = |c: &Value| c.pointer("/securityContext/privileged") == Some(&Value::Bool(true));
-    finding("privileged", containers(pod, "must not set securityContext.privileged=true", test), "")
+    let predicate = |c: &Value| c.pointer("/securityContext/privileged") == Some(&Value::Bool(true));
+    finding("privileged", containers(pod, "must not set securityContext.privileged=true", predicate), "")
 }
 
 /// The default capabilities of containers.
@@ -44,23 +44,23 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 ];
 
 pub(super) fn capabilities(pod: &Pod<'_>) -> Option<Finding> {
-    finding("non-default capabilities", added_beyond(pod, &DEFAULT_CAPABILITIES), "")
+    finding("non-default capabilities", disallowed_capabilities(pod, &DEFAULT_CAPABILITIES), "")
 }
 
 /// Returns `container "a" must not include "X" in securityContext.capabilities.add`.
-pub(super) fn added_beyond(pod: &Pod<'_>, allowed: &[&str]) -> Vec<String> {
-    let foreign = |c: &Value| -> Vec<String> {
+pub(super) fn disallowed_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Vec<String> {
+    let disallowed = |c: &Value| -> Vec<String> {
         let added = list(c, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
         added.filter(|a| !allowed.contains(a)).map(str::to_owned).collect()
     };
-    let which = distinct(pod.containers().flat_map(foreign).collect());
-    let must = format!("must not include {} in securityContext.capabilities.add", quoted(which.iter()));
-    containers(pod, &must, |c| !foreign(c).is_empty())
+    let capabilities = distinct(pod.containers().flat_map(disallowed).collect());
+    let requirement = format!("must not include {} in securityContext.capabilities.add", quoted(capabilities.iter()));
+    containers(pod, &requirement, |c| !disallowed(c).is_empty())
 }
 
 pub(super) fn host_paths(pod: &Pod<'_>) -> Option<Finding> {
-    let of_host = |v: &&Value| v.get("hostPath").is_some_and(|p| !p.is_null());
-    let names: Vec<&str> = pod.list("/volumes").iter().filter(of_host).map(|v| text(v, "/name")).collect();
+    let is_host_path = |v: &&Value| v.get("hostPath").is_some_and(|p| !p.is_null());
+    let names: Vec<&str> = pod.list("/volumes").iter().filter(is_host_path).map(|v| text(v, "/name")).collect();
     let details = if names.is_empty() { Vec::new() } else { vec![named("volume", &names)] };
     finding("hostPath volumes", details, "")
 }
@@ -105,8 +105,8 @@ pub(super) fn probe_hosts(pod: &Pod<'_>) -> Option<Finding> {
     let names = pod.containers_where(|c| !hosts(c).is_empty());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if all.len() == 1 { "host" } else { "hosts" };
-    let said = || format!("{} {verb} probe or lifecycle {noun} {}", named("container", &names), quoted(all.iter()));
-    let details = if names.is_empty() { Vec::new() } else { vec![said()] };
+    let message = || format!("{} {verb} probe or lifecycle {noun} {}", named("container", &names), quoted(all.iter()));
+    let details = if names.is_empty() { Vec::new() } else { vec![message()] };
     finding("probe or lifecycle host", details, "")
 }
 
@@ -118,15 +118,15 @@ pub(super) fn app_armor(pod: &Pod<'_>) -> Option<Finding> {
     let unconfined = |c: &Value| text(c, "/securityContext/appArmorProfile/type") == "Unconfined";
     details.extend(containers(pod, "must not set AppArmor profile type to \"Unconfined\"", unconfined));
     let allowed = |value: &str| value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
-    let wrong: Vec<String> = pod
+    let forbidden: Vec<String> = pod
         .annotations(APPARMOR)
         .into_iter()
         .filter(|(_, value)| !allowed(value))
         .map(|(key, value)| format!("{key}=\"{value}\""))
         .collect();
-    if !wrong.is_empty() {
-        let noun = if wrong.len() == 1 { "annotation" } else { "annotations" };
-        details.push(format!("{noun} {}", wrong.join(", ")));
+    if !forbidden.is_empty() {
+        let noun = if forbidden.len() == 1 { "annotation" } else { "annotations" };
+        details.push(format!("{noun} {}", forbidden.join(", ")));
     }
     let reason = if details.len() > 1 { "forbidden AppArmor profiles" } else { "forbidden AppArmor profile" };
     finding(reason, details, ", ")
@@ -134,30 +134,30 @@ pub(super) fn app_armor(pod: &Pod<'_>) -> Option<Finding> {
 
 pub(super) fn proc_mount(pod: &Pod<'_>) -> Option<Finding> {
     let kind = |c: &Value| text(c, "/securityContext/procMount").to_owned();
-    let wrong = |k: &String| !k.is_empty() && k != "Default";
-    let kinds = distinct(pod.containers().map(kind).filter(wrong).collect());
-    let must = format!("must not set securityContext.procMount to {}", quoted(kinds.iter()));
-    finding("procMount", containers(pod, &must, |c| wrong(&kind(c))), "")
+    let is_forbidden = |k: &String| !k.is_empty() && k != "Default";
+    let kinds = distinct(pod.containers().map(kind).filter(is_forbidden).collect());
+    let requirement = format!("must not set securityContext.procMount to {}", quoted(kinds.iter()));
+    finding("procMount", containers(pod, &requirement, |c| is_forbidden(&kind(c))), "")
 }
 
 pub(super) fn se_linux(pod: &Pod<'_>) -> Option<Finding> {
-    se_linux_of(pod, &["", "container_t", "container_init_t", "container_kvm_t"])
+    check_se_linux(pod, &["", "container_t", "container_init_t", "container_kvm_t"])
 }
 
 pub(super) fn se_linux_with_engines(pod: &Pod<'_>) -> Option<Finding> {
-    se_linux_of(pod, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
+    check_se_linux(pod, &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"])
 }
 
-fn se_linux_of(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
+fn check_se_linux(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
     let path = "/securityContext/seLinuxOptions";
-    let part = |o: &Value, key: &str| text(o, &format!("{path}/{key}")).to_owned();
-    let wrong = |o: &Value| {
-        !types.contains(&part(o, "type").as_str()) || !part(o, "user").is_empty() || !part(o, "role").is_empty()
+    let option = |o: &Value, key: &str| text(o, &format!("{path}/{key}")).to_owned();
+    let is_forbidden = |o: &Value| {
+        !types.contains(&option(o, "type").as_str()) || !option(o, "user").is_empty() || !option(o, "role").is_empty()
     };
-    let holder = serde_json::json!({"securityContext": pod.at("/securityContext")});
-    let names = pod.containers_where(wrong);
+    let pod_level = serde_json::json!({"securityContext": pod.at("/securityContext")});
+    let names = pod.containers_where(is_forbidden);
     let mut setters = Vec::new();
-    if wrong(&holder) {
+    if is_forbidden(&pod_level) {
         setters.push("pod".to_owned());
     }
     if !names.is_empty() {
@@ -166,14 +166,19 @@ fn se_linux_of(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
     if setters.is_empty() {
         return None;
     }
-    let all = || std::iter::once(&holder).chain(pod.containers());
-    let bad: Vec<String> = distinct(all().map(|o| part(o, "type")).filter(|t| !types.contains(&t.as_str())).collect());
+    let all = || std::iter::once(&pod_level).chain(pod.containers());
+    let forbidden_types: Vec<String> =
+        distinct(all().map(|o| option(o, "type")).filter(|t| !types.contains(&t.as_str())).collect());
     let mut options = Vec::new();
-    if !bad.is_empty() {
-        options.push(format!("type{} {}", if bad.len() == 1 { "" } else { "s" }, quoted(bad.iter())));
+    if !forbidden_types.is_empty() {
+        options.push(format!(
+            "type{} {}",
+            if forbidden_types.len() == 1 { "" } else { "s" },
+            quoted(forbidden_types.iter())
+        ));
     }
     for key in ["user", "role"] {
-        if all().any(|o| !part(o, key).is_empty()) {
+        if all().any(|o| !option(o, key).is_empty()) {
             options.push(format!("{key} may not be set"));
         }
     }
@@ -185,10 +190,10 @@ fn se_linux_of(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
 /// Before v1.19, profiles were set by annotations.
 pub(super) fn seccomp_annotations(pod: &Pod<'_>) -> Option<Finding> {
     let named = [SECCOMP, SECCOMP_CONTAINER].into_iter().flat_map(|prefix| pod.annotations(prefix));
-    let wrong = named.filter(|(_, value)| *value == "unconfined").map(|(key, value)| format!("{key}=\"{value}\""));
-    let wrong: Vec<String> = wrong.collect();
-    let noun = if wrong.len() == 1 { "forbidden annotation" } else { "forbidden annotations" };
-    let details = if wrong.is_empty() { Vec::new() } else { vec![format!("{noun} {}", wrong.join(", "))] };
+    let forbidden = named.filter(|(_, value)| *value == "unconfined").map(|(key, value)| format!("{key}=\"{value}\""));
+    let forbidden: Vec<String> = forbidden.collect();
+    let noun = if forbidden.len() == 1 { "forbidden annotation" } else { "forbidden annotations" };
+    let details = if forbidden.is_empty() { Vec::new() } else { vec![format!("{noun} {}", forbidden.join(", "))] };
     finding("seccompProfile", details, "")
 }
 
@@ -198,12 +203,12 @@ pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Finding> {
 
 /// Returns the violations of a pod or its containers that disable seccomp.
 pub(super) fn unconfined(pod: &Pod<'_>) -> Vec<String> {
-    let must = "must not set securityContext.seccompProfile.type to \"Unconfined\"";
+    let requirement = "must not set securityContext.seccompProfile.type to \"Unconfined\"";
     let mut details = Vec::new();
     if pod.text("/securityContext/seccompProfile/type") == "Unconfined" {
-        details.push(format!("pod {must}"));
+        details.push(format!("pod {requirement}"));
     }
-    details.extend(containers(pod, must, |c| text(c, "/securityContext/seccompProfile/type") == "Unconfined"));
+    details.extend(containers(pod, requirement, |c| text(c, "/securityContext/seccompProfile/type") == "Unconfined"));
     details
 }
 
@@ -248,13 +253,13 @@ pub(super) fn windows_host_process(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/windowsOptions/hostProcess";
     let names = pod.containers_where(|c| c.pointer(path) == Some(&Value::Bool(true)));
     let mut setters = Vec::new();
-    if pod.is(path) {
+    if pod.is_true(path) {
         setters.push("pod".to_owned());
     }
     if !names.is_empty() {
         setters.push(named("container", &names));
     }
-    let said = || format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters.join(" and "));
-    let details = if setters.is_empty() { Vec::new() } else { vec![said()] };
+    let message = || format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters.join(" and "));
+    let details = if setters.is_empty() { Vec::new() } else { vec![message()] };
     finding("hostProcess", details, "")
 }

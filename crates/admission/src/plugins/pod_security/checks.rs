@@ -11,40 +11,40 @@ pub(super) struct Finding {
 }
 
 /// The function of a check. Returns `None` if the pod passes.
-pub(super) type Test = fn(&Pod<'_>) -> Option<Finding>;
+pub(super) type CheckFn = fn(&Pod<'_>) -> Option<Finding>;
 
 struct Check {
     level: Level,
     /// The minor version since which each variant of the check applies, oldest first.
-    versions: &'static [(u32, Test)],
+    versions: &'static [(u32, CheckFn)],
     /// The stricter check that replaces this one at the restricted level.
-    replaced_by: Option<&'static [(u32, Test)]>,
+    replaced_by: Option<&'static [(u32, CheckFn)]>,
 }
 
-const fn rule(level: Level, forms: &'static [(u32, Test)]) -> Check {
-    Check { level, versions: forms, replaced_by: None }
+const fn new_check(level: Level, versions: &'static [(u32, CheckFn)]) -> Check {
+    Check { level, versions, replaced_by: None }
 }
 
-const CAPABILITIES: &[(u32, Test)] = &[(22, restricted::capabilities), (25, restricted::capabilities_linux)];
-const SECCOMP: &[(u32, Test)] = &[(19, restricted::seccomp), (25, restricted::seccomp_linux)];
-const VOLUMES: &[(u32, Test)] = &[(0, restricted::volumes)];
+const CAPABILITIES: &[(u32, CheckFn)] = &[(22, restricted::capabilities), (25, restricted::capabilities_linux)];
+const SECCOMP: &[(u32, CheckFn)] = &[(19, restricted::seccomp), (25, restricted::seccomp_linux)];
+const VOLUMES: &[(u32, CheckFn)] = &[(0, restricted::volumes)];
 
 /// In Kubernetes' order: by level, then by name.
 const CHECKS: &[Check] = &[
-    rule(Level::Baseline, &[(0, baseline::app_armor)]),
-    Check { replaced_by: Some(CAPABILITIES), ..rule(Level::Baseline, &[(0, baseline::capabilities)]) },
-    rule(Level::Baseline, &[(0, baseline::host_namespaces)]),
-    Check { replaced_by: Some(VOLUMES), ..rule(Level::Baseline, &[(0, baseline::host_paths)]) },
-    rule(Level::Baseline, &[(0, baseline::host_ports)]),
-    rule(Level::Baseline, &[(34, baseline::probe_hosts)]),
-    rule(Level::Baseline, &[(0, baseline::privileged)]),
-    rule(Level::Baseline, &[(0, baseline::proc_mount)]),
-    rule(Level::Baseline, &[(0, baseline::se_linux), (31, baseline::se_linux_with_engines)]),
+    new_check(Level::Baseline, &[(0, baseline::app_armor)]),
+    Check { replaced_by: Some(CAPABILITIES), ..new_check(Level::Baseline, &[(0, baseline::capabilities)]) },
+    new_check(Level::Baseline, &[(0, baseline::host_namespaces)]),
+    Check { replaced_by: Some(VOLUMES), ..new_check(Level::Baseline, &[(0, baseline::host_paths)]) },
+    new_check(Level::Baseline, &[(0, baseline::host_ports)]),
+    new_check(Level::Baseline, &[(34, baseline::probe_hosts)]),
+    new_check(Level::Baseline, &[(0, baseline::privileged)]),
+    new_check(Level::Baseline, &[(0, baseline::proc_mount)]),
+    new_check(Level::Baseline, &[(0, baseline::se_linux), (31, baseline::se_linux_with_engines)]),
     Check {
         replaced_by: Some(SECCOMP),
-        ..rule(Level::Baseline, &[(0, baseline::seccomp_annotations), (19, baseline::seccomp)])
+        ..new_check(Level::Baseline, &[(0, baseline::seccomp_annotations), (19, baseline::seccomp)])
     },
-    rule(
+    new_check(
         Level::Baseline,
         &[
             (0, baseline::sysctls_v0),
@@ -53,18 +53,21 @@ const CHECKS: &[Check] = &[
             (32, baseline::sysctls_v32),
         ],
     ),
-    rule(Level::Baseline, &[(0, baseline::windows_host_process)]),
-    rule(Level::Restricted, &[(8, restricted::privilege_escalation), (25, restricted::privilege_escalation_linux)]),
-    rule(Level::Restricted, CAPABILITIES),
-    rule(Level::Restricted, VOLUMES),
-    rule(Level::Restricted, &[(0, restricted::run_as_non_root)]),
-    rule(Level::Restricted, &[(23, restricted::run_as_user)]),
-    rule(Level::Restricted, SECCOMP),
+    new_check(Level::Baseline, &[(0, baseline::windows_host_process)]),
+    new_check(
+        Level::Restricted,
+        &[(8, restricted::privilege_escalation), (25, restricted::privilege_escalation_linux)],
+    ),
+    new_check(Level::Restricted, CAPABILITIES),
+    new_check(Level::Restricted, VOLUMES),
+    new_check(Level::Restricted, &[(0, restricted::run_as_non_root)]),
+    new_check(Level::Restricted, &[(23, restricted::run_as_user)]),
+    new_check(Level::Restricted, SECCOMP),
 ];
 
 /// Returns the variant of a check for a version.
-fn test_for_version(forms: &[(u32, Test)], minor: u32) -> Option<Test> {
-    forms.iter().rev().find(|(since, _)| *since <= minor).map(|(_, test)| *test)
+fn variant_for_version(versions: &[(u32, CheckFn)], minor: u32) -> Option<CheckFn> {
+    versions.iter().rev().find(|(since, _)| *since <= minor).map(|(_, check)| *check)
 }
 
 fn findings<'a>(standard: &'a Standard, pod: &'a Pod<'_>) -> impl Iterator<Item = Finding> + 'a {
@@ -74,9 +77,9 @@ fn findings<'a>(standard: &'a Standard, pod: &'a Pod<'_>) -> impl Iterator<Item 
         .filter(move |check| check.level <= level && level != Level::Privileged)
         .filter(move |check| {
             level != Level::Restricted
-                || check.replaced_by.is_none_or(|stricter| test_for_version(stricter, minor).is_none())
+                || check.replaced_by.is_none_or(|stricter| variant_for_version(stricter, minor).is_none())
         })
-        .filter_map(move |check| test_for_version(check.versions, minor)?(pod))
+        .filter_map(move |check| variant_for_version(check.versions, minor)?(pod))
 }
 
 /// Returns all violations of a pod as `reason (detail)`.

@@ -27,7 +27,7 @@ impl<'a> Pod<'a> {
     pub(super) fn text(&self, pointer: &str) -> &'a str {
         text(self.spec, pointer)
     }
-    pub(super) fn is(&self, pointer: &str) -> bool {
+    pub(super) fn is_true(&self, pointer: &str) -> bool {
         self.at(pointer).and_then(Value::as_bool) == Some(true)
     }
     pub(super) fn list(&self, pointer: &str) -> &'a [Value] {
@@ -49,9 +49,9 @@ impl<'a> Pod<'a> {
     pub(super) fn is_windows(&self) -> bool {
         self.text("/os/name") == "windows"
     }
-    /// Returns the names of the containers that satisfy `test`.
-    pub(super) fn containers_where(&self, test: impl Fn(&Value) -> bool) -> Vec<&'a str> {
-        self.containers().filter(|c| test(c)).map(|c| text(c, "/name")).collect()
+    /// Returns the names of the containers that satisfy `predicate`.
+    pub(super) fn containers_where(&self, predicate: impl Fn(&Value) -> bool) -> Vec<&'a str> {
+        self.containers().filter(|c| predicate(c)).map(|c| text(c, "/name")).collect()
     }
 }
 

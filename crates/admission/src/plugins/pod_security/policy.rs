@@ -77,26 +77,26 @@ pub(super) struct Policy {
 
 impl Policy {
     /// Returns the policy of a stored namespace, whose labels are in its metadata.
-    pub(super) fn of(namespace: &Object, defaults: &Self) -> Self {
-        let mut ours = namespace.metadata.labels.iter().filter(|(key, _)| key.starts_with(PREFIX)).peekable();
-        if ours.peek().is_none() {
+    pub(super) fn for_namespace(namespace: &Object, defaults: &Self) -> Self {
+        let mut policy_labels = namespace.metadata.labels.iter().filter(|(key, _)| key.starts_with(PREFIX)).peekable();
+        if policy_labels.peek().is_none() {
             return *defaults;
         }
-        let labels = ours.map(|(key, value)| (key.to_string(), value.as_str().into())).collect();
-        Self::read(Some(&Value::Object(labels)), defaults)
+        let labels = policy_labels.map(|(key, value)| (key.to_string(), value.as_str().into())).collect();
+        Self::from_labels(Some(&Value::Object(labels)), defaults)
     }
 
     /// Returns the policy from a namespace's labels, and from the defaults for missing labels. An invalid level
     /// counts as restricted for `enforce`, and as privileged for `audit` and `warn`.
-    pub(super) fn read(labels: Option<&Value>, defaults: &Self) -> Self {
+    pub(super) fn from_labels(labels: Option<&Value>, defaults: &Self) -> Self {
         let mut policy = Self {
             enforce: standard(labels, "enforce", Level::Restricted, defaults.enforce),
             audit: standard(labels, "audit", Level::Privileged, defaults.audit),
             warn: standard(labels, "warn", Level::Privileged, defaults.warn),
         };
         // Clients that create workloads are warned if the pods would be rejected.
-        let named = label(labels, "enforce").and_then(Level::parse);
-        if label(labels, "warn").is_none() && named.is_some_and(|level| level > policy.warn.level) {
+        let enforce_level = label(labels, "enforce").and_then(Level::parse);
+        if label(labels, "warn").is_none() && enforce_level.is_some_and(|level| level > policy.warn.level) {
             policy.warn.level = policy.enforce.level;
             if label(labels, "warn-version").is_none() {
                 policy.warn.version = policy.enforce.version;
@@ -107,24 +107,24 @@ impl Policy {
 
     /// Returns the default policy of a configuration. Its keys are those of the labels without the prefix.
     pub(super) fn from_defaults(defaults: &BTreeMap<String, String>) -> Result<Self, String> {
-        let nothing = MODES.map(|mode| (format!("{PREFIX}{mode}"), Level::default().as_str().into()));
-        let mut labels = Map::from_iter(nothing);
+        let unrestricted = MODES.map(|mode| (format!("{PREFIX}{mode}"), Level::default().as_str().into()));
+        let mut labels = Map::from_iter(unrestricted);
         for (key, text) in defaults {
-            let (mode, good) = match key.strip_suffix("-version") {
+            let (mode, is_valid) = match key.strip_suffix("-version") {
                 Some(mode) => (mode, version(text).is_ok()),
                 None => (key.as_str(), Level::parse(text).is_some()),
             };
             if !MODES.contains(&mode) {
                 return Err(format!("{key}: unknown field"));
             }
-            if !good {
+            if !is_valid {
                 return Err(format!(
                     "{key}: {text}: a level is privileged, baseline or restricted, a version latest or v1.x"
                 ));
             }
             labels.insert(format!("{PREFIX}{key}"), text.as_str().into());
         }
-        Ok(Self::read(Some(&Value::Object(labels)), &Self::default()))
+        Ok(Self::from_labels(Some(&Value::Object(labels)), &Self::default()))
     }
 
     /// Returns the standards that these labels select in Kubernetes' format, or an empty string.
@@ -136,8 +136,8 @@ impl Policy {
     }
 }
 
-fn standard(labels: Option<&Value>, mode: &str, unreadable: Level, default: Standard) -> Standard {
-    let level = label(labels, mode).map_or(default.level, |text| Level::parse(text).unwrap_or(unreadable));
+fn standard(labels: Option<&Value>, mode: &str, if_invalid: Level, default: Standard) -> Standard {
+    let level = label(labels, mode).map_or(default.level, |text| Level::parse(text).unwrap_or(if_invalid));
     let version =
         label(labels, &format!("{mode}-version")).map_or(default.version, |text| version(text).ok().flatten());
     Standard { level, version }
@@ -153,23 +153,23 @@ fn version(text: &str) -> Result<Option<u32>, ()> {
         return Ok(None);
     }
     let minor = text.strip_prefix("v1.").ok_or(())?;
-    let plain = minor == "0" || !minor.starts_with('0') && minor.bytes().all(|b| b.is_ascii_digit());
-    if plain { minor.parse().map(Some).map_err(|_| ()) } else { Err(()) }
+    let is_canonical = minor == "0" || !minor.starts_with('0') && minor.bytes().all(|b| b.is_ascii_digit());
+    if is_canonical { minor.parse().map(Some).map_err(|_| ()) } else { Err(()) }
 }
 
 /// Returns the errors in a namespace's labels.
 pub(super) fn validate_labels(namespace: &Field<'_, '_>) -> Causes {
-    let (metadata, mut found) = (namespace.field("metadata"), Causes::new());
+    let (metadata, mut causes) = (namespace.field("metadata"), Causes::new());
     let labels = metadata.field("labels");
     for mode in MODES {
-        let (level, since) = (format!("{PREFIX}{mode}"), format!("{PREFIX}{mode}-version"));
-        let (level, since) = (labels.entry(&level), labels.entry(&since));
+        let (level, version_label) = (format!("{PREFIX}{mode}"), format!("{PREFIX}{mode}-version"));
+        let (level, version_label) = (labels.entry(&level), labels.entry(&version_label));
         if level.is_present() && Level::parse(level.text()).is_none() {
-            level.invalid("must be one of privileged, baseline, restricted", &mut found);
+            level.invalid("must be one of privileged, baseline, restricted", &mut causes);
         }
-        if since.is_present() && version(since.text()).is_err() {
-            since.invalid("must be \"latest\" or \"v1.x\"", &mut found);
+        if version_label.is_present() && version(version_label.text()).is_err() {
+            version_label.invalid("must be \"latest\" or \"v1.x\"", &mut causes);
         }
     }
-    found
+    causes
 }

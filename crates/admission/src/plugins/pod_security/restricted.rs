@@ -1,6 +1,6 @@
 //! The checks that the restricted level adds.
 
-use super::baseline::{added_beyond, containers, finding, unconfined};
+use super::baseline::{containers, disallowed_capabilities, finding, unconfined};
 use super::checks::Finding;
 use super::pod::{Pod, distinct, named, quoted};
 use crate::paths::{list, text};
@@ -8,8 +8,8 @@ use serde_json::Value;
 
 pub(super) fn privilege_escalation(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/allowPrivilegeEscalation";
-    let must = "must set securityContext.allowPrivilegeEscalation=false";
-    let details = containers(pod, must, |c| c.pointer(path) != Some(&Value::Bool(false)));
+    let requirement = "must set securityContext.allowPrivilegeEscalation=false";
+    let details = containers(pod, requirement, |c| c.pointer(path) != Some(&Value::Bool(false)));
     finding("allowPrivilegeEscalation != false", details, "")
 }
 
@@ -20,9 +20,9 @@ pub(super) fn privilege_escalation_linux(pod: &Pod<'_>) -> Option<Finding> {
 
 pub(super) fn capabilities(pod: &Pod<'_>) -> Option<Finding> {
     let drops_all = |c: &Value| list(c, "/securityContext/capabilities/drop").iter().any(|d| d == "ALL");
-    let must = "must set securityContext.capabilities.drop=[\"ALL\"]";
-    let mut details = containers(pod, must, |c| !drops_all(c));
-    details.extend(added_beyond(pod, &["NET_BIND_SERVICE"]));
+    let requirement = "must set securityContext.capabilities.drop=[\"ALL\"]";
+    let mut details = containers(pod, requirement, |c| !drops_all(c));
+    details.extend(disallowed_capabilities(pod, &["NET_BIND_SERVICE"]));
     finding("unrestricted capabilities", details, "; ")
 }
 
@@ -36,16 +36,16 @@ const VOLUMES: [&str; 8] =
 
 pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
     let kind = |v: &Value| -> Option<String> {
-        let set = v.as_object()?.iter().find(|(key, value)| *key != "name" && !value.is_null())?;
-        (!VOLUMES.contains(&set.0.as_str())).then(|| set.0.clone())
+        let source = v.as_object()?.iter().find(|(key, value)| *key != "name" && !value.is_null())?;
+        (!VOLUMES.contains(&source.0.as_str())).then(|| source.0.clone())
     };
-    let wrong: Vec<(&str, String)> =
+    let forbidden: Vec<(&str, String)> =
         pod.list("/volumes").iter().filter_map(|v| Some((text(v, "/name"), kind(v)?))).collect();
-    if wrong.is_empty() {
+    if forbidden.is_empty() {
         return None;
     }
-    let names: Vec<&str> = wrong.iter().map(|(name, _)| *name).collect();
-    let kinds = distinct(wrong.iter().map(|(_, kind)| kind.as_str()).collect());
+    let names: Vec<&str> = forbidden.iter().map(|(name, _)| *name).collect();
+    let kinds = distinct(forbidden.iter().map(|(_, kind)| kind.as_str()).collect());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if kinds.len() == 1 { "type" } else { "types" };
     let detail = format!("{} {verb} restricted volume {noun} {}", named("volume", &names), quoted(kinds.iter()));
@@ -54,20 +54,20 @@ pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
 
 pub(super) fn run_as_non_root(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/runAsNonRoot";
-    let says = |c: &Value| c.pointer(path).and_then(Value::as_bool);
-    let of_pod = pod.at(path).and_then(Value::as_bool);
-    let silent = pod.containers_where(|c| says(c).is_none());
-    let explicit = pod.containers_where(|c| says(c) == Some(false));
+    let container_value = |c: &Value| c.pointer(path).and_then(Value::as_bool);
+    let pod_value = pod.at(path).and_then(Value::as_bool);
+    let unset = pod.containers_where(|c| container_value(c).is_none());
+    let set_to_false = pod.containers_where(|c| container_value(c) == Some(false));
     let mut details = Vec::new();
     // The pod's value only applies to containers without their own.
-    if of_pod == Some(false) {
+    if pod_value == Some(false) {
         details.push("pod must not set securityContext.runAsNonRoot=false".to_owned());
     }
-    if !explicit.is_empty() {
-        details.push(format!("{} must not set securityContext.runAsNonRoot=false", named("container", &explicit)));
+    if !set_to_false.is_empty() {
+        details.push(format!("{} must not set securityContext.runAsNonRoot=false", named("container", &set_to_false)));
     }
-    if of_pod.is_none() && !silent.is_empty() {
-        details.push(format!("pod or {} must set securityContext.runAsNonRoot=true", named("container", &silent)));
+    if pod_value.is_none() && !unset.is_empty() {
+        details.push(format!("pod or {} must set securityContext.runAsNonRoot=true", named("container", &unset)));
     }
     finding("runAsNonRoot != true", details, "; ")
 }
@@ -85,11 +85,11 @@ pub(super) fn run_as_user(pod: &Pod<'_>) -> Option<Finding> {
 pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/seccompProfile/type";
     let mut details = unconfined(pod);
-    let silent = pod.containers_where(|c| text(c, path).is_empty());
-    if pod.text(path).is_empty() && !silent.is_empty() {
+    let unset = pod.containers_where(|c| text(c, path).is_empty());
+    if pod.text(path).is_empty() && !unset.is_empty() {
         details.push(format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
-            named("container", &silent)
+            named("container", &unset)
         ));
     }
     finding("seccompProfile", details, "; ")

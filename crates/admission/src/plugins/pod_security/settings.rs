@@ -39,25 +39,25 @@ pub fn pod_security(configuration: &Value) -> Result<PodSecuritySettings, String
         #[serde(default)]
         exemptions: Exemptions,
     }
-    let found = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
-    let version = found.api_version.strip_prefix(GROUP).unwrap_or_default();
+    let parsed = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
+    let version = parsed.api_version.strip_prefix(GROUP).unwrap_or_default();
     // The versions only differ in their names.
-    if !["v1", "v1beta1", "v1alpha1"].contains(&version) || found.kind != "PodSecurityConfiguration" {
+    if !["v1", "v1beta1", "v1alpha1"].contains(&version) || parsed.kind != "PodSecurityConfiguration" {
         return Err(format!("must be PodSecurityConfiguration of {GROUP}v1"));
     }
-    let defaults = Policy::from_defaults(&found.defaults).map_err(|why| format!("defaults.{why}"))?;
-    Ok(PodSecuritySettings { defaults, exemptions: found.exemptions })
+    let defaults = Policy::from_defaults(&parsed.defaults).map_err(|error| format!("defaults.{error}"))?;
+    Ok(PodSecuritySettings { defaults, exemptions: parsed.exemptions })
 }
 
 impl PodSecuritySettings {
     /// Returns the reason why a pod (or a pod template) is exempt, or `None` if it is checked.
     pub(super) fn exempt(&self, req: &Request<'_>, pod: &Value) -> Option<&'static str> {
-        let has = |list: &[String], name: &str| list.iter().any(|exempt| exempt == name);
+        let is_listed = |list: &[String], name: &str| list.iter().any(|exempt| exempt == name);
         if self.exempts_namespace(req.namespace) {
             Some("namespace")
-        } else if has(&self.exemptions.usernames, &req.user.name) {
+        } else if is_listed(&self.exemptions.usernames, &req.user.name) {
             Some("user")
-        } else if has(&self.exemptions.runtime_classes, text(pod, "/spec/runtimeClassName")) {
+        } else if is_listed(&self.exemptions.runtime_classes, text(pod, "/spec/runtimeClassName")) {
             Some("runtimeClass")
         } else {
             None

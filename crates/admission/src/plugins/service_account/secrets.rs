@@ -20,18 +20,18 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &Accoun
     {
         return Ok(());
     }
-    let lists = |secrets: &Option<Vec<Value>>, secret: &str| {
-        secrets.iter().flatten().any(|known| text(known, "/name") == secret)
+    let is_listed = |secrets: &Option<Vec<Value>>, secret: &str| {
+        secrets.iter().flatten().any(|entry| text(entry, "/name") == secret)
     };
-    let foreign = |secret: &str| !secret.is_empty() && !lists(&account.secrets, secret);
-    let refuse = |what: String, secret: &str, kind: &str| {
-        let why = "is not allowed because service account";
-        Err(req.forbidden(&format!("{what}=\"{secret}\" {why} {name} does not reference that {kind}")))
+    let is_unlisted = |secret: &str| !secret.is_empty() && !is_listed(&account.secrets, secret);
+    let deny = |subject: String, secret: &str, kind: &str| {
+        let phrase = "is not allowed because service account";
+        Err(req.forbidden(&format!("{subject}=\"{secret}\" {phrase} {name} does not reference that {kind}")))
     };
     for volume in list(pod, "/spec/volumes") {
         let secret = text(volume, "/secret/secretName");
-        if foreign(secret) {
-            return refuse("volume with secret.secretName".into(), secret, "secret");
+        if is_unlisted(secret) {
+            return deny("volume with secret.secretName".into(), secret, "secret");
         }
     }
     let kinds = [
@@ -41,27 +41,33 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, name: &str, account: &Accoun
     ];
     for (field, kind) in kinds {
         for container in list(pod, &format!("/spec/{field}")) {
-            let of = text(container, "/name");
+            let container_name = text(container, "/name");
             for variable in list(container, "/env") {
                 let secret = text(variable, "/valueFrom/secretKeyRef/name");
-                if foreign(secret) {
-                    let what =
-                        format!("{kind} {of} with envVar {} referencing secret.secretName", text(variable, "/name"));
-                    return refuse(what, secret, "secret");
+                if is_unlisted(secret) {
+                    let subject = format!(
+                        "{kind} {container_name} with envVar {} referencing secret.secretName",
+                        text(variable, "/name")
+                    );
+                    return deny(subject, secret, "secret");
                 }
             }
             for source in list(container, "/envFrom") {
                 let secret = text(source, "/secretRef/name");
-                if foreign(secret) {
-                    return refuse(format!("{kind} {of} with envFrom referencing secret.secretName"), secret, "secret");
+                if is_unlisted(secret) {
+                    return deny(
+                        format!("{kind} {container_name} with envFrom referencing secret.secretName"),
+                        secret,
+                        "secret",
+                    );
                 }
             }
         }
     }
     for (i, reference) in list(pod, "/spec/imagePullSecrets").iter().enumerate() {
         let secret = text(reference, "/name");
-        if !lists(&account.image_pull_secrets, secret) {
-            return refuse(format!("imagePullSecrets[{i}].name"), secret, "imagePullSecret");
+        if !is_listed(&account.image_pull_secrets, secret) {
+            return deny(format!("imagePullSecrets[{i}].name"), secret, "imagePullSecret");
         }
     }
     Ok(())
