@@ -13,14 +13,14 @@ use std::sync::Arc;
 const EVENT_RATE_LIMIT: &str = "EventRateLimit";
 const IMAGE_POLICY_WEBHOOK: &str = "ImagePolicyWebhook";
 
-/// Errors of creating a chain.
+/// An error from creating a chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An option names an unknown plugin.
     #[error("unknown admission plugin \"{0}\"")]
     UnknownPlugin(String),
-    /// A plugin is enabled that needs a configuration and has none.
+    /// An enabled plugin lacks its required configuration.
     #[error("the admission plugin {0} needs a configuration")]
     NotConfigured(&'static str),
 }
@@ -42,8 +42,8 @@ pub struct ChainOptions {
 
 /// The enabled plugins in order.
 ///
-/// A request passes [`Chain::mutate`], then webhooks. If these changed the object, it passes `mutate` again.
-/// Finally, [`Chain::validate`] checks the resulting object.
+/// A request goes through [`Chain::mutate`] and then the webhooks. If a webhook changed the object, `mutate` runs
+/// again. Finally, [`Chain::validate`] checks the resulting object.
 pub struct Chain {
     plugins: Vec<Arc<dyn Plugin>>,
 }

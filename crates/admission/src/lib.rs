@@ -1,6 +1,6 @@
 //! Admission control: plugins that run in Kubernetes' order between authorization and the store.
 //!
-//! This crate knows neither HTTP nor the store. It reads objects through [`kybern_api::environment::Lister`].
+//! This crate depends on neither HTTP nor the store. It reads objects through [`kybern_api::environment::Lister`].
 //!
 //! Entry points: [`Chain::new`], [`Chain::mutate`], [`Chain::validate`].
 //!

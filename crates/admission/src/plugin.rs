@@ -10,13 +10,13 @@ use serde_json::Value;
 /// The operation of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// create
+    /// A create request.
     Create,
-    /// update, patch, apply
+    /// An update, patch or apply request.
     Update,
-    /// delete and deletecollection (once per object)
+    /// A delete or deletecollection request. The latter is admitted once per object.
     Delete,
-    /// exec, attach, portforward and proxy
+    /// An exec, attach, portforward or proxy request.
     Connect,
 }
 
@@ -33,7 +33,7 @@ pub struct Request<'a> {
     pub subresource: &'a str,
     /// The namespace, or an empty string.
     pub namespace: &'a str,
-    /// The name. Empty until a name was generated for generateName.
+    /// The object's name. With generateName, it is empty until the name has been generated.
     pub name: &'a str,
     /// The stored object, for update, delete and eviction.
     pub old: Option<&'a Value>,
@@ -44,11 +44,11 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Returns true if the request concerns this resource or one of its subresources.
+    /// Returns true if the request is for this resource or one of its subresources.
     pub fn is(&self, group: &str, plural: &str) -> bool {
         self.def.group == group && self.def.plural == plural
     }
-    /// Returns true if the request concerns this resource itself, with one of these operations.
+    /// Returns true if the request is for this resource (not a subresource) and has one of these operations.
     pub fn is_main(&self, group: &str, plural: &str, operations: &[Operation]) -> bool {
         self.subresource.is_empty() && self.is(group, plural) && operations.contains(&self.operation)
     }
@@ -58,7 +58,7 @@ impl Request<'_> {
     }
 }
 
-/// Provides plugins with the data and functions of the API server.
+/// The data and callbacks that the API server provides to plugins.
 #[derive(Clone, Copy)]
 pub struct AdmissionContext<'a> {
     /// The stored objects.
@@ -70,8 +70,8 @@ pub struct AdmissionContext<'a> {
     /// Requests an external call, for example to a webhook. The plugin's current result is then ignored, and the plugin
     /// is called again when the external call has finished.
     pub run_first: &'a (dyn Fn(ExternalCall<'static>) + Sync),
-    /// Signals that the plugin's refusal is due to an object that a controller is about to create. The plugin is called
-    /// again until the object exists, for about a second.
+    /// Signals that the plugin rejected the request because an object is missing that a controller is about to create.
+    /// The plugin is retried for about a second, until the object exists.
     pub await_object: &'a (dyn Fn() + Sync),
     /// Adds an annotation (key and value) to the request's audit event.
     pub add_annotation: &'a (dyn Fn(String, String) + Sync),

@@ -1,4 +1,4 @@
-//! Keeps decoded parts of stored objects.
+//! Caches views of stored objects. A view is a struct with the few fields that a plugin reads.
 
 use kybern_api::object::Object;
 use parking_lot::Mutex;
@@ -9,9 +9,10 @@ use std::sync::Arc;
 /// Maximum number of views. A full cache is cleared.
 const MAX_VIEWS: usize = 256;
 
-/// The last views of one type. Nearly all pods depend on the same few objects, which rarely change.
+/// The recently decoded views of one type. Nearly all pods depend on the same few objects, which rarely change.
 ///
-/// The address of an object's bytes identifies its state: the cache shares the bytes, so no others get that address.
+/// The address of an object's bytes identifies a version of that object. The cache holds a reference to the bytes, so
+/// the address cannot be reused.
 #[derive(Debug)]
 pub(crate) struct ViewCache<T>(Mutex<HashMap<Identity, Entry<T>>>);
 
@@ -21,7 +22,7 @@ type Identity = (usize, usize);
 #[derive(Debug)]
 struct Entry<T> {
     view: Arc<T>,
-    /// Keeps the address in use.
+    /// Keeps the bytes allocated, so that their address is not reused.
     _object: Object,
 }
 
@@ -32,7 +33,7 @@ impl<T> Default for ViewCache<T> {
 }
 
 impl<T: DeserializeOwned> ViewCache<T> {
-    /// Returns the view of an object, which is decoded the first time.
+    /// Returns the view of an object, decoding it on first use.
     ///
     /// # Errors
     /// If the object does not match the view.
@@ -65,7 +66,7 @@ mod tests {
         let first = object("[1]".into());
         let view = cache.read(&first).expect("a list");
         assert!(Arc::ptr_eq(&view, &cache.read(&first.clone()).expect("a list")));
-        // The revisions are the same, so only the bytes tell the states apart.
+        // All objects have the same revision, so only the bytes distinguish them.
         for i in 0..2 * MAX_VIEWS {
             assert_eq!(*cache.read(&object(format!("[{i}]"))).expect("a list"), [i]);
         }

@@ -10,12 +10,12 @@ pub const HEALTH_PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 /// Returns true for [`HEALTH_PATHS`] and paths below them.
 pub fn is_health_path(path: &str) -> bool {
     let is_under = |root: &&str| path.strip_prefix(*root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    // A path that a later component could interpret differently is not a health path.
+    // Rules out paths that could resolve to a different path after decoding or normalisation.
     let is_unambiguous = !path.contains("..") && !path.contains('%');
     is_unambiguous && HEALTH_PATHS.iter().any(is_under)
 }
 
-/// Authenticates requests for [`HEALTH_PATHS`] as anonymous, and no others.
+/// Authenticates requests for [`HEALTH_PATHS`] as anonymous. Has no opinion on other requests.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct AnonymousAuthenticator;
 

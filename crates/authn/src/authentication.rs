@@ -42,7 +42,7 @@ pub struct Authentication {
 }
 
 impl Authentication {
-    /// Creates the cluster's own authenticators.
+    /// Creates the built-in authenticators.
     ///
     /// # Errors
     /// If a key or certificate is invalid.
@@ -50,7 +50,7 @@ impl Authentication {
         Self::with_external(keys, config, Vec::new())
     }
 
-    /// Creates the cluster's own authenticators, followed by external ones in the given order.
+    /// Creates the built-in authenticators, followed by the external ones in the given order.
     ///
     /// # Errors
     /// If a key or certificate is invalid.

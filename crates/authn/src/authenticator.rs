@@ -18,8 +18,8 @@ pub struct Credentials<'a> {
     /// The audiences for which a token must be valid (TokenReview), or empty for this API server. Tokens
     /// without audiences are only valid for the API server.
     pub audiences: &'a [String],
-    /// The URL path of the request, because anonymous requests are only allowed for health checks. Empty if
-    /// there is none.
+    /// The URL path of the request, or an empty string. It is needed because anonymous requests are only allowed for
+    /// health checks.
     pub path: &'a str,
     /// Current time in seconds since the epoch.
     pub now: i64,
@@ -58,11 +58,10 @@ pub trait Authenticator: Send + Sync {
     }
 }
 
-/// Calls its members in order. The first that authenticates the user decides, and the user is added to
-/// [`AUTHENTICATED`].
+/// Calls its members in order until one of them authenticates the user, and adds the user to [`AUTHENTICATED`].
 ///
-/// Invalid credentials do not end the search, because a valid token may come with another cluster's
-/// certificate. Without valid ones the request is rejected, even if an anonymous request would be allowed.
+/// Invalid credentials do not end the search, because a valid token may come with another cluster's certificate. If no
+/// member accepts the credentials, the request is rejected, even if an anonymous request would be allowed.
 pub struct UnionAuthenticator {
     members: Vec<Box<dyn Authenticator>>,
     fallback: Box<dyn Authenticator>,
@@ -94,7 +93,8 @@ impl Authenticator for UnionAuthenticator {
                 }
                 AuthOutcome::Rejected(reason) => rejection = rejection.or(Some(reason)),
                 AuthOutcome::NotFound(reason) => not_found = not_found.or(Some(reason)),
-                // The next members are called once this one has decided that the credentials are not its own.
+                // The remaining members are only called after this one has finished its external call without accepting
+                // the credentials.
                 AuthOutcome::Pending => {
                     pending = true;
                     break;

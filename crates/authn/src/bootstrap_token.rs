@@ -38,7 +38,7 @@ impl Authenticator for BootstrapTokenAuthenticator {
     }
 }
 
-/// Returns a token's detached signature of a text: a JWS (HS256) without its content.
+/// Signs a text with a token. Returns a detached signature: a JWS (HS256) without its payload.
 pub fn detached_signature(id: &str, secret: &str, text: &str) -> String {
     let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let header = encode(serde_json::json!({ "alg": "HS256", "kid": id }).to_string().as_bytes());
@@ -75,7 +75,7 @@ fn check(object: &Object, id: &str, secret: &str, now: i64) -> Result<UserInfo, 
     }
     let view: SecretView = object.deserialize().map_err(|_| "its Secret is malformed")?;
     if view.kind != SECRET_TYPE || view.text("token-id").as_deref() != Some(id) {
-        return Err("its Secret is of another type or id");
+        return Err("its Secret has the wrong type or token ID");
     }
     let stored_secret = view.text("token-secret").unwrap_or_default();
     // Compares in constant time. The lengths are public.

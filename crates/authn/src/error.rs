@@ -25,10 +25,10 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A key cannot be created, loaded or used.
-    #[error("cannot use a key for {item}")]
+    #[error("cannot use a key for {purpose}")]
     Key {
         /// The purpose of the key.
-        item: &'static str,
+        purpose: &'static str,
         /// The cause.
         #[source]
         source: rcgen::Error,
@@ -39,12 +39,12 @@ pub enum Error {
     /// Malformed PEM, DER, JSON or token.
     #[error("malformed {item}: {reason}")]
     Malformed {
-        /// The expected item.
+        /// The kind of item that was expected, for example "join token".
         item: &'static str,
         /// Description of the error.
         reason: String,
     },
-    /// A request that the signer does not sign.
+    /// The signer rejected the request.
     #[error("{0}")]
     Refused(String),
     /// A service account token cannot be signed.
@@ -53,7 +53,7 @@ pub enum Error {
     /// The TLS configuration is invalid.
     #[error("cannot set up TLS")]
     Tls(#[source] rustls::Error),
-    /// A sealed value cannot be decrypted with any key of the ring.
+    /// A sealed value cannot be decrypted with any key in the key ring.
     #[error("cannot open a sealed value: {0}")]
     Unseal(&'static str),
 }
@@ -65,7 +65,7 @@ impl Error {
     pub(crate) fn malformed(item: &'static str, reason: impl std::fmt::Display) -> Self {
         Self::Malformed { item, reason: reason.to_string() }
     }
-    pub(crate) fn key(item: &'static str) -> impl FnOnce(rcgen::Error) -> Self {
-        move |source| Self::Key { item, source }
+    pub(crate) fn key(purpose: &'static str) -> impl FnOnce(rcgen::Error) -> Self {
+        move |source| Self::Key { purpose, source }
     }
 }

@@ -1,10 +1,10 @@
 //! Authentication of nodes whose client certificate has expired.
 //!
-//! A node renews its certificate at 80 % of its lifetime, so a running node always has a valid one. If the
-//! cluster or the node was off until the certificate had expired, the node could not rejoin by itself.
-//! Therefore an expired certificate may still be used to request the next one if it was valid at the node's
-//! last heartbeat. That is the renew time of the node's Lease, which requires a valid certificate. This rejects
-//! a stolen older certificate of a running node, and the certificate of a deleted node.
+//! A node renews its certificate at 80% of its lifetime, so a running node always has a valid one. But if the cluster
+//! or the node was down until after the certificate expired, the node could not rejoin by itself. An expired
+//! certificate may therefore still be used to request a new one, provided that it was valid at the node's last
+//! heartbeat. The heartbeat is the renew time of the node's Lease, which can only be updated with a valid certificate.
+//! This rule rejects a stolen older certificate of a running node, and the certificate of a deleted node.
 
 use crate::authenticator::AuthOutcome;
 use kybern_api::attributes::UserInfo;
@@ -27,7 +27,7 @@ struct Spec {
     renew_time: jiff::Timestamp,
 }
 
-/// Returns the result for the user of a certificate that expired at `not_after`.
+/// Authenticates the user of a certificate that expired at `not_after`.
 pub(crate) fn authenticate_expired_node(user: UserInfo, not_after: i64, objects: &dyn Lister) -> AuthOutcome {
     let Some(name) = user.node_name() else {
         return AuthOutcome::rejected(format!("the client certificate of {} has expired", user.name));

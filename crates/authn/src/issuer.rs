@@ -1,4 +1,4 @@
-//! Issues service account tokens, and publishes the documents with which others verify them.
+//! Issues service account tokens, and publishes the discovery document and JWKS that are needed to verify them.
 
 use crate::error::{Error, Result};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -11,18 +11,19 @@ use serde::{Deserialize, Serialize};
 
 /// The minimum lifetime of a token.
 pub const MIN_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
-/// The maximum lifetime of a token. Longer requests are reduced to it.
+/// The maximum lifetime of a token. A longer requested lifetime is capped at this value.
 pub const MAX_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 
-/// The lifetime of a token that is stored in a Secret. It ends with the Secret.
+/// The nominal lifetime of a token that is stored in a Secret. In practice, the token is valid until the Secret is
+/// deleted.
 const SECRET_TOKEN_LIFETIME: SignedDuration = SignedDuration::from_hours(100 * 365 * 24);
 
 /// The object to which a token is bound.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BoundRef {
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// Its uid.
+    /// The object's UID.
     #[serde(default)]
     pub uid: String,
 }
@@ -62,7 +63,7 @@ pub struct Claims {
     /// The objects to which the token is bound.
     #[serde(rename = "kubernetes.io")]
     pub kubernetes: KubernetesClaim,
-    /// Start of the validity.
+    /// The time before which the token is not valid.
     pub nbf: i64,
     /// `system:serviceaccount:NAMESPACE:NAME`
     pub sub: String,
@@ -100,13 +101,13 @@ pub(crate) struct VerifyingKey {
 pub struct TokenSpec<'a> {
     /// The service account and the bound objects.
     pub claim: KubernetesClaim,
-    /// The audiences, or empty for the API server's.
+    /// The audiences. If empty, the API server's audiences are used.
     pub audiences: &'a [String],
     /// The requested lifetime.
     pub lifetime: SignedDuration,
 }
 
-/// A new token. `Debug` does not print it.
+/// A newly issued token. The `Debug` output omits the JWT.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuedToken {
     /// The JWT.
@@ -187,7 +188,7 @@ impl Issuer {
     /// published.
     ///
     /// # Errors
-    /// If there is no key, or one has an unsupported type.
+    /// If there is no key, or a key has an unsupported type.
     pub fn new(url: &str, audiences: &[String], keys: &[String]) -> Result<Self> {
         let keys = keys.iter().map(|pem| TokenKey::load(pem)).collect::<Result<Vec<_>>>()?;
         if keys.is_empty() {

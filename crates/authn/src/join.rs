@@ -1,8 +1,8 @@
 //! Tokens for joining the cluster: `K10<hash of the server CA>::<id>.<secret>`.
 //!
-//! The part after `::` is a bootstrap token. Its Secret contains the role as a group, so that an agent's token
-//! cannot fetch the keys of a server. The machine uses the hash to verify the first server that it connects to
-//! (see [`crate::tls::pinned_client`]).
+//! The part after `::` is a bootstrap token. Its Secret contains the role as a group, so that an agent's token cannot
+//! fetch the keys of a server. The joining machine uses the hash to verify the first server that it connects to (see
+//! [`crate::tls::pinned_client`]).
 
 use crate::bootstrap_token::{BOOTSTRAP_GROUP, ID_LENGTH, NAMESPACE, SECRET_LENGTH, SECRET_PREFIX, SECRET_TYPE, split};
 use crate::error::{Error, Result};
@@ -61,11 +61,11 @@ impl JoinToken {
         Ok(Self { ca_hash: hash(server_ca), id: random_text(ID_LENGTH)?, secret: random_text(SECRET_LENGTH)? })
     }
 
-    /// Parses a token for the cluster with this server CA (DER): a whole token, or only `ID.SECRET`, because the hash
-    /// of the CA is unknown before the cluster exists.
+    /// Parses a token for the cluster with this server CA (DER). Accepts a full token or just `ID.SECRET`, because the
+    /// hash of the CA is unknown before the cluster exists.
     ///
     /// # Errors
-    /// If the text is neither.
+    /// If the text has neither form.
     pub fn parse_for_cluster(text: &str, server_ca: &[u8]) -> Result<Self> {
         let text = text.trim();
         if text.starts_with(PREFIX) {

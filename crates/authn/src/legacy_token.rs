@@ -1,5 +1,5 @@
-//! Tokens without expiration that Kubernetes has written to Secrets of the type `kubernetes.io/service-account-token`.
-//! Clusters that were imported have them. A token names its Secret, and is valid as long as that contains it.
+//! Non-expiring tokens that Kubernetes wrote to Secrets of the type `kubernetes.io/service-account-token`. They occur
+//! in imported clusters. A token names its Secret, and is valid as long as that Secret contains the token.
 
 use crate::issuer::{Audiences, BoundRef, Claims, KubernetesClaim};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -24,7 +24,8 @@ pub(crate) struct LegacyClaims {
 }
 
 impl LegacyClaims {
-    /// Returns the claims in today's form. `audiences` are those of the API server, the only ones of these tokens.
+    /// Converts the claims to the current format. `audiences` are the API server's audiences, which are the only ones
+    /// that legacy tokens are valid for.
     pub(crate) fn into_claims(self, audiences: &[String]) -> Claims {
         let kubernetes = KubernetesClaim {
             namespace: self.namespace,
@@ -45,7 +46,8 @@ impl LegacyClaims {
     }
 }
 
-/// Returns true if the token's Secret contains it. A new Secret with the same name has another token.
+/// Returns true if the token's Secret still contains the token. A recreated Secret with the same name contains a
+/// different token.
 pub(crate) fn is_in_its_secret(claims: &Claims, token: &str, objects: &dyn Lister) -> bool {
     #[derive(Deserialize)]
     struct Secret {

@@ -1,7 +1,7 @@
 //! Authentication by client certificates, service account tokens, bootstrap tokens, OIDC and webhooks, and the
 //! cluster's keys and CAs.
 //!
-//! This crate knows neither HTTP routing nor the store or sockets. It reads objects through
+//! This crate does not depend on HTTP routing, the store or sockets. It reads objects through
 //! [`kybern_api::environment::Lister`], and external documents through [`kybern_api::external::HttpClient`].
 //!
 //! Entry points:
@@ -14,8 +14,7 @@
 //! - [`seal`]: encryption at rest.
 //!
 //! Invariants:
-//! - A cached result is only valid as long as its basis: the lifetime of the certificate or token, the trusted
-//!   CAs and keys, and the objects to which a token is bound.
+//! - A cached result is only valid while the certificate or token, the trusted CAs and keys, and the bound objects are.
 //! - The `Debug` output of a type contains no secrets.
 //! - The caller provides the time.
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 /// The namespace of the ConfigMap.
 pub const NAMESPACE: &str = "kube-system";
-/// The name of the ConfigMap. Its keys are certificates' SHA-256 in lower-case hexadecimal, its values are the
-/// reasons.
+/// The name of the ConfigMap. Each key is the SHA-256 of a certificate in lower-case hexadecimal, and its value is the
+/// reason for the revocation.
 pub const CONFIG_MAP: &str = "kybern-revoked-certificates";
 
-/// The last version of the list.
+/// A cache of the most recently parsed revocation list.
 #[derive(Debug, Default)]
 pub(crate) struct RevocationList(ArcSwap<ParsedList>);
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 const FORMAT: u8 = 0x01;
 const HEADER_LEN: usize = 1 + 4 + NONCE_LEN;
 
-/// A ring of keys. The first one encrypts, all decrypt. `Debug` only prints their ids.
+/// A ring of keys. The first key encrypts; all keys can decrypt. `Debug` only prints their IDs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyRing {
@@ -53,12 +53,12 @@ impl KeyRing {
         self.keys.is_empty()
     }
 
-    /// Creates a ring with one given key.
+    /// Creates a ring that contains only this key.
     pub(crate) fn from_key(secret: [u8; 32]) -> Self {
         Self { keys: vec![Key { id: 1, secret }] }
     }
 
-    /// Returns the phase of the key's rotation.
+    /// Returns the phase of the key rotation.
     pub fn phase(&self) -> RotationPhase {
         let newest = self.keys.iter().map(|k| k.id).max();
         match self.keys.as_slice() {
@@ -68,7 +68,7 @@ impl KeyRing {
         }
     }
 
-    /// Adds a new key that decrypts, but does not encrypt yet: all servers must have it first.
+    /// Adds a new key for decryption only. It must not be used for encryption until all servers have it.
     ///
     /// # Errors
     /// If the random number generator fails.
@@ -78,15 +78,15 @@ impl KeyRing {
         Ok(Self { keys: self.keys.iter().cloned().chain([new]).collect() })
     }
 
-    /// Makes the newest key encrypt. Values that were encrypted with the others stay readable until these are
-    /// removed.
+    /// Switches encryption to the newest key. Values that were encrypted with older keys stay readable until those keys
+    /// are removed.
     pub fn switched(&self) -> Self {
         let mut keys = self.keys.clone();
         keys.sort_by_key(|k| std::cmp::Reverse(k.id));
         Self { keys }
     }
 
-    /// Removes all keys but the first one. All values must have been encrypted with it.
+    /// Removes all keys except the first. All values must have been re-encrypted with that key.
     pub fn without_old(&self) -> Self {
         Self { keys: self.keys.iter().take(1).cloned().collect() }
     }
@@ -101,7 +101,7 @@ impl KeyRing {
         value.first() == Some(&FORMAT)
     }
 
-    /// Encrypts `plain` for `context`.
+    /// Encrypts `plain` and binds it to `context`.
     ///
     /// # Errors
     /// If the ring is empty, or the random number generator fails.
@@ -195,7 +195,7 @@ mod tests {
         assert!(ring.open(&sealed, b"secrets/ns/b").is_err(), "moved to another object");
         assert!(KeyRing::create().expect("a ring").open(&sealed, b"secrets/ns/a").is_err(), "another ring");
         for offset in 0..sealed.len() {
-            assert!(ring.open(&sealed[..offset], b"secrets/ns/a").is_err(), "cut at {offset}");
+            assert!(ring.open(&sealed[..offset], b"secrets/ns/a").is_err(), "truncated at {offset}");
             let mut flipped = sealed.clone();
             flipped[offset] ^= 1;
             assert!(ring.open(&flipped, b"secrets/ns/a").is_err(), "bit flipped at {offset}");

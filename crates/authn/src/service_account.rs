@@ -1,5 +1,4 @@
-//! Authentication with service account tokens: JWTs that are valid as long as the objects to which they are
-//! bound.
+//! Authentication with service account tokens: JWTs that are only valid while the objects that they are bound to exist.
 //!
 //! The signature of a token is verified once and cached. Its times, audiences and bound objects are checked for
 //! every request.
@@ -24,15 +23,15 @@ const MAX_LENGTH: usize = 16 * 1024;
 const CACHE_LIMIT: usize = 32_768;
 /// Maximum difference between the clocks of this server and the one that issued a token, in seconds.
 const CLOCK_SKEW: i64 = 60;
-/// Time after a bound object's deletion timestamp for which a token stays valid, in seconds, so that a
-/// terminating pod can still send requests.
+/// How long a token stays valid after a bound object's deletion timestamp, in seconds, so that a terminating pod can
+/// still send requests.
 const DELETION_GRACE: i64 = 60;
 const EXTRA_PREFIX: &str = "authentication.kubernetes.io/";
 
 /// Authenticates tokens from [`Issuer`].
 pub struct ServiceAccountAuthenticator {
     keys: ArcSwap<Keys>,
-    /// By the token's SHA-256, so that the map contains no usable token.
+    /// Keyed by the token's SHA-256, so that the map contains no usable token.
     verified: RwLock<HashMap<[u8; 32], VerifiedToken>>,
 }
 
@@ -61,11 +60,11 @@ pub struct TokenIdentity {
 /// Reasons why a token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenError {
-    /// The token has another issuer.
+    /// The token comes from a different issuer.
     OtherIssuer,
     /// The token is invalid.
     Invalid(String),
-    /// The token is genuine, but an object to which it is bound does not exist (yet or any more).
+    /// The token is genuine, but an object that it is bound to does not exist yet or no longer exists.
     NotFound(String),
 }
 
@@ -88,7 +87,7 @@ impl ServiceAccountAuthenticator {
     /// Replaces the issuer and clears the cache.
     ///
     /// # Errors
-    /// If a key cannot verify signatures. Then nothing changes.
+    /// If a key cannot verify signatures. The previous issuer then stays in use.
     pub fn set_issuer(&self, issuer: &Issuer) -> Result<()> {
         let generation = self.keys.load().generation + 1;
         self.keys.store(Arc::new(keys(issuer, generation)?));
@@ -96,10 +95,10 @@ impl ServiceAccountAuthenticator {
         Ok(())
     }
 
-    /// Checks a token for `audiences` (empty: the API server's), as for a TokenReview.
+    /// Checks a token as for a TokenReview. If `audiences` is empty, the API server's audiences are used.
     ///
     /// # Errors
-    /// The reason why it is rejected.
+    /// The reason why the token is rejected.
     pub fn review(
         &self,
         token: &str,
@@ -182,14 +181,14 @@ pub(crate) fn unverified_issuer(token: &str) -> Option<String> {
     Some(serde_json::from_slice::<Payload>(&payload).ok()?.iss)
 }
 
-/// Verifies the signature with the key that the header names, or with each key if it names none. The algorithm
-/// is that of the key, regardless of the header.
+/// Verifies the signature with the key that the header names, or tries every key if the header has no key ID. Always
+/// uses the key's algorithm, regardless of the header.
 fn verify<C: DeserializeOwned>(keys: &Keys, token: &str) -> std::result::Result<C, String> {
     let header = jsonwebtoken::decode_header(token).map_err(|e| e.to_string())?;
     let mut last_error = "signed with an unknown key".to_owned();
     for key in keys.keys.iter().filter(|k| header.kid.as_ref().is_none_or(|id| *id == k.id)) {
         let mut validation = Validation::new(key.algorithm);
-        // The library would use the system's clock. `check_claims` checks times and audiences.
+        // `jsonwebtoken` would use the system clock. `check_claims` checks times and audiences instead.
         validation.validate_exp = false;
         validation.validate_nbf = false;
         validation.validate_aud = false;
@@ -225,8 +224,8 @@ fn check_claims(
         return Err(TokenError::Invalid("the subject is not the bound service account".into()));
     }
     check_bound_object(objects, "serviceaccounts", namespace, &bound.serviceaccount, now)?;
-    // The node in a pod's token is only informative, and the token is valid as long as the pod: the Node object
-    // may be recreated meanwhile.
+    // The node in a pod's token is informational only. The token stays valid as long as the pod exists, even if the
+    // Node object is recreated.
     let node = bound.node.as_ref().filter(|_| bound.pod.is_none());
     for (resource, scope, reference) in
         [("pods", namespace, bound.pod.as_ref()), ("secrets", namespace, bound.secret.as_ref()), ("nodes", "", node)]
@@ -238,8 +237,9 @@ fn check_claims(
     Ok(TokenIdentity { user: user(claims), audiences })
 }
 
-/// Checks that the bound object exists, has the same uid, and was not deleted more than a short time ago. An
-/// object with another uid may be the previous one in an outdated cache. Legacy tokens lack the uid of their Secret.
+/// Checks that the bound object exists, has the same UID, and was not deleted more than `DELETION_GRACE` ago. A
+/// different UID counts as not found, because a stale cache may still hold the previous object with that name. Legacy
+/// tokens lack the UID of their Secret.
 fn check_bound_object(
     objects: &dyn Lister,
     resource: &str,

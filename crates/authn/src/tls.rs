@@ -1,4 +1,4 @@
-//! rustls configurations of all connections: the presented certificates and the trusted CAs.
+//! The rustls configurations for all connections: which certificates are presented, and which CAs are trusted.
 
 use crate::error::{Error, Result};
 use crate::pki::{IssuedCertificate, certificates};
@@ -35,10 +35,10 @@ impl Identity {
     pub fn new(issued: &IssuedCertificate) -> Result<Arc<Self>> {
         Ok(Arc::new(Self(ArcSwap::from(certified_key(issued)?))))
     }
-    /// Replaces the certificate for all further handshakes.
+    /// Replaces the certificate for future handshakes.
     ///
     /// # Errors
-    /// The same as for [`Self::new`]. Then nothing changes.
+    /// The same as for [`Self::new`]. The previous certificate then stays in use.
     pub fn replace(&self, issued: &IssuedCertificate) -> Result<()> {
         self.0.store(certified_key(issued)?);
         Ok(())
@@ -68,8 +68,8 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-/// Accepts any client certificate whose key the client holds, and connections without one.
-/// [`crate::X509Authenticator`] checks for every request whether the certificate is trusted.
+/// Accepts any client certificate whose key the client holds, and also connections without a certificate.
+/// [`crate::X509Authenticator`] checks on every request whether the certificate is trusted.
 #[derive(Debug)]
 struct PossessionVerifier {
     algorithms: WebPkiSupportedAlgorithms,
@@ -127,7 +127,7 @@ pub fn api_server(identity: Arc<Identity>) -> Result<ServerConfig> {
     Ok(config)
 }
 
-/// The trusted CAs. They can be replaced at runtime, with effect on all further handshakes.
+/// The trusted CAs. They can be replaced at runtime, which affects future handshakes.
 #[derive(Debug)]
 pub struct TrustStore(ArcSwap<Verifiers>);
 
@@ -153,14 +153,14 @@ impl TrustStore {
     /// Creates a trust store.
     ///
     /// # Errors
-    /// If a certificate is not valid for a CA.
+    /// If a certificate is not a valid CA certificate.
     pub fn new(authorities: &[CertificateDer<'static>]) -> Result<Arc<Self>> {
         Ok(Arc::new(Self(ArcSwap::from(Verifiers::new(authorities)?))))
     }
-    /// Replaces the trusted CAs for all further handshakes.
+    /// Replaces the trusted CAs for future handshakes.
     ///
     /// # Errors
-    /// The same as for [`Self::new`]. Then nothing changes.
+    /// The same as for [`Self::new`]. The previous CAs then stay in use.
     pub fn replace(&self, authorities: &[CertificateDer<'static>]) -> Result<()> {
         self.0.store(Verifiers::new(authorities)?);
         Ok(())
@@ -201,7 +201,7 @@ impl ServerCertVerifier for TrustStore {
 
 impl ClientCertVerifier for TrustStore {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // The CAs may change during a handshake, and no client of this project uses the hints.
+        // The CAs may change during a handshake, and no Kybern client uses the hints.
         &[]
     }
     fn verify_client_cert(
@@ -233,7 +233,7 @@ impl ClientCertVerifier for TrustStore {
     }
 }
 
-/// Returns the server configuration of the peer port, which requires certificates of the peer CA. Sessions are
+/// Returns the server configuration of the peer port, which requires certificates signed by the peer CA. Sessions are
 /// not resumed: a resumed session would rely on a CA that may no longer be trusted.
 ///
 /// # Errors
@@ -250,8 +250,8 @@ pub fn peer_server(identity: Arc<Identity>, trust: Arc<TrustStore>) -> Result<Se
     Ok(config)
 }
 
-/// Returns a client configuration that trusts servers of these CAs and presents an optional `identity`. The
-/// caller sets ALPN for its protocol. Sessions are not resumed, as in [`peer_server`].
+/// Returns a client configuration that trusts the CAs in `trust` and presents an optional `identity`. The caller sets
+/// ALPN for its protocol. Sessions are not resumed, as in [`peer_server`].
 ///
 /// # Errors
 /// If the provider does not support a protocol version.
@@ -269,8 +269,8 @@ pub fn client(trust: Arc<TrustStore>, identity: Option<Arc<Identity>>) -> Result
     Ok(config)
 }
 
-/// Returns a client configuration for joining, when only the hash of the cluster's CA is known. It accepts a
-/// chain to the certificate with this SHA-256 for the requested name, and nothing else.
+/// Returns a client configuration for joining, when only the hash of the cluster's CA is known. It only accepts a
+/// certificate that is valid for the requested name and chains to the CA with this SHA-256.
 ///
 /// # Errors
 /// If the provider does not support a protocol version.
@@ -295,7 +295,7 @@ fn has_hash(der: &[u8], hash: [u8; 32]) -> bool {
     aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, der).as_ref() == hash
 }
 
-/// Accepts certificates of the CA with this hash. The server sends the CA's certificate in its chain.
+/// Accepts certificates signed by the CA with this hash. The server sends the CA's certificate in its chain.
 #[derive(Debug)]
 struct PinnedCaVerifier([u8; 32]);
 

@@ -12,9 +12,9 @@ use tokio::sync::Semaphore;
 
 /// Maximum length of a token in bytes.
 const MAX_LENGTH: usize = 16 * 1024;
-/// Maximum number of concurrent requests. Unauthenticated clients could otherwise cause any number.
+/// Maximum number of concurrent webhook requests. Without a limit, unauthenticated clients could flood the webhook.
 const MAX_CONCURRENT: usize = 32;
-/// Time for which a failure is cached for a token, in seconds.
+/// How long a failure is cached for a token, in seconds.
 const FAILURE_TTL: i64 = 1;
 
 /// Authenticates tokens with a webhook.
@@ -22,10 +22,10 @@ pub struct WebhookAuthenticator {
     url: String,
     /// The audiences for which a token must be valid.
     audiences: Vec<String>,
-    /// Time for which a response is cached, in seconds.
+    /// How long a response is cached, in seconds.
     ttl: i64,
     client: Arc<dyn HttpClient>,
-    /// The responses by token. `None`: the webhook does not know the token.
+    /// The responses by token. `None` means that the webhook did not authenticate the token.
     responses: ExpiringCache<Option<UserInfo>>,
     permits: Semaphore,
 }
@@ -60,7 +60,7 @@ struct User {
 }
 
 impl WebhookAuthenticator {
-    /// Creates an authenticator for the webhook at `url`. `audiences` are those of the API server.
+    /// Creates an authenticator for the webhook at `url`. `audiences` are the API server's audiences.
     pub fn new(url: &str, audiences: &[String], ttl: std::time::Duration, client: Arc<dyn HttpClient>) -> Self {
         Self {
             url: url.to_owned(),
@@ -114,7 +114,7 @@ impl Authenticator for WebhookAuthenticator {
     fn resolve_pending<'a>(&'a self, credentials: &'a Credentials<'a>, _objects: &'a dyn Lister) -> ExternalCall<'a> {
         Box::pin(async move {
             let Some(token) = credentials.bearer else { return };
-            // The semaphore is never closed. Another task may have asked meanwhile.
+            // The semaphore is never closed. Another task may have called the webhook in the meantime.
             let Ok(_permit) = self.permits.acquire().await else { return };
             let now = credentials.now;
             if self.responses.get(token.as_bytes(), now).is_some() {

@@ -1,9 +1,9 @@
 //! Authentication with client certificates. Their chain, validity, key usage and CA are checked for every
 //! request.
 //!
-//! TLS (see [`crate::tls`]) only verifies that the client holds the leaf's key. So an unknown CA results in a
-//! 401, the trusted CAs can change while connections are open, and an expired certificate loses its permissions
-//! on open connections.
+//! TLS (see [`crate::tls`]) only verifies that the client holds the leaf's key. As a result, an unknown CA causes a
+//! 401, the trusted CAs can change while connections are open, and an expired certificate also stops working on open
+//! connections.
 //!
 //! There is one exception for expired certificates: a node that has sent no heartbeat since the expiry, for
 //! example after a long power-off, may request its next certificate (see `expired_node`).
@@ -30,7 +30,7 @@ const UID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
 /// The key in a user's `extra` that identifies the certificate.
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 const FINGERPRINT_PREFIX: &str = "X509SHA256=";
-/// Maximum number of cached certificates, which exceeds the clients of a large cluster.
+/// Maximum number of cached certificates. It exceeds the number of clients in a large cluster.
 const CACHE_LIMIT: usize = 16_384;
 /// Maximum size of a cached certificate in bytes. Ordinary ones are smaller than 1 KB.
 const MAX_CACHED_SIZE: usize = 4 << 10;
@@ -43,34 +43,34 @@ pub struct X509Authenticator {
     revoked: RevocationList,
 }
 
-/// The CAs at one moment. Replacing them starts a new generation, which invalidates all cached results.
+/// A snapshot of the trusted CAs. Replacing them starts a new generation, which invalidates all cached results.
 #[derive(Debug)]
 struct CaSet {
     generation: u64,
     anchors: Vec<(TrustAnchor<'static>, ValidityPeriod)>,
 }
 
-/// Seconds since the epoch. Both ends are included.
+/// An inclusive range of times, in seconds since the epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ValidityPeriod {
-    from: i64,
-    to: i64,
+    start: i64,
+    end: i64,
 }
 
 impl ValidityPeriod {
     fn of(certificate: &X509Certificate<'_>) -> Self {
         let validity = certificate.validity();
-        Self { from: validity.not_before.timestamp(), to: validity.not_after.timestamp() }
+        Self { start: validity.not_before.timestamp(), end: validity.not_after.timestamp() }
     }
     fn contains(self, now: i64) -> bool {
-        (self.from..=self.to).contains(&now)
+        (self.start..=self.end).contains(&now)
     }
     fn intersect(self, other: Self) -> Self {
-        Self { from: self.from.max(other.from), to: self.to.min(other.to) }
+        Self { start: self.start.max(other.start), end: self.end.min(other.end) }
     }
 }
 
-/// A valid certificate, and the time for which the result is valid.
+/// The user of a verified certificate, and the period during which this result is valid.
 #[derive(Debug)]
 struct VerifiedCertificate {
     generation: u64,
@@ -82,7 +82,7 @@ impl X509Authenticator {
     /// Creates an authenticator that trusts these CAs.
     ///
     /// # Errors
-    /// If a certificate is not valid for a CA.
+    /// If a certificate is not a valid CA certificate.
     pub fn new(authorities: &[CertificateDer<'_>]) -> Result<Self> {
         let trust = CaSet { generation: 0, anchors: anchors(authorities)? };
         Ok(Self {
@@ -92,10 +92,10 @@ impl X509Authenticator {
         })
     }
 
-    /// Replaces the trusted CAs, also for open connections.
+    /// Replaces the trusted CAs. This also affects open connections.
     ///
     /// # Errors
-    /// If a certificate is not valid for a CA. Then nothing changes.
+    /// If a certificate is not a valid CA certificate. The previous CAs then stay in use.
     pub fn set_authorities(&self, authorities: &[CertificateDer<'_>]) -> Result<()> {
         let anchors = anchors(authorities)?;
         self.trust.rcu(|old| Arc::new(CaSet { generation: old.generation + 1, anchors: anchors.clone() }));
@@ -169,15 +169,15 @@ fn anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustAnchor<'stati
         .collect()
 }
 
-/// Returns the user and the end of validity of a certificate that has expired but is otherwise valid.
+/// Returns the user and the expiration time of a certificate that has expired but is otherwise valid.
 fn verify_expired(trust: &CaSet, leaf: &[u8], rest: &[Vec<u8>], now: i64) -> Option<(UserInfo, i64)> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
-    let end = ValidityPeriod::of(&parsed).to;
+    let end = ValidityPeriod::of(&parsed).end;
     let verified = (end < now).then(|| verify_chain(trust, leaf, rest, end, now).ok()).flatten()?;
     Some((verified.user, end))
 }
 
-/// Verifies a chain at the time `verify_at`, using the CAs that are valid `now`.
+/// Verifies a chain as of `verify_at`, using the CAs that are valid at `now`.
 fn verify_chain(
     trust: &CaSet,
     leaf: &[u8],
@@ -217,7 +217,7 @@ fn verify_chain(
     Ok(VerifiedCertificate { generation: trust.generation, period, user: user(&parsed, leaf)? })
 }
 
-/// Returns the user: the common name is the username, every organization a group.
+/// Returns the user: the common name is the username, and each organization is a group.
 fn user(certificate: &X509Certificate<'_>, der: &[u8]) -> std::result::Result<UserInfo, String> {
     let subject = certificate.subject();
     let texts = |oid: &Oid<'_>| crate::pki::subject_texts(subject, oid).map_err(|e| e.to_string());
@@ -255,7 +255,7 @@ mod tests {
             let groups: Vec<String> = (0..groups).map(|i| format!("group-{i}")).collect();
             let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
             let issued = keys.client_certificate("jane", &groups, start, hour).expect("issued");
-            let chain: Vec<_> = certificates(&issued.chain).expect("ours").iter().map(|c| c.to_vec()).collect();
+            let chain: Vec<_> = certificates(&issued.chain).expect("valid PEM").iter().map(|c| c.to_vec()).collect();
             let credentials = Credentials { chain: &chain, now: start.as_second(), ..Credentials::default() };
             assert!(matches!(x509.authenticate(&credentials, &NoObjects), AuthOutcome::Authenticated(_)));
             assert_eq!(x509.verified.read().len(), cache_size);

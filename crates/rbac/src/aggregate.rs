@@ -42,8 +42,8 @@ impl Expression {
     }
 }
 
-/// Returns the rules of an aggregated ClusterRole: those of all other ClusterRoles that match one of its
-/// selectors, ordered by role name and without duplicates. Returns `None` if the role has no aggregation rule.
+/// Returns the rules of an aggregated ClusterRole: the rules of all other ClusterRoles that match one of its selectors,
+/// ordered by role name and without duplicates. Returns `None` if the role has no aggregation rule.
 pub fn aggregate(role: &Value, own_name: &str, others: &[(&ObjectMeta, Value)]) -> Option<Vec<Rule>> {
     let selectors = role.pointer("/aggregationRule/clusterRoleSelectors")?;
     let selectors = Vec::<Selector>::deserialize(selectors).ok()?;

@@ -12,7 +12,7 @@ use kybern_api::external::ExternalCall;
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
 
-/// The group whose members may do everything, regardless of roles. It gives access when the roles are broken.
+/// The group whose members may do everything, regardless of roles. It guarantees access even if the roles are broken.
 pub const MASTERS: &str = "system:masters";
 
 /// The decision of an authorizer.
@@ -22,14 +22,14 @@ pub enum Decision {
     Allow(String),
     /// The request is denied, regardless of other authorizers.
     Deny(String),
-    /// This authorizer does not decide, for this reason.
+    /// This authorizer neither allows nor denies the request, for this reason.
     NoOpinion(String),
     /// The decision needs an external call: run [`Authorizer::resolve_pending`], then call
     /// [`Authorizer::authorize`] again.
     Pending,
 }
 
-/// Returns true if a further request would be allowed.
+/// A callback that returns true if a request with these attributes would be allowed.
 pub type AccessCheck<'a> = dyn Fn(&Attributes) -> bool + Sync + 'a;
 
 /// Decides whether a request is allowed. Synchronous: all data is in memory.
@@ -43,8 +43,9 @@ pub trait Authorizer: Send + Sync {
     /// Returns a user's permissions in a namespace as the status of a `SelfSubjectRulesReview`
     /// (`{"resourceRules":[],"nonResourceRules":[],"incomplete":false}`).
     fn rules_for(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Value;
-    /// Checks that a user grants no permissions beyond their own. Called for every create and update, after
-    /// admission; only roles and bindings are checked. `is_allowed` returns whether the user has a further permission.
+    /// Checks that a user grants no permissions beyond their own. Called for every create and update, after admission;
+    /// only roles and bindings are checked. `is_allowed` checks other permissions of the user, such as `escalate` and
+    /// `bind`.
     ///
     /// # Errors
     /// The message of the 403 response.
@@ -65,7 +66,7 @@ pub struct RbacAuthorizer {
 }
 
 impl RbacAuthorizer {
-    /// Returns all rules of `user` in `namespace` (empty: cluster-wide).
+    /// Returns all rules of `user` in `namespace`, or the cluster-wide rules if `namespace` is empty.
     pub fn rules(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Vec<Rule> {
         let mut rules = Vec::new();
         let _: ControlFlow<()> = self.index.visit(user, namespace, objects, |grant| {
@@ -88,8 +89,8 @@ impl RbacAuthorizer {
     }
 }
 
-/// The API server's authorizer: allows [`MASTERS`], then asks the Node authorizer and RBAC, or the authorizers
-/// in the configured order.
+/// The API server's authorizer. It allows everything for [`MASTERS`], and otherwise calls the configured authorizers in
+/// order (by default Node, then RBAC).
 #[derive(Debug)]
 pub struct UnionAuthorizer {
     node: NodeAuthorizer,
@@ -108,7 +109,7 @@ impl UnionAuthorizer {
     pub fn new() -> Self {
         Self::default()
     }
-    /// Creates an authorizer that asks these authorizers in order.
+    /// Creates an authorizer that calls these authorizers in order.
     pub fn with(authorizers: Vec<AuthorizerKind<WebhookAuthorizer>>) -> Self {
         Self { node: NodeAuthorizer::default(), rbac: RbacAuthorizer::default(), authorizers }
     }
@@ -128,12 +129,13 @@ impl UnionAuthorizer {
         (rules, user.node_name().is_none())
     }
 
-    /// Asks the authorizers in order until one decides. The error is a webhook that must be called first.
+    /// Calls the authorizers in order until one allows or denies the request. Returns `Err` with a webhook if that
+    /// webhook must be called first.
     fn decide(&self, attributes: &Attributes, objects: &dyn Lister) -> Result<Decision, &WebhookAuthorizer> {
         if attributes.user.is_in(MASTERS) {
             return Ok(Decision::Allow(format!("group {MASTERS}")));
         }
-        // The client already knows its request, so only further reasons are reported.
+        // The 403 message already describes the request, so only additional reasons are collected.
         let mut reasons = Vec::new();
         for authorizer in &self.authorizers {
             let decision = match authorizer {
@@ -147,7 +149,7 @@ impl UnionAuthorizer {
             match (decision, authorizer) {
                 (Decision::NoOpinion(reason), _) => reasons.extend(Some(reason).filter(|reason| !reason.is_empty())),
                 (Decision::Pending, AuthorizerKind::Webhook(webhook)) => return Err(webhook),
-                (decided, _) => return Ok(decided),
+                (decision, _) => return Ok(decision),
             }
         }
         Ok(Decision::NoOpinion(reasons.join(", ")))

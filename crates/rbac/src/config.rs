@@ -29,22 +29,22 @@ pub enum AuthorizerKind<W> {
 pub struct WebhookSettings {
     /// Name of the webhook in logs and error messages.
     pub name: String,
-    /// Path of the kubeconfig with its address and credentials.
+    /// Path of the kubeconfig with the webhook's address and credentials.
     pub kubeconfig: PathBuf,
     /// Timeout of a request.
     pub timeout: Duration,
-    /// Time for which an allowed request is cached.
+    /// How long a response that allows the request is cached.
     pub authorized_ttl: Duration,
-    /// Time for which a request that was not allowed is cached.
+    /// How long a response that does not allow the request is cached.
     pub unauthorized_ttl: Duration,
     /// If true, requests are denied when the webhook fails. Otherwise the next authorizer decides.
     pub fails_closed: bool,
-    /// CEL expressions. The webhook is only called for requests for which all are true.
+    /// CEL expressions. The webhook is only called if all of them are true for the request.
     pub match_conditions: Vec<String>,
 }
 
 impl WebhookSettings {
-    /// Creates the settings of a webhook with Kubernetes' defaults. If it fails, the next authorizer decides.
+    /// Creates the settings of a webhook with Kubernetes' defaults. If the webhook fails, the next authorizer decides.
     pub fn new(name: &str, kubeconfig: PathBuf) -> Self {
         Self {
             name: name.to_owned(),
@@ -194,9 +194,9 @@ impl WebhookEntry {
             return Err(format!("{field_path}.timeout: must be at most 30s"));
         }
         let defaults = WebhookSettings::new(&name, self.connection_info.kube_config_file);
-        let ttl = |field: &str, duration: Option<SignedDuration>, is_cached: Option<bool>, default: Duration| {
-            let duration = duration.map_or(Ok(default), |d| positive(field, d))?;
-            Ok::<_, String>(if is_cached == Some(false) { Duration::ZERO } else { duration })
+        let ttl = |field: &str, configured: Option<SignedDuration>, is_cached: Option<bool>, default: Duration| {
+            let ttl = configured.map_or(Ok(default), |d| positive(field, d))?;
+            Ok::<_, String>(if is_cached == Some(false) { Duration::ZERO } else { ttl })
         };
         Ok(WebhookSettings {
             timeout,
@@ -245,7 +245,7 @@ mod tests {
             "cacheUnauthorizedRequests": false, "matchConditions": [{"expression": "request.user != 'a'"}],
             "matchConditionSubjectAccessReviewVersion": "v1",
         });
-        let authorizers = read(json!([hook(overrides), node, rbac])).expect("good");
+        let authorizers = read(json!([hook(overrides), node, rbac])).expect("a valid configuration");
         let expected = WebhookSettings {
             timeout: Duration::from_secs(3),
             authorized_ttl: Duration::from_secs(90),
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn errors_contain_the_field_path() {
         let (node, rbac) = (json!({"type": "Node", "name": "node"}), json!({"type": "RBAC", "name": "rbac"}));
-        let error_for = |first: Value| read(json!([first, node, rbac])).expect_err("a mistake");
+        let error_for = |first: Value| read(json!([first, node, rbac])).expect_err("an error");
         for (overrides, expected) in [
             (
                 json!({"matchConditions": [{"expression": "request"}]}),
@@ -275,8 +275,8 @@ mod tests {
             (json!({"connectionInfo": {"type": "InClusterConfig"}}), "connectionInfo"),
             (json!({"other": 1}), "other"),
         ] {
-            let error_for = error_for(hook(overrides));
-            assert!(error_for.contains(expected), "{error_for}");
+            let error = error_for(hook(overrides));
+            assert!(error.contains(expected), "{error}");
         }
         assert!(error_for(json!({"type": "ABAC", "name": "a"})).contains("authorizers[0].type"));
         assert!(error_for(json!({"type": "Node", "name": "a"})).contains("twice"));

@@ -15,11 +15,11 @@ pub struct RoleWrite<'a> {
     pub user: &'a UserInfo,
     /// API group of the object.
     pub group: &'a str,
-    /// Plural of the object.
+    /// The object's resource, for example `roles`.
     pub resource: &'a str,
-    /// Its namespace, or empty.
+    /// The object's namespace, or an empty string.
     pub namespace: &'a str,
-    /// Its name.
+    /// The object's name.
     pub name: &'a str,
     /// The new object.
     pub new: &'a Value,
@@ -72,8 +72,8 @@ impl EscalationCheck<'_> {
         if self.grants_nothing_new() || self.is_allowed("escalate", resource, name) {
             return Ok(());
         }
-        let aggregates = has_aggregation_rule(new) || old.is_some_and(aggregates);
-        if aggregates && self.missing_rules(&wildcard_rules()).is_some() {
+        let is_aggregated = has_aggregation_rule(new) || old.is_some_and(has_aggregation_rule);
+        if is_aggregated && self.missing_rules(&wildcard_rules()).is_some() {
             // An aggregated role includes the rules of all matching roles.
             return Err(format!(
                 "{}must have cluster-admin privileges to use an aggregationRule",

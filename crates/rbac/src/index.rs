@@ -1,5 +1,5 @@
-//! Maps subjects to rules. After a change, only changed roles and bindings are parsed, and only the affected
-//! namespaces are rebuilt. A lookup takes two or three hash reads for each group of the user.
+//! Maps subjects to rules. After a change, only changed roles and bindings are parsed, and only the affected namespaces
+//! are rebuilt. A query takes two or three hash lookups for each of the user's groups.
 
 use crate::rules::Rule;
 use arc_swap::ArcSwapOption;
@@ -37,7 +37,7 @@ impl Grant {
     }
 }
 
-/// The index. It is updated when it is used.
+/// The index. It is updated lazily, on the first query after a change.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     current: ArcSwapOption<Snapshot>,
@@ -58,7 +58,8 @@ struct Grants {
 }
 
 impl Index {
-    /// Calls `callback` for every grant of `user` in `namespace` (empty: cluster-wide grants only).
+    /// Calls `callback` for every grant of `user` in `namespace`. If `namespace` is empty, only cluster-wide grants
+    /// count.
     pub(crate) fn visit<B>(
         &self,
         user: &UserInfo,
@@ -188,8 +189,8 @@ impl Parsed {
     }
 }
 
-/// Updates a cache from the listed objects (`None`: nothing has changed). Only new revisions are parsed.
-/// Returns the namespaces with new, changed or deleted objects; the empty one stands for cluster scope.
+/// Updates a cache from the listed objects, or does nothing if `objects` is `None`. Only new revisions are parsed.
+/// Returns the namespaces with new, changed or deleted objects; the empty string stands for cluster scope.
 fn refresh<T>(cache: &mut Cache<T>, objects: Option<Vec<Object>>, parse: impl Fn(&Object) -> T) -> BTreeSet<SmolStr> {
     let mut changed = BTreeSet::new();
     let Some(objects) = objects else { return changed };
@@ -241,7 +242,7 @@ struct RoleRef {
     name: SmolStr,
 }
 
-/// A user (service accounts by their user name) or a group.
+/// A user or a group. Service accounts are represented by their user name.
 #[derive(Debug)]
 struct Subject {
     is_group: bool,
@@ -296,7 +297,7 @@ impl SubjectView {
     }
 }
 
-/// Decodes a stored object. One that cannot be decoded grants nothing.
+/// Decodes a stored object. An object that cannot be decoded grants nothing.
 fn view<T: DeserializeOwned + Default>(object: &Object) -> T {
     object.deserialize().unwrap_or_else(|error| {
         tracing::error!(object = %object.metadata.key(), %error, "cannot decode a stored role or binding; it grants nothing");

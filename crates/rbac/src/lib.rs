@@ -1,17 +1,17 @@
 //! Authorization: the RBAC, Node and webhook authorizers, behind one trait.
 //!
-//! This crate knows neither HTTP nor the store. It reads objects through [`kybern_api::environment::Lister`],
-//! and calls webhooks through [`kybern_api::external::HttpClient`].
+//! This crate depends on neither HTTP nor the store. It reads objects through [`kybern_api::environment::Lister`], and
+//! calls webhooks through [`kybern_api::external::HttpClient`].
 //!
 //! Entry points:
-//! - [`UnionAuthorizer`]: the API server's authorizer. It allows system:masters, then asks the Node authorizer,
+//! - [`UnionAuthorizer`]: the API server's authorizer. It allows system:masters, then calls the Node authorizer,
 //!   RBAC and webhooks in the order of its [`config`].
 //! - [`Authorizer::check_escalation`]: checks writes of roles and bindings.
 //! - [`bootstrap`]: the default roles and bindings.
 //! - [`aggregate`]: aggregation of ClusterRoles.
 //!
-//! Invariants: without a rule that allows it, nothing is allowed. A decision always reflects all roles and
-//! bindings that the lister returns at that moment.
+//! Invariants: a request is denied unless a rule allows it. A decision always reflects all roles and bindings that the
+//! lister returns at that moment.
 
 mod aggregate;
 mod authorizer;

@@ -19,7 +19,7 @@ const MAX_CONDITIONS: usize = 64;
 pub(crate) struct MatchConditions(Vec<Expression>);
 
 impl MatchConditions {
-    /// Compiles checked conditions.
+    /// Compiles conditions that have already been validated.
     pub(crate) fn compile(sources: &[String]) -> Self {
         let env = environment();
         Self(sources.iter().map(|source| Expression::compile(source, &env, BOOL)).collect())
@@ -46,7 +46,7 @@ impl MatchConditions {
     }
 }
 
-/// Checks conditions. `field_path` is their path in the configuration.
+/// Validates conditions. `field_path` is their path in the configuration.
 pub(crate) fn check(sources: &[String], field_path: &str) -> Result<(), String> {
     if sources.len() > MAX_CONDITIONS {
         return Err(format!("{field_path}: Too many: {}: must have at most {MAX_CONDITIONS} items", sources.len()));
@@ -73,7 +73,7 @@ fn object<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
     Type::Object(Arc::new(ObjectType::new(name, fields)))
 }
 
-/// `request` is the spec of a SubjectAccessReview.
+/// Returns the CEL environment. Its variable `request` is the spec of a SubjectAccessReview.
 fn environment() -> Environment {
     let string_list = || Type::list(Type::String);
     let requirement = [("key", Type::String), ("operator", Type::String), ("values", string_list())];
@@ -104,7 +104,8 @@ fn environment() -> Environment {
     Environment::new().with_type("request", object("kubernetes.SubjectAccessReviewSpec", spec))
 }
 
-/// Returns the spec with its empty fields, which the body of a review omits.
+/// Returns the value of the variable `request`. Unlike the review that is sent to the webhook, it includes empty
+/// fields.
 fn request(attributes: &Attributes) -> JsonValue {
     let user = &attributes.user;
     let mut request = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
@@ -195,7 +196,7 @@ mod tests {
             (vec!["true"; 65], "c: Too many: 65"),
         ] {
             let sources: Vec<String> = sources.into_iter().map(str::to_owned).collect();
-            let error = check(&sources, "c").expect_err("a mistake");
+            let error = check(&sources, "c").expect_err("invalid conditions");
             assert!(error.contains(expected), "{error}");
         }
     }

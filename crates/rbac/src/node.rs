@@ -1,9 +1,9 @@
 //! The Node authorizer: a node may read the objects that its pods reference, and write its own objects.
 //!
-//! There is no graph to maintain. A node may read a secret if a pod on the node references it. A pod's
-//! references cannot change during its lifetime (ephemeral containers only add some), so the pod is cached, and
-//! one lookup shows whether it still exists. A node may also read the certificates of the Ingresses that it serves, and
-//! the secrets with which it mounts the volumes of its pods.
+//! Unlike in Kubernetes, there is no graph to maintain. A node may read a Secret if a pod on the node references it. A
+//! pod never loses a reference during its lifetime (ephemeral containers only add references), so the referencing pod
+//! is cached, and one lookup shows whether it still exists. A node may also read the certificates of the Ingresses that
+//! it serves, and the Secrets that it needs to mount the volumes of its pods.
 
 use crate::authorizer::Decision;
 use crate::rules::Rule;
@@ -61,11 +61,11 @@ struct ReferencingPod {
     uid: SmolStr,
 }
 
-/// The restriction of a node's requests for a resource.
+/// Which objects of a resource a node may access.
 #[derive(Debug, Clone, Copy)]
 enum Scope {
-    /// get (and list or watch of one object by name) of objects that the node's pods reference, or that the
-    /// node itself needs.
+    /// Objects that the node's pods reference, or that the node itself needs. The node may get them, or list or watch a
+    /// single object by name.
     Referenced(Referenced),
     /// The volume of a referenced claim.
     Volume,
@@ -75,15 +75,15 @@ enum Scope {
     Own,
     /// The node's own lease.
     Lease,
-    /// A token for the service account of one of the node's pods, or of its Ingress proxy.
+    /// A token for the service account of one of the node's pods, or of the node's Ingress proxy.
     Token,
-    /// An attachment to the node.
+    /// A VolumeAttachment for the node.
     Attachment,
-    /// The devices of the node, which it removes when their driver is gone.
+    /// The node's ResourceSlices, which it deletes when their driver is gone.
     Devices,
 }
 
-/// Resources whose objects belong to one node. For all others, [`node_rules`] alone decide.
+/// Resources whose objects belong to one node. For all other resources, only [`node_rules`] applies.
 static SCOPED: &[(&str, &str, &str, Scope)] = &[
     ("", "secrets", "", Scope::Referenced(Referenced::Secret)),
     ("", "configmaps", "", Scope::Referenced(Referenced::ConfigMap)),
@@ -209,15 +209,14 @@ fn pods_on<'a>(
     })
 }
 
-/// Decodes a pod. One that cannot be decoded gives no access.
+/// Decodes a pod. A pod that cannot be decoded grants no access.
 fn pod_view(pod: &Object) -> Option<PodView> {
     pod.deserialize()
         .inspect_err(|error| tracing::error!(pod = %pod.metadata.key(), %error, "cannot decode a stored pod"))
         .ok()
 }
 
-/// Returns the name of the object that a request concerns, from its path or from the field selector of a list
-/// or watch.
+/// Returns the name of the requested object, from the request's path or from the field selector of a list or watch.
 fn requested_name(request: &Attributes, field: &str) -> Result<SmolStr, String> {
     if !request.name.is_empty() {
         return Ok(request.name.as_str().into());
@@ -249,8 +248,8 @@ fn check_own_pod(node: &str, request: &Attributes, objects: &dyn Lister) -> Resu
     }
 }
 
-/// Every node may read all nodes, because it needs their addresses and pod CIDRs for its routes. It may only
-/// write its own.
+/// Every node may read all Node objects, because it needs their addresses and pod CIDRs for its routes. It may only
+/// write its own Node.
 fn check_own_object(node: &str, request: &Attributes) -> Result<(), String> {
     match request.verb.as_str() {
         "get" | "list" | "watch" if request.group.is_empty() => Ok(()),

@@ -20,7 +20,7 @@ pub struct WebhookAuthorizer {
     url: String,
     client: Arc<dyn HttpClient>,
     clock: Arc<dyn Clock>,
-    /// The cached decisions by the spec of the review.
+    /// The cached decisions, keyed by the spec of the review.
     decisions: ExpiringCache<Decision>,
 }
 
@@ -51,7 +51,7 @@ struct Status {
 }
 
 impl WebhookAuthorizer {
-    /// Creates an authorizer that calls `url` with a client that limits the time of a request.
+    /// Creates an authorizer that calls `url`. The client must enforce the request timeout.
     pub fn new(settings: WebhookSettings, url: &str, client: Arc<dyn HttpClient>, clock: Arc<dyn Clock>) -> Self {
         let conditions = MatchConditions::compile(&settings.match_conditions);
         Self { settings, conditions, url: url.to_owned(), client, clock, decisions: ExpiringCache::default() }
@@ -62,8 +62,8 @@ impl WebhookAuthorizer {
         &self.settings.name
     }
 
-    /// Returns the cached decision, or [`Decision::Pending`] if the webhook must be called. It has no opinion about
-    /// requests that its match conditions exclude.
+    /// Returns the cached decision, or [`Decision::Pending`] if the webhook must be called. Returns no opinion for
+    /// requests that the match conditions exclude.
     pub(crate) fn cached_decision(&self, attributes: &Attributes) -> Decision {
         match self.conditions.matches(attributes) {
             Ok(true) => self.decisions.get(&review_spec(attributes), self.now()).unwrap_or(Decision::Pending),
@@ -166,8 +166,8 @@ fn resource_attributes(attributes: &Attributes) -> Value {
     out
 }
 
-/// Returns the requirements of a field selector. An invalid selector has none, so the review is for the wider
-/// request.
+/// Returns the requirements of a field selector. An invalid selector yields no requirements, so the review covers the
+/// unfiltered request.
 pub(crate) fn field_requirements(selector: &str) -> Vec<Value> {
     let to_json = |(key, equal, value): (&str, bool, SmolStr)| {
         let operator = if equal { "In" } else { "NotIn" };
@@ -205,10 +205,10 @@ mod tests {
     struct NeverCalled;
     impl HttpClient for NeverCalled {
         fn get<'a>(&'a self, _: &'a str) -> HttpFuture<'a> {
-            unreachable!("webhooks get reviews")
+            unreachable!("webhooks only receive POST requests")
         }
         fn get_with_token<'a>(&'a self, _: &'a str, _: &'a str) -> HttpFuture<'a> {
-            unreachable!("webhooks get reviews")
+            unreachable!("webhooks only receive POST requests")
         }
         fn post<'a>(&'a self, _: &'a str, _: Vec<u8>) -> HttpFuture<'a> {
             unreachable!("the decision needs no review")

@@ -43,7 +43,8 @@ fn applies_to(req: &Request<'_>) -> bool {
         && matches!(req.operation, Operation::Create | Operation::Update)
 }
 
-/// Returns false for updates of a pod that keep its images. The pull policy of an existing container is immutable.
+/// Returns false for a pod update that adds no new image, because the pull policy of an existing container is
+/// immutable.
 fn has_new_image(req: &Request<'_>, pod: &Value) -> bool {
     let Some(old) = req.old.filter(|_| req.operation == Operation::Update) else { return true };
     let old_images: Vec<&Value> = images(old).collect();

@@ -1,4 +1,4 @@
-//! CertificateApproval: requires the verb `approve` on the signer to approve or deny a certificate request.
+//! CertificateApproval: approving or denying a CSR requires the verb `approve` on its signer.
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::plugins::certificate_signing::authorize_for_signer;

@@ -1,4 +1,4 @@
-//! CertificateSigning: requires the verb `sign` on the signer to set the certificate of a request.
+//! CertificateSigning: setting the certificate of a CSR requires the verb `sign` on its signer.
 
 use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -29,7 +29,7 @@ impl Plugin for CertificateSigning {
     }
 }
 
-/// Checks that the user has a verb on the signer of the stored request, by its name or its domain
+/// Checks that the user is allowed `verb` on the signer of the stored CSR, either by the signer's name or by its domain
 /// (`example.com/*`).
 pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, env: &AdmissionContext<'_>) -> Result<(), Status> {
     // Uses the stored object, because the new one could name another signer.

@@ -1,5 +1,4 @@
-//! CertificateSubjectRestriction: rejects requests for client certificates of a group that bypasses
-//! authorization.
+//! CertificateSubjectRestriction: rejects CSRs for client certificates with a group that bypasses authorization.
 
 use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

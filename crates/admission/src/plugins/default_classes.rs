@@ -1,4 +1,4 @@
-//! DefaultStorageClass and DefaultIngressClass: set the default class on objects that name none.
+//! DefaultStorageClass and DefaultIngressClass: set the default class on objects that do not specify a class.
 
 use crate::paths::{object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -22,7 +22,7 @@ impl Plugin for DefaultStorageClass {
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_create = req.is_main("", "persistentvolumeclaims", &[Operation::Create]);
         let Some(claim) = obj.filter(|_| is_create) else { return Ok(()) };
-        // The annotation is the old form of the field. An empty class explicitly requests none.
+        // The annotation is the old form of the field. An empty name explicitly requests no class.
         let annotated = claim.pointer("/metadata/annotations/volume.beta.kubernetes.io~1storage-class").is_some();
         if annotated || claim.pointer("/spec/storageClassName").is_some_and(|class| !class.is_null()) {
             return Ok(());

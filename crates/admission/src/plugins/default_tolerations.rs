@@ -1,4 +1,4 @@
-//! DefaultTolerationSeconds: pods tolerate a node that is not ready or unreachable for five minutes.
+//! DefaultTolerationSeconds: makes pods tolerate a not-ready or unreachable node for five minutes.
 
 use crate::paths::{list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

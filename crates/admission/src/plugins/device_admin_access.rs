@@ -1,5 +1,6 @@
-//! DeviceAdminAccess: allows admin access to devices only for claims in namespaces with a certain label, because it
-//! includes devices that pods of other namespaces use. In Kubernetes, the kinds themselves check this.
+//! DeviceAdminAccess: allows admin access to devices only for claims in namespaces with the admin-access label, because
+//! such access includes devices that pods in other namespaces use. Kubernetes checks this in the registry, not in an
+//! admission plugin.
 
 use crate::paths::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -38,7 +39,7 @@ impl Plugin for DeviceAdminAccess {
     }
 }
 
-/// Returns the first field that requests or grants admin access.
+/// Returns the path of the first field that requests or grants admin access.
 fn admin_access_field(claim: &Value) -> Option<String> {
     const LISTS: [(&str, &str); 3] = [
         ("/spec/devices/requests", "/exactly/adminAccess"),

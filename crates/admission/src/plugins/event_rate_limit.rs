@@ -1,5 +1,5 @@
-//! EventRateLimit: rejects events beyond a rate with 429, so that a component that repeats the same event does
-//! not fill the store. Disabled by default; needs a configuration.
+//! EventRateLimit: rejects events above a configured rate with 429, so that a component that repeats the same event
+//! does not fill the store. Disabled by default; needs a configuration.
 
 use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -61,7 +61,7 @@ pub fn event_limits(configuration: &Value) -> Result<Vec<EventLimit>, String> {
     Ok(parsed.limits)
 }
 
-/// A token bucket: the remaining events at a time.
+/// A token bucket. Each event takes one token.
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     tokens: f64,
@@ -75,7 +75,7 @@ struct Limiter {
 }
 
 impl Limiter {
-    /// Returns the bucket's current state.
+    /// Returns the bucket with the tokens added that have accrued up to `now`.
     fn refill(&self, bucket: Bucket, now: Timestamp) -> Bucket {
         let elapsed = now.duration_since(bucket.at).as_secs_f64().max(0.0);
         let tokens = (bucket.tokens + elapsed * f64::from(self.limit.qps)).min(f64::from(self.limit.burst));
@@ -110,7 +110,7 @@ impl Limiter {
             LimitType::Namespace => req.namespace.to_owned(),
             LimitType::User => req.user.name.clone(),
             LimitType::SourceAndObject => {
-                // The source fields of both versions of Event. Each version has its own.
+                // The two versions of Event have different source fields, so both sets are listed.
                 let parts = [
                     "/source/component",
                     "/source/host",
@@ -181,7 +181,7 @@ mod tests {
         let l = limiter(2, 3, 0);
         let taken = |t: i64| (0..10).filter(|_| l.try_take("a", at(t))).count();
         assert_eq!([taken(0), taken(400), taken(700), taken(1600), taken(100_000)], [3, 0, 1, 2, 3]);
-        assert_eq!(taken(50_000), 0, "a clock that goes back adds no events");
+        assert_eq!(taken(50_000), 0, "a clock that jumps backwards adds no tokens");
         assert!(l.try_take("b", at(0)), "another key has its own bucket");
     }
 

@@ -1,5 +1,5 @@
-//! DenyServiceExternalIPs: rejects new external IPs of Services, which could intercept the traffic of others
-//! (CVE-2020-8554). Enabled by default, unlike in Kubernetes.
+//! DenyServiceExternalIPs: rejects new external IPs on Services, because they can be used to intercept other workloads'
+//! traffic (CVE-2020-8554). Enabled by default, unlike in Kubernetes.
 
 use crate::paths::list;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

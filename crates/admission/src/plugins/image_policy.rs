@@ -21,13 +21,13 @@ const MAX_TTL: i64 = 30 * 60;
 /// The settings of the webhook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImagePolicySettings {
-    /// Path of the kubeconfig with its address and credentials.
+    /// Path of the kubeconfig with the webhook's address and credentials.
     pub kubeconfig: PathBuf,
-    /// Pause before a failed request is sent again.
+    /// Delay before a failed request is retried.
     pub retry: Duration,
-    /// Time for which positive and negative responses are cached, in seconds.
+    /// How long "allow" and "deny" responses are cached, in seconds.
     ttl: (i64, i64),
-    /// True if images are allowed while the webhook fails.
+    /// True if images are allowed when the webhook call fails.
     default_allow: bool,
 }
 
@@ -56,7 +56,7 @@ pub fn image_policy(configuration: &Value) -> Result<ImagePolicySettings, String
     }
     let Configuration { image_policy: raw } = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
     // 0 means Kubernetes' default. -1 disables the cache.
-    let resolve = |field: &str, raw: i64, default: i64, max: i64| match raw {
+    let resolve = |field: &str, value: i64, default: i64, max: i64| match value {
         -1 if field != "retryBackoff" => Ok(0),
         0 => Ok(default),
         n if (1..=max).contains(&n) => Ok(n),
@@ -223,13 +223,13 @@ mod tests {
             settings.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
             image_policy(&json!({"imagePolicy": settings}))
         };
-        let defaults = read(json!({})).expect("good");
+        let defaults = read(json!({})).expect("valid settings");
         assert_eq!(
             (defaults.ttl, defaults.retry, defaults.default_allow),
             ((300, 30), Duration::from_millis(500), false)
         );
         let custom = json!({"allowTTL": 50, "denyTTL": -1, "retryBackoff": 20, "defaultAllow": true});
-        let custom = read(custom).expect("good");
+        let custom = read(custom).expect("valid settings");
         assert_eq!((custom.ttl, custom.retry, custom.default_allow), ((50, 0), Duration::from_millis(20), true));
         for (overrides, field) in [
             (json!({"allowTTL": 1801}), "allowTTL"),
@@ -237,7 +237,7 @@ mod tests {
             (json!({"retryBackoff": -1}), "retryBackoff"),
             (json!({"other": 1}), "other"),
         ] {
-            assert!(read(overrides).expect_err("a mistake").contains(field));
+            assert!(read(overrides).expect_err("invalid settings").contains(field));
         }
         assert!(image_policy(&json!({})).is_err());
     }

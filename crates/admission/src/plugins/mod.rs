@@ -29,7 +29,7 @@ use crate::chain::ChainOptions;
 use crate::plugin::Plugin;
 use std::sync::Arc;
 
-/// The constructor of a plugin, and true if the plugin is enabled by default.
+/// A plugin's constructor, and whether the plugin is enabled by default.
 type Row = (fn(&ChainOptions) -> Arc<dyn Plugin>, bool);
 
 /// The plugins in the order in which they run, as in Kubernetes.

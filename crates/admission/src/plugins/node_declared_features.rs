@@ -1,4 +1,4 @@
-//! NodeDeclaredFeatureValidator: refuses changes of a running pod for which its node lacks a feature.
+//! NodeDeclaredFeatureValidator: rejects updates to a running pod that need a feature which its node lacks.
 
 use crate::paths::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -7,10 +7,10 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::tree;
 use serde_json::Value;
 
-/// Returns true if the change from the first to the second state of a pod needs the feature.
+/// Takes the old and the new pod, and returns true if the update needs the feature.
 type IsNeeded = fn(&Value, &Value) -> bool;
 
-/// The features of Kubernetes v1.36 that changes of a pod can need.
+/// The node features in Kubernetes v1.36 that a pod update can need.
 const FEATURES: [(&str, IsNeeded); 3] = [
     ("GuaranteedQoSPodCPUResize", resizes_guaranteed_cpu),
     ("InPlacePodLevelResourcesVerticalScaling", resizes_whole_pod),
@@ -39,7 +39,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
         }
         let node = node_of(pod, req, env)?;
         let declared = list(&node, "/status/declaredFeatures");
-        // Agents of older releases declare nothing, although they have the features.
+        // Agents from older releases declare no features, although they support them.
         if declared.is_empty() {
             return Ok(());
         }
@@ -55,7 +55,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
 /// Returns the node of a running pod.
 ///
 /// # Errors
-/// 403 if it does not exist.
+/// 403 if the node does not exist.
 pub(super) fn node_of(pod: &Value, req: &Request<'_>, env: &AdmissionContext<'_>) -> Result<Value, Status> {
     let name = text(pod, "/spec/nodeName");
     let node = env.objects.get("", "nodes", "", name).and_then(|node| node.tree().ok());

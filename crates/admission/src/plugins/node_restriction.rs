@@ -1,5 +1,5 @@
-//! NodeRestriction: a node may only write its own Node, its own lease and the pods that are bound to it, and
-//! only certain fields of these.
+//! NodeRestriction: a node may only write certain fields of its own Node, its own lease and the pods that are bound to
+//! it.
 
 use crate::paths::{is_mirror_pod, list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

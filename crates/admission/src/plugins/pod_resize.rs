@@ -1,4 +1,4 @@
-//! PodResizeValidator: refuses to resize a pod beyond what its node can allocate.
+//! PodResizeValidator: rejects a pod resize that exceeds the node's allocatable resources.
 
 use super::node_declared_features::node_of;
 use crate::paths::text;
@@ -43,7 +43,7 @@ impl Plugin for PodResizeValidator {
         }
         let message = format!("node didn't have enough allocatable resources: {}", excess.join("; "));
         let mut status = req.forbidden(&message);
-        // Autoscalers recognise the refusal by its cause.
+        // Autoscalers recognise this error by its cause.
         let cause = Cause { reason: "NodeCapacity".into(), ..Cause::default() };
         status.details.get_or_insert_default().causes.push(cause);
         Err(status)

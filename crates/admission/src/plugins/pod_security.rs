@@ -1,8 +1,8 @@
 //! PodSecurity: enforces the Pod Security Standards that a namespace's labels select (KEP-2579).
 //!
-//! `enforce` rejects pods. `audit` (audit log) and `warn` also check the pod templates of workloads. `policy`
-//! parses the labels, `settings` the cluster's defaults. `checks` is the table of all checks and the versions
-//! that introduced them.
+//! The `enforce` mode rejects pods. The `audit` (audit log) and `warn` modes also check the pod templates of workloads.
+//! The module `policy` parses the labels, `settings` parses the cluster's defaults, and `checks` lists all checks with
+//! the versions that introduced them.
 
 mod baseline;
 mod checks;
@@ -66,9 +66,9 @@ fn needs_check(req: &Request<'_>, pod: &Value) -> bool {
     }
 }
 
-/// Returns the fields of a pod that the checks depend on: its spec without tolerations and deadlines, and the
-/// annotations with profiles. The image is included, because a new image is a new program with the pod's
-/// existing privileges.
+/// Returns the fields of a pod that the checks depend on: its spec without tolerations and deadlines, and the AppArmor
+/// and seccomp annotations. The image is included, because a new image runs a new program with the pod's existing
+/// privileges.
 fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
     const IGNORED: [&str; 3] = ["tolerations", "activeDeadlineSeconds", "terminationGracePeriodSeconds"];
     let members = |pointer: &str| tree::pointer(pod, pointer).and_then(Value::as_object).into_iter().flatten();
@@ -78,9 +78,9 @@ fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 impl PodSecurity {
-    /// Returns the policy for a pod. Returns `None` for an exempt pod, and adds an audit annotation.
+    /// Returns the policy for a pod. For an exempt pod, adds an audit annotation and returns `None`.
     fn policy_for(&self, req: &Request<'_>, pod: &Value, env: &AdmissionContext<'_>) -> Option<Policy> {
-        if let Some(reason) = self.0.exempt(req, pod) {
+        if let Some(reason) = self.0.exemption_reason(req, pod) {
             (env.add_annotation)(format!("{ANNOTATION_PREFIX}exempt"), reason.to_owned());
             return None;
         }
@@ -151,7 +151,7 @@ fn audit(standard: &Standard, pod: &Pod<'_>, env: &AdmissionContext<'_>) {
         .for_each(|message| (env.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), message));
 }
 
-/// Warns of the violations of existing pods, grouped by kind of violation.
+/// Warns about violations by existing pods, grouped by kind of violation.
 fn warn_about_existing_pods(standard: &Standard, namespace: &str, env: &AdmissionContext<'_>) {
     let mut groups: Vec<(Vec<String>, String, usize)> = Vec::new();
     for object in env.objects.list("", "pods", Some(namespace)).into_iter().take(MAX_EXISTING_PODS) {

@@ -78,7 +78,7 @@ fn is_default(class: &Value) -> bool {
     class.get("globalDefault").and_then(Value::as_bool).unwrap_or_default()
 }
 
-/// Keeps the computed fields if an update omits them, for clients that do not know them.
+/// Keeps the computed fields if an update omits them, as older clients do.
 fn preserve_priority(pod: &mut Value, old: &Value) {
     let Some(spec) = object_mut(pod, "spec") else { return };
     for field in ["priority", "preemptionPolicy"] {
@@ -93,7 +93,7 @@ fn preserve_priority(pod: &mut Value, old: &Value) {
 impl Priority {
     fn assign_priority(&self, req: &Request<'_>, pod: &mut Value, env: &AdmissionContext<'_>) -> Result<(), Status> {
         let name = text(pod, "/spec/priorityClassName").to_owned();
-        // A mirror pod has its own priority, because the node already runs it.
+        // A mirror pod keeps the priority in its spec, because the node is already running the pod.
         if is_mirror_pod(pod) && name.is_empty() && tree::at(pod, "spec.priority").is_some() {
             return Ok(());
         }
@@ -142,7 +142,8 @@ impl Priority {
         stored.or_else(built_in)
     }
 
-    /// Returns the class marked as default (the lowest of several), or priority 0 without a class.
+    /// Returns the default class, or the one with the lowest value if there are several. If there is no default class,
+    /// the priority is 0.
     fn default_class(&self, env: &AdmissionContext<'_>) -> Class {
         let classes = env.objects.list(GROUP, "priorityclasses", None);
         classes

@@ -1,6 +1,6 @@
 //! ResourceQuota: pods must specify the resources that a quota limits.
 //!
-//! The quota's usage is updated when the object is written, in the same transaction, if this plugin is enabled.
+//! If this plugin is enabled, the quota's usage is updated in the transaction that writes the object.
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;

@@ -1,4 +1,4 @@
-//! RuntimeClass: adds the overhead and the scheduling rules of its runtime class to a pod.
+//! RuntimeClass: adds the overhead and the scheduling rules of a pod's runtime class to the pod.
 
 use crate::paths::{list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -48,7 +48,7 @@ impl Plugin for RuntimeClass {
     }
 }
 
-/// Returns the pod's runtime class, or `None` if it names none.
+/// Returns the pod's runtime class, or `None` if the pod does not specify one.
 fn class_of(req: &Request<'_>, pod: &Value, env: &AdmissionContext<'_>) -> Result<Option<Value>, Status> {
     let name = text(pod, "/spec/runtimeClassName");
     if name.is_empty() {

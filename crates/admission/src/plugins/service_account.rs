@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// 3607 seconds, as in Kubernetes, where the value distinguishes generated volumes from others.
+/// Lifetime of the token. Kubernetes uses this unusual value to tell generated volumes from user-defined ones.
 const TOKEN_SECONDS: u32 = 3607;
 /// The service account that a controller creates in every namespace, a moment after the namespace itself.
 const DEFAULT_ACCOUNT: &str = "default";
@@ -109,8 +109,8 @@ impl ServiceAccount {
     }
 }
 
-/// Mounts a projected volume with the token, the CA and the namespace into every container without a mount at
-/// that path.
+/// Mounts a projected volume with the token, the CA certificate and the namespace into every container that has no
+/// mount at `MOUNT_PATH` yet.
 fn mount_token(spec: &mut Map<String, Value>, env: &AdmissionContext<'_>) {
     let existing = spec
         .get("volumes")
@@ -135,7 +135,7 @@ fn mount_token(spec: &mut Map<String, Value>, env: &AdmissionContext<'_>) {
     }
 }
 
-/// Returns false if the container already has a mount at that path.
+/// Mounts the volume at `MOUNT_PATH`. Returns false if the container already has a mount there.
 fn mount(container: &mut Value, volume: &str) -> bool {
     let Some(mounts) = container.as_object_mut().and_then(|c| list_mut(c, "volumeMounts")) else { return false };
     if mounts.iter().any(|mount| text(mount, "/mountPath") == MOUNT_PATH) {

@@ -19,7 +19,7 @@ impl Plugin for PodTopologyLabels {
         let Some(obj) = obj.filter(|_| req.is("", "pods") && req.operation == Operation::Create) else { return Ok(()) };
         let node = match req.subresource {
             "" => text(obj, "/spec/nodeName"),
-            // Labels of the scheduler's Binding are copied to the pod.
+            // The plugin labels the scheduler's Binding, whose labels are then copied to the pod.
             "binding" if matches!(text(obj, "/target/kind"), "Node" | "") => text(obj, "/target/name"),
             _ => return Ok(()),
         };

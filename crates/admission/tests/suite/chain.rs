@@ -1,4 +1,4 @@
-//! Tests of the plugins' order and of the options.
+//! Tests of the plugin order and of the chain's options.
 
 use kybern_admission::{Chain, ChainOptions, Error};
 
@@ -10,7 +10,8 @@ fn options(enable: &[&str], disable: &[&str]) -> ChainOptions {
 #[test]
 fn plugins_run_in_kubernetes_order() {
     let names = Chain::new(&ChainOptions::default()).expect("a chain").names();
-    let position = |name: &str| names.iter().position(|n| *n == name).unwrap_or_else(|| panic!("{name} runs"));
+    let position =
+        |name: &str| names.iter().position(|n| *n == name).unwrap_or_else(|| panic!("{name} is not enabled"));
     let order = [
         "NamespaceLifecycle",
         "LimitRanger",
@@ -35,7 +36,7 @@ fn plugins_run_in_kubernetes_order() {
     ];
     assert!(order.windows(2).all(|pair| position(pair[0]) < position(pair[1])), "{names:?}");
     assert_eq!(names.last(), Some(&"ResourceQuota"), "requests rejected by other plugins are not counted");
-    assert!(!names.contains(&"AlwaysPullImages"), "it is off by default");
+    assert!(!names.contains(&"AlwaysPullImages"), "the plugin is disabled by default");
 }
 
 #[test]

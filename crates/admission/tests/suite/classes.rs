@@ -33,9 +33,9 @@ fn a_claim_without_a_class_gets_the_default() {
         let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
         call.send(&lister(), claim).expect("admitted")["spec"]["storageClassName"].clone()
     };
-    assert_eq!(class(json!({ "spec": {} })), json!("fast"), "of equally old defaults the first by name");
+    assert_eq!(class(json!({ "spec": {} })), json!("fast"), "ties between defaults are broken by name");
     assert_eq!(class(json!({ "spec": { "storageClassName": "slow" } })), json!("slow"));
-    assert_eq!(class(json!({ "spec": { "storageClassName": "" } })), json!(""), "none, on purpose");
+    assert_eq!(class(json!({ "spec": { "storageClassName": "" } })), json!(""), "an empty name requests no class");
     let annotated =
         json!({ "metadata": { "annotations": { "volume.beta.kubernetes.io/storage-class": "old" } }, "spec": {} });
     assert_eq!(class(annotated), Value::Null);
@@ -73,7 +73,7 @@ fn storage_in_use_is_protected() {
         assert_eq!(stored["metadata"]["finalizers"], json!(["own", finalizer]));
         let update = Call { operation: Operation::Update, old: Some(json!({})), ..call };
         let stored = update.send(&FakeLister::new(), json!({ "metadata": {} })).expect("admitted");
-        assert!(stored["metadata"]["finalizers"].is_null(), "an update may remove it");
+        assert!(stored["metadata"]["finalizers"].is_null(), "an update may remove the finalizer");
     }
 }
 

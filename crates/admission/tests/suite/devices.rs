@@ -1,4 +1,4 @@
-//! Admin access to devices.
+//! Tests of DeviceAdminAccess.
 
 use crate::world::{Call, FakeLister};
 use kybern_admission::Operation;
@@ -43,5 +43,5 @@ fn an_allocation_grants_admin_access_in_labelled_namespaces_only() {
         call.send(&FakeLister::new(), allocated.clone()).is_ok()
     };
     assert!(!send(claim(false)));
-    assert!(send(allocated.clone()), "what is granted already stays");
+    assert!(send(allocated.clone()), "access that was already granted is not checked again");
 }

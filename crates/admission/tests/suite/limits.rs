@@ -32,7 +32,7 @@ fn defaults_fill_in_missing_requests_and_limits() {
     assert!(stored["metadata"]["annotations"].is_null() && stored["spec"]["containers"][0]["resources"].is_null());
 }
 
-/// Item of the LimitRange, resources of two containers, and the expected rejection.
+/// Each case has a LimitRange item, the CPU of two containers as `REQUEST/LIMIT`, and the expected error.
 #[test]
 fn resources_outside_the_limit_range_are_rejected() {
     let cases = [
@@ -120,7 +120,7 @@ fn resources_limited_by_a_quota_must_be_specified() {
         "q",
         json!({ "metadata": { "name": "q" }, "spec": { "hard": { "limits.cpu": "1", "pods": "5" } } }),
     );
-    let error = Call::default().send(&lister, pod(json!([{ "name": "c" }]))).expect_err("no limit is stated");
+    let error = Call::default().send(&lister, pod(json!([{ "name": "c" }]))).expect_err("the pod has no limit");
     assert_eq!(
         (error.code, error.message.as_str()),
         (403, "pods \"x\" is forbidden: failed quota: q: must specify limits.cpu for: c")

@@ -30,11 +30,11 @@ fn lister() -> FakeLister {
     let api_token = json!({ "serviceAccountToken": { "path": "token" } });
     lister.put("", "pods", "ns", "mine", pod("n1", api_token.clone()));
     lister.put("", "pods", "ns", "other", pod("n2", api_token));
-    lister.put("", "pods", "ns", "closed", pod("n1", json!({ "downwardAPI": {} })));
+    lister.put("", "pods", "ns", "no-api-token", pod("n1", json!({ "downwardAPI": {} })));
     lister
 }
 
-/// Returns the message of the rejection.
+/// Sends a request as the node `n1`. If it is rejected, returns the message.
 fn send(call: Call<'_>, object: Value) -> Result<(), String> {
     Call { user: NODE, ..call }.send(&lister(), object).map(|_| ()).map_err(|status| {
         assert_eq!(status.code, 403, "{}", status.message);
@@ -98,8 +98,12 @@ fn node_cannot_modify_its_taints() {
     assert!(write_node(Update, "n1", bare.clone(), tainted.clone()).is_err());
     assert!(write_node(Update, "n1", tainted.clone(), bare.clone()).is_err());
     assert_eq!(write_node(Update, "n1", tainted.clone(), tainted.clone()), Ok(()));
-    assert_eq!(write_node(Update, "n1", bare, json!({ "metadata": { "name": "n1" } })), Ok(()), "empty is none");
-    assert_eq!(write_node(Create, "n1", tainted, Value::Null), Ok(()), "it may come with taints");
+    assert_eq!(
+        write_node(Update, "n1", bare, json!({ "metadata": { "name": "n1" } })),
+        Ok(()),
+        "an empty list equals no list"
+    );
+    assert_eq!(write_node(Create, "n1", tainted, Value::Null), Ok(()), "a node may register with taints");
 }
 
 #[test]
@@ -122,7 +126,7 @@ fn a_node_reports_only_the_expansion_of_a_claim() {
     for (case, subresource, new, allowed) in [
         ("its size", "status", with("/status/capacity", json!({ "storage": "2Gi" })), true),
         ("its phase", "status", with("/status/phase", json!("Lost")), false),
-        ("its name", "status", with("/metadata", json!({ "name": "data", "labels": { "a": "b" } })), false),
+        ("its labels", "status", with("/metadata", json!({ "name": "data", "labels": { "a": "b" } })), false),
         ("the claim itself", "", with("/status/capacity", json!({ "storage": "2Gi" })), false),
     ] {
         let (resource, operation, old) = ("persistentvolumeclaims", Update, Some(old.clone()));
@@ -151,15 +155,15 @@ fn mirror(change: impl FnOnce(&mut Value)) -> Value {
 fn node_may_only_create_mirror_pods_without_references() {
     type Change = fn(&mut Value);
     let cases: &[(&str, Change, bool)] = &[
-        ("as it should be", |_| {}, true),
-        ("no mirror", |p| p["metadata"]["annotations"] = json!({}), false),
+        ("a valid mirror pod", |_| {}, true),
+        ("not a mirror pod", |p| p["metadata"]["annotations"] = json!({}), false),
         ("another node", |p| p["spec"]["nodeName"] = "n2".into(), false),
         ("no node", |p| p["spec"]["nodeName"] = "".into(), false),
         ("no owner", |p| p["metadata"]["ownerReferences"] = json!([]), false),
         ("another owner", |p| p["metadata"]["ownerReferences"][0]["name"] = "n2".into(), false),
         ("another owner's uid", |p| p["metadata"]["ownerReferences"][0]["uid"] = "x".into(), false),
         ("an owner of another kind", |p| p["metadata"]["ownerReferences"][0]["kind"] = "Pod".into(), false),
-        ("an owner that blocks", |p| p["metadata"]["ownerReferences"][0]["blockOwnerDeletion"] = true.into(), false),
+        ("blockOwnerDeletion", |p| p["metadata"]["ownerReferences"][0]["blockOwnerDeletion"] = true.into(), false),
         ("a service account", |p| p["spec"]["serviceAccountName"] = "web".into(), false),
         ("a pull secret", |p| p["spec"]["imagePullSecrets"] = json!([{ "name": "s" }]), false),
         (
@@ -178,7 +182,7 @@ fn node_may_only_create_mirror_pods_without_references() {
             |p| p["spec"]["volumes"] = json!([{ "name": "s", "persistentVolumeClaim": { "claimName": "c" } }]),
             false,
         ),
-        ("a volume of a kind to come", |p| p["spec"]["volumes"] = json!([{ "name": "s", "future": {} }]), false),
+        ("a volume of an unknown type", |p| p["spec"]["volumes"] = json!([{ "name": "s", "future": {} }]), false),
         ("a resource claim", |p| p["spec"]["resourceClaims"] = json!([{ "name": "r" }]), false),
         (
             "a variable from a secret",
@@ -230,7 +234,7 @@ fn node_may_only_write_pods_bound_to_it() {
             ("mine", None, own_pod_allowed && subresource != "status"),
             ("other", None, other_pod_allowed),
             ("ghost", None, false),
-            // The stored pod of the request counts, not another pod with the same name.
+            // The check uses the request's stored pod, not another pod with the same name.
             ("mine", Some(stored("n2")), false),
         ];
         for (name, old, allowed) in cases {
@@ -246,7 +250,7 @@ fn pod_status_update_cannot_change_labels_or_resource_claims() {
     let old = json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "nodeName": "n1" }, "status": {} });
     let with = |pointer: &str, value: Value| {
         let mut new = old.clone();
-        *new.pointer_mut(pointer).expect("a place") = value;
+        *new.pointer_mut(pointer).expect("a field") = value;
         send(
             Call { subresource: "status", operation: Update, name: "mine", old: Some(old.clone()), ..Call::default() },
             new,
@@ -266,9 +270,9 @@ fn a_node_gets_the_tokens_that_its_pods_use() {
     for (case, account, object, allowed) in [
         ("its pod", "web", spec("Pod", "mine", "u", json!(["vault"])), true),
         ("an audience that the pod does not use", "web", spec("Pod", "mine", "u", json!(["api"])), false),
-        ("the API's", "web", spec("Pod", "mine", "u", json!([])), true),
-        ("the API's, which the pod has none for", "web", spec("Pod", "closed", "u", json!([])), false),
-        ("what else that pod has", "web", spec("Pod", "closed", "u", json!(["vault"])), true),
+        ("API server", "web", spec("Pod", "mine", "u", json!([])), true),
+        ("API server, not projected by the pod", "web", spec("Pod", "no-api-token", "u", json!([])), false),
+        ("another audience of that pod", "web", spec("Pod", "no-api-token", "u", json!(["vault"])), true),
         ("for its inline volume", "web", spec("Pod", "mine", "u", json!(["files"])), true),
         ("for its claim's volume", "web", spec("Pod", "mine", "u", json!(["disks"])), true),
         ("two audiences", "web", spec("Pod", "mine", "u", json!(["vault", ""])), false),
@@ -293,7 +297,7 @@ fn a_node_gets_the_tokens_that_its_pods_use() {
     ] {
         let call =
             Call { resource: "serviceaccounts", subresource: "token", namespace, name: account, ..Call::default() };
-        assert_eq!(send(call, object.clone()).is_ok(), allowed, "the proxy's: {namespace}/{account} {object}");
+        assert_eq!(send(call, object.clone()).is_ok(), allowed, "Ingress proxy: {namespace}/{account} {object}");
     }
 }
 

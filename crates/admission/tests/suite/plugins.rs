@@ -1,4 +1,4 @@
-//! Tests of all plugins except NodeRestriction, as part of the whole chain.
+//! Tests of the plugins that have no test file of their own. Each test runs the whole chain.
 
 use crate::world::{Call, FakeLister};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -79,16 +79,16 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
     let mut lister = FakeLister::new();
     lister.put("", "serviceaccounts", "ns", "quiet", json!({ "automountServiceAccountToken": false }));
     lister.put("", "serviceaccounts", "ns", "pulls", json!({ "imagePullSecrets": [{ "name": "reg" }] }));
-    // Service account, the pod's own value, whether the token is mounted.
-    for (account, custom_mounts, mounted) in
+    // Each case has the service account, the pod's automount field, and whether the token is mounted.
+    for (account, automount, mounted) in
         [("default", None, true), ("default", Some(false), false), ("quiet", None, false), ("quiet", Some(true), true)]
     {
         let mut pod = plain_pod();
         pod["spec"]["serviceAccountName"] = account.into();
-        if let Some(custom_mounts) = custom_mounts {
-            pod["spec"]["automountServiceAccountToken"] = custom_mounts.into();
+        if let Some(automount) = automount {
+            pod["spec"]["automountServiceAccountToken"] = automount.into();
         }
-        assert_eq!(spec(&lister, pod)["volumes"].is_array(), mounted, "{account} {custom_mounts:?}");
+        assert_eq!(spec(&lister, pod)["volumes"].is_array(), mounted, "{account} {automount:?}");
     }
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
     let custom_mounts = json!([{ "name": "mine", "mountPath": path }]);
@@ -148,7 +148,7 @@ fn system_priority_classes_cannot_be_deleted() {
         Call { operation: Operation::Delete, ..call }.send(&classes(), json!({}))
     };
     assert!(delete("high").is_ok());
-    let error = delete("system-node-critical").expect_err("a refusal");
+    let error = delete("system-node-critical").expect_err("rejected");
     assert!(error.message.contains("this is a system priority class and cannot be deleted"), "{}", error.message);
 }
 
@@ -182,7 +182,7 @@ fn priority_is_resolved_from_the_priority_class() {
             (Err(status), Err(text)) => {
                 assert!(status.code == 403 && status.message.contains(text), "{}", status.message)
             }
-            (actual, wanted) => panic!("{fields}: got {actual:?}, wanted {wanted:?}"),
+            (actual, expected) => panic!("{fields}: got {actual:?}, expected {expected:?}"),
         }
     }
     let mut lister = classes();
@@ -242,7 +242,7 @@ fn cve_2020_8554_external_ips_are_denied() {
     let error = send(Operation::Create, None, service(&["1.2.3.4"])).expect_err("refused");
     assert!(error.code == 403 && error.message.ends_with("Use of external IPs is denied by admission control."));
     assert!(send(Operation::Create, None, service(&[])).is_ok());
-    assert!(send(Operation::Update, Some(service(&["1.2.3.4"])), service(&["1.2.3.4"])).is_ok(), "it was there");
+    assert!(send(Operation::Update, Some(service(&["1.2.3.4"])), service(&["1.2.3.4"])).is_ok(), "an existing IP");
     assert!(send(Operation::Update, Some(service(&["1.2.3.4"])), service(&[])).is_ok());
     assert!(send(Operation::Update, Some(service(&[])), service(&["1.2.3.4"])).is_err());
 }
@@ -252,7 +252,7 @@ const CSR: (&str, &str) = ("certificates.k8s.io", "certificatesigningrequests");
 #[test]
 fn approving_and_signing_require_permission_on_the_signer() {
     let stored = json!({ "spec": { "signerName": "example.com/serving" }, "status": {} });
-    // Subresource, change, the user's permissions, whether the request is allowed.
+    // Each case has the subresource, the new status, the user's permissions, and whether the request is allowed.
     let cases: &[(&str, Value, &[&str], bool)] = &[
         ("approval", json!({ "conditions": [1] }), &["approve example.com/serving"], true),
         ("approval", json!({ "conditions": [1] }), &["approve example.com/*"], true),
@@ -368,7 +368,7 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
     assert!(pull.message.contains("imagePullSecrets[0].name=\"own\" is not allowed"), "{pull}");
     let mut unrestricted = pods_using("foreign")[2].clone();
     unrestricted["spec"]["serviceAccountName"] = "default".into();
-    Call::default().send(&lister, unrestricted).expect("another account is not bounded");
+    Call::default().send(&lister, unrestricted).expect("another account is not restricted");
 }
 
 #[test]

@@ -22,10 +22,10 @@ fn pod(node: &str, cpu: &str, init_cpu: &str) -> Value {
     })
 }
 
-/// The message and the causes of a refusal.
+/// The message and the causes of a rejection.
 type Rejection = (String, Vec<String>);
 
-/// Resizes a pod from one CPU, also for its init container.
+/// Resizes a pod whose container and init container both start with one CPU.
 fn resize(node: &str, cpu: &str, init_cpu: &str) -> Result<(), Rejection> {
     let old = Some(pod(node, "1", "1"));
     let call = Call { operation: Operation::Update, subresource: "resize", old, ..Call::default() };

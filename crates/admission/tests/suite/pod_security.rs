@@ -241,7 +241,7 @@ fn namespace_without_labels_uses_the_cluster_defaults() {
     assert!(error.message.contains("violates PodSecurity \"baseline:v1.30\""), "{}", error.message);
     send(&labelled(&json!({"enforce": "privileged"}))).expect("the namespace's label takes precedence");
     for invalid in [json!({"enforce": "strict"}), json!({"enforced": "baseline"}), json!({"warn-version": "1.30"})] {
-        options_with(&invalid, &json!({})).expect_err("no level, mode or version");
+        options_with(&invalid, &json!({})).expect_err("invalid level, mode or version");
     }
 }
 
@@ -261,7 +261,7 @@ fn exempt_pods_are_not_checked() {
         let (call, settings) = (Call::default(), options_with(&json!({"enforce": "baseline"}), &exemptions));
         let result = call.send_through(&settings.expect("settings"), &lister, sandboxed.clone());
         assert_eq!(result.is_ok(), reason.is_some(), "{exemptions}");
-        let annotations = call.annotations.into_inner().expect("notes");
+        let annotations = call.annotations.into_inner().expect("annotations");
         assert_eq!(annotations.get("pod-security.kubernetes.io/exempt").map(String::as_str), reason);
     }
 }
@@ -270,6 +270,6 @@ fn exempt_pods_are_not_checked() {
 fn enforce_level_also_warns_about_workloads() {
     let call = Call { group: "apps", resource: "deployments", ..Call::default() };
     let workload = json!({"spec": {"template": privileged()}});
-    call.send(&labelled(&json!({"enforce": "baseline"})), workload).expect("a workload is never refused");
+    call.send(&labelled(&json!({"enforce": "baseline"})), workload).expect("a workload is never rejected");
     assert_eq!(call.warnings.into_inner().expect("warnings").len(), 1);
 }

@@ -17,8 +17,8 @@ type Key = (String, String, String, String);
 pub struct FakeLister(BTreeMap<Key, Object>);
 
 impl FakeLister {
-    /// Creates the namespaces `ns`, `kube-system` and `default`, a terminating one, and default service
-    /// accounts.
+    /// Creates the namespaces `ns`, `kube-system` and `default`, each with its default service account, and the
+    /// terminating namespace `dying`.
     pub fn new() -> Self {
         let mut lister = Self::default();
         for namespace in ["ns", "kube-system", "default"] {
@@ -81,7 +81,7 @@ pub struct Call<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
     pub old: Option<Value>,
-    /// `VERB NAME` pairs that the authorizer allows on signers.
+    /// The user's permissions on signers, each as `VERB NAME`.
     pub permissions: &'a [&'a str],
     /// The warnings for the client.
     pub warnings: Mutex<Vec<String>>,
@@ -111,7 +111,7 @@ impl Default for Call<'_> {
 }
 
 impl Call<'_> {
-    /// Sends the request through the default chain with a second mutation. Returns the object to be stored.
+    /// Sends the request through the default chain, running the mutating phase twice. Returns the object to be stored.
     pub fn send(&self, lister: &FakeLister, object: Value) -> Result<Value, Status> {
         self.send_through(&ChainOptions::default(), lister, object)
     }
@@ -151,7 +151,7 @@ impl Call<'_> {
             |attrs: &Attributes| self.permissions.contains(&format!("{} {}", attrs.verb, attrs.name).as_str());
         let warn = |text| self.warnings.lock().expect("warnings").push(text);
         let now = jiff::Timestamp::UNIX_EPOCH;
-        let add_annotation = |key, value| drop(self.annotations.lock().expect("notes").insert(key, value));
+        let add_annotation = |key, value| drop(self.annotations.lock().expect("annotations").insert(key, value));
         let no_webhook = |_| unreachable!("these tests call no webhook");
         let await_object = || self.awaits_object.store(true, Ordering::Relaxed);
         let env = AdmissionContext {

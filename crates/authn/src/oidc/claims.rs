@@ -7,7 +7,7 @@ use kybern_api::attributes::UserInfo;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// Maximum difference between an issuer's clock and this one, in seconds.
+/// Maximum difference between an issuer's clock and the local clock, in seconds.
 const CLOCK_SKEW: i64 = 300;
 
 /// Checks a token's times, issuer and audience.
@@ -19,11 +19,11 @@ pub(super) fn check(
 ) -> Result<(), String> {
     check_times(claims, now)?;
     if claims.get("iss").and_then(Value::as_str) != Some(issuer) {
-        return Err("the token has another issuer".into());
+        return Err("the token has the wrong issuer".into());
     }
     let audiences = texts(claims.get("aud").unwrap_or(&Value::Null)).unwrap_or_default();
     if !audiences.iter().any(|a| accepted_audiences.contains(a)) {
-        return Err(format!("the token has another audience: {audiences:?}"));
+        return Err(format!("the token has the wrong audience: {audiences:?}"));
     }
     Ok(())
 }

@@ -42,12 +42,12 @@ pub struct JwtAuthenticator {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Issuer {
-    /// The `iss` of its tokens, which must match exactly.
+    /// The issuer's URL, which must exactly match the `iss` claim of its tokens.
     pub url: String,
-    /// The URL of its discovery document, if it is not below `url`.
+    /// The URL of the discovery document, if it is not at the default location under `url`.
     #[serde(rename = "discoveryURL", default)]
     pub discovery_url: String,
-    /// The CAs of its certificate in PEM. Empty for the system's CAs.
+    /// The CAs that verify the issuer's TLS certificate, in PEM. If empty, the system's CAs are used.
     #[serde(default)]
     pub certificate_authority: String,
     /// Accepted audiences. A token must have one of them.
@@ -67,7 +67,7 @@ pub struct ClaimValidationRule {
     /// The required value, a string.
     #[serde(default)]
     pub required_value: String,
-    /// A condition instead of a claim. Its variable is `claims`.
+    /// A CEL expression over `claims`, as an alternative to `claim`.
     #[serde(default)]
     pub expression: String,
     /// Reported when the condition is false.
@@ -79,7 +79,7 @@ pub struct ClaimValidationRule {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct UserValidationRule {
-    /// The condition. Its variable is `user`.
+    /// The condition, as a CEL expression over `user`.
     #[serde(default)]
     pub expression: String,
     /// Reported when the condition is false.
@@ -114,7 +114,7 @@ pub struct ClaimOrExpression {
     /// Prefix for the claim's value.
     #[serde(default)]
     prefix: Option<String>,
-    /// The expression. Its variable is `claims`.
+    /// A CEL expression over `claims`.
     #[serde(default)]
     pub expression: String,
 }
@@ -125,7 +125,7 @@ pub struct ClaimOrExpression {
 pub struct ExtraMapping {
     /// The key.
     pub key: String,
-    /// Returns a string, a list of strings or null. Its variable is `claims`.
+    /// A CEL expression over `claims` that returns a string, a list of strings or null.
     #[serde(default)]
     pub value_expression: String,
 }
@@ -175,7 +175,8 @@ fn check_conditions<'a>(
 }
 
 impl AuthenticationConfiguration {
-    /// Returns the first error. `cluster_issuer` is the issuer of the cluster's own tokens.
+    /// Validates the configuration and returns the first error. `cluster_issuer` is the issuer of the cluster's service
+    /// account tokens.
     ///
     /// # Errors
     /// The path of the field and the reason.

@@ -1,4 +1,5 @@
-//! Distributed claims: groups to which a token only refers (OpenID Connect Core 1.0, section 5.6.2).
+//! Distributed claims: groups that a token refers to instead of containing them (OpenID Connect Core 1.0, section
+//! 5.6.2).
 
 use super::claims;
 use super::config::JwtAuthenticator;
@@ -11,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
-/// Time for which a value is cached, in seconds. kube-apiserver uses the same.
+/// How long a value is cached, in seconds, as in kube-apiserver.
 const TTL: i64 = 10;
-/// Time for which a failure is cached for a token, in seconds.
+/// How long a failure is cached for a token, in seconds.
 const FAILURE_TTL: i64 = 1;
 /// Maximum number of concurrent requests.
 const MAX_CONCURRENT: usize = 32;
-/// Maximum number of cached issuers of such claims.
+/// Maximum number of cached issuers of distributed claims.
 const MAX_ISSUERS: usize = 16;
 
 /// The source of a claim.
@@ -41,7 +42,7 @@ pub(super) fn claim_source(claims: &Map<String, Value>, claim: &str) -> Result<O
 
 /// Fetches and caches the claim with a user's groups.
 pub(super) struct DistributedClaims {
-    fetch: Arc<dyn HttpClient>,
+    client: Arc<dyn HttpClient>,
     issuers: Mutex<BTreeMap<String, Arc<Issuer>>>,
     /// The values by token.
     values: ExpiringCache<Result<Value, String>>,
@@ -49,12 +50,12 @@ pub(super) struct DistributedClaims {
 }
 
 impl DistributedClaims {
-    pub(super) fn new(fetch: Arc<dyn HttpClient>) -> Self {
+    pub(super) fn new(client: Arc<dyn HttpClient>) -> Self {
         let (issuers, values) = (Mutex::default(), ExpiringCache::default());
-        Self { fetch, issuers, values, permits: Semaphore::new(MAX_CONCURRENT) }
+        Self { client, issuers, values, permits: Semaphore::new(MAX_CONCURRENT) }
     }
 
-    /// Returns the claim's value for a token, the reason for its absence, or `None` if it must be fetched.
+    /// Returns the cached value or error for a token, or `None` if the claim must be fetched.
     pub(super) fn value(&self, token: &str, now: i64) -> Option<Result<Value, String>> {
         self.values.get(token.as_bytes(), now)
     }
@@ -78,7 +79,7 @@ impl DistributedClaims {
         if !source.endpoint.starts_with("https://") {
             return Err("the source must use https".into());
         }
-        let response = self.fetch.get_with_token(&source.endpoint, &source.access_token).await?;
+        let response = self.client.get_with_token(&source.endpoint, &source.access_token).await?;
         let token = String::from_utf8(response).map_err(|_| "the source's response is not a token")?;
         let token = token.trim();
         let issuer = self.issuer(&unverified_issuer(token).ok_or("the source's response is not a token")?)?;
@@ -91,7 +92,7 @@ impl DistributedClaims {
         source_claims.remove(claim).ok_or_else(|| format!("the source's token has no claim {claim}"))
     }
 
-    /// Returns the issuer of the source's tokens. The token that refers to the source makes it trusted.
+    /// Returns the issuer of the source's tokens. It is trusted because the user's verified token refers to the source.
     fn issuer(&self, url: &str) -> Result<Arc<Issuer>, String> {
         if !url.starts_with("https://") {
             return Err(format!("the source's issuer must use https: {url}"));
@@ -101,7 +102,7 @@ impl DistributedClaims {
             issuers.clear();
         }
         let entry = issuers.entry(url.to_owned());
-        Ok(entry.or_insert_with(|| Arc::new(Issuer::new(url, "", self.fetch.clone()))).clone())
+        Ok(entry.or_insert_with(|| Arc::new(Issuer::new(url, "", self.client.clone()))).clone())
     }
 }
 

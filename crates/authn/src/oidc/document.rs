@@ -1,4 +1,4 @@
-//! Claims and users as expressions see them.
+//! The representation of claims and users in CEL expressions.
 
 use kybern_api::json::{Json, JsonList, JsonObject};
 use kybern_cel::decl_type::escape;

@@ -16,13 +16,13 @@ struct Rule {
     message: String,
 }
 
-/// The compiled expressions. A mapping with a claim has none.
+/// The compiled expressions of an issuer. A mapping that names a claim has no expression.
 pub(super) struct Expressions {
     claim_rules: Vec<Rule>,
     pub(super) username: Option<Expression>,
     pub(super) groups: Option<Expression>,
     pub(super) uid: Option<Expression>,
-    /// By key.
+    /// The keys of the user's `extra`, each with its expression.
     pub(super) extra: Vec<(String, Expression)>,
     user_rules: Vec<Rule>,
 }
@@ -49,12 +49,12 @@ impl Expressions {
         }
     }
 
-    /// Checks the rules about claims.
+    /// Checks the claim validation rules.
     pub(super) fn check_claims(&self, claims: &Document) -> Result<(), String> {
         self.claim_rules.iter().try_for_each(|rule| rule.check(claims))
     }
 
-    /// Checks the rules about the user that the claims were mapped to.
+    /// Checks the user validation rules against the user that the claims were mapped to.
     pub(super) fn check_user(&self, user: &UserInfo) -> Result<(), String> {
         if self.user_rules.is_empty() {
             return Ok(());
@@ -113,7 +113,7 @@ pub(super) fn evaluate_text(mapping: &Expression, claims: &Document) -> Result<S
     }
 }
 
-/// Returns the string results of a mapping, without empty ones. Null is an empty list.
+/// Returns the non-empty strings that a mapping evaluates to. Null counts as an empty list.
 pub(super) fn evaluate_texts(mapping: &Expression, claims: &Document) -> Result<Vec<String>, String> {
     let type_error = || format!("expression '{}' must return a string or a list of strings", mapping.source);
     let mut texts = match mapping.evaluate(&[Value::dynamic(claims.json())])? {

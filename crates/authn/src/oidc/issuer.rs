@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 /// Minimum interval between requests to an issuer, in seconds.
 const MIN_FETCH_INTERVAL: i64 = 10;
-/// Age at which keys are fetched again, in seconds, so that withdrawn keys expire.
+/// Age at which keys are fetched again, in seconds, so that keys that the issuer has removed stop working.
 const REFRESH_INTERVAL: i64 = 600;
 /// Age at which keys expire if they cannot be fetched again, in seconds.
 const MAX_STALENESS: i64 = 24 * 3600;
@@ -35,7 +35,7 @@ struct KeySet {
 }
 
 impl Issuer {
-    /// Creates an issuer. Its discovery document is below `url` unless `discovery_url` is set.
+    /// Creates an issuer. If `discovery_url` is empty, the default location under `url` is used.
     pub(super) fn new(url: &str, discovery_url: &str, client: Arc<dyn HttpClient>) -> Self {
         let discovery_url = match discovery_url {
             "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
@@ -51,12 +51,12 @@ impl Issuer {
         }
     }
 
-    /// Returns its URL, which is the `iss` of its tokens.
+    /// Returns the issuer's URL, which is the `iss` claim of its tokens.
     pub(super) fn url(&self) -> &str {
         &self.url
     }
 
-    /// Returns the claims of a token of this issuer, or `None` if the key is not known.
+    /// Verifies a token's signature and returns its claims, or `None` if the signing key is unknown.
     pub(super) fn verify(&self, token: &str) -> Result<Option<Map<String, Value>>, String> {
         let header = Header::from_token(token)?;
         let key_set = self.keys.load();
@@ -70,17 +70,17 @@ impl Issuer {
         last_error.map_or(Ok(None), Err)
     }
 
-    /// Returns true if its keys may be fetched now.
+    /// Returns true if enough time has passed since the last fetch to fetch the keys again.
     pub(super) fn may_refresh(&self, now: i64) -> bool {
         self.last_refresh.load(Ordering::Relaxed) <= now.saturating_sub(MIN_FETCH_INTERVAL)
     }
 
-    /// Returns true if its keys were fetched recently.
+    /// Returns true if the keys were fetched recently.
     pub(super) fn is_fresh(&self, now: i64) -> bool {
         now.saturating_sub(self.keys.load().fetched_at) < REFRESH_INTERVAL
     }
 
-    /// Fetches its keys if that is allowed now.
+    /// Fetches the keys, unless the last attempt was too recent.
     pub(super) async fn refresh_keys(&self, now: i64) {
         let _guard = self.refresh_lock.lock().await;
         if !self.may_refresh(now) {

@@ -7,10 +7,10 @@ use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-/// Maximum number of keys of an issuer. Further ones are ignored.
+/// Maximum number of keys per issuer. Any further keys are ignored.
 const MAX_KEYS: usize = 64;
 /// Size of a coordinate on the curve P-521 in bytes.
-const P521: usize = 66;
+const P521_COORDINATE_SIZE: usize = 66;
 
 /// Accepted signature algorithms. They all use private keys, not shared secrets.
 const RSA: [&str; 6] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
@@ -26,9 +26,9 @@ pub(super) struct Key {
 }
 
 enum PublicKey {
-    /// A key that the library supports.
+    /// A key that `jsonwebtoken` supports.
     Supported(Box<DecodingKey>),
-    /// A point on P-521, which the library does not support.
+    /// A point on P-521, which `jsonwebtoken` does not support.
     P521(Vec<u8>),
 }
 
@@ -44,10 +44,10 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Returns the header of a token whose signature algorithm is accepted.
+    /// Parses the header of a token. Fails if its signature algorithm is not accepted.
     pub(super) fn from_token(token: &str) -> Result<Self, String> {
         let text = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default()).map_err(|e| e.to_string())?;
-        let header: Self = serde_json::from_slice(&text).map_err(|e| format!("its header: {e}"))?;
+        let header: Self = serde_json::from_slice(&text).map_err(|e| format!("invalid token header: {e}"))?;
         let is_accepted = RSA.into_iter().chain(EC.map(|(_, name)| name)).any(|name| name == header.algorithm);
         if !is_accepted || header.crit.is_some() {
             return Err(format!("signature algorithm {:?} is not accepted", header.algorithm));
@@ -55,7 +55,8 @@ impl Header {
         Ok(header)
     }
 
-    /// Returns true if the key may have created the signature: it has the same id, or one of them has none.
+    /// Returns true if the key could have created the signature: the key IDs are equal or one is missing, and the key
+    /// supports the algorithm.
     pub(super) fn matches(&self, key: &Key) -> bool {
         let id_matches = self.id.is_none() || key.id.is_none() || key.id == self.id;
         id_matches && key.algorithms.contains(&self.algorithm.as_str())
@@ -67,9 +68,9 @@ impl Key {
     pub(super) fn claims(&self, token: &str, header: &Header) -> Result<Map<String, Value>, String> {
         match &self.public {
             PublicKey::Supported(key) => {
-                let algorithm: Algorithm = header.algorithm.parse().map_err(|_| "an unknown signature")?;
+                let algorithm: Algorithm = header.algorithm.parse().map_err(|_| "unknown signature algorithm")?;
                 let mut validation = Validation::new(algorithm);
-                // The library would use the system's clock. `claims` checks times and audiences.
+                // `jsonwebtoken` would use the system clock. The `claims` module checks times and audiences instead.
                 validation.validate_exp = false;
                 validation.validate_nbf = false;
                 validation.validate_aud = false;
@@ -96,7 +97,8 @@ pub(super) fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, String> 
         issuer: String,
         jwks_uri: String,
     }
-    let discovery: Discovery = serde_json::from_slice(document).map_err(|e| format!("the discovery document: {e}"))?;
+    let discovery: Discovery =
+        serde_json::from_slice(document).map_err(|e| format!("invalid discovery document: {e}"))?;
     if discovery.issuer != issuer {
         return Err(format!("the discovery document belongs to {}", discovery.issuer));
     }
@@ -112,12 +114,12 @@ pub(super) fn parse_jwks(document: &[u8]) -> Result<Vec<Key>, String> {
     struct Set {
         keys: Vec<Value>,
     }
-    let set: Set = serde_json::from_slice(document).map_err(|e| format!("the keys: {e}"))?;
-    Ok(set.keys.into_iter().take(MAX_KEYS).filter_map(key).collect())
+    let set: Set = serde_json::from_slice(document).map_err(|e| format!("invalid JWKS document: {e}"))?;
+    Ok(set.keys.into_iter().take(MAX_KEYS).filter_map(parse_key).collect())
 }
 
-fn key(mut value: Value) -> Option<Key> {
-    // The library would reject algorithms that it does not know.
+fn parse_key(mut value: Value) -> Option<Key> {
+    // Remove `alg` first, because `jsonwebtoken` would reject a key with an algorithm that it does not support.
     let declared_alg = value.as_object_mut()?.remove("alg").filter(|alg| !alg.is_null());
     let jwk: Jwk = serde_json::from_value(value).ok()?;
     if jwk.common.public_key_use.as_ref().is_some_and(|u| *u != PublicKeyUse::Signature) {
@@ -143,6 +145,6 @@ fn key(mut value: Value) -> Option<Key> {
 /// Returns a coordinate, padded to its full length.
 fn coordinate(text: &str) -> Option<Vec<u8>> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let missing = P521.checked_sub(bytes.len())?;
+    let missing = P521_COORDINATE_SIZE.checked_sub(bytes.len())?;
     Some([vec![0; missing], bytes].concat())
 }

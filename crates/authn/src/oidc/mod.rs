@@ -1,8 +1,8 @@
 //! Authentication with OpenID Connect tokens, configured by an `AuthenticationConfiguration`.
 //!
-//! An issuer's keys are fetched for its first token, for a token with an unknown key, and when they expire, but
-//! at most every ten seconds, whatever tokens clients send. `authenticate` only uses data in memory, and
-//! returns [`AuthOutcome::Pending`] if a fetch could help.
+//! An issuer's keys are fetched for its first token, for a token with an unknown key, and when they expire. They are
+//! fetched at most once every ten seconds, no matter which tokens clients send. `authenticate` only uses data in
+//! memory, and returns [`AuthOutcome::Pending`] if a fetch could help.
 
 mod claims;
 mod config;
@@ -49,20 +49,20 @@ impl std::fmt::Debug for OidcAuthenticator {
 }
 
 impl OidcAuthenticator {
-    /// Creates an authenticator from a validated configuration. `fetch` returns an HTTP client that trusts the
-    /// given CAs (PEM, or empty for the system's).
+    /// Creates an authenticator from a validated configuration. `new_client` returns an HTTP client that trusts the
+    /// given CAs (PEM), or the system's CAs if the string is empty.
     ///
     /// # Errors
-    /// The errors of `fetch`.
+    /// Any error that `new_client` returns.
     pub fn new<E>(
         config: AuthenticationConfiguration,
-        fetch: impl Fn(&str) -> Result<Arc<dyn HttpClient>, E>,
+        new_client: impl Fn(&str) -> Result<Arc<dyn HttpClient>, E>,
     ) -> Result<Self, E> {
         let provider = |config: JwtAuthenticator| -> Result<Provider, E> {
-            let fetch = fetch(&config.issuer.certificate_authority)?;
-            let issuer = Issuer::new(&config.issuer.url, &config.issuer.discovery_url, fetch.clone());
+            let client = new_client(&config.issuer.certificate_authority)?;
+            let issuer = Issuer::new(&config.issuer.url, &config.issuer.discovery_url, client.clone());
             let expressions = Expressions::compile(&config);
-            Ok(Provider { config, expressions, issuer, distributed: DistributedClaims::new(fetch) })
+            Ok(Provider { config, expressions, issuer, distributed: DistributedClaims::new(client) })
         };
         Ok(Self { providers: config.jwt.into_iter().map(provider).collect::<Result<_, E>>()? })
     }

@@ -18,7 +18,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 ///
 /// `Debug` prints the certificate's fingerprint, but not the key.
 pub struct Authority {
-    /// The trusted certificates, starting with the issuing one.
+    /// The trusted certificates. The first is the issuing certificate.
     trusted: Vec<CertificateDer<'static>>,
     key: KeyPair,
     subject: Vec<u8>,
@@ -93,7 +93,7 @@ impl Authority {
         Self::assemble(vec![certificate.der().clone()], key)
     }
 
-    /// Loads a CA. The first certificate issues others; the following ones are only trusted.
+    /// Loads a CA. The first certificate is the issuing certificate; the others are only trusted.
     ///
     /// # Errors
     /// If the PEM is malformed, or the key does not belong to the first certificate.
@@ -166,7 +166,7 @@ impl Authority {
     pub fn not_after(&self) -> Timestamp {
         self.not_after
     }
-    /// Returns the time at which the CA should be replaced: 80 % of its lifetime.
+    /// Returns the time at which the CA should be replaced: after 80% of its lifetime.
     pub fn renew_at(&self) -> Timestamp {
         renew_at(self.not_before, self.not_after)
     }

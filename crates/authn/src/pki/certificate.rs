@@ -19,7 +19,7 @@ const OID_EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
 const OID_COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const OID_ORGANIZATION: &[u8] = &[0x55, 0x04, 0x0a];
 
-/// Certificates are valid from this time before their issue, for clients whose clock is slow.
+/// How far a certificate's validity is backdated, to allow for clients whose clocks are behind.
 pub const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 
 /// The contents of a leaf certificate.
@@ -33,7 +33,7 @@ pub(crate) struct Leaf<'a> {
     pub(crate) sans: &'a [San],
     /// The key usages.
     pub(crate) usages: &'a Usages,
-    /// Validity from `now`. It is limited to that of the CA.
+    /// How long the certificate is valid from now. It never outlives the CA.
     pub(crate) lifetime: SignedDuration,
 }
 
@@ -67,7 +67,7 @@ fn serial(leaf: &Leaf<'_>, now: Timestamp) -> Vec<u8> {
 
 fn extensions(leaf: &Leaf<'_>, authority: &Authority) -> Vec<u8> {
     let mut list = Vec::new();
-    // RFC 5280 §4.2.1.3: at least one bit must be set. OpenSSL rejects certificates without one.
+    // RFC 5280 §4.2.1.3: at least one bit must be set. OpenSSL rejects certificates with an empty key usage.
     if leaf.usages.key_usage_bits() != 0 {
         list.push(der::extension(OID_KEY_USAGE, true, &der::named_bits(leaf.usages.key_usage_bits())));
     }

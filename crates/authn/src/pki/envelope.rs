@@ -1,5 +1,5 @@
-//! Envelope encryption of the cluster's keys on disk. They are encrypted with a data key, which is stored only
-//! in the form that a key management service (KMS) has encrypted.
+//! Envelope encryption of the cluster's keys on disk. They are encrypted with a data key, which is only stored after a
+//! key management service (KMS) has encrypted it.
 
 use super::keys::ClusterKeys;
 use crate::error::{Error, Result};
@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Authenticated with the ciphertext.
+/// The associated data, which is authenticated together with the ciphertext.
 const CONTEXT: &[u8] = b"keys.json";
 
 /// An encrypted data key, and the data that the KMS needs to decrypt it.
@@ -17,11 +17,11 @@ const CONTEXT: &[u8] = b"keys.json";
 pub struct WrappedKey {
     /// The address of the KMS.
     pub endpoint: String,
-    /// The KMS' id of the key that it used.
+    /// The ID of the KMS key that encrypted the data key.
     pub key_id: String,
     /// The encrypted data key in base64.
     pub ciphertext: String,
-    /// Annotations that the KMS must receive again, in base64.
+    /// Annotations that must be sent back to the KMS for decryption, in base64.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
@@ -39,7 +39,7 @@ pub struct Envelope {
 pub enum StoredKeys {
     /// Not encrypted: readable by everyone who can read the file.
     Plaintext(Box<ClusterKeys>),
-    /// Encrypted with a data key of the KMS.
+    /// Encrypted with a data key that the KMS protects.
     Encrypted(EncryptedKeys),
 }
 
@@ -53,7 +53,7 @@ pub struct EncryptedKeys {
 }
 
 impl Envelope {
-    /// Creates an envelope from a data key and its form encrypted by the KMS.
+    /// Creates an envelope from a data key and the KMS-encrypted copy of that key.
     pub fn new(data_key: [u8; 32], wrapped: WrappedKey) -> Self {
         Self { ring: KeyRing::from_key(data_key), wrapped }
     }

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Writes a file that only its owner may read. A missing directory is created with mode 700. With `restrict_dir`,
+/// Writes a file that only its owner may read. A missing directory is created with mode 700. If `restrict_dir` is true,
 /// the mode of an existing directory is set to 700 too.
 ///
 /// # Errors
@@ -32,7 +32,7 @@ fn write(path: &Path, content: &[u8], restrict_dir: bool) -> std::io::Result<()>
     let mut name = path.file_name().ok_or_else(|| std::io::Error::other("the path has no file name"))?.to_owned();
     name.push(".new");
     let temp_path = dir.join(name);
-    // The file of an interrupted write may have other permissions.
+    // A file left over from an interrupted write may have different permissions.
     match fs::remove_file(&temp_path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
         _ => {}

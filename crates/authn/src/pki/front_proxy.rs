@@ -1,8 +1,8 @@
 //! The front-proxy CA. Extension API servers take the user of a request from its `X-Remote-` headers if the client
-//! shows a certificate of this CA.
+//! presents a certificate signed by this CA.
 //!
-//! Its key is derived from that of the client CA, so all servers have it without storing another secret, and it is
-//! replaced with the client CA.
+//! Its key is derived from the client CA's key, so all servers have it without storing another secret, and it is
+//! rotated together with the client CA.
 
 use super::authority::{Authority, IssuedCertificate, Subject};
 use super::keys::{ClusterKeys, LEAF_LIFETIME};
@@ -15,12 +15,11 @@ use rcgen::KeyPair;
 
 /// The common name of the front proxy's certificates.
 pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
-/// Distinguishes this key from others that are derived from the client CA's key. A change replaces the CA.
+/// Distinguishes this key from other keys derived from the client CA's key. Changing it replaces the CA.
 const KEY_INFO: &[u8] = b"kybern front-proxy CA";
 
 impl ClusterKeys {
-    /// Returns the CAs that extension API servers have to trust, as PEM. During a rotation, they include the
-    /// next one.
+    /// Returns the CAs that extension API servers must trust, as PEM. During a rotation, this includes the next CA.
     ///
     /// # Errors
     /// If a key cannot be derived.
@@ -29,7 +28,7 @@ impl ClusterKeys {
         [Some(&self.client_ca), next.as_ref()].into_iter().flatten().map(|ca| Ok(derive(ca)?.issuing_pem())).collect()
     }
 
-    /// Issues the client certificate that a server shows to extension API servers.
+    /// Issues the client certificate that a server presents to extension API servers.
     ///
     /// # Errors
     /// If a key cannot be created or used.
@@ -39,7 +38,7 @@ impl ClusterKeys {
     }
 }
 
-/// Derives the front-proxy CA of a client CA. Ed25519 signatures are deterministic, so all servers create the same
+/// Derives the front-proxy CA from a client CA. Ed25519 signatures are deterministic, so all servers create the same
 /// certificate.
 fn derive(client_ca: &Authority) -> Result<Authority> {
     let mut seed = [0; 32];
@@ -48,7 +47,7 @@ fn derive(client_ca: &Authority) -> Result<Authority> {
     let derived = secret.expand(&info, HKDF_SHA256).and_then(|key| key.fill(&mut seed));
     derived.map_err(|_| Error::Crypto("deriving the key of the front-proxy CA"))?;
     let key = Ed25519KeyPair::from_seed_unchecked(&seed).ok().and_then(|key| key.to_pkcs8v1().ok());
-    let key = key.ok_or(Error::Crypto("making the key of the front-proxy CA"))?;
+    let key = key.ok_or(Error::Crypto("creating the key of the front-proxy CA"))?;
     let key = KeyPair::try_from(key.as_ref()).map_err(Error::key("the front-proxy CA"))?;
     let (not_before, not_after) = validity(client_ca.der())?;
     let created = not_before.saturating_add(BACKDATE).map_err(|e| Error::malformed("lifetime", e))?;
@@ -86,7 +85,7 @@ mod tests {
         assert!(is_trusted(&joined, &authorities));
         let other = ClusterKeys::create(at(0)).unwrap();
         assert!(!is_trusted(&other, &authorities), "another cluster's CA has another key");
-        assert!(!is_trusted(&keys, &keys.client_ca.certificate_pem()), "users' certificates are no proxies'");
+        assert!(!is_trusted(&keys, &keys.client_ca.certificate_pem()), "the client CA does not sign for the proxy");
     }
 
     #[test]

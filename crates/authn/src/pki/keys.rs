@@ -1,4 +1,4 @@
-//! The keys that all servers of a cluster share, on disk and when a server joins.
+//! The keys that all servers of a cluster share, and how they are stored on disk and sent to a joining server.
 
 use super::authority::{Authority, IssuedCertificate, Subject, new_key_pem};
 use super::envelope::{EncryptedKeys, Envelope, StoredKeys};
@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// The lifetime of a new CA.
 pub(super) const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// The lifetime of a server's own certificates. They are renewed at every start and at 80 % of their lifetime.
+/// The lifetime of a server's own certificates. They are renewed at every start and after 80% of their lifetime.
 pub(super) const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 /// The file in a server's key directory that holds all keys.
 const FILE: &str = "keys.json";
@@ -27,7 +27,7 @@ pub struct ClusterKeys {
     pub server_ca: Authority,
     /// Signs the certificates of Raft peers.
     pub peer_ca: Authority,
-    /// Private keys of service account tokens in PEM. The first one signs, all verify.
+    /// Private keys for service account tokens, in PEM. The first key signs tokens; all keys verify them.
     pub service_account: PrivatePems,
     /// Keys for encryption at rest.
     pub sealing: KeyRing,
@@ -37,7 +37,7 @@ pub struct ClusterKeys {
     pub(super) successors: Option<Successors>,
 }
 
-/// Private keys in PEM. `Debug` prints their number.
+/// Private keys in PEM. `Debug` only prints how many there are.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PrivatePems(pub Vec<String>);
@@ -137,9 +137,9 @@ impl ClusterKeys {
         })
     }
 
-    /// Writes all keys to `dir`, as files with mode 600 in a directory with mode 700. The keys are in one file,
-    /// so a crash leaves either the old or the new set. The CA certificates are written next to it for users.
-    /// With an `envelope` the file is encrypted.
+    /// Writes all keys to `dir`, as files with mode 600 in a directory with mode 700. The keys are in one file, so a
+    /// crash leaves either the old or the new set. That file is encrypted if there is an `envelope`. The CA
+    /// certificates are also written to separate files for users.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -153,7 +153,7 @@ impl ClusterKeys {
         Ok(())
     }
 
-    /// Reads the keys that [`Self::save`] wrote. Returns `None` if `dir` has none.
+    /// Reads the keys that [`Self::save`] wrote. Returns `None` if `dir` contains no keys.
     ///
     /// # Errors
     /// If the file cannot be read or is malformed.
@@ -169,13 +169,13 @@ impl ClusterKeys {
         }))
     }
 
-    /// Returns the CAs by the name of their purpose.
+    /// Returns each CA with the name of its purpose.
     pub fn authorities(&self) -> [(&'static str, &Authority); 3] {
         [("client", &self.client_ca), ("server", &self.server_ca), ("peer", &self.peer_ca)]
     }
 
-    /// Issues the certificate of an API server. `names` are the server's own addresses; those of the Service
-    /// are added.
+    /// Issues the certificate of an API server. `names` are the server's own addresses. The DNS names of the
+    /// `kubernetes` Service and the loopback names are added.
     ///
     /// # Errors
     /// If the key cannot be created or used.
@@ -232,7 +232,7 @@ impl ClusterKeys {
     }
 }
 
-/// Creates a CA. The time in its name distinguishes clusters, and a CA from its successor.
+/// Creates a CA. The timestamp in its name distinguishes it from other clusters' CAs and from its successor.
 pub(super) fn new_authority(purpose: &str, now: Timestamp) -> Result<Authority> {
     Authority::create(&format!("kybern-{purpose}-ca@{}", now.as_second()), now, CA_LIFETIME)
 }

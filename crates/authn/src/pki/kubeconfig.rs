@@ -13,7 +13,7 @@ pub struct Kubeconfig<'a> {
     pub cluster: &'a str,
     /// URL of the API server.
     pub server: &'a str,
-    /// The CAs of the servers' certificates in PEM.
+    /// The CAs that verify the servers' certificates, in PEM.
     pub ca: &'a str,
     /// Name of the user entry.
     pub user: &'a str,

@@ -1,7 +1,7 @@
 //! Certificate authorities and certificates.
 //!
-//! [`Authority`] is one CA, and [`ClusterKeys`] are all keys of a server. [`CertificateRequest`] and [`signer`]
-//! sign certificate requests.
+//! [`Authority`] is one CA, and [`ClusterKeys`] holds all keys that the servers share. [`CertificateRequest`] and
+//! [`signer`] sign certificate requests.
 
 mod authority;
 mod certificate;
@@ -24,7 +24,7 @@ pub use front_proxy::FRONT_PROXY_CLIENT;
 pub use keys::ClusterKeys;
 pub use kubeconfig::Kubeconfig;
 pub use request::CertificateRequest;
-pub(crate) use request::texts as subject_texts;
+pub(crate) use request::subject_texts;
 pub use rotation::{Rotation, RotationPhase};
 pub use san::San;
 pub use usage::Usages;
@@ -64,7 +64,7 @@ pub fn certificate_pem(der: &[u8]) -> String {
     pem("CERTIFICATE", der)
 }
 
-/// Returns the start and the end of a certificate's validity (DER).
+/// Returns the `notBefore` and `notAfter` times of a DER certificate.
 ///
 /// # Errors
 /// If the DER is malformed.

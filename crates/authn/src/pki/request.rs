@@ -11,8 +11,8 @@ use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509CertificationRequest};
 use x509_parser::x509::X509Name;
 
-/// A certificate request with a verified signature, so the requester holds the key. Subject and key are kept as
-/// the original bytes.
+/// A certificate request whose signature has been verified, which proves that the requester holds the key. The subject
+/// and the key are kept as the original bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateRequest {
     subject: Vec<u8>,
@@ -44,7 +44,7 @@ impl CertificateRequest {
         let malformed = |reason: String| Error::malformed("certificate request", reason);
         let (rest, request) = X509CertificationRequest::from_der(der).map_err(|e| malformed(e.to_string()))?;
         if !rest.is_empty() {
-            return Err(malformed("bytes after its end".into()));
+            return Err(malformed("it has trailing bytes".into()));
         }
         request.verify_signature().map_err(|_| malformed("its signature is not valid".into()))?;
         let info = &request.certification_request_info;
@@ -105,7 +105,7 @@ fn requested_names(request: &X509CertificationRequest<'_>) -> Result<Vec<San>> {
                 }
             }
             ParsedExtension::BasicConstraints(constraints) if constraints.ca => {
-                return Err(Error::malformed("certificate request", "it asks to be a CA"));
+                return Err(Error::malformed("certificate request", "it requests a CA certificate"));
             }
             _ => {}
         }

@@ -1,7 +1,9 @@
-//! Rotation of the CAs and of the key for encryption at rest in a running cluster. It has three steps. First
-//! the new CAs are also trusted, then they sign, then the old ones are no longer trusted. Likewise, the new key
-//! first decrypts, then encrypts, then the old one is removed. This module computes the next set of keys. The
-//! caller decides when to take a step: it is safe once all servers and nodes have taken the previous one.
+//! Rotation of the CAs and of the key for encryption at rest in a running cluster.
+//!
+//! A rotation has three steps: the new CAs become trusted, then they start signing, and finally the old CAs are no
+//! longer trusted. Likewise, a new encryption key is first used for decryption, then for encryption, and finally the
+//! old key is removed. This module computes the next set of keys. The caller decides when to take a step, which is safe
+//! once all servers and nodes have completed the previous step.
 
 use super::authority::Authority;
 use super::keys::{ClusterKeys, LEAF_LIFETIME, PemPair, new_authority};
@@ -12,13 +14,14 @@ use serde::{Deserialize, Serialize};
 use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The progress of a set of keys since the cluster was created.
+/// The rotation state of a set of keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Rotation {
-    /// Number of steps. A server only adopts a set with a higher number than its own.
+    /// Number of rotation steps since the cluster was created. A server only adopts a set of keys with a higher
+    /// generation than its current set.
     pub generation: u64,
-    /// The step after which leaf certificates must be renewed.
+    /// The last generation that required new leaf certificates.
     pub leaves: u64,
     /// The request that caused the current or last rotation.
     pub request: String,
@@ -85,7 +88,7 @@ impl ClusterKeys {
         Ok(self.with_authorities([client_ca, server_ca, peer_ca], Some(Successors { client, server, peer }), rotation))
     }
 
-    /// First step of a rotation of the encryption key: creates a new key, which decrypts from now on.
+    /// First step of a rotation of the encryption key: creates a new key, which at first is only used for decryption.
     ///
     /// # Errors
     /// If another rotation is in progress.
@@ -98,7 +101,7 @@ impl ClusterKeys {
     /// Second step: the new CAs sign, or the new key encrypts.
     ///
     /// # Errors
-    /// If no new ones were announced.
+    /// If no new CAs or key were announced.
     pub fn switch(&self) -> Result<Self> {
         if self.sealing.phase() == RotationPhase::Announced {
             return Ok(Self { sealing: self.sealing.switched(), ..self.with_rotation(self.next_rotation(false))? });
@@ -113,7 +116,7 @@ impl ClusterKeys {
     /// Third step: the old CAs are no longer trusted, or the old key is removed.
     ///
     /// # Errors
-    /// If the new ones do not sign or encrypt yet.
+    /// If the switch to the new CAs or key has not happened yet.
     pub fn drop_old(&self) -> Result<Self> {
         self.require_phase(RotationPhase::Switched)?;
         if self.sealing.phase() == RotationPhase::Switched {
@@ -135,12 +138,12 @@ impl ClusterKeys {
         self.with_rotation(Rotation { request: request.to_owned(), ..self.next_rotation(true) })
     }
 
-    /// Returns the client CA that signs next, if it was announced.
+    /// Returns the next client CA, if one has been announced.
     pub(super) fn next_client_ca(&self) -> Result<Option<Authority>> {
         self.successors.as_ref().map(|next| next.client.load()).transpose()
     }
 
-    /// Returns the same keys with another rotation state.
+    /// Returns the same keys with a different rotation state.
     fn with_rotation(&self, rotation: Rotation) -> Result<Self> {
         let [client, server, peer] = self.authorities().map(|(_, ca)| PemPair::of(ca).load());
         Ok(self.with_authorities([client?, server?, peer?], None, rotation))
@@ -152,8 +155,8 @@ impl ClusterKeys {
         is_current || self.rotation.retired.iter().any(|old| old == hash)
     }
 
-    /// Issues a new certificate for the user of a certificate (PEM) that one of the trusted CAs has signed,
-    /// even if it has expired. The lifetime is the same. Returns `None` for other certificates.
+    /// Reissues a client certificate (PEM) for the same user and with the same lifetime, even if it has expired.
+    /// Returns `None` unless one of the trusted CAs has signed it.
     ///
     /// # Errors
     /// If the PEM is malformed, or signing fails.
@@ -181,9 +184,9 @@ impl ClusterKeys {
         }
     }
 
-    fn next_rotation(&self, leaves: bool) -> Rotation {
+    fn next_rotation(&self, renew_leaves: bool) -> Rotation {
         let generation = self.rotation.generation + 1;
-        let leaves = if leaves { generation } else { self.rotation.leaves };
+        let leaves = if renew_leaves { generation } else { self.rotation.leaves };
         Rotation { generation, leaves, ..self.rotation.clone() }
     }
 

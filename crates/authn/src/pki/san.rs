@@ -38,7 +38,7 @@ impl San {
     /// Converts a parsed name.
     ///
     /// # Errors
-    /// If the type of the name is not supported, or an address has a wrong length.
+    /// If the type of the name is not supported, or an address has the wrong length.
     pub(crate) fn from_general(name: &GeneralName<'_>) -> Result<Self> {
         Ok(match name {
             GeneralName::DNSName(text) => Self::Dns((*text).to_owned()),

@@ -1,5 +1,5 @@
-//! The built-in signers of the CertificateSigningRequest API: the requests that each signs, and those that are
-//! approved automatically.
+//! The built-in signers of the CertificateSigningRequest API: which requests each signer accepts, and which requests
+//! are approved automatically.
 
 use super::request::CertificateRequest;
 use super::san::San;
@@ -32,8 +32,8 @@ const SIGNERS: [(&str, Signer); 4] = [
     ("kubernetes.io/legacy-unknown", Signer::LegacyUnknown),
 ];
 
-/// The requests of nodes that are approved automatically if the requester has the permission to create the
-/// subresource (`certificatesigningrequests/SUBRESOURCE`).
+/// A type of node request that is approved automatically if the requester may create the corresponding subresource
+/// (`certificatesigningrequests/SUBRESOURCE`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeApproval {
     /// A joining machine requests the first certificate of a node: `nodeclient`.
@@ -70,7 +70,7 @@ impl Signer {
             Self::ApiserverClientKubelet => {
                 check_node_subject(request)?;
                 if !request.sans.is_empty() {
-                    return reject("a node's client certificate has no subject alternative names");
+                    return reject("a node's client certificate must not have subject alternative names");
                 }
                 check_usages(usages, "client auth", &["client auth", "digital signature", "key encipherment"])
             }
@@ -85,7 +85,7 @@ impl Signer {
         }
     }
 
-    /// Returns the permission with which the request is approved automatically, or `None` if it must be
+    /// Returns the permission that the requester needs for automatic approval, or `None` if the request must be
     /// approved manually.
     pub fn approval(
         self,

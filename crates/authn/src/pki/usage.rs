@@ -1,4 +1,4 @@
-//! Key usages with the names of the CertificateSigningRequest API.
+//! Key usages, named as in the CertificateSigningRequest API.
 
 use crate::error::{Error, Result};
 
@@ -49,7 +49,7 @@ pub struct Usages {
 }
 
 impl Usages {
-    /// Parses the names of the API.
+    /// Parses usage names as they appear in the API, for example `client auth`.
     ///
     /// # Errors
     /// If a name is unknown.

@@ -44,12 +44,11 @@ fn revoked_certificate_is_rejected_even_if_it_is_cached() {
     let list = format!("{{\"data\":{{\"{fingerprint}\":\"lost laptop\"}}}}");
     cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &list);
     assert!(expect_rejection(cluster.certificate(&leaked.chain, 2)).contains("revoked: lost laptop"));
-    assert!(expect_rejection(cluster.certificate(&leaked.chain, 3)).contains("revoked"), "and again");
-    assert_eq!(
-        expect_user(cluster.certificate(&renewed.chain, 2)).name,
-        "jane",
-        "the user's certificate is still accepted"
+    assert!(
+        expect_rejection(cluster.certificate(&leaked.chain, 3)).contains("revoked"),
+        "the second request is rejected too"
     );
+    assert_eq!(expect_user(cluster.certificate(&renewed.chain, 2)).name, "jane", "a new certificate is accepted");
 }
 
 #[test]
@@ -166,7 +165,7 @@ fn openssl(dir: &Path, args: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// Key options of `openssl req`, subject, and additional arguments.
+/// Each case has a name, the key options for `openssl req`, the subject, and additional arguments.
 const REQUESTS: &[(&str, &[&str], &str, &[&str])] = &[
     ("p256", &["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], "/O=g1/O=g2/O=g3/CN=jane", &[]),
     ("p384", &["ec", "-pkeyopt", "ec_paramgen_curve:P-384"], "/CN=jane/O=g1", &["-sha384"]),
@@ -235,7 +234,7 @@ fn openssl_requests_are_signed_with_their_subject_key_and_sans() {
     }
 }
 
-/// openssl uses the system's clock.
+/// Returns the real time, because openssl uses the system clock.
 #[expect(clippy::disallowed_methods, reason = "an outside program reads the same clock")]
 fn system_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
@@ -270,14 +269,15 @@ fn tampered_requests_are_refused() {
     for index in 0..der.len() {
         let mut changed = der.clone();
         changed[index] ^= 0x01;
-        // The encoding of the signature has a spare bit or two. The signed data has none.
+        // Flipping a bit in the signature's encoding may have no effect, but flipping one in the signed data always
+        // has.
         assert!(CertificateRequest::from_der(&changed).map_or(true, |r| r == good), "byte {index}");
-        assert!(CertificateRequest::from_der(&der[..index]).is_err(), "cut at {index}");
+        assert!(CertificateRequest::from_der(&der[..index]).is_err(), "truncated at {index}");
     }
     assert!(CertificateRequest::from_der(&[&der[..], &[0]].concat()).is_err(), "trailing byte");
     openssl(dir.path(), &[&args[..], &["/CN=ca", "-out", "ca.pem", "-addext", "basicConstraints=CA:TRUE"]].concat());
     let ca = std::fs::read(dir.path().join("ca.pem")).expect("request");
-    assert!(CertificateRequest::from_pem(&ca).is_err(), "asks to be a CA");
+    assert!(CertificateRequest::from_pem(&ca).is_err(), "requests a CA certificate");
 }
 
 /// Subject, SANs, signer, usages, requester, whether it is signed, and the automatic approval.

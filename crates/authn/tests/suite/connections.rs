@@ -8,7 +8,7 @@ use rustls::{ClientConfig, ServerConfig};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Runs a handshake in memory. Returns the length of the client's chain as the server sees it, or the client's
+/// Runs a handshake in memory. Returns the number of client certificates that the server received, or the client's
 /// error.
 async fn connect(client: ClientConfig, server: ServerConfig, name: &str) -> Result<usize, String> {
     let (client_io, server_io) = tokio::io::duplex(64 * 1024);
@@ -30,7 +30,7 @@ async fn connect(client: ClientConfig, server: ServerConfig, name: &str) -> Resu
     result
 }
 
-/// rustls uses the system's clock.
+/// Creates keys at the real time, because rustls uses the system clock.
 #[expect(clippy::disallowed_methods, reason = "rustls reads the same clock")]
 fn keys() -> (ClusterKeys, jiff::Timestamp) {
     let now = jiff::Timestamp::now();
@@ -57,7 +57,7 @@ async fn api_port_accepts_any_client_certificate_whose_key_the_client_holds() {
     assert_eq!(connect(client(None), server(), "localhost").await, Ok(0));
     let admin = identity(&cluster.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(admin)), server(), "localhost").await, Ok(2));
-    // A certificate of an unknown CA causes no TLS alert: the request receives a 401.
+    // A certificate from an unknown CA causes no TLS alert: the request receives a 401.
     let untrusted = identity(&foreign.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(untrusted)), server(), "localhost").await, Ok(2));
     assert!(connect(client(None), server(), "example.com").await.is_err(), "the server's name is checked");
@@ -150,8 +150,8 @@ async fn pinned_client_only_trusts_the_ca_with_its_hash() {
     };
     assert_eq!(connect(pin(&cluster), server(&cluster), "localhost").await, Ok(0));
     assert!(connect(pin(&cluster), server(&foreign), "localhost").await.is_err());
-    assert!(connect(pin(&cluster), server(&cluster), "example.com").await.is_err(), "the name counts");
-    // A man in the middle sends the true CA's certificate with his own leaf.
+    assert!(connect(pin(&cluster), server(&cluster), "example.com").await.is_err(), "the name is checked");
+    // A man in the middle sends the real CA's certificate with its own leaf.
     let mut forged = foreign.serving_certificate("s1", &[], "cluster.local", now).expect("issued");
     forged.chain.push_str(&cluster.server_ca.certificate_pem());
     let impostor = tls::api_server(identity(&forged)).expect("server");

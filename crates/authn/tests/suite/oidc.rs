@@ -49,7 +49,7 @@ impl HttpClient for FakeWeb {
     }
 }
 
-/// A key of an issuer with its id.
+/// An issuer's signing key and its ID.
 struct Key {
     id: &'static str,
     pem: String,
@@ -111,7 +111,7 @@ impl Fixture {
         let web = Arc::new(FakeWeb::default());
         let client = web.clone();
         let oidc = OidcAuthenticator::new(config, move |_| Ok::<_, String>(client.clone() as Arc<dyn HttpClient>))
-            .expect("made");
+            .expect("an authenticator");
         Self { web, union: UnionAuthenticator::new(vec![Box::new(oidc)], Box::new(AnonymousAuthenticator)) }
     }
 
@@ -323,7 +323,7 @@ async fn distributed_groups_claim_is_fetched_from_its_source() {
     assert!(fixture.web.requests.lock().expect("lock").contains(&format!("{GRAPH}/jane as ticket")));
     fixture.web.take_request_count();
     expect_user(fixture.authenticate(&token, 10).await);
-    assert_eq!(fixture.web.take_request_count(), 0, "the keys are cached for ten seconds");
+    assert_eq!(fixture.web.take_request_count(), 0, "the groups are cached for ten seconds");
     serve(other.sign(&source_claims(json!({"groups": "c"}))));
     assert_eq!(expect_user(fixture.authenticate(&token, 11).await).groups, ["g:c", "system:authenticated"]);
     for (index, invalid) in [
@@ -349,7 +349,7 @@ async fn distributed_groups_claim_is_fetched_from_its_source() {
     );
 }
 
-/// Returns a token with another header and the original signature, which does not match.
+/// Returns the token with a different header, so that its original signature no longer matches.
 fn forged(token: &str, header: Value) -> String {
     use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
     let parts: Vec<&str> = token.split('.').collect();
@@ -389,7 +389,7 @@ async fn keys_are_only_fetched_when_needed_and_at_a_limited_rate() {
     let (fixture, first, second) = (Fixture::new(config("")), Key::new("k1"), Key::new("k2"));
     publish(&fixture.web, &[&first]);
     let (old, new) = (first.sign(&claims(json!({}))), second.sign(&claims(json!({}))));
-    assert_eq!(fixture.web.take_request_count(), 0, "not before the first token");
+    assert_eq!(fixture.web.take_request_count(), 0, "nothing is fetched before the first token");
     expect_user(fixture.authenticate(&old, 0).await);
     assert_eq!(fixture.web.take_request_count(), 2, "the discovery document and the keys are fetched");
     for second in 1..9 {
@@ -400,7 +400,7 @@ async fn keys_are_only_fetched_when_needed_and_at_a_limited_rate() {
     publish(&fixture.web, &[&first, &second]);
     expect_user(fixture.authenticate(&new, 10).await);
     assert_eq!(fixture.web.take_request_count(), 2);
-    // A withdrawn key is rejected after ten minutes.
+    // A key that the issuer has removed is rejected after ten minutes.
     publish(&fixture.web, &[&second]);
     expect_user(fixture.authenticate(&old, 30).await);
     expect_rejection(fixture.authenticate(&old, 620).await);

@@ -42,7 +42,7 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
         assert_eq!(ca(&s.dropped), [new]);
     }
     assert_eq!(s.dropped.rotation.retired, [s.initial.server_ca.fingerprint()]);
-    assert!(s.dropped.knows_server_ca(&s.initial.server_ca.fingerprint()), "join tokens may still name it");
+    assert!(s.dropped.knows_server_ca(&s.initial.server_ca.fingerprint()), "join tokens may still contain its hash");
     assert!(!s.dropped.knows_server_ca(&s.initial.client_ca.fingerprint()));
 }
 
@@ -67,7 +67,7 @@ fn encryption_key_is_rotated_in_the_same_three_steps() {
     let all = [&announced, &switched, &dropped];
     assert_eq!(all.map(|k| k.phase()), [RotationPhase::Announced, RotationPhase::Switched, RotationPhase::Idle]);
     assert_eq!(all.map(|k| (k.rotation.generation, k.rotation.leaves)), [(1, 0), (2, 0), (3, 0)], "no new leaves");
-    assert_eq!(dropped.client_ca.fingerprint(), s.initial.client_ca.fingerprint(), "the CAs stay");
+    assert_eq!(dropped.client_ca.fingerprint(), s.initial.client_ca.fingerprint(), "the CAs are unchanged");
     let sealed = s.initial.sealing.seal(b"x", b"").expect("sealed");
     assert!(switched.sealing.open(&sealed, b"").is_ok() && dropped.sealing.open(&sealed, b"").is_err());
 }
@@ -93,7 +93,7 @@ fn keys_of_every_step_round_trip_through_disk_and_the_bundle() {
 fn bundle_without_a_rotation_field_is_accepted() {
     let keys = ClusterKeys::create(at(0)).expect("keys");
     let mut bundle: serde_json::Value = serde_json::from_str(&keys.to_bundle().expect("bundle")).expect("JSON");
-    bundle.as_object_mut().expect("an object").remove("rotation").expect("it is there");
+    bundle.as_object_mut().expect("an object").remove("rotation").expect("the field exists");
     assert_eq!(ClusterKeys::from_bundle(&bundle.to_string()).expect("read").rotation, keys.rotation);
 }
 
@@ -104,7 +104,7 @@ fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
         s.initial.client_certificate("jane", &["devs", "ops"], at(0), SignedDuration::from_hours(48)).expect("old");
     for keys in [&s.initial, &s.announced, &s.switched] {
         cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
-        let renewed = keys.reissue(&old.chain, at(20)).expect("reissued").expect("one of ours");
+        let renewed = keys.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
         for chain in [&old.chain, &renewed.chain] {
             let user = expect_user(cluster.certificate(chain, 20));
             assert_eq!((user.name.as_str(), &user.groups[..2]), ("jane", &["devs".to_owned(), "ops".to_owned()][..]));
@@ -112,7 +112,7 @@ fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
         expect_user(cluster.certificate(&renewed.chain, 20 + 2 * DAY));
         expect_rejection(cluster.certificate(&renewed.chain, 21 + 2 * DAY));
     }
-    let renewed = s.switched.reissue(&old.chain, at(20)).expect("reissued").expect("one of ours");
+    let renewed = s.switched.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
     cluster.authentication.x509.set_authorities(s.dropped.client_ca.trusted()).expect("set");
     expect_user(cluster.certificate(&renewed.chain, 21));
     expect_rejection(cluster.certificate(&old.chain, 21));
@@ -141,8 +141,8 @@ fn certificate_of_a_retired_ca_is_rejected_even_if_the_new_ca_has_the_same_name(
     expect_user(cluster.certificate(&dropped.admin_certificate(at(0)).expect("issued").chain, 1));
 }
 
-/// A cluster with the node n1. Its certificate is valid for 100 days, and its last heartbeat was on day
-/// `heartbeat_day`.
+/// Returns a cluster with the node n1, and the node's certificate, which is valid for 100 days. The node's last
+/// heartbeat was on `heartbeat_day`.
 fn cluster_with_node(heartbeat_day: Option<i64>) -> (Cluster, String) {
     let cluster = Cluster::new();
     let lifetime = SignedDuration::from_hours(100 * 24);
@@ -164,7 +164,7 @@ fn node_that_was_down_until_its_certificate_expired_may_request_a_new_one() {
     assert_eq!(
         user.groups,
         ["kybern:expired-nodes", "system:authenticated"],
-        "the certificate has no permissions of a node"
+        "the certificate does not grant a node's permissions"
     );
     assert_eq!(user.node_name(), None);
 }

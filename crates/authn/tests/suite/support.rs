@@ -25,7 +25,7 @@ pub fn load_keys(dir: &Path) -> ClusterKeys {
     }
 }
 
-/// Returns the authenticated user.
+/// Returns the authenticated user. Panics on any other outcome.
 pub fn expect_user(outcome: AuthOutcome) -> UserInfo {
     match outcome {
         AuthOutcome::Authenticated(user) => user,
@@ -33,11 +33,11 @@ pub fn expect_user(outcome: AuthOutcome) -> UserInfo {
     }
 }
 
-/// Returns the reason for the rejection.
+/// Returns the reason for the rejection. Panics on any other outcome.
 pub fn expect_rejection(outcome: AuthOutcome) -> String {
     match outcome {
         AuthOutcome::Rejected(reason) => reason,
-        other => panic!("expected a refusal, got {other:?}"),
+        other => panic!("expected a rejection, got {other:?}"),
     }
 }
 
@@ -86,7 +86,8 @@ pub struct Cluster {
 impl Cluster {
     pub fn new() -> Self {
         let keys = ClusterKeys::create(at(0)).expect("keys");
-        let authentication = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("assembly");
+        let authentication =
+            Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("authenticators");
         Self { keys, authentication, lister: FakeLister::default() }
     }
     /// Authenticates a certificate chain `seconds` after the start.

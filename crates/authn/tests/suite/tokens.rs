@@ -50,7 +50,7 @@ fn mint_for(claim: KubernetesClaim, issuer: &Issuer, audiences: &[String], lifet
 fn expect_not_found(outcome: AuthOutcome) -> String {
     match outcome {
         AuthOutcome::NotFound(reason) => reason,
-        other => panic!("expected an absence, got {other:?}"),
+        other => panic!("expected NotFound, got {other:?}"),
     }
 }
 
@@ -97,9 +97,9 @@ fn lifetime_is_clamped_and_enforced_for_cached_tokens() {
     for (requested, lifetime) in [(1, 600), (600, 600), (3607, 3607), (10 * 365 * 86_400, 365 * 86_400)] {
         let token = mint(&cluster.authentication.issuer, &[], SignedDuration::from_secs(requested));
         expect_user(cluster.bearer(&token, lifetime - 1));
-        assert!(expect_rejection(cluster.bearer(&token, lifetime)).contains("expired"), "asked for {requested}");
+        assert!(expect_rejection(cluster.bearer(&token, lifetime)).contains("expired"), "requested {requested}");
         expect_user(cluster.bearer(&token, -59));
-        assert!(expect_rejection(cluster.bearer(&token, -61)).contains("not valid yet"), "asked for {requested}");
+        assert!(expect_rejection(cluster.bearer(&token, -61)).contains("not valid yet"), "requested {requested}");
     }
 }
 
@@ -115,7 +115,7 @@ fn token_is_rejected_once_its_bound_object_is_gone() {
         assert!(expect_not_found(cluster.bearer(&token, 1)).contains("gone"), "{resource} replaced");
         cluster.lister.put(resource, namespace, name, &format!("{name}-uid"), Some(START + 10), "{}");
         expect_user(cluster.bearer(&token, 70));
-        assert!(expect_rejection(cluster.bearer(&token, 71)).contains("gone"), "{resource} long deleted");
+        assert!(expect_rejection(cluster.bearer(&token, 71)).contains("gone"), "{resource} past the grace period");
         cluster.lister.remove(resource, namespace, name);
         assert!(expect_not_found(cluster.bearer(&token, 1)).contains("gone"), "{resource} removed");
     }
@@ -161,8 +161,8 @@ fn forged_tokens_are_refused() {
     let cluster = cluster();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     let foreign_keys = ClusterKeys::create(at(0)).expect("keys");
-    let foreign = Authentication::new(&foreign_keys, &TokenConfig::for_domain("cluster.local")).expect("assembly");
-    let other_issuer = Authentication::new(&cluster.keys, &TokenConfig::for_domain("other.local")).expect("assembly");
+    let foreign = Authentication::new(&foreign_keys, &TokenConfig::for_domain("cluster.local")).expect("valid keys");
+    let other_issuer = Authentication::new(&cluster.keys, &TokenConfig::for_domain("other.local")).expect("valid keys");
     let signature = token.rsplit('.').next().expect("parts").to_owned();
     let public_key = cluster.authentication.issuer.jwks().expect("jwks")["keys"][0].to_string();
     // HMAC with the public key as the shared secret (algorithm confusion).
@@ -184,7 +184,7 @@ fn forged_tokens_are_refused() {
             "another subject",
             forge(&token, |_, claims| claims["sub"] = "system:serviceaccount:kube-system:admin".into()),
         ),
-        ("a longer life", forge(&token, |_, claims| claims["exp"] = (START + 1_000_000).into())),
+        ("a later expiration", forge(&token, |_, claims| claims["exp"] = (START + 1_000_000).into())),
         ("no claims", forge(&token, |_, claims| *claims = json!({}))),
         ("truncated", token[..token.len() - 1].to_owned()),
         ("without a signature", token.rsplit_once('.').expect("parts").0.to_owned() + "."),
@@ -287,18 +287,18 @@ fn bootstrap_token_is_validated_against_its_secret() {
         list
     };
     let cases = [
-        ("as it should be", KIND, valid.to_vec(), true),
+        ("valid", KIND, valid.to_vec(), true),
         ("without expiration", KIND, with("expiration", None), true),
         ("without groups", KIND, with("auth-extra-groups", None), true),
         ("expired", KIND, with("expiration", Some("2027-01-15T08:00:00Z")), false),
-        ("expiration is no time", KIND, with("expiration", Some("tomorrow")), false),
+        ("invalid expiration", KIND, with("expiration", Some("tomorrow")), false),
         ("another secret", KIND, with("token-secret", Some("0123456789abcdeg")), false),
         ("empty secret", KIND, with("token-secret", None), false),
         ("another id", KIND, with("token-id", Some("abcdeg")), false),
         ("not for authentication", KIND, with("usage-bootstrap-authentication", None), false),
         ("usage is not true", KIND, with("usage-bootstrap-authentication", Some("yes")), false),
-        ("a group outside", KIND, with("auth-extra-groups", Some("system:masters")), false),
-        ("a group that only looks inside", KIND, with("auth-extra-groups", Some("system:bootstrappersx")), false),
+        ("a group without the prefix", KIND, with("auth-extra-groups", Some("system:masters")), false),
+        ("a prefix without the colon", KIND, with("auth-extra-groups", Some("system:bootstrappersx")), false),
         (
             "one good and one bad group",
             KIND,
@@ -370,7 +370,7 @@ fn malformed_join_tokens_are_refused_with_a_reason() {
     ] {
         let error = bad.parse::<JoinToken>().expect_err(bad).to_string();
         assert!(error.starts_with("malformed join token: "), "{error}");
-        assert!(!error.contains("0123456789"), "the secret is not repeated: {error}");
+        assert!(!error.contains("0123456789"), "the secret is not in the error: {error}");
     }
 }
 

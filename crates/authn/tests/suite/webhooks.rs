@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Returns one document for every request, and records the requests.
+/// A fake webhook that sends the same response to every request, and records the requests.
 #[derive(Default)]
 struct FakeWebhook {
     response: Mutex<Option<Value>>,
@@ -112,7 +112,7 @@ async fn webhook_failure_is_cached_for_one_second() {
     fixture.hook.respond_with(json!({"authenticated": true, "user": {"username": "jane"}}));
     expect_user(fixture.authenticate("t", 1).await);
     expect_rejection(fixture.authenticate(&"x".repeat(20_000), 1).await);
-    assert_eq!(fixture.hook.take_requests().len(), 1, "a too long token is not sent");
+    assert_eq!(fixture.hook.take_requests().len(), 1, "an oversized token is not sent");
 }
 
 #[tokio::test]

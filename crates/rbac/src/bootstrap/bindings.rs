@@ -17,7 +17,7 @@ use Subject::{Account, Group, User};
 const JOINING_MACHINES: &[Subject] =
     &[Group("system:bootstrappers:kybern:agents"), Group("system:bootstrappers:kybern:servers")];
 
-/// Name of the binding, ClusterRole, subjects.
+/// Each entry has the name of the binding, its ClusterRole and its subjects.
 const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
     ("cluster-admin", "cluster-admin", &[Group("system:masters")]),
     ("system:monitoring", "system:monitoring", &[Group("system:monitoring")]),
@@ -51,7 +51,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
         "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
         &[Group("system:nodes")],
     ),
-    // A node whose certificate has expired while it was off may request a new one.
+    // A node whose certificate expired while the node was down may request a new one.
     ("kybern:expired-node", "system:node-bootstrapper", &[Group(EXPIRED_NODES)]),
     (
         "kybern:approve-expired-node",
@@ -62,7 +62,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
     ("kybern:server-joiner", "kybern:server-joiner", &[Group("system:bootstrappers:kybern:servers")]),
 ];
 
-/// Namespace, name of the binding and of its Role, subjects.
+/// Each entry has the namespace, the name of the binding, its Role and its subjects.
 const ROLE_BINDINGS: &[(&str, &str, &str, &[Subject])] = &[
     (
         "kube-system",

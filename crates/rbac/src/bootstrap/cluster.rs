@@ -7,8 +7,8 @@ const READ: &str = "get list watch";
 const WRITE: &str = "create update patch delete deletecollection";
 const EVENTS: Row = ("core events.k8s.io", "events", "create patch update");
 
-/// The permissions of a node's agent: those of a kubelet in Kubernetes, and those of kube-proxy, because the
-/// agent is also its node's service proxy and DNS server.
+/// The permissions of a node's agent. They combine the permissions of the kubelet and of kube-proxy, because the agent
+/// is also its node's service proxy and DNS server.
 pub(super) const NODE: &[Row] = &[
     ("authentication.k8s.io", "tokenreviews", "create"),
     ("authorization.k8s.io", "subjectaccessreviews localsubjectaccessreviews", "create"),
@@ -36,8 +36,8 @@ pub(super) const NODE: &[Row] = &[
     ("resource.k8s.io", "resourceslices", "deletecollection"),
 ];
 
-/// Further permissions of nodes. Kubernetes' ClusterRole does not have them: a kubelet reads the claims of its pods
-/// repeatedly to see whether a volume has grown.
+/// Additional permissions of nodes. Kubernetes' ClusterRole does not have them, because a kubelet polls the claims of
+/// its pods to see whether a volume has been expanded, whereas the agent watches them.
 pub(super) const NODE_WATCHES: &[Row] = &[("core", "persistentvolumeclaims", "list watch")];
 
 /// The permissions of a separate kube-proxy.
@@ -215,7 +215,8 @@ const VIEW: &[Row] = &[
     ("resource.k8s.io", "resourceclaims resourceclaims/status resourceclaimtemplates", READ),
 ];
 
-/// Endpoints and EndpointSlices are not included: writing them allows redirecting the traffic of others.
+/// Endpoints and EndpointSlices are not included, because write access would let a user redirect other workloads'
+/// traffic.
 const EDIT: &[Row] = &[
     ("core", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy", READ),
     ("core", "serviceaccounts", "impersonate"),
@@ -255,8 +256,8 @@ const ADMIN: &[Row] = &[
 
 const METRICS: &[Row] = &[("metrics.k8s.io", "nodes pods", READ)];
 
-/// The user-facing roles: name, own rules (in `system:aggregate-to-NAME`), and the next role that includes
-/// them.
+/// The user-facing roles. Each entry has the name, the role's own rules (stored in `system:aggregate-to-NAME`), and the
+/// role that it is aggregated into.
 const USER_FACING_ROLES: [(&str, &[Row], Option<&str>); 3] =
     [("view", VIEW, Some("edit")), ("edit", EDIT, Some("admin")), ("admin", ADMIN, None)];
 
@@ -266,8 +267,8 @@ pub(super) fn roles() -> Vec<Value> {
     plain.chain(user_facing).chain([metrics_reader()]).collect()
 }
 
-/// Users who may view pods may also view their resource usage. The role has its own name, because
-/// metrics-server installs one too.
+/// Users who may view pods may also view their resource usage. The role has a Kybern-specific name, because
+/// metrics-server installs a similar role.
 fn metrics_reader() -> Value {
     let labels = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
     let labels: Vec<(&str, &str)> = labels.iter().map(|m| (m.as_str(), "true")).collect();
@@ -293,7 +294,7 @@ fn aggregated_role(name: &str, rows: &[Row], parent: Option<&str>) -> [Value; 2]
     [source, aggregated]
 }
 
-/// Returns the rows of a user-facing role, those of the roles that it includes, and those of the metrics
+/// Returns the rows of a user-facing role, including the rows of the roles that it aggregates and of the metrics
 /// reader.
 fn aggregated_rows(name: &str) -> Vec<Row> {
     let end = USER_FACING_ROLES.iter().position(|(role, ..)| *role == name).map_or(0, |index| index + 1);

@@ -28,7 +28,7 @@ const PATHS: &str = "paths";
 pub struct ControllerRole {
     /// The controller's name, and the name of its service account in kube-system.
     pub name: String,
-    /// Its rules.
+    /// The controller's rules.
     pub rules: Vec<Rule>,
 }
 

@@ -3,7 +3,7 @@
 use super::{GROUP_VERSION, Row, metadata, rules};
 use serde_json::{Value, json};
 
-/// Namespace, name, rules.
+/// Each entry has the namespace, the name and the rules of a Role.
 const ROLES: &[(&str, &str, &[Row])] = &[
     (
         "kube-system",

@@ -7,12 +7,10 @@ use serde_json::{Value, json};
 /// Default objects are updated at every start unless this annotation is `false`.
 pub(super) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// Returns the object to store in place of `stored` so that it includes `desired`, or `None` if it needs no
-/// change.
+/// Returns `stored` updated to include `desired`, or `None` if it needs no change.
 ///
-/// As in Kubernetes, additions are kept: only missing rules, subjects and labels are added. The role of a
-/// binding cannot be changed, so the binding must be deleted and created again; the result then has another
-/// `roleRef` than the stored object.
+/// As in Kubernetes, user additions are kept: only missing rules, subjects and labels are added. A binding's `roleRef`
+/// is immutable, so if the result has a different `roleRef`, the caller must delete the binding and create it again.
 pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
     let annotation = format!("/metadata/annotations/{}", AUTOUPDATE.replace('/', "~1"));
     if stored.pointer(&annotation).and_then(Value::as_str) == Some("false") {

@@ -42,7 +42,7 @@ pub(super) fn references_certificate(node: &str, namespace: &str, name: &str, ob
     referencing.any(|ingress| served_classes.iter().any(|class| class.name == ingress.class))
 }
 
-/// Decodes an Ingress. One that cannot be decoded gives no access.
+/// Decodes an Ingress. An Ingress that cannot be decoded grants no access.
 fn decode(object: &Object) -> Option<Ingress> {
     Ingress::from_object(object)
         .inspect_err(

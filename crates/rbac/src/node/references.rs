@@ -50,7 +50,7 @@ struct Status {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ResourceClaimName {
-    /// None if the claim is created from a template, or was not necessary.
+    /// `None` if the claim is created from a template, or if no claim was needed.
     resource_claim_name: Option<String>,
 }
 
@@ -156,8 +156,8 @@ impl PodView {
         &self.spec.node_name
     }
 
-    /// Returns true if the pod references the object of this kind and name in its namespace. A mirror pod gives
-    /// no access, because the node itself created it.
+    /// Returns true if the pod references the object of this kind and name in its namespace. A mirror pod grants no
+    /// access, because the node itself created it.
     pub(super) fn references(&self, kind: Referenced, name: &str) -> bool {
         if self.metadata.annotations.as_ref().is_some_and(|a| a.mirror.is_some()) {
             return false;

@@ -1,11 +1,11 @@
-//! The Secrets with which a node mounts the volumes of CSI drivers.
+//! The Secrets that a node needs to mount the volumes of CSI drivers.
 
 use kybern_api::environment::Lister;
 use kybern_api::object::Object;
 use memchr::memmem;
 use serde::Deserialize;
 
-/// The fields of a PersistentVolume that decide who may read its Secrets.
+/// The fields of a PersistentVolume that determine which nodes may read its Secrets.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct VolumeView {
@@ -28,7 +28,7 @@ pub(super) struct Reference {
     pub(super) name: String,
 }
 
-/// The references for nodes. The other ones are for the driver's controllers.
+/// The Secret references that nodes use. The other references of a CSI volume are for the driver's controllers.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Csi {
@@ -37,12 +37,12 @@ struct Csi {
     node_expand_secret_ref: Option<Reference>,
 }
 
-/// A file share of a removed plugin, which a CSI driver mounts now.
+/// An Azure file share. The in-tree plugin was removed, so a CSI driver mounts it.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct AzureFile {
     secret_name: String,
-    /// None for the namespace of the claim.
+    /// `None` means the namespace of the claim.
     secret_namespace: Option<String>,
 }
 
@@ -61,8 +61,8 @@ impl Spec {
 
 /// Returns the claims whose volumes can only be mounted with this Secret.
 pub(super) fn claims_with_secret(objects: &dyn Lister, namespace: &str, name: &str) -> Vec<Reference> {
-    // Stored objects are compact JSON, so the encoded form of every matching volume contains this text: the end of a
-    // field `name` or `secretName`.
+    // Stored objects are compact JSON, so the encoded form of every matching volume contains this text. `ame` matches
+    // the end of both `name` and `secretName`.
     let needle = format!("ame\":\"{name}\"");
     let volumes = objects.list("", "persistentvolumes", None).into_iter();
     volumes
@@ -73,7 +73,7 @@ pub(super) fn claims_with_secret(objects: &dyn Lister, namespace: &str, name: &s
         .collect()
 }
 
-/// Decodes a volume. One that cannot be decoded gives no access.
+/// Decodes a volume. A volume that cannot be decoded grants no access.
 fn decode(volume: &Object) -> Option<Spec> {
     let view: Result<VolumeView, _> = volume.deserialize();
     view.inspect_err(|error| tracing::error!(volume = %volume.metadata.name, %error, "cannot decode a stored volume"))

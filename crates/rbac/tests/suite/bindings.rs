@@ -83,7 +83,7 @@ fn changes_take_effect_immediately_and_only_changes_rebuild_the_index() {
     assert!(!is_allowed("watch - - pods"));
 }
 
-/// An index that is updated after every change gives the same decisions as a new one.
+/// An index that is updated after every change makes the same decisions as a freshly built index.
 #[test]
 fn incrementally_updated_index_matches_a_rebuilt_index() {
     let (incremental, lister) = (UnionAuthorizer::new(), FakeLister::default());
@@ -105,14 +105,14 @@ fn incrementally_updated_index_matches_a_rebuilt_index() {
             2 | 3 => lister.apply(&role(scope, name, &format!("{verb}|core|pods"))),
             _ => lister.apply(&binding(scope, name, &format!("{kind}/{}", names[draw(2) as usize]), subject)),
         }
-        let new = UnionAuthorizer::new();
+        let rebuilt = UnionAuthorizer::new();
         for username in ["ann", "bob,team"] {
             for request in
                 ["get blue - pods x", "list blue - pods", "get red - pods x", "list red - pods", "list - - pods"]
             {
-                let (actual, new) =
-                    (allowed(&incremental, &lister, username, request), allowed(&new, &lister, username, request));
-                assert_eq!(actual, new, "after step {step}: {username}: {request}");
+                let (actual, expected) =
+                    (allowed(&incremental, &lister, username, request), allowed(&rebuilt, &lister, username, request));
+                assert_eq!(actual, expected, "after step {step}: {username}: {request}");
             }
         }
     }

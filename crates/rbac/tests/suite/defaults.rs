@@ -46,7 +46,7 @@ const MATRIX: &[(&str, &str, bool)] = &[
     ("ed", "create blue rbac.authorization.k8s.io roles", false),
     ("ed", "update blue - resourcequotas q", false),
     ("ed", "update blue - namespaces blue", false),
-    // Writing endpoints allows redirecting the traffic of others (CVE-2021-25740).
+    // Write access to endpoints would let a user redirect other workloads' traffic (CVE-2021-25740).
     ("ed", "update blue - endpoints e", false),
     ("ed", "create blue discovery.k8s.io endpointslices", false),
     ("ada", "update blue - endpoints e", false),
@@ -190,7 +190,7 @@ fn aggregated_roles_are_complete_from_the_start() {
     let others: Vec<(&ObjectMeta, Value)> = roles.iter().map(|(metadata, tree)| (metadata, tree.clone())).collect();
     for name in ["view", "edit", "admin"] {
         let (_, role) = roles.iter().find(|(metadata, _)| metadata.name == name).expect("a role");
-        let mut computed = aggregate(role, name, &others).expect("it aggregates");
+        let mut computed = aggregate(role, name, &others).expect("an aggregated role");
         let mut stored = rules_of(role);
         computed.sort();
         stored.sort();

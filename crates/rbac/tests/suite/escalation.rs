@@ -22,11 +22,11 @@ fn lister() -> FakeLister {
 }
 
 fn check_escalation_as(username: &str, new: &Value, old: Option<&Value>) -> Result<(), String> {
-    let username = user(username);
+    let user = user(username);
     let text = |pointer: &str| new.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let resource = format!("{}s", text("/kind").to_lowercase());
     let write = RoleWrite {
-        user: &username,
+        user: &user,
         group: RBAC,
         resource: &resource,
         namespace: text("/metadata/namespace"),

@@ -1,5 +1,6 @@
-//! Tests every default ClusterRole with every verb and every served resource against `cases/people.txt` and
-//! `cases/system.txt`, which contain the permissions that Kubernetes documents for its default roles.
+//! Tests every default ClusterRole with every verb and every served resource. The expected results are in
+//! `cases/people.txt` and `cases/system.txt`, which list the permissions that Kubernetes documents for its default
+//! roles.
 
 use crate::world::{FakeLister, binding, user};
 use kybern_api::attributes::{Attributes, UserInfo};
@@ -38,7 +39,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|l| !l.starts_with('#') && !l.trim().is_empty())
 }
 
-/// Returns all tested resources: those in both files.
+/// Returns all tested resources: every resource that either file lists.
 pub fn resources() -> BTreeSet<ResourceName> {
     let user_facing = lines(include_str!("../../cases/people.txt"))
         .map(|l| ResourceName::parse(l.split('|').next().expect("a resource")));
@@ -108,7 +109,7 @@ fn expected() -> BTreeMap<String, Permissions> {
     roles
 }
 
-/// Returns a request of `requester`.
+/// Returns the attributes of a request by `requester`.
 pub fn request_for(requester: &UserInfo, target: &ResourceName, verb: &str) -> Attributes {
     let (resource, subresource) = target.resource.split_once('/').unwrap_or((&target.resource, ""));
     Attributes {
@@ -139,13 +140,13 @@ fn every_default_role_allows_exactly_the_documented_permissions() {
                 checks += 1;
                 if allowed != should_allow {
                     mismatches
-                        .push(format!("{role}: {verb} {target:?}: {}", if allowed { "allowed" } else { "refused" }));
+                        .push(format!("{role}: {verb} {target:?}: {}", if allowed { "allowed" } else { "denied" }));
                 }
             }
         }
     }
     assert!(mismatches.is_empty(), "{} of {checks} are wrong:\n{}", mismatches.len(), mismatches.join("\n"));
-    assert!(checks > 50_000, "only {checks} questions were asked");
+    assert!(checks > 50_000, "only {checks} requests were checked");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests that a node may access its own objects, and none of another node.
+//! Tests that a node may access its own objects, but not the objects of another node.
 
 use crate::world::{FakeLister, attributes, user};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
@@ -11,7 +11,8 @@ fn pod(name: &str, node: &str, spec: Value) -> Value {
     json!({ "metadata": { "name": name, "namespace": "ns", "uid": format!("{name}-uid") }, "spec": spec })
 }
 
-/// Two nodes. The pod on n1 references every possible kind of object, each by its own name.
+/// Returns the objects of two nodes. The pod on n1 has every kind of reference, each to an object with a different
+/// name.
 fn lister() -> FakeLister {
     let lister = FakeLister::default();
     let spec = json!({
@@ -214,7 +215,8 @@ fn node_may_only_access_its_own_objects() {
 /// One line of `cases/node.txt`.
 struct Line {
     namespace: &'static str,
-    /// For the node's own object, a foreign one and no object: the name, and the allowed verbs.
+    /// The object name and the allowed verbs for three cases: the node's own object, another node's object, and a
+    /// request without a name.
     names: [(&'static str, &'static str); 3],
 }
 
@@ -239,7 +241,7 @@ fn node_permissions_match_the_case_file_exactly() {
     let served = crate::matrix::resources();
     for target in lines.keys() {
         let is_served = served.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *target);
-        assert!(is_served, "{target:?} is served");
+        assert!(is_served, "{target:?} is not served");
     }
     for target in served {
         let line = lines.get(&(target.group.as_str(), target.resource.as_str())).unwrap_or(&no_access);
@@ -258,10 +260,10 @@ fn node_permissions_match_the_case_file_exactly() {
         }
     }
     assert!(mismatches.is_empty(), "{} of {checks} are wrong:\n{}", mismatches.len(), mismatches.join("\n"));
-    assert!(checks > 5_000, "only {checks} questions were asked");
+    assert!(checks > 5_000, "only {checks} requests were checked");
 }
 
-/// Nodes with and without Ingress proxies, and Ingresses of this proxy's and other classes.
+/// Returns nodes with and without an Ingress proxy, and Ingresses of Kybern's classes and of other classes.
 fn with_ingress() -> FakeLister {
     let lister = FakeLister::default();
     for (node, labels) in [

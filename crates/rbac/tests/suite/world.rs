@@ -1,4 +1,4 @@
-//! A lister with objects in memory for the tests.
+//! An in-memory lister, and helpers that build requests, roles and bindings.
 
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
@@ -38,7 +38,7 @@ impl FakeLister {
         let object = Object { metadata: Arc::new(metadata), revision, bytes: body.to_string().into() };
         self.objects.lock().expect("lock").insert(key(group, resource, namespace, name), object);
     }
-    /// Creates or replaces an object of the RBAC group, using its own name.
+    /// Creates or replaces an object of the RBAC group, taking the kind, namespace and name from the object.
     pub fn apply(&self, object: &Value) {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let plural = format!("{}s", text("/kind").to_lowercase());

@@ -46,8 +46,8 @@ pub(super) fn claim(claim: &Value, limit: &Value) -> Vec<String> {
     check_bounds(&Usage { limits: requests.clone(), requests }, limit, "PersistentVolumeClaim")
 }
 
-/// Returns a pod's resources: the sum of the containers that run together (including sidecars), or those of the
-/// largest init container if they are higher.
+/// Returns a pod's effective resources: the sum over the containers that run together (including sidecars), or the
+/// resources of the largest init container if they are higher.
 fn total(pod: &Value) -> Usage {
     let usage_of = |container: &Value| Usage::of(container.get("resources").unwrap_or(&Value::Null));
     let (sidecars, inits): (Vec<&Value>, Vec<&Value>) =
@@ -112,7 +112,7 @@ fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str)
     (ratio > bound.milli() as f64 / 1000.0).then(|| format!("{text}, but provided ratio is {ratio:.6}"))
 }
 
-/// Returns the valid quantities. The validation of the kind rejects the others.
+/// Returns the quantities at `pointer`. Skips invalid quantities, which the kind's validation rejects.
 fn amounts(tree: &Value, pointer: &str) -> Amounts {
     let map = tree.pointer(pointer).and_then(Value::as_object);
     map.into_iter().flatten().filter_map(|(r, amount)| Some((r.clone(), Quantity::from_value(amount).ok()?))).collect()

@@ -62,7 +62,7 @@ impl NodeRequest<'_> {
     }
 }
 
-/// Compares two fields. Absent, null and empty values are equal.
+/// Returns true if the field at `pointer` differs. An absent field, null and an empty list count as equal.
 pub(super) fn differs(new: &Value, old: &Value, pointer: &str) -> bool {
     let part = |tree: &Value| {
         let found = tree.pointer(pointer).cloned().unwrap_or(Value::Null);
@@ -81,7 +81,8 @@ pub(super) fn changed_labels<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a
     keys.filter(|key| new.and_then(|m| m.get(*key)) != old.and_then(|m| m.get(*key))).map(String::as_str).collect()
 }
 
-/// Returns true if a node may set the label: all labels outside Kubernetes' domains, and certain ones inside.
+/// Returns true if a node may set the label: any label outside Kubernetes' domains, and only the allowed labels inside
+/// them.
 fn may_set(label: &str) -> bool {
     if label.starts_with(RESERVED_PREFIX) || label.contains(&format!(".{RESERVED_PREFIX}")) {
         return false;

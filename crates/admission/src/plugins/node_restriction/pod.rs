@@ -32,7 +32,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    /// Nodes may only create mirror pods of their static pods, without references to other objects.
+    /// Nodes may only create mirror pods for their static pods, and these must not refer to other objects.
     fn mirror_pod(&self, pod: &Value) -> Result<(), Status> {
         if !is_mirror_pod(pod) {
             return self.refuse("can only create mirror pods");
@@ -49,7 +49,7 @@ impl NodeRequest<'_> {
         }
     }
 
-    /// Nodes may not change labels, because these select pods for Services and network policies.
+    /// Nodes may not change labels, because Services and network policies select pods by label.
     fn pod_status(&self, pod: &Value) -> Result<(), Status> {
         let old = self.req.old.unwrap_or(&Value::Null);
         if !changed_labels(pod, old).is_empty() {
@@ -69,7 +69,7 @@ impl NodeRequest<'_> {
     }
 }
 
-/// Returns the kind of a reference that would give the node access to an object.
+/// Returns the kind of the first object that the pod refers to. Such a reference would give the node access to it.
 fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Some("a service account");
@@ -80,14 +80,15 @@ fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     if !list(pod, "/spec/resourceClaims").is_empty() {
         return Some("resource claims");
     }
-    let by_volume = list(pod, "/spec/volumes").iter().find_map(volume);
+    let by_volume = list(pod, "/spec/volumes").iter().find_map(volume_reference);
     let kinds = ["containers", "initContainers", "ephemeralContainers"];
     let mut containers = kinds.iter().flat_map(|kind| list(pod, &format!("/spec/{kind}")));
     by_volume.or_else(|| containers.find_map(env_reference))
 }
 
-/// Returns the kind of a volume, except for volumes that only contain the node's own data.
-fn volume(volume: &Value) -> Option<&'static str> {
+/// Returns the kind of object that a volume refers to, or `None` if the volume only contains data that the node already
+/// has.
+fn volume_reference(volume: &Value) -> Option<&'static str> {
     let harmless = ["name", "hostPath", "emptyDir", "downwardAPI", "image"];
     let kinds = volume.as_object()?.iter().filter(|(_, value)| !value.is_null());
     kinds.map(|(key, _)| key.as_str()).find(|key| !harmless.contains(key)).map(|kind| match kind {

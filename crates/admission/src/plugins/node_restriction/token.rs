@@ -37,7 +37,8 @@ impl NodeRequest<'_> {
 }
 
 impl NodeRequest<'_> {
-    /// Checks the token of the Ingress proxy. It must be bound to the node, and only valid for the API server.
+    /// Checks a token request for the Ingress proxy. The token must be bound to the node and valid only for the API
+    /// server.
     fn proxy_token(&self, request: &Value, node: &str) -> Result<(), Status> {
         if node != self.node {
             return self.refuse("requested token bound to a different node");

@@ -47,7 +47,8 @@ pub(super) fn capabilities(pod: &Pod<'_>) -> Option<Finding> {
     finding("non-default capabilities", disallowed_capabilities(pod, &DEFAULT_CAPABILITIES), "")
 }
 
-/// Returns `container "a" must not include "X" in securityContext.capabilities.add`.
+/// Returns `container "a" must not include "X" in securityContext.capabilities.add` for the capabilities that are not
+/// in `allowed`.
 pub(super) fn disallowed_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Vec<String> {
     let disallowed = |c: &Value| -> Vec<String> {
         let added = list(c, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
@@ -189,8 +190,9 @@ fn check_se_linux(pod: &Pod<'_>, types: &[&str]) -> Option<Finding> {
 
 /// Before v1.19, profiles were set by annotations.
 pub(super) fn seccomp_annotations(pod: &Pod<'_>) -> Option<Finding> {
-    let named = [SECCOMP, SECCOMP_CONTAINER].into_iter().flat_map(|prefix| pod.annotations(prefix));
-    let forbidden = named.filter(|(_, value)| *value == "unconfined").map(|(key, value)| format!("{key}=\"{value}\""));
+    let annotations = [SECCOMP, SECCOMP_CONTAINER].into_iter().flat_map(|prefix| pod.annotations(prefix));
+    let forbidden =
+        annotations.filter(|(_, value)| *value == "unconfined").map(|(key, value)| format!("{key}=\"{value}\""));
     let forbidden: Vec<String> = forbidden.collect();
     let noun = if forbidden.len() == 1 { "forbidden annotation" } else { "forbidden annotations" };
     let details = if forbidden.is_empty() { Vec::new() } else { vec![format!("{noun} {}", forbidden.join(", "))] };
@@ -212,7 +214,8 @@ pub(super) fn unconfined(pod: &Pod<'_>) -> Vec<String> {
     details
 }
 
-/// Safe sysctls, which only affect the pod. The functions below contain the version that added each of them.
+/// Safe sysctls, which only affect the pod. They are ordered by the version that added them, so that each function
+/// below can use a prefix of the list.
 const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",

@@ -15,7 +15,7 @@ pub(super) type CheckFn = fn(&Pod<'_>) -> Option<Finding>;
 
 struct Check {
     level: Level,
-    /// The minor version since which each variant of the check applies, oldest first.
+    /// The variants of the check, oldest first, each with the first minor version that it applies to.
     versions: &'static [(u32, CheckFn)],
     /// The stricter check that replaces this one at the restricted level.
     replaced_by: Option<&'static [(u32, CheckFn)]>,
@@ -84,9 +84,9 @@ fn findings<'a>(standard: &'a Standard, pod: &'a Pod<'_>) -> impl Iterator<Item 
 
 /// Returns all violations of a pod as `reason (detail)`.
 pub(super) fn evaluate(standard: &Standard, pod: &Pod<'_>) -> Vec<String> {
-    let say =
+    let describe =
         |f: Finding| if f.detail.is_empty() { f.reason.to_owned() } else { format!("{} ({})", f.reason, f.detail) };
-    findings(standard, pod).map(say).collect()
+    findings(standard, pod).map(describe).collect()
 }
 
 /// Returns the reasons of all violations without details.

@@ -4,9 +4,9 @@ use crate::paths::{list, text};
 use kybern_api::tree;
 use serde_json::Value;
 
-/// Prefix of annotations that set a container's AppArmor profile before there was a field.
+/// Prefix of the legacy annotations that set a container's AppArmor profile.
 pub(super) const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-/// Prefixes of annotations that set seccomp profiles before there was a field.
+/// Prefixes of the legacy annotations that set seccomp profiles.
 pub(super) const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/";
 pub(super) const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 

@@ -105,7 +105,7 @@ impl Policy {
         policy
     }
 
-    /// Returns the default policy of a configuration. Its keys are those of the labels without the prefix.
+    /// Returns the default policy from a configuration, whose keys are the label keys without the prefix.
     pub(super) fn from_defaults(defaults: &BTreeMap<String, String>) -> Result<Self, String> {
         let unrestricted = MODES.map(|mode| (format!("{PREFIX}{mode}"), Level::default().as_str().into()));
         let mut labels = Map::from_iter(unrestricted);
@@ -119,7 +119,7 @@ impl Policy {
             }
             if !is_valid {
                 return Err(format!(
-                    "{key}: {text}: a level is privileged, baseline or restricted, a version latest or v1.x"
+                    "{key}: {text}: a level must be privileged, baseline or restricted, and a version must be latest or v1.x"
                 ));
             }
             labels.insert(format!("{PREFIX}{key}"), text.as_str().into());
@@ -127,7 +127,7 @@ impl Policy {
         Ok(Self::from_labels(Some(&Value::Object(labels)), &Self::default()))
     }
 
-    /// Returns the standards that these labels select in Kubernetes' format, or an empty string.
+    /// Formats the standards that these labels select as Kubernetes does. Returns an empty string if there are none.
     pub(super) fn describe(&self, labels: Option<&Value>) -> String {
         let standards = [self.enforce, self.audit, self.warn];
         let is_labelled = |mode: &str| [mode, &format!("{mode}-version")].iter().any(|m| label(labels, m).is_some());

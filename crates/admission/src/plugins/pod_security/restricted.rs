@@ -59,7 +59,7 @@ pub(super) fn run_as_non_root(pod: &Pod<'_>) -> Option<Finding> {
     let unset = pod.containers_where(|c| container_value(c).is_none());
     let set_to_false = pod.containers_where(|c| container_value(c) == Some(false));
     let mut details = Vec::new();
-    // The pod's value only applies to containers without their own.
+    // The pod's value only applies to containers that do not set the field.
     if pod_value == Some(false) {
         details.push("pod must not set securityContext.runAsNonRoot=false".to_owned());
     }

@@ -51,7 +51,7 @@ pub fn pod_security(configuration: &Value) -> Result<PodSecuritySettings, String
 
 impl PodSecuritySettings {
     /// Returns the reason why a pod (or a pod template) is exempt, or `None` if it is checked.
-    pub(super) fn exempt(&self, req: &Request<'_>, pod: &Value) -> Option<&'static str> {
+    pub(super) fn exemption_reason(&self, req: &Request<'_>, pod: &Value) -> Option<&'static str> {
         let is_listed = |list: &[String], name: &str| list.iter().any(|exempt| exempt == name);
         if self.exempts_namespace(req.namespace) {
             Some("namespace")
