@@ -14,7 +14,8 @@
 //! - [`seal`]: encryption at rest.
 //!
 //! Invariants:
-//! - A cached result is only valid while the certificate or token, the trusted CAs and keys, and the bound objects are.
+//! - A cached result is never used after the certificate or token has expired, the trusted CAs or keys have changed, or
+//!   an object that the token is bound to is gone.
 //! - The `Debug` output of a type contains no secrets.
 //! - The caller provides the time.
 

@@ -114,8 +114,9 @@ fn request(attributes: &Attributes) -> JsonValue {
         return request;
     }
     let mut resource = json!({
-        "namespace": attributes.namespace, "verb": attributes.verb, "group": attributes.group, "version": attributes.version,
-        "resource": attributes.resource, "subresource": attributes.subresource, "name": attributes.name,
+        "namespace": attributes.namespace, "verb": attributes.verb, "group": attributes.group,
+        "version": attributes.version, "resource": attributes.resource, "subresource": attributes.subresource,
+        "name": attributes.name,
     });
     let selectors = [
         ("fieldSelector", field_requirements(&attributes.field_selector)),

@@ -200,8 +200,11 @@ mod tests {
     fn valid_limits_are_parsed_and_invalid_limits_are_rejected() {
         let parse =
             |limits: Value| event_limits(&json!({"apiVersion": VERSION, "kind": "Configuration", "limits": limits}));
-        let valid = json!([{"type": "Server", "qps": 1, "burst": 2}, {"type": "Namespace", "qps": 1, "burst": 2, "cacheSize": 9}]);
-        assert_eq!(with(valid).map(|l| l.len()), Ok(2));
+        let valid = json!([
+            {"type": "Server", "qps": 1, "burst": 2},
+            {"type": "Namespace", "qps": 1, "burst": 2, "cacheSize": 9},
+        ]);
+        assert_eq!(parse(valid).map(|l| l.len()), Ok(2));
         for invalid in [
             json!([]),
             json!([{"type": "Server", "qps": 0, "burst": 1}]),
@@ -210,7 +213,7 @@ mod tests {
             json!([{"type": "Server", "qps": -1, "burst": 1}]),
             json!([{"type": "Server", "qps": 1, "burst": 1, "more": 1}]),
         ] {
-            assert!(with(invalid.clone()).is_err(), "{invalid}");
+            assert!(parse(invalid.clone()).is_err(), "{invalid}");
         }
         assert!(event_limits(&json!({"apiVersion": "v1", "kind": "Configuration", "limits": []})).is_err());
     }

@@ -113,8 +113,8 @@ impl Priority {
             && specified != class.policy
         {
             return Err(req.forbidden(&format!(
-                "the string value of PreemptionPolicy ({specified}) must not be provided in pod spec; priority admission \
-                 controller computed {} from the given PriorityClass name",
+                "the string value of PreemptionPolicy ({specified}) must not be provided in pod spec; priority \
+                 admission controller computed {} from the given PriorityClass name",
                 class.policy
             )));
         }

@@ -227,7 +227,9 @@ fn pods_tolerate_a_not_ready_or_unreachable_node_for_five_minutes() {
         both[0],
         json!({ "key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300 })
     );
-    let custom = json!([{ "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5 }]);
+    let custom = json!([{
+        "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5,
+    }]);
     assert_eq!(count_defaults(&tolerations(custom)), 1);
     assert_eq!(count_defaults(&tolerations(json!([{ "operator": "Exists" }]))), 0);
     assert_eq!(count_defaults(&tolerations(json!([{ "operator": "Exists", "effect": "NoSchedule" }]))), 2);

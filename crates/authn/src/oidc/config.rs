@@ -143,7 +143,8 @@ impl ClaimOrExpression {
                 check_expression(&compile_mapping(&self.expression), &format!("{field_path}.expression"))
             }
             (false, _, None) if takes_prefix => Err(format!(
-                "{field_path}.prefix: is required when claim is set; it can be set to an empty string to disable prefixing"
+                "{field_path}.prefix: is required when claim is set; \
+                 it can be set to an empty string to disable prefixing"
             )),
             _ => Ok(()),
         }
@@ -278,7 +279,10 @@ impl JwtAuthenticator {
             return Ok(());
         }
         Err(format!(
-            "{field_path}.claimMappings.username.expression: Invalid value: {username:?}: claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression"
+            "{field_path}.claimMappings.username.expression: Invalid value: {username:?}: \
+             claims.email_verified must be used in claimMappings.username.expression or \
+             claimMappings.extra[*].valueExpression or claimValidationRules[*].expression \
+             when claims.email is used in claimMappings.username.expression"
         ))
     }
 }

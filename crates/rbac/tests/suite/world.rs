@@ -79,7 +79,7 @@ impl Lister for FakeLister {
 pub fn user(text: &str) -> UserInfo {
     let mut words = text.split(',');
     UserInfo {
-        name: words.bump_revision().unwrap_or_default().into(),
+        name: words.next().unwrap_or_default().into(),
         groups: words.map(str::to_owned).collect(),
         ..UserInfo::default()
     }

@@ -119,7 +119,8 @@ impl Policy {
             }
             if !is_valid {
                 return Err(format!(
-                    "{key}: {text}: a level must be privileged, baseline or restricted, and a version must be latest or v1.x"
+                    "{key}: {text}: a level must be privileged, baseline or restricted, \
+                     and a version must be latest or v1.x"
                 ));
             }
             labels.insert(format!("{PREFIX}{key}"), text.as_str().into());
