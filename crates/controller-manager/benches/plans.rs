@@ -25,13 +25,13 @@ const NODES: usize = 1_000;
 const ROUNDS: usize = 50;
 
 fn store<K: k8s_openapi::Resource>(objects: impl Iterator<Item = Value>) -> Source {
-    let rows = informer_rows(&SteadyClock::new(Arc::new(SystemClock::default())));
+    let extract_fns = informer_rows(&SteadyClock::new(Arc::new(SystemClock::default())));
     let resource = typed::resource::<K>();
-    let row = rows.get(&resource);
+    let extract = extract_fns.get(&resource);
     let item = |tree: Value| {
         let object = codec::parse_object(tree.to_string().as_bytes()).expect("an object");
-        let row = row.map(|make| make(&object));
-        Item { object, extract: row }
+        let extract = extract.map(|make| make(&object));
+        Item { object, extract }
     };
     let store: Store = objects.map(item).collect();
     Source::Fixed(resource, store)
@@ -63,15 +63,15 @@ fn template() -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": containers("web:1")}})
 }
 
-fn set(kind: &str, more: &Value, status: &Value) -> Value {
+fn set(kind: &str, extra_spec: &Value, status: &Value) -> Value {
     let mut set = json!({
         "apiVersion": "apps/v1", "kind": kind,
         "metadata": {"name": "web", "namespace": "shop", "uid": "owner", "generation": 1, "resourceVersion": "4"},
         "spec": {"selector": {"matchLabels": {"app": "web"}}, "template": template()},
         "status": status,
     });
-    let (spec, more) = (set["spec"].as_object_mut().expect("a spec"), more.as_object().expect("an object"));
-    spec.extend(more.clone());
+    let (spec, extra_spec) = (set["spec"].as_object_mut().expect("a spec"), extra_spec.as_object().expect("an object"));
+    spec.extend(extra_spec.clone());
     set
 }
 
@@ -139,10 +139,10 @@ fn measure(def: &ControllerDef, sources: Vec<Source>) -> (Vec<Duration>, usize) 
     let (mut times, mut steps) = (Vec::new(), 0);
     for _ in 0..ROUNDS {
         let view = View::new(Arc::clone(&sources));
-        let world = PlanContext { view: &view, now, steady: now, failure: None };
-        let begun = Instant::now();
-        let plan = (def.plan)(&world, &Key::new("shop", "web")).expect("a plan");
-        times.push(begun.elapsed());
+        let context = PlanContext { view: &view, now, steady: now, failure: None };
+        let start = Instant::now();
+        let plan = (def.plan)(&context, &Key::new("shop", "web")).expect("a plan");
+        times.push(start.elapsed());
         steps = plan.steps.len();
     }
     times.sort_unstable();
@@ -163,7 +163,7 @@ fn main() {
         let def = defs.iter().find(|d| d.name == controller).expect("a controller");
         let (times, steps) = measure(def, sources);
         let milliseconds = |d: Duration| d.as_secs_f64() * 1000.0;
-        let (middle, last) = (times[times.len() / 2], times[times.len() - 1]);
-        println!("{name:<44} {steps:>6} {:>10.2} {:>10.2}", milliseconds(middle), milliseconds(last));
+        let (median, max) = (times[times.len() / 2], times[times.len() - 1]);
+        println!("{name:<44} {steps:>6} {:>10.2} {:>10.2}", milliseconds(median), milliseconds(max));
     }
 }

@@ -35,5 +35,5 @@ fn decode_spec(item: &Item) -> Value {
         #[serde(default)]
         spec: Value,
     }
-    item.object.deserialize::<SpecView>().map(|parts| parts.spec).unwrap_or_default()
+    item.object.deserialize::<SpecView>().map(|view| view.spec).unwrap_or_default()
 }

@@ -88,23 +88,29 @@ impl RecordedMetrics {
 }
 
 impl MetricsClient for RecordedMetrics {
-    fn resource_metric(&self, n: &str, pods: &Selector, name: &str, c: Option<&str>) -> Result<Vec<Sample>, String> {
-        self.samples("resource", name).map_or_else(|| NoMetrics.resource_metric(n, pods, name, c), Ok)
+    fn resource_metric(
+        &self,
+        namespace: &str,
+        pods: &Selector,
+        name: &str,
+        container: Option<&str>,
+    ) -> Result<Vec<Sample>, String> {
+        self.samples("resource", name).map_or_else(|| NoMetrics.resource_metric(namespace, pods, name, container), Ok)
     }
-    fn pods_metric(&self, n: &str, pods: &Selector, metric: MetricSelector<'_>) -> Result<Vec<Sample>, String> {
-        self.samples("pods", metric.name).map_or_else(|| NoMetrics.pods_metric(n, pods, metric), Ok)
+    fn pods_metric(&self, namespace: &str, pods: &Selector, metric: MetricSelector<'_>) -> Result<Vec<Sample>, String> {
+        self.samples("pods", metric.name).map_or_else(|| NoMetrics.pods_metric(namespace, pods, metric), Ok)
     }
     fn object_metric(
         &self,
-        n: &str,
+        namespace: &str,
         object: &CrossVersionObjectReference,
         metric: MetricSelector<'_>,
     ) -> Result<i64, String> {
-        self.0["object"][metric.name].as_i64().map_or_else(|| NoMetrics.object_metric(n, object, metric), Ok)
+        self.0["object"][metric.name].as_i64().map_or_else(|| NoMetrics.object_metric(namespace, object, metric), Ok)
     }
-    fn external_metric(&self, n: &str, metric: MetricSelector<'_>) -> Result<Vec<i64>, String> {
+    fn external_metric(&self, namespace: &str, metric: MetricSelector<'_>) -> Result<Vec<i64>, String> {
         let series = self.0["external"][metric.name].as_array().map(|l| l.iter().filter_map(Value::as_i64).collect());
-        series.map_or_else(|| NoMetrics.external_metric(n, metric), Ok)
+        series.map_or_else(|| NoMetrics.external_metric(namespace, metric), Ok)
     }
 }
 
@@ -115,8 +121,8 @@ impl CertificateSigner for FakeSigner {
     fn sign(&self, signer: &str, _: &str, usages: &[String], _: Option<u32>, _: Timestamp) -> Result<String, String> {
         Ok(format!("{signer} for {}", usages.join(", ")))
     }
-    fn service_account_token(&self, asked: &ServiceAccountTokenRequest<'_>, _: Timestamp) -> Result<String, String> {
-        Ok(format!("{}/{} in {}", asked.namespace, asked.service_account.0, asked.secret.0))
+    fn service_account_token(&self, request: &ServiceAccountTokenRequest<'_>, _: Timestamp) -> Result<String, String> {
+        Ok(format!("{}/{} in {}", request.namespace, request.service_account.0, request.secret.0))
     }
     fn sign_jws(&self, id: &str, secret: &str, text: &str) -> Option<String> {
         Some(format!("{text} by {id}.{secret}"))
@@ -163,15 +169,15 @@ fn start() -> Timestamp {
 /// Returns the objects by resource, each with its extract, as informers would store them.
 pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
     let steady = SteadyClock::new(Arc::new(FixedClock::new(start())));
-    let rows = extracts::extract_fns(&steady);
+    let extract_fns = extracts::extract_fns(&steady);
     let mut stores: BTreeMap<(String, String), (Resource, Store)> = BTreeMap::new();
     for tree in objects {
         let (api_version, kind) = (tree["apiVersion"].as_str().unwrap_or("v1"), tree["kind"].as_str().expect("kind"));
         let resource = kinds.by_owner(api_version, kind).expect("a known kind").resource;
         let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("object");
-        let row = rows.get(&resource).map(|make| make(&object));
+        let extract = extract_fns.get(&resource).map(|make| make(&object));
         let entry = (resource.group.clone(), resource.plural.clone());
-        stores.entry(entry).or_insert_with(|| (resource, Store::default())).1.insert(Item { object, extract: row });
+        stores.entry(entry).or_insert_with(|| (resource, Store::default())).1.insert(Item { object, extract });
     }
     stores.into_values().map(|(resource, store)| Source::Fixed(resource, store)).collect()
 }
@@ -182,16 +188,16 @@ fn key(text: &str) -> Key {
     Key { kind: kind.into(), namespace: namespace.into(), name: name.into() }
 }
 
-fn merge(to: &mut Value, patch: &Value) {
+fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(members) = patch else {
-        *to = patch.clone();
+        *target = patch.clone();
         return;
     };
     for (name, value) in members {
         if value.is_null() {
-            to.as_object_mut().map(|m| m.remove(name));
+            target.as_object_mut().map(|m| m.remove(name));
         } else {
-            merge(&mut to[name.as_str()], value);
+            merge(&mut target[name.as_str()], value);
         }
     }
 }
@@ -206,9 +212,9 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
         let object = objects.iter_mut().find(|o| named(o, at));
         merge(object.unwrap_or_else(|| panic!("{}: no {at}", case.name)), patch);
     }
-    for gone in &case.without {
-        let at = objects.iter().position(|o| named(o, gone));
-        objects.remove(at.unwrap_or_else(|| panic!("{}: no {gone}", case.name)));
+    for omitted in &case.without {
+        let at = objects.iter().position(|o| named(o, omitted));
+        objects.remove(at.unwrap_or_else(|| panic!("{}: no {omitted}", case.name)));
     }
     objects
 }
@@ -216,20 +222,20 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
 fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64) -> Value {
     let view = View::new(sources(&served_kinds(file), &case_objects(file, case)));
     let now = start().saturating_add(jiff::SignedDuration::from_secs(at)).expect("time");
-    let world = PlanContext { view: &view, now, steady: now, failure: case.failure.as_deref() };
-    match (def.plan)(&world, &key(&case.key)) {
+    let context = PlanContext { view: &view, now, steady: now, failure: case.failure.as_deref() };
+    match (def.plan)(&context, &key(&case.key)) {
         Ok(plan) => describe(&plan),
         Err(error) => json!({"error": error.to_string()}),
     }
 }
 
-/// Returns true if `have` contains `want`. Lists are compared by element, objects by member.
-fn contains(have: &Value, want: &Value) -> bool {
-    match (have, want) {
-        (Value::Array(h), Value::Array(w)) => h.len() == w.len() && h.iter().zip(w).all(|(h, w)| contains(h, w)),
-        (Value::Object(h), Value::Object(w)) => w.iter().all(|(k, w)| h.get(k).is_some_and(|h| contains(h, w))),
-        (Value::Number(h), Value::Number(w)) => h.as_f64() == w.as_f64(),
-        _ => have == want,
+/// Returns true if `actual` contains `expected`. Lists are compared by element, objects by member.
+fn contains(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (Value::Array(a), Value::Array(e)) => a.len() == e.len() && a.iter().zip(e).all(|(a, e)| contains(a, e)),
+        (Value::Object(a), Value::Object(e)) => e.iter().all(|(k, e)| a.get(k).is_some_and(|a| contains(a, e))),
+        (Value::Number(a), Value::Number(e)) => a.as_f64() == e.as_f64(),
+        _ => actual == expected,
     }
 }
 
@@ -244,9 +250,9 @@ fn run_cases(text: &str, name: &str, failures: &mut Vec<String>) -> usize {
         for at in &case.before {
             run_plan(&def, &file, case, *at);
         }
-        let have = run_plan(&def, &file, case, case.at);
-        if !contains(&have, &case.want) {
-            failures.push(format!("{name}: {}\n  have: {have}\n  want: {}", case.name, case.want));
+        let actual = run_plan(&def, &file, case, case.at);
+        if !contains(&actual, &case.want) {
+            failures.push(format!("{name}: {}\n  have: {actual}\n  want: {}", case.name, case.want));
         }
     }
     file.cases.len()

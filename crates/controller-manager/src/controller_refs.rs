@@ -37,7 +37,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
         if belongs(&item.object) {
             owned.push(item);
         } else if item.object.metadata.deletion_timestamp.is_none() && owner.metadata.deletion_timestamp.is_none() {
-            let rest = item
+            let other_owners = item
                 .object
                 .metadata
                 .owner_references
@@ -45,7 +45,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
                 .filter(|o| o.uid != owner.metadata.uid)
                 .map(owner_reference)
                 .collect();
-            plan.add_action(set_owners::<K>(&item.object, rest));
+            plan.add_action(set_owners::<K>(&item.object, other_owners));
         }
     }
     let adopted = adopt::<K, O>(view, owner, belongs);

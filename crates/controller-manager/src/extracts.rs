@@ -144,14 +144,15 @@ impl JobPodExtract {
 /// Returns the time at which the last container finished. If that is unknown, returns the time since when the pod is
 /// not ready, or the time of its deletion.
 fn finish_time(object: &Object, meta: &MetadataView, status: &PodStatusView) -> i64 {
-    let ends: Option<Vec<i64>> = status.container_statuses.iter().map(ContainerStatusView::finished_at).collect();
+    let finish_times: Option<Vec<i64>> =
+        status.container_statuses.iter().map(ContainerStatusView::finished_at).collect();
     let not_ready = || {
         let ready = status.conditions.iter().find(|c| c.kind == "Ready" && c.status == "False");
         ready.and_then(|c| c.last_transition_time).map(Timestamp::as_second)
     };
     let deleted = || object.metadata.deletion_timestamp.map(|at| at - meta.deletion_grace_period_seconds);
-    let ended = ends.and_then(|ends| ends.into_iter().max());
-    ended.or_else(not_ready).or_else(deleted).unwrap_or(object.metadata.creation_timestamp)
+    let last_finish = finish_times.and_then(|finish_times| finish_times.into_iter().max());
+    last_finish.or_else(not_ready).or_else(deleted).unwrap_or(object.metadata.creation_timestamp)
 }
 
 #[derive(Deserialize, Default)]
@@ -251,29 +252,29 @@ impl ContainerStatusView {
         self.state.terminated.as_ref()?.finished_at.map(Timestamp::as_second)
     }
     fn has_run(&self) -> bool {
-        let lasted = |end: &TerminatedStateView| Some(end.finished_at?.as_second() - end.started_at?.as_second());
-        let ended_late =
-            self.state.terminated.as_ref().and_then(lasted).is_some_and(|seconds| seconds >= EARLY_FAILURE_SECONDS);
-        ended_late || self.restart_count > 0 || self.state.running.is_some()
+        let duration = |end: &TerminatedStateView| Some(end.finished_at?.as_second() - end.started_at?.as_second());
+        let ran_long_enough =
+            self.state.terminated.as_ref().and_then(duration).is_some_and(|seconds| seconds >= EARLY_FAILURE_SECONDS);
+        ran_long_enough || self.restart_count > 0 || self.state.running.is_some()
     }
 }
 
 impl PodExtract {
     /// Returns the extract of a pod. A pod that cannot be read, which is a bug of the store, counts as pending.
     pub fn from_object(object: &Object) -> Self {
-        let parts: PodView = object.deserialize().unwrap_or_default();
-        let ready = parts.status.conditions.iter().find(|c| c.kind == "Ready");
-        let is_unschedulable = parts.status.conditions.iter().any(|c| c.kind == "PodScheduled" && c.status == "False");
-        let job = JobPodExtract::from_object(object, &parts.metadata, &parts.status);
-        let disrupted = parts.status.conditions.iter().find(|c| c.kind == "DisruptionTarget" && c.status == "True");
+        let view: PodView = object.deserialize().unwrap_or_default();
+        let ready = view.status.conditions.iter().find(|c| c.kind == "Ready");
+        let is_unschedulable = view.status.conditions.iter().any(|c| c.kind == "PodScheduled" && c.status == "False");
+        let job = JobPodExtract::from_object(object, &view.metadata, &view.status);
+        let disrupted = view.status.conditions.iter().find(|c| c.kind == "DisruptionTarget" && c.status == "True");
         let disrupted = disrupted.map(|c| c.last_transition_time.map_or(0, |t| t.as_second()));
         let is_shut_down =
-            object.metadata.deletion_timestamp.is_some() && parts.metadata.deletion_grace_period_seconds == 0;
+            object.metadata.deletion_timestamp.is_some() && view.metadata.deletion_grace_period_seconds == 0;
         let cost =
-            parts.metadata.annotations.unwrap_or_default().get("controller.kubernetes.io/pod-deletion-cost").cloned();
-        let PodSpecView { node_name, hostname, subdomain, volumes, resource_claims } = parts.spec;
-        let phase = Phase::parse(&parts.status.phase);
-        let mut containers = parts.status.init_container_statuses.iter().chain(&parts.status.container_statuses);
+            view.metadata.annotations.unwrap_or_default().get("controller.kubernetes.io/pod-deletion-cost").cloned();
+        let PodSpecView { node_name, hostname, subdomain, volumes, resource_claims } = view.spec;
+        let phase = Phase::parse(&view.status.phase);
+        let mut containers = view.status.init_container_statuses.iter().chain(&view.status.container_statuses);
         Self {
             phase,
             failed_early: phase == Phase::Failed && !containers.any(ContainerStatusView::has_run),
@@ -281,18 +282,18 @@ impl PodExtract {
             ready_since: ready.and_then(|c| c.last_transition_time).map_or(0, |t| t.as_second()),
             node: node_name,
             is_unschedulable,
-            ips: parts.status.pod_ips.into_iter().map(|p| p.ip).filter(|ip| !ip.is_empty()).collect(),
+            ips: view.status.pod_ips.into_iter().map(|p| p.ip).filter(|ip| !ip.is_empty()).collect(),
             hostname_and_subdomain: (!hostname.is_empty() && !subdomain.is_empty()).then_some((hostname, subdomain)),
-            restarts: parts.status.container_statuses.iter().map(|c| c.restart_count).sum(),
+            restarts: view.status.container_statuses.iter().map(|c| c.restart_count).sum(),
             deletion_cost: cost.and_then(|c| c.parse().ok()).unwrap_or(0),
             has_ephemeral_volume: volumes.iter().any(|v| v.ephemeral.is_some()),
-            has_running_container: parts.status.container_statuses.iter().any(|c| c.state.running.is_some()),
+            has_running_container: view.status.container_statuses.iter().any(|c| c.state.running.is_some()),
             is_shut_down,
             has_resource_claims: !resource_claims.is_empty(),
             resource_claims: resource_claims
                 .into_iter()
-                .chain(parts.status.resource_claim_statuses)
-                .chain(parts.status.extended_resource_claim_status)
+                .chain(view.status.resource_claim_statuses)
+                .chain(view.status.extended_resource_claim_status)
                 .filter_map(|claim| claim.resource_claim_name)
                 .collect(),
             claims: volumes.iter().filter_map(|v| v.claim(&object.metadata.name)).collect(),
@@ -385,30 +386,34 @@ fn pod_cidrs(spec: &NodeSpecView) -> [Option<IpNet>; 2] {
 impl NodeExtract {
     /// Returns the extract of a node. A node that cannot be read, which is a bug of the store, counts as not ready.
     pub fn from_object(object: &Object) -> Self {
-        let parts: NodeView = object.deserialize().unwrap_or_default();
+        let view: NodeView = object.deserialize().unwrap_or_default();
         let label = |key: &str| object.metadata.label(key).unwrap_or_default();
         let (region, zone) = (label("topology.kubernetes.io/region"), label("topology.kubernetes.io/zone"));
-        let drives = |t: &&Taint| t.effect == "NoExecute" && NOT_READY_TAINTS.contains(&t.key.as_str());
-        let internal_addresses = addresses_of("InternalIP", &parts.status.addresses);
-        let external_addresses = addresses_of("ExternalIP", &parts.status.addresses);
-        let driven =
-            parts.spec.taints.iter().filter(drives).map(|t| t.time_added.as_ref().map_or(0, |t| t.0.as_second()));
+        let is_eviction_taint = |t: &&Taint| t.effect == "NoExecute" && NOT_READY_TAINTS.contains(&t.key.as_str());
+        let internal_addresses = addresses_of("InternalIP", &view.status.addresses);
+        let external_addresses = addresses_of("ExternalIP", &view.status.addresses);
+        let taint_times = view
+            .spec
+            .taints
+            .iter()
+            .filter(is_eviction_taint)
+            .map(|t| t.time_added.as_ref().map_or(0, |t| t.0.as_second()));
         Self {
-            ready: parts.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True"),
+            ready: view.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True"),
             zone: if region.is_empty() && zone.is_empty() {
                 SmolStr::default()
             } else {
                 format_smolstr!("{region}:{zone}")
             },
-            no_execute_since: driven.min(),
-            out_of_service: parts.spec.taints.iter().any(|t| t.key == OUT_OF_SERVICE_TAINT),
-            ttl: parts.metadata.annotations.unwrap_or_default().get(TTL_ANNOTATION).cloned(),
-            pod_cidrs: pod_cidrs(&parts.spec),
+            no_execute_since: taint_times.min(),
+            out_of_service: view.spec.taints.iter().any(|t| t.key == OUT_OF_SERVICE_TAINT),
+            ttl: view.metadata.annotations.unwrap_or_default().get(TTL_ANNOTATION).cloned(),
+            pod_cidrs: pod_cidrs(&view.spec),
             addresses: if external_addresses.is_empty() { internal_addresses.clone() } else { external_addresses },
             internal_addresses,
-            volumes_in_use: parts.status.volumes_in_use,
-            volumes_attached: parts.status.volumes_attached.into_iter().map(|v| v.name).collect(),
-            taints: parts.spec.taints,
+            volumes_in_use: view.status.volumes_in_use,
+            volumes_attached: view.status.volumes_attached.into_iter().map(|v| v.name).collect(),
+            taints: view.spec.taints,
         }
     }
 }

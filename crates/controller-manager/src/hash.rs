@@ -21,7 +21,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_hash_depends_on_the_value_and_the_collisions_alone() {
+    fn hash_depends_only_on_value_and_collision_count() {
         let (a, b) = (json!({"a": 1, "b": 2}), serde_json::from_str(r#"{"b":2,"a":1}"#).expect("json"));
         assert_eq!(short_hash(&a, None), short_hash(&b, Some(0)));
         assert_ne!(short_hash(&a, None), short_hash(&a, Some(1)));

@@ -34,7 +34,7 @@ impl ServedKinds {
     pub(crate) fn collections(&self) -> Vec<Collection> {
         self.all()
             .filter(|def| def.support != Support::NotServed && def.ttl.is_none() && def.storage_resource.is_none())
-            .filter(|def| ["list", "watch", "delete"].iter().all(|v| def.verbs.iter().any(|have| have == v)))
+            .filter(|def| ["list", "watch", "delete"].iter().all(|v| def.verbs.iter().any(|verb| verb == v)))
             .filter_map(collection)
             .collect()
     }

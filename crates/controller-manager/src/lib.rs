@@ -80,7 +80,7 @@ pub trait CertificateSigner: Send + Sync {
     /// Returns the reason why no token is issued.
     fn service_account_token(
         &self,
-        _asked: &ServiceAccountTokenRequest<'_>,
+        _request: &ServiceAccountTokenRequest<'_>,
         _now: jiff::Timestamp,
     ) -> Result<String, String> {
         Err("this signer issues no tokens".into())
@@ -152,8 +152,8 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(cancel.clone().run_until_cancelled_owned(lease));
-    let permitted = runtime.permissions.clone().watch(runtime.informers.clone(), admission_watches::watches());
-    tasks.spawn(cancel.clone().run_until_cancelled_owned(permitted));
+    let permission_watch = runtime.permissions.clone().watch(runtime.informers.clone(), admission_watches::watches());
+    tasks.spawn(cancel.clone().run_until_cancelled_owned(permission_watch));
     let settings = Settings {
         cluster_cidr: config.cluster_cidr,
         service_cidr: config.service_cidr,
@@ -169,10 +169,10 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         });
     }
     let autoscaler = Autoscaler::new(config.metrics);
-    let of_all_kinds =
+    let generic_controllers =
         run_for_all_kinds(runtime, autoscaler, config.custom_kinds, config.aggregated_resources, cancel.clone());
     tasks.spawn(async move {
-        of_all_kinds.await;
+        generic_controllers.await;
         None
     });
     while tasks.join_next().await.is_some() {}
@@ -188,20 +188,20 @@ async fn run_for_all_kinds(
     cancel: CancellationToken,
 ) {
     while !cancel.is_cancelled() {
-        let present = custom.borrow_and_update().clone();
-        let (names, shapes) = (collections_of(&present), kinds_and_scopes(&present));
-        runtime.informers.retain(|resource| !is_custom(resource) || names.contains(resource));
+        let custom_kinds = custom.borrow_and_update().clone();
+        let (resources, initial_kinds) = (collections_of(&custom_kinds), kinds_and_scopes(&custom_kinds));
+        runtime.informers.retain(|resource| !is_custom(resource) || resources.contains(resource));
         let remote = aggregated.borrow_and_update().clone();
-        let (kinds, ended) = (ServedKinds::new(present, remote), cancel.child_token());
+        let (kinds, stop) = (ServedKinds::new(custom_kinds, remote), cancel.child_token());
         let mut tasks = JoinSet::new();
         for def in for_all_kinds(&kinds, &autoscaler) {
-            let (runtime, ended) = (runtime.clone(), ended.clone());
-            tasks.spawn(async move { runtime.run(def, ended).await });
+            let (runtime, stop) = (runtime.clone(), stop.clone());
+            tasks.spawn(async move { runtime.run(def, stop).await });
         }
         let changed = async {
             while custom.changed().await.is_ok() {
                 tokio::time::sleep(CUSTOM_KINDS_DEBOUNCE).await;
-                if kinds_and_scopes(&custom.borrow_and_update()) != shapes {
+                if kinds_and_scopes(&custom.borrow_and_update()) != initial_kinds {
                     return;
                 }
             }
@@ -214,7 +214,7 @@ async fn run_for_all_kinds(
             }
         };
         cancel.run_until_cancelled(has_changed).await;
-        ended.cancel();
+        stop.cancel();
         while tasks.join_next().await.is_some() {}
     }
 }

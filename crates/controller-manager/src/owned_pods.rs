@@ -51,14 +51,14 @@ impl<'a> OwnedPod<'a> {
 
 /// Returns the next time at which one of the pods becomes available without further changes.
 pub(crate) fn next_available_time<'a>(
-    members: impl Iterator<Item = OwnedPod<'a>>,
+    pods: impl Iterator<Item = OwnedPod<'a>>,
     min_ready: i32,
     now: Timestamp,
 ) -> Option<Timestamp> {
     if min_ready <= 0 {
         return None;
     }
-    members.filter_map(|m| m.available_time(min_ready)).filter(|at| *at > now).min()
+    pods.filter_map(|m| m.available_time(min_ready)).filter(|at| *at > now).min()
 }
 
 /// Counts the matching items, as a number for a status.

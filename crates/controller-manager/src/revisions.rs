@@ -95,11 +95,11 @@ pub(crate) fn sync_history<'a, O: Kind>(
     view: &'a View,
     subject: &RevisionedSet<'a>,
 ) -> Result<HistoryState<'a>, Error> {
-    let mut progress = sync_revisions::<O>(view, subject)?;
-    if let HistoryState::Pending(plan) = &mut progress {
+    let mut state = sync_revisions::<O>(view, subject)?;
+    if let HistoryState::Pending(plan) = &mut state {
         plan.requeue_after(Duration::ZERO);
     }
-    Ok(progress)
+    Ok(state)
 }
 
 fn sync_revisions<'a, O: Kind>(view: &'a View, subject: &RevisionedSet<'a>) -> Result<HistoryState<'a>, Error> {
@@ -114,26 +114,27 @@ fn sync_revisions<'a, O: Kind>(view: &'a View, subject: &RevisionedSet<'a>) -> R
     let data = template_patch(subject.template)?;
     let mut equal: Vec<usize> = (0..revisions.len()).filter(|i| revisions[*i].revision_data() == Some(&data)).collect();
     if equal.is_empty()
-        && let Some(wanted) = normalize_template(subject.template)
+        && let Some(desired) = normalize_template(subject.template)
     {
         // A template that was stored by an older release may have a different form.
-        let kept = |i: &usize| revisions[*i].template().ok().and_then(|kept| normalize_template(&kept));
-        equal = (0..revisions.len()).filter(|i| kept(i).as_ref() == Some(&wanted)).collect();
+        let stored_template =
+            |i: &usize| revisions[*i].template().ok().and_then(|stored_template| normalize_template(&stored_template));
+        equal = (0..revisions.len()).filter(|i| stored_template(i).as_ref() == Some(&desired)).collect();
     }
     let next = |except: &[usize]| {
         let others = revisions.iter().enumerate().filter(|(i, _)| !except.contains(i));
         others.map(|(_, r)| r.number()).max().unwrap_or(0).saturating_add(1)
     };
-    let Some(present) = equal.pop() else {
+    let Some(latest) = equal.pop() else {
         return create_revision::<O>(view, subject, data, next(&[])).map(HistoryState::Pending);
     };
-    let number = next(&[&equal[..], &[present]].concat());
-    if revisions[present].number() < number {
+    let number = next(&[&equal[..], &[latest]].concat());
+    if revisions[latest].number() < number {
         let mut plan = Plan::none();
-        plan.add_action(update_revision_number(revisions[present].item, number));
+        plan.add_action(update_revision_number(revisions[latest].item, number));
         return Ok(HistoryState::Pending(plan));
     }
-    Ok(HistoryState::Ready(RevisionHistory { revisions, latest: present, duplicates: equal }))
+    Ok(HistoryState::Ready(RevisionHistory { revisions, latest, duplicates: equal }))
 }
 
 impl<'a> RevisionHistory<'a> {

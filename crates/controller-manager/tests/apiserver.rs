@@ -94,20 +94,20 @@ fn collection_path(object: &Value) -> String {
 
 impl Cluster {
     async fn start() -> Self {
-        let world = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
-        let admin = world.admin();
+        let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
+        let admin = server.admin();
         let cancel = CancellationToken::new();
         let cluster = Self {
-            clock: Arc::new(CountingClock { clock: world.clock.clone(), reads: AtomicUsize::new(0) }),
+            clock: Arc::new(CountingClock { clock: server.clock.clone(), reads: AtomicUsize::new(0) }),
             writer: Writer::new(Arc::clone(&admin), "test", 0),
             informers: SharedInformerFactory::new(admin, HashMap::new(), cancel.clone()),
-            server: world,
+            server,
             _stop: cancel.clone().drop_guard(),
         };
         for object in objects(&controller_roles()) {
             cluster.create_rbac_object(&collection_path(&object), &object).await;
         }
-        let world = cluster.server.clone();
+        let server = cluster.server.clone();
         let config = Config {
             clock: cluster.clock.clone(),
             ids: Arc::new(SystemIdGenerator),
@@ -116,7 +116,7 @@ impl Cluster {
             ca_pem: "CA".into(),
             signer: Arc::new(NoSigner),
             metrics: Arc::new(NoMetrics),
-            transports: Arc::new(move |name| world.client(user(name))),
+            transports: Arc::new(move |name| server.client(user(name))),
             term: 0,
             server_name: "s1_1".into(),
             custom_kinds: cluster.server.server.custom_kinds(),
@@ -129,10 +129,10 @@ impl Cluster {
     }
     async fn create_rbac_object(&self, path: &str, object: &Value) {
         let resource = path.rsplit('/').next().unwrap_or_default();
-        let at = kybern_client::transport::Resource::new("rbac.authorization.k8s.io", "v1", resource);
+        let object_path = kybern_client::transport::Resource::new("rbac.authorization.k8s.io", "v1", resource);
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-        let at = ObjectPath { resource: &at, namespace, name: "", subresource: "" };
-        self.writer.create(at, object).await.expect("an RBAC object");
+        let object_path = ObjectPath { resource: &object_path, namespace, name: "", subresource: "" };
+        self.writer.create(object_path, object).await.expect("an RBAC object");
     }
     async fn create<K: k8s_openapi::Resource>(&self, object: Value) {
         self.create_in::<K>("default", object).await;
@@ -143,17 +143,17 @@ impl Cluster {
     async fn create_in<K: k8s_openapi::Resource>(&self, namespace: &str, mut object: Value) {
         object["kind"] = json!(K::KIND);
         object["apiVersion"] = json!(K::API_VERSION);
-        let at = ObjectPath { resource: &typed::resource::<K>(), namespace, name: "", subresource: "" };
-        self.writer.create(at, &object).await.expect("create");
+        let path = ObjectPath { resource: &typed::resource::<K>(), namespace, name: "", subresource: "" };
+        self.writer.create(path, &object).await.expect("create");
     }
     fn informer<K: k8s_openapi::Resource>(&self) -> Arc<Informer> {
         self.informers.all(&typed::resource::<K>())
     }
-    async fn wait_until<K: k8s_openapi::Resource>(&self, what: &str, condition: impl Fn(&Store) -> bool) {
+    async fn wait_until<K: k8s_openapi::Resource>(&self, expectation: &str, condition: impl Fn(&Store) -> bool) {
         let informer = self.informer::<K>();
         let reached = tokio::time::timeout(Duration::from_secs(20), informer.wait_until(condition)).await;
-        let have: Vec<Value> = informer.list().iter().filter_map(|i| i.object.tree().ok()).collect();
-        assert!(reached.is_ok(), "{what}; there is: {}", json!(have));
+        let objects: Vec<Value> = informer.list().iter().filter_map(|i| i.object.tree().ok()).collect();
+        assert!(reached.is_ok(), "{expectation}; there is: {}", json!(objects));
     }
     /// Simulates the nodes: all pods are running and ready, and have addresses.
     async fn run_pods(&self, count: usize) {
@@ -163,13 +163,13 @@ impl Cluster {
             let ip = format!("10.42.0.{}", i + 2);
             let status =
                 json!({"status": {"phase": "Running", "podIP": ip, "podIPs": [{"ip": ip}], "conditions": ready}});
-            let at = ObjectPath {
+            let path = ObjectPath {
                 resource: &pods,
                 namespace: "default",
                 name: &pod.object.metadata.name,
                 subresource: "status",
             };
-            self.writer.patch(at, MERGE_PATCH, &status).await.expect("status");
+            self.writer.patch(path, MERGE_PATCH, &status).await.expect("status");
         }
     }
     async fn deploy(&self) {
@@ -200,8 +200,8 @@ async fn a_deployment_and_its_service_converge() {
     .await;
     c.deploy().await;
     let addresses = |store: &Store, pointer: &str| {
-        let of = |i: &kybern_client::store::Item| i.object.tree().ok()?.pointer(pointer)?.as_array().map(Vec::len);
-        store.iter().filter(|i| i.object.metadata.name.starts_with("web")).filter_map(of).sum::<usize>()
+        let count = |i: &kybern_client::store::Item| i.object.tree().ok()?.pointer(pointer)?.as_array().map(Vec::len);
+        store.iter().filter(|i| i.object.metadata.name.starts_with("web")).filter_map(count).sum::<usize>()
     };
     c.wait_until::<EndpointSlice>("three endpoints in slices", |s| addresses(s, "/endpoints") == 3).await;
     c.wait_until::<Endpoints>("three addresses", |s| addresses(s, "/subsets/0/addresses") == 3).await;
@@ -218,9 +218,9 @@ async fn a_deployment_and_its_service_converge() {
 async fn deleting_a_deployment_deletes_all_dependents() {
     let c = Cluster::start().await;
     c.deploy().await;
-    let at =
+    let path =
         ObjectPath { resource: &typed::resource::<Deployment>(), namespace: "default", name: "web", subresource: "" };
-    c.writer.delete(at, &Default::default()).await.expect("delete");
+    c.writer.delete(path, &Default::default()).await.expect("delete");
     c.wait_until::<ReplicaSet>("no sets", Store::is_empty).await;
     c.wait_until::<Pod>("no pods", |s| s.iter().all(|p| p.object.metadata.deletion_timestamp.is_some())).await;
 }
@@ -229,22 +229,22 @@ async fn deleting_a_deployment_deletes_all_dependents() {
 async fn a_namespace_gets_its_default_objects_and_is_deleted_with_its_contents() {
     let c = Cluster::start().await;
     let namespaces = typed::resource::<Namespace>();
-    let at = ObjectPath { resource: &namespaces, namespace: "", name: "", subresource: "" };
+    let path = ObjectPath { resource: &namespaces, namespace: "", name: "", subresource: "" };
     c.writer
-        .create(at, &json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "shop"}}))
+        .create(path, &json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "shop"}}))
         .await
         .expect("create");
     c.wait_until::<ServiceAccount>("its account", |s| s.get(&NamespacedName::new("shop", "default")).is_some()).await;
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "namespace": "shop", "name": "p"}});
     c.create_in::<Event>("shop", event).await;
-    c.writer.delete(ObjectPath { name: "shop", ..at }, &Default::default()).await.expect("delete");
+    c.writer.delete(ObjectPath { name: "shop", ..path }, &Default::default()).await.expect("delete");
     c.wait_until::<Namespace>("it is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
     let events = c.writer.transport().list(&typed::resource::<Event>(), &Selection::default()).await.expect("a list");
     assert!(events.items.iter().all(|event| event.metadata.namespace != "shop"), "{} events", events.items.len());
 }
 
 #[tokio::test]
-async fn a_namespace_waits_for_extension_api_servers_that_do_not_answer() {
+async fn namespace_deletion_waits_for_unavailable_extension_api_servers() {
     let c = Cluster::start().await;
     let service = json!({"namespace": "kube-system", "name": "metrics-server"});
     let spec = json!({"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100,
@@ -253,14 +253,14 @@ async fn a_namespace_waits_for_extension_api_servers_that_do_not_answer() {
     c.create_global::<Namespace>(json!({"metadata": {"name": "shop"}})).await;
     c.create_in::<ConfigMap>("shop", json!({"metadata": {"name": "a"}})).await;
     let namespaces = typed::resource::<Namespace>();
-    let at = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
-    c.writer.delete(at, &Default::default()).await.expect("delete");
-    let fails = |s: &Store| value_at(s, "", "shop", "/status/conditions/0/reason") == "DiscoveryFailed";
-    c.wait_until::<Namespace>("it says what it waits for", fails).await;
+    let path = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
+    c.writer.delete(path, &Default::default()).await.expect("delete");
+    let discovery_failed = |s: &Store| value_at(s, "", "shop", "/status/conditions/0/reason") == "DiscoveryFailed";
+    c.wait_until::<Namespace>("it says what it waits for", discovery_failed).await;
     c.wait_until::<ConfigMap>("what is known has gone", |s| s.in_namespace("shop").next().is_none()).await;
     let resource = typed::resource::<APIService>();
-    let at = ObjectPath { resource: &resource, namespace: "", name: "v1beta1.metrics.k8s.io", subresource: "" };
-    c.writer.delete(at, &Default::default()).await.expect("delete");
+    let path = ObjectPath { resource: &resource, namespace: "", name: "v1beta1.metrics.k8s.io", subresource: "" };
+    c.writer.delete(path, &Default::default()).await.expect("delete");
     c.wait_until::<Namespace>("it is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
 }
 
@@ -273,24 +273,24 @@ async fn custom_resources_are_established_garbage_collected_and_deleted_with_the
     })
     .await;
     c.create_global::<CustomResourceDefinition>(definition("others", "Foo")).await;
-    let refused =
+    let has_conflict =
         |s: &Store| value_at(s, "", "others.example.com", "/status/conditions/0/reason") == "ListKindConflict";
-    c.wait_until::<CustomResourceDefinition>("its kind is taken", refused).await;
+    c.wait_until::<CustomResourceDefinition>("its kind is taken", has_conflict).await;
 
     let foos = Resource::new("example.com", "v1", "foos");
-    let at = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
+    let path = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
-    let made = c.writer.create(at, &foo).await.expect("a custom resource");
-    let made: Value = serde_json::from_slice(&made.bytes).expect("an object");
-    let uid = &made["metadata"]["uid"];
+    let created = c.writer.create(path, &foo).await.expect("a custom resource");
+    let created: Value = serde_json::from_slice(&created.bytes).expect("an object");
+    let uid = &created["metadata"]["uid"];
     let owner = json!([{"apiVersion": "example.com/v1", "kind": "Foo", "name": "a", "uid": uid}]);
     c.create::<ConfigMap>(json!({"metadata": {"name": "owned", "ownerReferences": owner}})).await;
     c.wait_until::<ConfigMap>("it is there", |s| s.get(&NamespacedName::new("default", "owned")).is_some()).await;
-    c.writer.delete(ObjectPath { name: "a", ..at }, &Default::default()).await.expect("delete");
+    c.writer.delete(ObjectPath { name: "a", ..path }, &Default::default()).await.expect("delete");
     c.wait_until::<ConfigMap>("it went with its owner", |s| s.get(&NamespacedName::new("default", "owned")).is_none())
         .await;
 
-    c.writer.create(at, &foo).await.expect("a custom resource");
+    c.writer.create(path, &foo).await.expect("a custom resource");
     let definitions = typed::resource::<CustomResourceDefinition>();
     let name = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     c.writer.delete(name, &Default::default()).await.expect("delete");
@@ -303,7 +303,7 @@ async fn custom_resources_are_established_garbage_collected_and_deleted_with_the
 }
 
 #[tokio::test]
-async fn a_definition_gets_the_names_that_another_releases() {
+async fn definition_is_established_once_a_conflicting_name_is_released() {
     let c = Cluster::start().await;
     let named = |plural: &str, kind: &str| {
         let mut definition = definition(plural, kind);
@@ -316,13 +316,13 @@ async fn a_definition_gets_the_names_that_another_releases() {
     })
     .await;
     c.create_global::<CustomResourceDefinition>(named("others", "Other")).await;
-    let refused =
+    let has_conflict =
         |s: &Store| value_at(s, "", "others.example.com", "/status/conditions/0/reason") == "ShortNamesConflict";
-    c.wait_until::<CustomResourceDefinition>("its short name is taken", refused).await;
+    c.wait_until::<CustomResourceDefinition>("its short name is taken", has_conflict).await;
     let definitions = typed::resource::<CustomResourceDefinition>();
-    let at = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
+    let path = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     let patch = json!({"spec": {"names": {"shortNames": ["g"]}}});
-    c.writer.patch(at, MERGE_PATCH, &patch).await.expect("another short name");
+    c.writer.patch(path, MERGE_PATCH, &patch).await.expect("another short name");
     let accepted = |s: &Store| has_condition(s, "others.example.com", "Established");
     c.wait_until::<CustomResourceDefinition>("it has the short name", accepted).await;
 }
@@ -332,14 +332,14 @@ async fn objects_are_deleted_with_a_definition_that_was_just_established() {
     let c = Cluster::start().await;
     let (foos, definitions) =
         (Resource::new("example.com", "v1", "foos"), typed::resource::<CustomResourceDefinition>());
-    let at = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
+    let path = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
     let name = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
     for _ in 0..2 {
         c.create_global::<CustomResourceDefinition>(definition("foos", "Foo")).await;
         let established = |s: &Store| has_condition(s, "foos.example.com", "Established");
         c.wait_until::<CustomResourceDefinition>("it is established", established).await;
-        c.writer.create(at, &foo).await.expect("no object is left of an earlier definition");
+        c.writer.create(path, &foo).await.expect("no object is left of an earlier definition");
         c.writer.delete(name, &Default::default()).await.expect("delete");
         let gone = |s: &Store| s.get(&NamespacedName::new("", "foos.example.com")).is_none();
         c.wait_until::<CustomResourceDefinition>("it is gone", gone).await;
@@ -376,11 +376,11 @@ fn image(store: &Store, pod: &str) -> Value {
 #[tokio::test]
 async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
     let c = Cluster::start().await;
-    let mut template_of_old = template("web:1");
-    template_of_old["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    let mut old_template = template("web:1");
+    old_template["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let spec = json!({"replicas": 2, "serviceName": "web", "selector": {"matchLabels": {"app": "web"}},
-        "template": template_of_old, "volumeClaimTemplates": [claim],
+        "template": old_template, "volumeClaimTemplates": [claim],
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete"}});
     c.create::<StatefulSet>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
     c.wait_until::<Pod>("the first pod", |s| s.len() == 1).await;
@@ -391,11 +391,11 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
     c.wait_until::<StatefulSet>("both are available", |s| status(s, "availableReplicas") == 2).await;
     c.wait_until::<PersistentVolumeClaim>("each has a claim", |s| s.len() == 2).await;
 
-    let at =
+    let path =
         ObjectPath { resource: &typed::resource::<StatefulSet>(), namespace: "default", name: "web", subresource: "" };
-    let mut new = template_of_old.clone();
+    let mut new = old_template.clone();
     new["spec"]["containers"][0]["image"] = json!("web:2");
-    c.writer.patch(at, MERGE_PATCH, &json!({"spec": {"template": new}})).await.expect("patch");
+    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"template": new}})).await.expect("patch");
     for pod in ["web-1", "web-0"] {
         c.wait_until::<Pod>("the next pod is new", |s| image(s, pod) == "web:2").await;
         c.run_pods(2).await;
@@ -407,7 +407,7 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
     c.wait_until::<ControllerRevision>("both templates are kept", |s| s.len() == 2).await;
     let revisions = c.informer::<ControllerRevision>().list();
     let first = revisions.iter().filter_map(|i| i.object.tree().ok()).find(|r| r["revision"] == 1).expect("the first");
-    c.writer.patch(at, STRATEGIC_MERGE_PATCH, &first["data"]).await.expect("undo");
+    c.writer.patch(path, STRATEGIC_MERGE_PATCH, &first["data"]).await.expect("undo");
     for pod in ["web-1", "web-0"] {
         c.wait_until::<Pod>("the next pod is old again", |s| image(s, pod) == "web:1").await;
         c.run_pods(2).await;
@@ -420,15 +420,15 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
     c.wait_until::<ControllerRevision>("the first is the third now", |s| numbers(s) == [2, 3]).await;
 
     c.wait_until::<StatefulSet>("all is well", |s| status(s, "readyReplicas") == 2 && done(s)).await;
-    let scale = ObjectPath { subresource: "scale", ..at };
+    let scale = ObjectPath { subresource: "scale", ..path };
     c.writer.patch(scale, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
     c.wait_until::<PersistentVolumeClaim>("the second pod's claim goes with it", |s| s.len() == 1).await;
-    c.writer.delete(at, &Default::default()).await.expect("delete");
+    c.writer.delete(path, &Default::default()).await.expect("delete");
     c.wait_until::<PersistentVolumeClaim>("the other one goes with the set", Store::is_empty).await;
 }
 
 #[tokio::test]
-async fn a_daemon_set_has_a_pod_on_each_node_and_replaces_them_in_turn() {
+async fn daemon_set_runs_a_pod_on_each_node_and_updates_one_at_a_time() {
     let c = Cluster::start().await;
     let nodes = typed::resource::<Node>();
     for name in ["n1", "n2"] {
@@ -451,13 +451,13 @@ async fn a_daemon_set_has_a_pod_on_each_node_and_replaces_them_in_turn() {
     let status = |s: &Store, field: &str| value_at(s, "default", "web", &format!("/status/{field}"));
     c.wait_until::<DaemonSet>("both are available", |s| status(s, "numberAvailable") == 2).await;
 
-    let at =
+    let path =
         ObjectPath { resource: &typed::resource::<DaemonSet>(), namespace: "default", name: "web", subresource: "" };
     let patch = json!({"spec": {"template": template("web:2")}});
-    c.writer.patch(at, MERGE_PATCH, &patch).await.expect("patch");
-    let new = |s: &Store| s.iter().filter(|i| image(s, &i.object.metadata.name) == "web:2").count();
+    c.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
+    let count_updated = |s: &Store| s.iter().filter(|i| image(s, &i.object.metadata.name) == "web:2").count();
     for count in 1..=2 {
-        c.wait_until::<Pod>("one more is new", |s| s.len() == 2 && new(s) == count).await;
+        c.wait_until::<Pod>("one more is new", |s| s.len() == 2 && count_updated(s) == count).await;
         c.run_pods(2).await;
     }
     c.wait_until::<DaemonSet>("all are new", |s| {
@@ -473,8 +473,8 @@ async fn a_replication_controller_scales() {
     c.create::<ReplicationController>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
     c.wait_until::<Pod>("two pods", |s| s.len() == 2).await;
     let resource = typed::resource::<ReplicationController>();
-    let at = ObjectPath { resource: &resource, namespace: "default", name: "web", subresource: "scale" };
-    c.writer.patch(at, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
+    let path = ObjectPath { resource: &resource, namespace: "default", name: "web", subresource: "scale" };
+    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
     c.wait_until::<Pod>("one pod", |s| s.len() == 1).await;
     c.wait_until::<ReplicationController>("it says so", |s| value_at(s, "default", "web", "/status/replicas") == 1)
         .await;
@@ -514,11 +514,11 @@ impl Cluster {
     async fn renew_lease(&self, second: usize) {
         let time = format!("2026-01-02T03:{:02}:{:02}.000000Z", 4 + second / 60, second % 60);
         let spec = json!({"holderIdentity": "n1", "leaseDurationSeconds": 40, "renewTime": time});
-        let answer = match second {
+        let response = match second {
             0 => self.server.call("POST", LEASES_PATH, &json!({"metadata": {"name": "n1"}, "spec": spec})).await,
             _ => self.server.call("PATCH", &format!("{LEASES_PATH}/n1"), &json!({ "spec": spec })).await,
         };
-        assert!(answer.code < 300, "{}", answer.text());
+        assert!(response.code < 300, "{}", response.text());
     }
     fn revision(&self) -> u64 {
         self.server.store.view().revision()
@@ -526,8 +526,8 @@ impl Cluster {
     /// Returns the keys that were written after a revision.
     fn written_after(&self, revision: u64) -> Vec<String> {
         let (all, _) = self.server.store.view().range(b"", b"", 0);
-        let late = all.into_iter().filter(|kv| kv.mod_revision > revision);
-        late.map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
+        let newer = all.into_iter().filter(|kv| kv.mod_revision > revision);
+        newer.map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
     }
     async fn advance_time(&self, seconds: usize) {
         for _ in 0..seconds {
@@ -553,22 +553,22 @@ async fn a_converged_cluster_has_only_lease_renewals_and_few_plans() {
         c.renew_lease(second).await;
     }
     let before = c.revision();
-    let looks = || c.clock.reads.load(Ordering::Relaxed);
-    let looks_before = looks();
+    let plan_count = || c.clock.reads.load(Ordering::Relaxed);
+    let plans_before = plan_count();
     for round in 1..=6 {
         c.advance_time(10).await;
         c.renew_lease(second + 10 * round).await;
     }
     assert_eq!(c.revision() - before, 6, "{:?}", c.written_after(before));
     // Some plans are periodic, such as those for metrics and heartbeats, but none runs every second.
-    let plans = looks() - looks_before;
+    let plans = plan_count() - plans_before;
     assert!(plans < 60, "{plans} plans in a minute");
     // Check that the controllers have processed all objects.
-    let status = |path: &str| format!("/{path}/web");
-    let autoscaler = status("apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers");
+    let web_path = |path: &str| format!("/{path}/web");
+    let autoscaler = web_path("apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers");
     let autoscaler = c.server.call("GET", &autoscaler, &Value::Null).await.json();
     assert_eq!(autoscaler["status"]["conditions"][1]["reason"], "FailedGetResourceMetric", "{autoscaler}");
-    let budget = status("apis/policy/v1/namespaces/default/poddisruptionbudgets");
+    let budget = web_path("apis/policy/v1/namespaces/default/poddisruptionbudgets");
     let budget = c.server.call("GET", &budget, &Value::Null).await.json();
     assert_eq!(budget["status"]["disruptionsAllowed"], 1, "{budget}");
     let quota = c.server.call("GET", "/api/v1/namespaces/default/resourcequotas/q", &Value::Null).await.json();
@@ -593,9 +593,9 @@ async fn a_volume_is_provisioned_for_a_claim_and_removed_through_the_node() {
         "resources": {"requests": {"storage": "1Gi"}}});
     c.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
     let claims = typed::resource::<PersistentVolumeClaim>();
-    let at = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };
+    let path = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };
     let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
-    c.writer.patch(at, MERGE_PATCH, &selected).await.expect("select a node");
+    c.writer.patch(path, MERGE_PATCH, &selected).await.expect("select a node");
     let is_bound = |s: &Store| {
         let claim = tree(s, &claim);
         claim["status"]["phase"] == "Bound" && claim["status"]["capacity"]["storage"] == "1Gi"
@@ -605,19 +605,19 @@ async fn a_volume_is_provisioned_for_a_claim_and_removed_through_the_node() {
         |s: &Store| s.iter().next().and_then(|v| v.object.tree().ok()).unwrap_or_default()["status"]["phase"].clone();
     c.wait_until::<PersistentVolume>("so is the volume", |s| phase(s) == "Bound").await;
 
-    c.writer.delete(at, &Default::default()).await.expect("delete");
+    c.writer.delete(path, &Default::default()).await.expect("delete");
     c.wait_until::<PersistentVolumeClaim>("nobody uses it: the claim goes", Store::is_empty).await;
-    let asked = |s: &Store| {
+    let reclaim_request = |s: &Store| {
         let all = tree(s, &node)["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
         all.into_iter().find(|(key, _)| key.starts_with("reclaim.kybern.io/"))
     };
-    c.wait_until::<Node>("the node is asked", |s| asked(s).is_some_and(|(_, word)| word == "delete")).await;
-    let (key, _) = asked(&c.informer::<Node>().store()).expect("what it is asked");
+    c.wait_until::<Node>("the node is asked", |s| reclaim_request(s).is_some_and(|(_, state)| state == "delete")).await;
+    let (key, _) = reclaim_request(&c.informer::<Node>().store()).expect("what it is asked");
     let nodes = typed::resource::<Node>();
-    let at = ObjectPath { resource: &nodes, namespace: "", name: "n1", subresource: "" };
-    c.writer.patch(at, MERGE_PATCH, &json!({"metadata": {"annotations": {key: "done"}}})).await.expect("the answer");
+    let path = ObjectPath { resource: &nodes, namespace: "", name: "n1", subresource: "" };
+    c.writer.patch(path, MERGE_PATCH, &json!({"metadata": {"annotations": {key: "done"}}})).await.expect("the answer");
     c.wait_until::<PersistentVolume>("the volume goes", Store::is_empty).await;
-    c.wait_until::<Node>("and the word with it", |s| asked(s).is_none()).await;
+    c.wait_until::<Node>("and the word with it", |s| reclaim_request(s).is_none()).await;
 }
 
 #[tokio::test]

@@ -53,17 +53,17 @@ impl Transport for CrashingTransport {
         self.api.watch(resource, selection, revision).await
     }
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {
-        let take = |left: usize| left.checked_sub(1);
-        let left = self.remaining_writes.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
-        if left.is_err() {
+        let decrement = |remaining: usize| remaining.checked_sub(1);
+        let remaining = self.remaining_writes.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement);
+        if remaining.is_err() {
             return std::future::pending().await;
         }
-        let answer = self.api.write(target, write).await;
-        if left == Ok(1) {
+        let response = self.api.write(target, write).await;
+        if remaining == Ok(1) {
             self.killed.cancel();
             return std::future::pending().await;
         }
-        answer
+        response
     }
 }
 
@@ -106,12 +106,12 @@ impl Cluster {
         tokio::time::sleep(Duration::from_secs(30)).await;
     }
     async fn create(&self, resource: &Resource, namespace: &str, object: Value) {
-        let at = ObjectPath { resource, namespace, name: "", subresource: "" };
-        self.writer.create(at, &object).await.expect("create");
+        let path = ObjectPath { resource, namespace, name: "", subresource: "" };
+        self.writer.create(path, &object).await.expect("create");
     }
     async fn patch(&self, resource: &Resource, name: &str, subresource: &str, patch: Value) {
-        let at = ObjectPath { resource, namespace: "default", name, subresource };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.expect("patch");
+        let path = ObjectPath { resource, namespace: "default", name, subresource };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     }
     /// Simulates the nodes: all pods are running and ready, and have addresses.
     async fn run_pods(&self) {
@@ -165,7 +165,7 @@ impl Drop for Cluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deployment_gets_pods_and_endpoints_and_then_there_are_no_writes() {
+async fn deployment_converges_and_then_causes_no_writes() {
     let c = Cluster::start();
     c.deploy().await;
     c.finish_rollout().await;
@@ -228,8 +228,8 @@ async fn roll_out_with_crash_after(writes: usize) -> bool {
     c.finish_rollout().await;
     c.cancel.cancel();
     c.cancel = CancellationToken::new();
-    let (left, killed) = (AtomicUsize::new(writes), c.cancel.clone());
-    c.run(Arc::new(CrashingTransport { api: c.api.clone(), remaining_writes: left, killed }));
+    let (remaining_writes, killed) = (AtomicUsize::new(writes), c.cancel.clone());
+    c.run(Arc::new(CrashingTransport { api: c.api.clone(), remaining_writes, killed }));
     let template = json!({"spec": {"containers": [{"name": "c", "image": "web:2"}]}});
     c.patch(&typed::resource::<Deployment>(), "web", "", json!({"spec": {"template": template}})).await;
     c.finish_rollout().await;
@@ -254,7 +254,7 @@ async fn roll_out_with_crash_after(writes: usize) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rollout_survives_the_death_of_its_leader_at_every_write() {
+async fn rollout_survives_a_leader_crash_at_every_write() {
     let mut writes = 1;
     while roll_out_with_crash_after(writes).await {
         writes += 1;
@@ -267,16 +267,16 @@ async fn dependents_of_a_deleted_deployment_are_garbage_collected() {
     let c = Cluster::start();
     c.deploy().await;
     c.finish_rollout().await;
-    let at =
+    let path =
         ObjectPath { resource: &typed::resource::<Deployment>(), namespace: "default", name: "web", subresource: "" };
-    c.writer.delete(at, &DeleteOptions::default()).await.expect("delete");
+    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     c.wait_until_idle().await;
     assert_eq!((c.count::<ReplicaSet>(), c.count::<Pod>()), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_second_revision_of_a_template_does_not_trigger_a_plan() {
-    for (set, left) in [(typed::resource::<DaemonSet>(), 1), (typed::resource::<StatefulSet>(), 2)] {
+    for (set, expected_revisions) in [(typed::resource::<DaemonSet>(), 1), (typed::resource::<StatefulSet>(), 2)] {
         let c = Cluster::start();
         let template =
             json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}});
@@ -293,7 +293,7 @@ async fn a_second_revision_of_a_template_does_not_trigger_a_plan() {
         c.patch(&set, "web", "", json!({"metadata": {"annotations": {"changed": "yes"}}})).await;
         c.wait_until_idle().await;
         // Only DaemonSets delete revisions before the history limit is reached.
-        assert_eq!(c.count::<ControllerRevision>(), left, "{}", set.plural);
+        assert_eq!(c.count::<ControllerRevision>(), expected_revisions, "{}", set.plural);
     }
 }
 
@@ -317,8 +317,8 @@ async fn a_namespace_gets_its_default_objects_and_is_emptied_when_deleted() {
         Some(json!("CA"))
     );
 
-    let at = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
-    c.writer.delete(at, &DeleteOptions::default()).await.expect("delete");
+    let path = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
+    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     c.wait_until_idle().await;
     assert!(c.api.tree(&typed::resource::<ServiceAccount>(), "shop", "default").is_none());
     assert_eq!(c.api.tree(&namespaces, "", "shop").map(|n| n["spec"]["finalizers"].clone()), Some(json!([])));
@@ -332,7 +332,7 @@ fn every_controller_has_a_role_that_can_read_its_watched_resources() {
         deployment
             .rules
             .iter()
-            .any(|r| r.verbs.iter().any(|v| v == verb) && r.resources.iter().flatten().any(|have| have == resource))
+            .any(|r| r.verbs.iter().any(|v| v == verb) && r.resources.iter().flatten().any(|name| name == resource))
     };
     assert!(may("watch", "replicasets") && may("create", "replicasets") && may("patch", "deployments/status"));
     assert!(!may("create", "pods") && !may("get", "secrets"));

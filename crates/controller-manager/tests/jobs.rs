@@ -42,18 +42,18 @@ impl Drop for Controllers {
 
 impl Cluster {
     async fn start() -> Self {
-        let world = TestServer::start().await;
+        let server = TestServer::start().await;
         let cancel = CancellationToken::new();
-        let admin = world.admin();
+        let admin = server.admin();
         Self {
             writer: Writer::new(Arc::clone(&admin), "test", 0),
             informers: SharedInformerFactory::new(admin, HashMap::new(), cancel.clone()),
-            server: world,
+            server,
             _stop: cancel.drop_guard(),
         }
     }
     fn controllers(&self) -> Controllers {
-        let world = self.server.clone();
+        let server = self.server.clone();
         let config = Config {
             clock: self.server.clock.clone(),
             ids: Arc::new(SystemIdGenerator),
@@ -62,7 +62,7 @@ impl Cluster {
             ca_pem: "CA".into(),
             signer: Arc::new(NoSigner),
             metrics: Arc::new(kybern_controller_manager::metrics::NoMetrics),
-            transports: Arc::new(move |_| world.admin()),
+            transports: Arc::new(move |_| server.admin()),
             term: 0,
             server_name: "s1_1".into(),
             custom_kinds: self.server.server.custom_kinds(),
@@ -75,23 +75,23 @@ impl Cluster {
     async fn create<K: k8s_openapi::Resource>(&self, mut object: Value) {
         object["kind"] = json!(K::KIND);
         object["apiVersion"] = json!(K::API_VERSION);
-        let at = ObjectPath { resource: &typed::resource::<K>(), namespace: "default", name: "", subresource: "" };
-        self.writer.create(at, &object).await.expect("create");
+        let path = ObjectPath { resource: &typed::resource::<K>(), namespace: "default", name: "", subresource: "" };
+        self.writer.create(path, &object).await.expect("create");
     }
     async fn patch<K: k8s_openapi::Resource>(&self, name: &str, subresource: &str, patch: Value) {
-        let at = ObjectPath { resource: &typed::resource::<K>(), namespace: "default", name, subresource };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.expect("patch");
+        let path = ObjectPath { resource: &typed::resource::<K>(), namespace: "default", name, subresource };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     }
     fn informer<K: k8s_openapi::Resource>(&self) -> Arc<Informer> {
         self.informers.all(&typed::resource::<K>())
     }
-    async fn wait_until<K: k8s_openapi::Resource>(&self, what: &str, condition: impl Fn(&Store) -> bool) {
+    async fn wait_until<K: k8s_openapi::Resource>(&self, expectation: &str, condition: impl Fn(&Store) -> bool) {
         let informer = self.informer::<K>();
         let reached = tokio::time::timeout(Duration::from_secs(20), informer.wait_until(condition)).await;
-        let have = informer.list().iter().filter_map(|i| i.object.tree().ok()).fold(String::new(), |text, tree| {
+        let objects = informer.list().iter().filter_map(|i| i.object.tree().ok()).fold(String::new(), |text, tree| {
             format!("{text}\n{} {} {}", tree["metadata"]["name"], tree["metadata"]["finalizers"], tree["status"])
         });
-        assert!(reached.is_ok(), "{what}; there is: {have}");
+        assert!(reached.is_ok(), "{expectation}; there is: {objects}");
     }
     /// Reports the result of the first running pod twice, like a node that repeats its requests.
     async fn finish_pod(&self, phase: &str) {
@@ -140,8 +140,8 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
     for round in 0..COMPLETIONS {
         let controllers = c.controllers();
         // The number of writes before the kill is different in each round.
-        let wanted = 4.min(COMPLETIONS - round);
-        c.wait_until::<Pod>("its pods", |s| count_active(s) == wanted).await;
+        let expected = 4.min(COMPLETIONS - round);
+        c.wait_until::<Pod>("its pods", |s| count_active(s) == expected).await;
         c.finish_pod("Succeeded").await;
         for _ in 0..round * 3 {
             tokio::task::yield_now().await;
@@ -167,8 +167,8 @@ async fn an_indexed_job_runs_every_index_and_its_orphans_lose_their_finalizer() 
     c.create::<Job>(json!({"metadata": {"name": "parts"}, "spec":
         {"parallelism": 3, "completions": 5, "completionMode": "Indexed", "template": template()}}))
         .await;
-    for left in (1..=5).rev() {
-        c.wait_until::<Pod>("its pods", |s| count_active(s) == 3.min(left)).await;
+    for remaining in (1..=5).rev() {
+        c.wait_until::<Pod>("its pods", |s| count_active(s) == 3.min(remaining)).await;
         c.finish_pod("Succeeded").await;
     }
     c.wait_until::<Job>("the job is complete", |s| has_condition(s, "parts", "Complete")).await;
@@ -185,15 +185,15 @@ async fn an_indexed_job_runs_every_index_and_its_orphans_lose_their_finalizer() 
     c.create::<Job>(json!({"metadata": {"name": "lost"}, "spec": {"template": template()}})).await;
     c.wait_until::<Pod>("its pod", |s| count_active(s) == 1).await;
     drop(controllers);
-    let at = ObjectPath { resource: &typed::resource::<Job>(), namespace: "default", name: "lost", subresource: "" };
-    c.writer.delete(at, &DeleteOptions::default()).await.expect("delete");
+    let path = ObjectPath { resource: &typed::resource::<Job>(), namespace: "default", name: "lost", subresource: "" };
+    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     let _controllers = c.controllers();
     c.wait_until::<Pod>("no pod waits to be counted", |s| s.iter().all(|p| p.object.metadata.finalizers.is_empty()))
         .await;
 }
 
 #[tokio::test]
-async fn a_cron_job_uses_the_controllers_clock_and_runs_once_for_each_time() {
+async fn cron_job_uses_the_controller_clock_and_runs_once_per_scheduled_time() {
     let c = Cluster::start().await;
     let controllers = c.controllers();
     let spec = json!({"schedule": "0 * * * *", "jobTemplate": {"spec": {"template": template()}}});
@@ -209,8 +209,8 @@ async fn a_cron_job_uses_the_controllers_clock_and_runs_once_for_each_time() {
     c.server.clock.advance(Duration::from_secs(2 * 3600));
     let _controllers = c.controllers();
     c.wait_until::<Job>("the job of five o'clock", |s| s.len() == 4).await;
-    let active = |s: &Store| s.iter().next().and_then(|i| i.object.tree().ok()).unwrap_or_default();
-    c.wait_until::<CronJob>("all are active", |s| active(s)["status"]["active"].as_array().map(Vec::len) == Some(4))
+    let cron_job = |s: &Store| s.iter().next().and_then(|i| i.object.tree().ok()).unwrap_or_default();
+    c.wait_until::<CronJob>("all are active", |s| cron_job(s)["status"]["active"].as_array().map(Vec::len) == Some(4))
         .await;
     let last = c.informer::<CronJob>().list()[0].object.tree().expect("tree")["status"]["lastScheduleTime"].clone();
     assert_eq!(last, "2026-01-02T08:00:00Z");

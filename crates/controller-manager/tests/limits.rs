@@ -28,7 +28,7 @@ const MAX_EVENTS: usize = 50;
 
 /// The writes that the API rejects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum RefusedWrites {
+enum RejectedWrites {
     /// All writes except events.
     All,
     /// New objects, as with an exhausted quota.
@@ -48,7 +48,7 @@ struct WriteCounts {
 struct SharedState {
     api: MemoryApi,
     clock: PausedClock,
-    refused: Mutex<RefusedWrites>,
+    rejected: Mutex<RejectedWrites>,
     counts: Mutex<BTreeMap<String, WriteCounts>>,
 }
 
@@ -77,9 +77,9 @@ impl CountingTransport {
         }
         count.writes += 1;
         let creates = matches!(write, Write::Create(_)) && target.subresource.is_empty();
-        match *self.shared.refused.lock() {
-            RefusedWrites::Nothing => Ok(()),
-            RefusedWrites::Creates if !creates => Ok(()),
+        match *self.shared.rejected.lock() {
+            RejectedWrites::Nothing => Ok(()),
+            RejectedWrites::Creates if !creates => Ok(()),
             _ => Err(Status::new(Reason::Forbidden, format!("\"x-{}\" is forbidden", count.writes))),
         }
     }
@@ -148,11 +148,11 @@ struct Cluster {
 
 impl Cluster {
     /// Creates a cluster without running the controllers.
-    fn new(refused: RefusedWrites) -> Self {
+    fn new(rejected: RejectedWrites) -> Self {
         let api = MemoryApi::default();
         let writer = Writer::new(Arc::new(api.clone()), "test", 0);
         let clock = PausedClock::new();
-        let shared = SharedState { api, clock, refused: Mutex::new(refused), counts: Mutex::default() };
+        let shared = SharedState { api, clock, rejected: Mutex::new(rejected), counts: Mutex::default() };
         Self { shared: Arc::new(shared), writer, cancel: CancellationToken::new() }
     }
     fn run(&self) {
@@ -191,13 +191,13 @@ impl Cluster {
             }
             let namespace = meta["namespace"].as_str().unwrap_or("shop").to_owned();
             let namespace = if def.namespaced() { namespace.as_str() } else { "" };
-            let at = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
-            self.writer.create(at, &object).await.expect("create");
+            let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
+            self.writer.create(path, &object).await.expect("create");
         }
     }
     async fn patch<K: k8s_openapi::Resource>(&self, name: &str, patch: Value) {
-        let at = ObjectPath { resource: &typed::resource::<K>(), namespace: "shop", name, subresource: "" };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.expect("patch");
+        let path = ObjectPath { resource: &typed::resource::<K>(), namespace: "shop", name, subresource: "" };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     }
     fn pods(&self) -> Vec<Value> {
         self.shared.api.trees(&typed::resource::<Pod>())
@@ -205,28 +205,28 @@ impl Cluster {
 
     /// Simulates a node that rejects every pod, with this interval between its checks. Returns the uids of the pods by
     /// their label `app`.
-    fn refuse_pods(&self, pause: Duration) -> Arc<Mutex<BTreeMap<String, BTreeSet<String>>>> {
+    fn reject_pods(&self, interval: Duration) -> Arc<Mutex<BTreeMap<String, BTreeSet<String>>>> {
         let (api, writer) = (self.shared.api.clone(), self.writer.clone());
-        let made = Arc::new(Mutex::new(BTreeMap::<String, BTreeSet<String>>::new()));
-        let seen = Arc::clone(&made);
-        let refuse = async move {
+        let pod_uids = Arc::new(Mutex::new(BTreeMap::<String, BTreeSet<String>>::new()));
+        let recorded_uids = Arc::clone(&pod_uids);
+        let reject_loop = async move {
             loop {
                 let pods = typed::resource::<Pod>();
                 for pod in api.trees(&pods).into_iter().filter(|pod| pod["status"]["phase"] != "Failed") {
                     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
                     let (app, uid) = (text(&pod["metadata"]["labels"]["app"]), text(&pod["metadata"]["uid"]));
-                    seen.lock().entry(app).or_default().insert(uid);
+                    recorded_uids.lock().entry(app).or_default().insert(uid);
                     let name = text(&pod["metadata"]["name"]);
-                    let at = ObjectPath { resource: &pods, namespace: "shop", name: &name, subresource: "status" };
+                    let path = ObjectPath { resource: &pods, namespace: "shop", name: &name, subresource: "status" };
                     let failed = json!({"status": {"phase": "Failed", "reason": "OutOfcpu"}});
                     // The pod may have been deleted in the meantime.
-                    _ = writer.patch(at, MERGE_PATCH, &failed).await;
+                    _ = writer.patch(path, MERGE_PATCH, &failed).await;
                 }
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(interval).await;
             }
         };
-        tokio::spawn(self.cancel.clone().run_until_cancelled_owned(refuse));
-        made
+        tokio::spawn(self.cancel.clone().run_until_cancelled_owned(reject_loop));
+        pod_uids
     }
 
     /// Counts the writes within a minute.
@@ -244,19 +244,19 @@ impl Drop for Cluster {
 }
 
 fn assert_limits(counts: &BTreeMap<String, WriteCounts>, case: &str) {
-    let hot: Vec<_> = counts.iter().filter(|(_, c)| c.writes > MAX_WRITES || c.events > MAX_EVENTS).collect();
-    assert!(hot.is_empty(), "{case}: {hot:?}");
+    let over_limit: Vec<_> = counts.iter().filter(|(_, c)| c.writes > MAX_WRITES || c.events > MAX_EVENTS).collect();
+    assert!(over_limit.is_empty(), "{case}: {over_limit:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn controllers_slow_down_when_their_writes_are_rejected() {
-    for refused in [RefusedWrites::All, RefusedWrites::Creates] {
-        let c = Cluster::new(refused);
+    for rejected in [RejectedWrites::All, RejectedWrites::Creates] {
+        let c = Cluster::new(rejected);
         c.create_objects().await;
         c.run();
         let first = c.count_minute().await;
-        assert_limits(&first, &format!("{refused:?}, the first minute"));
-        let idle = |name: &&str| refused == RefusedWrites::All && !first.contains_key(*name);
+        assert_limits(&first, &format!("{rejected:?}, the first minute"));
+        let idle = |name: &&str| rejected == RejectedWrites::All && !first.contains_key(*name);
         // Controllers without write access only report changes.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
         let idle: Vec<&str> = writers.filter(idle).collect();
@@ -264,36 +264,36 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
         let second = c.count_minute().await;
         let total =
             |counts: &BTreeMap<String, WriteCounts>| counts.values().map(|c| c.writes + c.events).sum::<usize>();
-        assert!(total(&second) * 3 < total(&first), "{refused:?}: {first:?}, then {second:?}");
+        assert!(total(&second) * 3 < total(&first), "{rejected:?}: {first:?}, then {second:?}");
     }
 }
 
 /// Workloads that create pods, by the label `app` of their pods.
-const SETS: [&str; 6] = ["deployment", "replicaset", "rc", "statefulset", "daemonset", "job"];
+const WORKLOADS: [&str; 6] = ["deployment", "replicaset", "rc", "statefulset", "daemonset", "job"];
 
 #[tokio::test(start_paused = true)]
 async fn workloads_slow_down_when_nodes_reject_their_pods() {
-    let c = Cluster::new(RefusedWrites::Nothing);
+    let c = Cluster::new(RejectedWrites::Nothing);
     c.create_objects().await;
     c.run();
-    let made = c.refuse_pods(Duration::from_millis(10));
+    let pod_uids = c.reject_pods(Duration::from_millis(10));
     assert_limits(&c.count_minute().await, "refused pods");
-    let made = made.lock();
-    for app in SETS {
-        let count = made.get(app).map_or(0, BTreeSet::len);
+    let pod_uids = pod_uids.lock();
+    for app in WORKLOADS {
+        let count = pod_uids.get(app).map_or(0, BTreeSet::len);
         assert!((2..=25).contains(&count), "{app}: {count} pods in a minute");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn rejected_pods_do_not_accumulate() {
-    let c = Cluster::new(RefusedWrites::Nothing);
+    let c = Cluster::new(RejectedWrites::Nothing);
     c.create_objects().await;
     c.run();
-    c.refuse_pods(Duration::from_secs(5));
+    c.reject_pods(Duration::from_secs(5));
     tokio::time::sleep(Duration::from_secs(30 * 60)).await;
     let pods = c.pods();
-    for app in SETS {
+    for app in WORKLOADS {
         let count = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == app).count();
         assert!((1..=13).contains(&count), "{app}: {count} pods after half an hour");
     }
@@ -301,19 +301,19 @@ async fn rejected_pods_do_not_accumulate() {
 
 #[tokio::test(start_paused = true)]
 async fn pods_are_created_soon_after_their_quota_is_raised() {
-    let c = Cluster::new(RefusedWrites::Creates);
+    let c = Cluster::new(RejectedWrites::Creates);
     c.create_objects().await;
     c.run();
     c.count_minute().await;
     c.count_minute().await;
-    let of_set = |p: &&Value| p["metadata"]["labels"]["app"] == "replicaset";
-    assert_eq!(c.pods().iter().filter(of_set).count(), 0);
+    let is_replica_set_pod = |p: &&Value| p["metadata"]["labels"]["app"] == "replicaset";
+    assert_eq!(c.pods().iter().filter(is_replica_set_pod).count(), 0);
     let events = c.shared.api.trees(&typed::resource::<Event>());
-    let about = |e: &&Value| e["involvedObject"]["name"] == "replicaset";
-    assert!((1..=25).contains(&events.iter().filter(about).count()), "{events:#?}");
+    let is_replica_set_event = |e: &&Value| e["involvedObject"]["name"] == "replicaset";
+    assert!((1..=25).contains(&events.iter().filter(is_replica_set_event).count()), "{events:#?}");
 
-    *c.shared.refused.lock() = RefusedWrites::Nothing;
+    *c.shared.rejected.lock() = RejectedWrites::Nothing;
     c.patch::<ResourceQuota>("quota", json!({"spec": {"hard": {"pods": "99"}}})).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(c.pods().iter().filter(of_set).count(), 3);
+    assert_eq!(c.pods().iter().filter(is_replica_set_pod).count(), 3);
 }

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 /// Returns the seeds for each test.
 fn seeds() -> std::ops::Range<u64> {
-    let many = std::env::var("SIM_SEEDS").ok().and_then(|n| n.parse().ok());
-    0..many.unwrap_or(24)
+    let count = std::env::var("SIM_SEEDS").ok().and_then(|n| n.parse().ok());
+    0..count.unwrap_or(24)
 }
 
 fn pods(api: &MemoryApi) -> Vec<Value> {
@@ -26,8 +26,8 @@ fn count_available(api: &MemoryApi) -> i64 {
 }
 
 /// Returns the images of an update, sometimes with a broken one first.
-fn image_changes(dice: &mut SeededRng) -> Vec<&'static str> {
-    match dice.below(3) {
+fn image_changes(rng: &mut SeededRng) -> Vec<&'static str> {
+    match rng.below(3) {
         0 => vec!["web:2"],
         1 => vec![BROKEN_IMAGE, "web:2"],
         _ => vec!["web:3", "web:2"],
@@ -39,7 +39,7 @@ fn new_template(image: &str) -> Value {
 }
 
 #[tokio::test]
-async fn deployments_keep_their_minimum_and_their_maximum() {
+async fn deployments_respect_max_surge_and_max_unavailable() {
     for seed in seeds() {
         let mut sim = Sim::new(seed, &["deployment-controller", "replicaset-controller"]);
         let replicas = i64::try_from(1 + sim.rng.below(6)).expect("few");
@@ -51,19 +51,19 @@ async fn deployments_keep_their_minimum_and_their_maximum() {
         assert_eq!(count_available(&sim.api), replicas, "seed {seed}");
 
         let check = |api: &MemoryApi| {
-            let sizes = api.trees(&typed::resource::<ReplicaSet>());
-            let total: i64 = sizes.iter().filter_map(|s| s["spec"]["replicas"].as_i64()).sum();
+            let sets = api.trees(&typed::resource::<ReplicaSet>());
+            let total: i64 = sets.iter().filter_map(|s| s["spec"]["replicas"].as_i64()).sum();
             assert!(total <= replicas + surge, "seed {seed}: {total} of {replicas}+{surge}");
-            let have = count_available(api);
-            assert!(have >= replicas - unavailable, "seed {seed}: {have} of {replicas}-{unavailable}");
+            let available = count_available(api);
+            assert!(available >= replicas - unavailable, "seed {seed}: {available} of {replicas}-{unavailable}");
         };
         for image in image_changes(&mut sim.rng) {
             sim.patch::<Deployment>("web", new_template(image)).await;
             sim.run_random_steps(30, &check).await;
         }
         sim.run_until_idle(&check).await;
-        let left = pods(&sim.api);
-        assert!(left.iter().all(|p| image(p) == "web:2" && is_available(p)), "seed {seed}: {left:#?}");
+        let final_pods = pods(&sim.api);
+        assert!(final_pods.iter().all(|p| image(p) == "web:2" && is_available(p)), "seed {seed}: {final_pods:#?}");
         assert_eq!(count_available(&sim.api), replicas, "seed {seed}");
     }
 }
@@ -85,8 +85,11 @@ async fn recreated_deployments_never_mix_templates() {
             sim.run_random_steps(30, &check).await;
         }
         sim.run_until_idle(&check).await;
-        let left = pods(&sim.api);
-        assert!(left.len() == 3 && left.iter().all(|p| image(p) == "web:2"), "seed {seed}: {left:#?}");
+        let final_pods = pods(&sim.api);
+        assert!(
+            final_pods.len() == 3 && final_pods.iter().all(|p| image(p) == "web:2"),
+            "seed {seed}: {final_pods:#?}"
+        );
     }
 }
 
@@ -99,11 +102,11 @@ async fn omitted_zero_values_do_not_count_as_a_new_template() {
     let mut stored = template("web:1");
     stored["spec"]["hostNetwork"] = false.into();
     stored["spec"]["containers"][0]["env"] = json!([{"name": "E", "value": ""}]);
-    let object = |name: &str, rest: Value| {
+    let object = |name: &str, extra_spec: Value| {
         let mut template = stored.clone();
         template["metadata"]["labels"] = json!({"app": name});
         let mut spec = json!({"selector": {"matchLabels": {"app": name}}, "template": template});
-        spec.as_object_mut().expect("a map").extend(rest.as_object().expect("a map").clone());
+        spec.as_object_mut().expect("a map").extend(extra_spec.as_object().expect("a map").clone());
         json!({"metadata": {"name": name, "namespace": "shop"}, "spec": spec})
     };
     sim.create::<Node>(json!({"metadata": {"name": "n1"}, "spec": {}})).await;
@@ -133,40 +136,43 @@ fn pods_by_ordinal(api: &MemoryApi) -> BTreeMap<i64, Value> {
 }
 
 #[tokio::test]
-async fn stateful_sets_start_in_order_and_update_from_the_top() {
+async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
     for seed in seeds() {
         let mut sim = Sim::new(seed, &["statefulset-controller"]);
         let replicas = i64::try_from(2 + sim.rng.below(4)).expect("few");
         let start = i64::try_from(sim.rng.below(3)).expect("few");
         let partition = i64::try_from(sim.rng.below(3)).expect("few").min(replicas);
-        let down = [1, 1, 2][sim.rng.below(3)];
+        let max_unavailable = [1, 1, 2][sim.rng.below(3)];
         let parallel = sim.rng.below(2) == 0;
         let policy = if parallel { "Parallel" } else { "OrderedReady" };
         let spec = json!({"replicas": replicas, "serviceName": "web", "selector": {"matchLabels": {"app": "web"}},
             "template": template("web:1"), "podManagementPolicy": policy, "ordinals": {"start": start},
-            "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition, "maxUnavailable": down}}});
+            "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition, "maxUnavailable": max_unavailable}}});
         sim.create::<StatefulSet>(json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": spec})).await;
-        let ordered = |api: &MemoryApi| {
+        let check_order = |api: &MemoryApi| {
             let pods = pods_by_ordinal(api);
             assert!(pods.keys().all(|o| (start..start + replicas).contains(o)), "seed {seed}: {:?}", pods.keys());
             let first_unready = (start..start + replicas).find(|o| !pods.get(o).is_some_and(is_available));
             let after = pods.keys().filter(|o| first_unready.is_some_and(|f| **o > f)).count();
             assert!(parallel || after == 0, "seed {seed}: a pod did not wait for the one before");
         };
-        sim.run_until_idle(&ordered).await;
+        sim.run_until_idle(&check_order).await;
         assert_eq!(count_available(&sim.api), replicas, "seed {seed}");
 
         let check = |api: &MemoryApi| {
-            let have = count_available(api);
-            assert!(have >= replicas - down, "seed {seed}: {have} of {replicas}-{down}");
+            let available = count_available(api);
+            assert!(
+                available >= replicas - max_unavailable,
+                "seed {seed}: {available} of {replicas}-{max_unavailable}"
+            );
             let below = pods_by_ordinal(api).into_iter().filter(|(o, _)| *o < start + partition);
             assert!(below.into_iter().all(|(_, p)| image(&p) == "web:1"), "seed {seed}: below the partition");
         };
         sim.patch::<StatefulSet>("web", new_template("web:2")).await;
         sim.run_until_idle(&check).await;
         for (ordinal, pod) in pods_by_ordinal(&sim.api) {
-            let wanted = if ordinal < start + partition { "web:1" } else { "web:2" };
-            assert_eq!(image(&pod), wanted, "seed {seed}: {ordinal}");
+            let expected = if ordinal < start + partition { "web:1" } else { "web:2" };
+            assert_eq!(image(&pod), expected, "seed {seed}: {ordinal}");
         }
         assert_eq!(sim.api.trees(&typed::resource::<ControllerRevision>()).len(), 2, "seed {seed}");
 
@@ -174,9 +180,9 @@ async fn stateful_sets_start_in_order_and_update_from_the_top() {
         sim.patch::<StatefulSet>("web", new_template("web:1")).await;
         sim.patch::<StatefulSet>("web", json!({"spec": {"replicas": replicas - 1}})).await;
         sim.run_until_idle(&|_| {}).await;
-        let left = pods_by_ordinal(&sim.api);
-        assert!(left.keys().copied().eq(start..start + replicas - 1), "seed {seed}: {:?}", left.keys());
-        assert!(left.values().all(|p| image(p) == "web:1"), "seed {seed}");
+        let final_pods = pods_by_ordinal(&sim.api);
+        assert!(final_pods.keys().copied().eq(start..start + replicas - 1), "seed {seed}: {:?}", final_pods.keys());
+        assert!(final_pods.values().all(|p| image(p) == "web:1"), "seed {seed}");
         let revisions = sim.api.trees(&typed::resource::<ControllerRevision>());
         let mut numbers: Vec<i64> = revisions.iter().filter_map(|r| r["revision"].as_i64()).collect();
         numbers.sort_unstable();
@@ -203,25 +209,25 @@ async fn daemon_sets_update_node_by_node() {
             for pod in pods(api).into_iter().filter(is_not_deleted) {
                 on_node.entry(node_of(&pod)).or_default().push(pod);
             }
-            let up = on_node.values().filter(|pods| pods.iter().any(is_available)).count();
-            assert!(up + unavailable >= nodes, "seed {seed}: {up} of {nodes}-{unavailable}");
-            let doubled = on_node.values().filter(|pods| pods.len() > 1).count();
-            assert!(doubled <= surge && on_node.values().all(|pods| pods.len() <= 2), "seed {seed}: {doubled} doubled");
+            let available = on_node.values().filter(|pods| pods.iter().any(is_available)).count();
+            assert!(available + unavailable >= nodes, "seed {seed}: {available} of {nodes}-{unavailable}");
+            let surging = on_node.values().filter(|pods| pods.len() > 1).count();
+            assert!(surging <= surge && on_node.values().all(|pods| pods.len() <= 2), "seed {seed}: {surging} doubled");
         };
         for image in image_changes(&mut sim.rng) {
             sim.patch::<DaemonSet>("web", new_template(image)).await;
             sim.run_random_steps(30, &check).await;
         }
         sim.run_until_idle(&check).await;
-        let left = pods(&sim.api);
-        assert_eq!(left.len(), nodes, "seed {seed}");
-        assert!(left.iter().all(|p| image(p) == "web:2" && is_available(p)), "seed {seed}: {left:#?}");
+        let final_pods = pods(&sim.api);
+        assert_eq!(final_pods.len(), nodes, "seed {seed}");
+        assert!(final_pods.iter().all(|p| image(p) == "web:2" && is_available(p)), "seed {seed}: {final_pods:#?}");
     }
 }
 
 /// Returns the node that a pod is bound to or created for.
 fn node_of(pod: &Value) -> String {
-    let wished = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0";
-    let node = pod["spec"]["nodeName"].as_str().or_else(|| pod.pointer(wished)?.as_str());
+    let affinity_pointer = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchFields/0/values/0";
+    let node = pod["spec"]["nodeName"].as_str().or_else(|| pod.pointer(affinity_pointer)?.as_str());
     node.expect("a node").to_owned()
 }

@@ -34,16 +34,16 @@ pub(super) fn is_token(item: &Item) -> bool {
     item.object.metadata.namespace == NAMESPACE && item.object.metadata.name.starts_with(NAME_PREFIX)
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Secret>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<Secret>(&key.namespace, &key.name) else { return Ok(plan) };
     let secret: Secret = decode(item)?;
     if secret.type_.as_deref() != Some(BOOTSTRAP_TOKEN_TYPE) {
         return Ok(plan);
     }
     match expiry(&secret) {
         None => {}
-        Some(at) if at > world.now => plan.requeue_at(at, world.now),
+        Some(at) if at > context.now => plan.requeue_at(at, context.now),
         Some(_) => plan.add_action(delete(&typed::resource::<Secret>(), &item.object, None)),
     }
     Ok(plan)

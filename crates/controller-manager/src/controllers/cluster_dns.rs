@@ -34,7 +34,7 @@ pub(crate) fn def(services: ClusterCidrs) -> ControllerDef {
         writes: vec![Access::to::<Service>(&["create"]), Access::to::<Endpoints>(&["create", "patch", "update"])],
         seeds: vec![key()],
         workers: 1,
-        plan: Arc::new(move |world, _| plan(world, services)),
+        plan: Arc::new(move |context, _| plan(context, services)),
     }
 }
 
@@ -47,19 +47,19 @@ fn keys_for_service(delta: &Delta, _: &View) -> Vec<Key> {
 }
 
 fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
-    let shown = |item: &Option<kybern_client::store::Item>| {
+    let endpoint_state = |item: &Option<kybern_client::store::Item>| {
         item.as_ref().and_then(|i| i.extract::<NodeExtract>()).map(|r| (r.ready, r.pod_cidrs))
     };
-    if shown(&delta.old) == shown(&delta.new) { Vec::new() } else { vec![key()] }
+    if endpoint_state(&delta.old) == endpoint_state(&delta.new) { Vec::new() } else { vec![key()] }
 }
 
-fn plan(world: &PlanContext<'_>, services: ClusterCidrs) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, services: ClusterCidrs) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    if world.view.get::<Service>(SERVICE.0, SERVICE.1).is_none() {
+    if context.view.get::<Service>(SERVICE.0, SERVICE.1).is_none() {
         plan.add_action(create(&service(services), None)?);
     }
-    let old = world.view.find::<Endpoints>(SERVICE.0, SERVICE.1)?;
-    let subsets = vec![node_endpoints(world.view)];
+    let old = context.view.find::<Endpoints>(SERVICE.0, SERVICE.1)?;
+    let subsets = vec![node_endpoints(context.view)];
     plan.add_action(match old {
         Some(old) => patch_object(&old, &Endpoints { subsets: Some(subsets), ..old.clone() }, "")?,
         None => Some(create(&Endpoints { metadata: metadata(), subsets: Some(subsets) }, None)?),
@@ -97,17 +97,17 @@ fn service(services: ClusterCidrs) -> Service {
 
 /// Returns the nodes as endpoints, each with the first address of its pod ranges, which belongs to the node itself.
 fn node_endpoints(view: &View) -> EndpointSubset {
-    let (mut ready, mut others) = (Vec::new(), Vec::new());
+    let (mut ready, mut not_ready) = (Vec::new(), Vec::new());
     for node in view.of::<Node>().iter() {
-        let Some(row) = node.extract::<NodeExtract>() else { continue };
-        let list = if row.ready { &mut ready } else { &mut others };
-        list.extend(row.pod_cidrs.into_iter().flatten().map(|range| EndpointAddress {
+        let Some(extract) = node.extract::<NodeExtract>() else { continue };
+        let list = if extract.ready { &mut ready } else { &mut not_ready };
+        list.extend(extract.pod_cidrs.into_iter().flatten().map(|range| EndpointAddress {
             ip: address_at(range, 1).to_string(),
             node_name: Some(node.object.metadata.name.to_string()),
             ..EndpointAddress::default()
         }));
     }
-    let some = |mut list: Vec<EndpointAddress>| {
+    let sorted_or_none = |mut list: Vec<EndpointAddress>| {
         list.sort_by(|a, b| a.ip.cmp(&b.ip));
         (!list.is_empty()).then_some(list)
     };
@@ -117,5 +117,9 @@ fn node_endpoints(view: &View) -> EndpointSubset {
         port: PORT,
         ..EndpointPort::default()
     };
-    EndpointSubset { addresses: some(ready), not_ready_addresses: some(others), ports: Some(PORTS.map(port).into()) }
+    EndpointSubset {
+        addresses: sorted_or_none(ready),
+        not_ready_addresses: sorted_or_none(not_ready),
+        ports: Some(PORTS.map(port).into()),
+    }
 }

@@ -24,9 +24,10 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
         name: "bootstrap-signer",
         watches: vec![
             Watch::mapped::<ConfigMap>(move |delta, _| {
-                let is_it =
-                    |head: &kybern_api::object::ObjectMeta| head.namespace == CONFIG_MAP.0 && head.name == CONFIG_MAP.1;
-                delta.new.iter().filter(|i| is_it(&i.object.metadata)).map(Key::of).collect()
+                let is_cluster_info = |metadata: &kybern_api::object::ObjectMeta| {
+                    metadata.namespace == CONFIG_MAP.0 && metadata.name == CONFIG_MAP.1
+                };
+                delta.new.iter().filter(|i| is_cluster_info(&i.object.metadata)).map(Key::of).collect()
             }),
             Watch::mapped::<Secret>(move |delta, _| {
                 delta.latest().filter(|i| is_token(i)).map(|_| key()).into_iter().collect()
@@ -35,25 +36,25 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
         writes: vec![Access::to::<ConfigMap>(&["patch"]).named(&[CONFIG_MAP.1])],
         seeds: Vec::new(),
         workers: 1,
-        plan: Arc::new(move |world, _| plan(world, &*signer)),
+        plan: Arc::new(move |context, _| plan(context, &*signer)),
     }
 }
 
-fn plan(world: &PlanContext<'_>, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(map) = world.view.find::<ConfigMap>(CONFIG_MAP.0, CONFIG_MAP.1)? else { return Ok(plan) };
+    let Some(map) = context.view.find::<ConfigMap>(CONFIG_MAP.0, CONFIG_MAP.1)? else { return Ok(plan) };
     let Some(text) = map.data.as_ref().and_then(|d| d.get(KUBECONFIG_KEY)) else { return Ok(plan) };
     let mut signatures = BTreeMap::new();
-    for item in world.view.of::<Secret>().in_namespace(NAMESPACE).filter(|i| is_token(i)) {
+    for item in context.view.of::<Secret>().in_namespace(NAMESPACE).filter(|i| is_token(i)) {
         let secret: Secret = decode(item)?;
-        let word = |key: &str| {
+        let value = |key: &str| {
             let found = secret.data.as_ref().and_then(|d| d.get(key)).map(|v| v.0.clone());
             String::from_utf8(found.unwrap_or_default()).unwrap_or_default()
         };
-        if word("usage-bootstrap-signing") != "true" || expiry(&secret).is_some_and(|at| at <= world.now) {
+        if value("usage-bootstrap-signing") != "true" || expiry(&secret).is_some_and(|at| at <= context.now) {
             continue;
         }
-        let (id, key) = (word("token-id"), word("token-secret"));
+        let (id, key) = (value("token-id"), value("token-secret"));
         signatures.extend(signer.sign_jws(&id, &key, text).map(|s| (format!("{SIGNATURE_PREFIX}{id}"), s)));
     }
     let mut signed = map.clone();

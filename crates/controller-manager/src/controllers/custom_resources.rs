@@ -80,17 +80,17 @@ fn decode_names(item: &Item) -> Result<Value, Error> {
     Ok(json!({"metadata": metadata, "spec": spec, "status": status}))
 }
 
-fn plan_names(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<CustomResourceDefinition>("", &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<CustomResourceDefinition>("", &key.name) else { return Ok(plan) };
     if item.object.metadata.deletion_timestamp.is_some() {
         return Ok(plan);
     }
     let definition = decode_names(item)?;
-    let others = world.view.of::<CustomResourceDefinition>().iter();
+    let others = context.view.of::<CustomResourceDefinition>().iter();
     let others = others.filter(|other| other.object.metadata.name != key.name && group(other) == group(item));
     let others: Vec<Value> = others.map(decode_names).collect::<Result<_, _>>()?;
-    let decision = calculate_names(&definition, others.iter(), &time::rfc3339(world.now));
+    let decision = calculate_names(&definition, others.iter(), &time::rfc3339(context.now));
     let status = &definition["status"];
     if status["acceptedNames"] != decision.accepted || status["conditions"] != json!(decision.conditions) {
         let mut accepted = decision.accepted;
@@ -113,9 +113,9 @@ pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
         let name = SmolStr::from(format!("{}.{}", kind.resource.plural, kind.resource.group));
         let keys = move |delta: &Delta, view: &View| {
             let definition = view.get::<CustomResourceDefinition>("", &name);
-            let is_awaited =
+            let may_unblock_deletion =
                 delta.new.is_none() && definition.is_some_and(|d| d.object.metadata.deletion_timestamp.is_some());
-            is_awaited.then(|| Key::new("", name.clone())).into_iter().collect()
+            may_unblock_deletion.then(|| Key::new("", name.clone())).into_iter().collect()
         };
         Watch { resource: kind.resource, keys: Arc::new(keys) }
     }));
@@ -130,24 +130,24 @@ pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan_cleanup(world, key, &resources)),
+        plan: Arc::new(move |context, key| plan_cleanup(context, key, &resources)),
     }
 }
 
-fn plan_cleanup(world: &PlanContext<'_>, key: &Key, resources: &[Resource]) -> Result<Plan, Error> {
+fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<CustomResourceDefinition>("", &key.name) else { return Ok(plan) };
-    let head = &item.object.metadata;
-    if head.deletion_timestamp.is_none() || !head.finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
+    let Some(item) = context.view.get::<CustomResourceDefinition>("", &key.name) else { return Ok(plan) };
+    let metadata = &item.object.metadata;
+    if metadata.deletion_timestamp.is_none() || !metadata.finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
         return Ok(plan);
     }
     let definition: Value = decode(item)?;
-    let named = |resource: &&Resource| head.name == format!("{}.{}", resource.plural, resource.group);
+    let matches_name = |resource: &&Resource| metadata.name == format!("{}.{}", resource.plural, resource.group);
     // This controller learns of new kinds with a delay. For a kind that is still unknown, ask the API server for its
     // objects; the plan is repeated until the kind is known. A definition that was never established has no objects.
-    if let Some(resource) = resources.iter().find(named).cloned().or_else(|| established_resource(&definition)) {
-        let objects = world.view.store(&resource.group, &resource.plural);
-        let alive: Vec<Action> = objects
+    if let Some(resource) = resources.iter().find(matches_name).cloned().or_else(|| established_resource(&definition)) {
+        let objects = context.view.store(&resource.group, &resource.plural);
+        let deletions: Vec<Action> = objects
             .iter()
             .filter(|object| object.object.metadata.deletion_timestamp.is_none())
             .map(|object| delete(&resource, &object.object, None))
@@ -155,28 +155,29 @@ fn plan_cleanup(world: &PlanContext<'_>, key: &Key, resources: &[Resource]) -> R
         if objects.iter().next().is_some() {
             let message = "CustomResource deletion is in progress";
             plan.add_action(terminating_condition(
-                world,
+                context,
                 &definition,
                 item,
                 ("True", "InstanceDeletionInProgress", message),
             ));
-            plan.batch(alive);
+            plan.batch(deletions);
             return Ok(plan);
         }
         plan.require(Precondition::Empty { resources: vec![resource], namespace: SmolStr::default() });
     }
     plan.add_action(terminating_condition(
-        world,
+        context,
         &definition,
         item,
         ("False", "InstanceDeletionCompleted", "removed all instances"),
     ));
-    let rest: Vec<&SmolStr> = head.finalizers.iter().filter(|finalizer| *finalizer != FINALIZER).collect();
+    let other_finalizers: Vec<&SmolStr> =
+        metadata.finalizers.iter().filter(|finalizer| *finalizer != FINALIZER).collect();
     plan.add_action(Action::Patch {
         to: ObjectRef::to(&typed::resource::<CustomResourceDefinition>(), &item.object),
         subresource: "",
         media_type: MERGE_PATCH,
-        patch: json!({"metadata": {"uid": head.uid, "finalizers": rest}}),
+        patch: json!({"metadata": {"uid": metadata.uid, "finalizers": other_finalizers}}),
     });
     Ok(plan)
 }
@@ -193,13 +194,13 @@ fn established_resource(definition: &Value) -> Option<Resource> {
 
 /// Sets the condition with the progress of the deletion, unless it is unchanged.
 fn terminating_condition(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     definition: &Value,
     item: &Item,
     (status, reason, message): (&str, &str, &str),
 ) -> Option<Action> {
     let mut conditions = definition["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    set_condition(&mut conditions, "Terminating", (status, reason, message.to_owned()), &time::rfc3339(world.now));
+    set_condition(&mut conditions, "Terminating", (status, reason, message.to_owned()), &time::rfc3339(context.now));
     if definition["status"]["conditions"] == json!(conditions) {
         return None;
     }

@@ -27,26 +27,26 @@ pub(crate) fn def() -> ControllerDef {
 
 /// Returns all FlowSchemas, of which there are few, if a priority level was created or deleted.
 fn keys_for_priority_level(delta: &Delta, view: &View) -> Vec<Key> {
-    let came_or_went = delta.old.is_none() || delta.new.is_none();
+    let is_created_or_deleted = delta.old.is_none() || delta.new.is_none();
     let schemas = view.of::<FlowSchema>();
-    schemas.iter().filter(|_| came_or_went).map(|i: &Item| Key::of(i)).collect()
+    schemas.iter().filter(|_| is_created_or_deleted).map(|i: &Item| Key::of(i)).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(stored) = world.view.find::<FlowSchema>("", &key.name)? else { return Ok(plan) };
+    let Some(stored) = context.view.find::<FlowSchema>("", &key.name)? else { return Ok(plan) };
     let level = stored.spec.as_ref().map(|s| s.priority_level_configuration.name.clone()).unwrap_or_default();
-    let exists = world.view.get::<PriorityLevelConfiguration>("", &level).is_some();
+    let exists = context.view.get::<PriorityLevelConfiguration>("", &level).is_some();
     let (status, reason, outcome) =
         if exists { ("False", "Found", "and it exists") } else { ("True", "NotFound", "but there is no such object") };
     let message =
         format!("This FlowSchema references the PriorityLevelConfiguration object named \"{level}\" {outcome}");
-    let mut told = stored.clone();
-    let conditions = told.status.get_or_insert_default().conditions.get_or_insert_default();
-    let place = conditions.iter().position(|c| c.type_.as_deref() == Some(DANGLING));
-    let old = place.map(|p| conditions.remove(p)).unwrap_or_default();
+    let mut updated = stored.clone();
+    let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
+    let index = conditions.iter().position(|c| c.type_.as_deref() == Some(DANGLING));
+    let old = index.map(|p| conditions.remove(p)).unwrap_or_default();
     let same = old.status.as_deref() == Some(status);
-    let since = old.last_transition_time.filter(|_| same).unwrap_or_else(|| world.time());
+    let since = old.last_transition_time.filter(|_| same).unwrap_or_else(|| context.time());
     conditions.push(FlowSchemaCondition {
         type_: Some(DANGLING.into()),
         status: Some(status.into()),
@@ -54,6 +54,6 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         message: Some(message),
         last_transition_time: Some(since),
     });
-    plan.add_action(patch_object(&stored, &told, "status")?);
+    plan.add_action(patch_object(&stored, &updated, "status")?);
     Ok(plan)
 }

@@ -29,9 +29,9 @@ pub(crate) fn system_namespaces() -> ControllerDef {
     }
 }
 
-fn plan_system(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan_system(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    if SYSTEM_NAMESPACES.contains(&key.name.as_str()) && world.view.get::<Namespace>("", &key.name).is_none() {
+    if SYSTEM_NAMESPACES.contains(&key.name.as_str()) && context.view.get::<Namespace>("", &key.name).is_none() {
         let metadata = ObjectMeta { name: Some(key.name.to_string()), ..ObjectMeta::default() };
         plan.add_action(create(&Namespace { metadata, ..Namespace::default() }, None)?);
     }
@@ -53,10 +53,10 @@ pub(crate) fn service_accounts() -> ControllerDef {
     }
 }
 
-fn plan_service_account(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan_service_account(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    if is_active(world.view, &key.name)
-        && world.view.get::<ServiceAccount>(&key.name, DEFAULT_SERVICE_ACCOUNT).is_none()
+    if is_active(context.view, &key.name)
+        && context.view.get::<ServiceAccount>(&key.name, DEFAULT_SERVICE_ACCOUNT).is_none()
     {
         plan.add_action(create(
             &ServiceAccount { metadata: object_meta(&key.name, DEFAULT_SERVICE_ACCOUNT), ..ServiceAccount::default() },
@@ -75,35 +75,35 @@ pub(crate) fn root_ca(ca_pem: String) -> ControllerDef {
         writes: vec![Access::to::<ConfigMap>(&["create", "update", "patch"])],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan_root_ca(world, key, &ca_pem)),
+        plan: Arc::new(move |context, key| plan_root_ca(context, key, &ca_pem)),
     }
 }
 
 fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(item) = delta.latest() else { return Vec::new() };
-    let head = &item.object.metadata;
-    if head.name == ROOT_CA_CONFIG_MAP {
-        return vec![Key::new("", head.namespace.clone())];
+    let metadata = &item.object.metadata;
+    if metadata.name == ROOT_CA_CONFIG_MAP {
+        return vec![Key::new("", metadata.namespace.clone())];
     }
-    let published = [certificates::CONFIG_MAP, certificates::CLIENT_CA_CONFIG_MAP].contains(&head.name.as_str())
-        && head.namespace == certificates::NAMESPACE;
+    let published = [certificates::CONFIG_MAP, certificates::CLIENT_CA_CONFIG_MAP].contains(&metadata.name.as_str())
+        && metadata.namespace == certificates::NAMESPACE;
     if published { view.of::<Namespace>().iter().map(Key::of).collect() } else { Vec::new() }
 }
 
-fn plan_root_ca(world: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Plan, Error> {
+fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    if !is_active(world.view, &key.name) {
+    if !is_active(context.view, &key.name) {
         return Ok(plan);
     }
-    let server_ca = published_ca(world.view, certificates::CONFIG_MAP, certificates::CA_KEY)?;
-    let kubelet_ca = published_ca(world.view, certificates::CLIENT_CA_CONFIG_MAP, certificates::CLIENT_CA_KEY)?;
+    let server_ca = published_ca(context.view, certificates::CONFIG_MAP, certificates::CA_KEY)?;
+    let kubelet_ca = published_ca(context.view, certificates::CLIENT_CA_CONFIG_MAP, certificates::CLIENT_CA_KEY)?;
     let is_complete = server_ca.is_some() && kubelet_ca.is_some();
     let mut pem = server_ca.unwrap_or_else(|| ca_pem.to_owned());
     if let Some(kubelet_ca) = kubelet_ca {
         pem = format!("{}\n{kubelet_ca}", pem.trim_end());
     }
     let data = Some(BTreeMap::from([(CA_KEY.to_owned(), pem)]));
-    match world.view.get::<ConfigMap>(&key.name, ROOT_CA_CONFIG_MAP) {
+    match context.view.get::<ConfigMap>(&key.name, ROOT_CA_CONFIG_MAP) {
         None => {
             plan.add_action(create(
                 &ConfigMap { metadata: object_meta(&key.name, ROOT_CA_CONFIG_MAP), data, ..ConfigMap::default() },
@@ -111,8 +111,8 @@ fn plan_root_ca(world: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Plan
             )?);
         }
         Some(item) if is_complete => {
-            let present: ConfigMap = decode(item)?;
-            plan.add_action(patch_object(&present, &ConfigMap { data, ..present.clone() }, "")?);
+            let existing: ConfigMap = decode(item)?;
+            plan.add_action(patch_object(&existing, &ConfigMap { data, ..existing.clone() }, "")?);
         }
         // The existing CAs may be newer than those at the start of this leader.
         Some(_) => {}
@@ -137,6 +137,6 @@ fn object_meta(namespace: &str, name: &str) -> ObjectMeta {
 
 /// Returns the namespace in which the object of this name was deleted.
 fn keys_for_deleted(delta: &Delta, name: &str) -> Vec<Key> {
-    let gone = delta.old.as_ref().filter(|i| delta.new.is_none() && i.object.metadata.name == name);
-    gone.map(|i| Key::new("", i.object.metadata.namespace.clone())).into_iter().collect()
+    let deleted = delta.old.as_ref().filter(|i| delta.new.is_none() && i.object.metadata.name == name);
+    deleted.map(|i| Key::new("", i.object.metadata.namespace.clone())).into_iter().collect()
 }

@@ -24,7 +24,7 @@ pub(crate) fn def(cluster: ClusterCidrs) -> ControllerDef {
         writes: vec![Access::to::<Node>(&["update", "patch"])],
         seeds: Vec::new(),
         workers: 1,
-        plan: Arc::new(move |world, key| plan(world, key, cluster)),
+        plan: Arc::new(move |context, key| plan(context, key, cluster)),
     }
 }
 
@@ -42,13 +42,15 @@ fn has_pod_cidrs(item: &Item) -> bool {
     item.extract::<NodeExtract>().is_some_and(|r| r.pod_cidrs.iter().any(Option::is_some))
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
-    let rows = world.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
-    let taken: HashSet<IpNet> = rows.flat_map(|r| r.pod_cidrs).flatten().collect();
-    let free: Option<Vec<String>> =
-        cluster.ranges().map(|all| node_cidrs(all).find(|r| !taken.contains(r)).map(|r| r.to_string())).collect();
+    let Some(item) = context.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
+    let nodes = context.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
+    let taken: HashSet<IpNet> = nodes.flat_map(|r| r.pod_cidrs).flatten().collect();
+    let free: Option<Vec<String>> = cluster
+        .ranges()
+        .map(|cluster_cidr| node_cidrs(cluster_cidr).find(|r| !taken.contains(r)).map(|r| r.to_string()))
+        .collect();
     let Some(free) = free else {
         plan.add_event(EventRecord {
             involved_object: reference::<Node>(&item.object),
@@ -59,11 +61,11 @@ fn plan(world: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<Pla
         return Ok(plan);
     };
     let node: Node = decode(item)?;
-    let mut given = node.clone();
-    let spec = given.spec.get_or_insert_default();
+    let mut updated = node.clone();
+    let spec = updated.spec.get_or_insert_default();
     spec.pod_cidr = free.first().cloned();
     spec.pod_cidrs = Some(free);
-    plan.add_action(patch_object(&node, &given, "")?);
+    plan.add_action(patch_object(&node, &updated, "")?);
     // A node gets its range once, which distinguishes new nodes from existing ones.
     plan.add_event(EventRecord {
         involved_object: reference::<Node>(&item.object),

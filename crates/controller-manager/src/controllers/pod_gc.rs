@@ -43,7 +43,7 @@ pub(crate) fn def() -> ControllerDef {
         writes: vec![Access::to::<Pod>(&["delete"]), Access::sub::<Pod>("status", &["patch", "update"])],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan(world, key, &missing)),
+        plan: Arc::new(move |context, key| plan(context, key, &missing)),
     }
 }
 
@@ -59,14 +59,14 @@ enum DeletionReason {
 }
 
 fn deletion_reason(item: &Item, view: &View) -> Option<DeletionReason> {
-    let row = item.extract::<PodExtract>()?;
+    let extract = item.extract::<PodExtract>()?;
     let deleting = item.object.metadata.deletion_timestamp.is_some();
-    if row.node.is_empty() {
+    if extract.node.is_empty() {
         return deleting.then_some(DeletionReason::Unscheduled);
     }
-    let Some(node) = view.get::<Node>("", &row.node) else { return Some(DeletionReason::Orphaned) };
-    let off = node.extract::<NodeExtract>().is_some_and(|n| n.out_of_service && !n.ready);
-    (deleting && off).then_some(DeletionReason::OutOfService)
+    let Some(node) = view.get::<Node>("", &extract.node) else { return Some(DeletionReason::Orphaned) };
+    let is_out_of_service = node.extract::<NodeExtract>().is_some_and(|n| n.out_of_service && !n.ready);
+    (deleting && is_out_of_service).then_some(DeletionReason::OutOfService)
 }
 
 fn terminated_key() -> Key {
@@ -85,34 +85,37 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
 
 /// Returns the affected pods of a node that was deleted or is out of service now.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let off = |i: &Option<Item>| {
+    let is_out_of_service = |i: &Option<Item>| {
         i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|n| n.out_of_service && !n.ready)
     };
-    let Some(node) = delta.latest().filter(|_| delta.new.is_none() || (off(&delta.new) && !off(&delta.old))) else {
+    let Some(node) = delta
+        .latest()
+        .filter(|_| delta.new.is_none() || (is_out_of_service(&delta.new) && !is_out_of_service(&delta.old)))
+    else {
         return Vec::new();
     };
-    let there = |i: &&Item| i.extract::<PodExtract>().is_some_and(|r| r.node == node.object.metadata.name);
-    view.of::<Pod>().iter().filter(there).filter(|i| deletion_reason(i, view).is_some()).map(Key::of).collect()
+    let is_on_node = |i: &&Item| i.extract::<PodExtract>().is_some_and(|r| r.node == node.object.metadata.name);
+    view.of::<Pod>().iter().filter(is_on_node).filter(|i| deletion_reason(i, view).is_some()).map(Key::of).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<Plan, Error> {
     if key.kind == TERMINATED_KEY_KIND {
-        return Ok(collect_terminated_pods(world.view, TERMINATED_POD_THRESHOLD));
+        return Ok(collect_terminated_pods(context.view, TERMINATED_POD_THRESHOLD));
     }
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
-    let Some(why) = deletion_reason(item, world.view) else { return Ok(plan) };
-    if why == DeletionReason::Orphaned {
+    let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(reason) = deletion_reason(item, context.view) else { return Ok(plan) };
+    if reason == DeletionReason::Orphaned {
         let node = item.extract::<PodExtract>().map(|r| r.node.clone()).unwrap_or_default();
-        let due = later(missing.missing_since(&node, world.steady), QUARANTINE_TIME);
-        if world.steady < due {
-            plan.requeue_at(due, world.steady);
+        let due = later(missing.missing_since(&node, context.steady), QUARANTINE_TIME);
+        if context.steady < due {
+            plan.requeue_at(due, context.steady);
             return Ok(plan);
         }
         // The view may lack a node that has just joined. Ask the server.
         plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node), uid: SmolStr::default() });
     }
-    plan.extend(mark_failed(world, item, why)?);
+    plan.extend(mark_failed(context, item, reason)?);
     let options =
         DeleteOptions { uid: Some(item.object.metadata.uid.to_string()), grace: Some(0), ..DeleteOptions::default() };
     let to = ObjectRef::typed::<Pod>(key.namespace.clone(), key.name.clone());
@@ -120,23 +123,23 @@ fn plan(world: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<Pl
     Ok(plan)
 }
 
-/// Deletes the oldest terminated pods beyond the number `kept`.
-fn collect_terminated_pods(view: &View, kept: usize) -> Plan {
+/// Deletes the oldest terminated pods beyond the number `limit`.
+fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     let mut plan = Plan::none();
-    let done = |i: &&Item| {
+    let is_terminated = |i: &&Item| {
         i.object.metadata.deletion_timestamp.is_none()
             && i.extract::<PodExtract>().is_some_and(|r| r.phase.is_terminal())
     };
-    let mut all: Vec<&Item> = view.of::<Pod>().iter().filter(done).collect();
-    let surplus = all.len().saturating_sub(kept).min(MAX_DELETIONS_PER_PLAN);
-    all.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
+    let mut terminated: Vec<&Item> = view.of::<Pod>().iter().filter(is_terminated).collect();
+    let surplus = terminated.len().saturating_sub(limit).min(MAX_DELETIONS_PER_PLAN);
+    terminated.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
     let resource = typed::resource::<Pod>();
-    plan.batch(all.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());
+    plan.batch(terminated.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());
     plan
 }
 
 /// Marks a pod as failed if it has not terminated, so that clients that wait for its end see a result.
-fn mark_failed(world: &PlanContext<'_>, item: &Item, why: DeletionReason) -> Result<Plan, Error> {
+fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if item.extract::<PodExtract>().is_some_and(|r| r.phase.is_terminal()) {
         return Ok(plan);
@@ -145,7 +148,7 @@ fn mark_failed(world: &PlanContext<'_>, item: &Item, why: DeletionReason) -> Res
     let mut failed = pod.clone();
     let status = failed.status.get_or_insert_default();
     status.phase = Some("Failed".into());
-    if why == DeletionReason::Orphaned {
+    if reason == DeletionReason::Orphaned {
         let conditions = status.conditions.get_or_insert_default();
         conditions.retain(|c| c.type_ != "DisruptionTarget");
         conditions.push(PodCondition {
@@ -153,7 +156,7 @@ fn mark_failed(world: &PlanContext<'_>, item: &Item, why: DeletionReason) -> Res
             status: "True".into(),
             reason: Some("DeletionByPodGC".into()),
             message: Some("PodGC: node no longer exists".into()),
-            last_transition_time: Some(world.time()),
+            last_transition_time: Some(context.time()),
             observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         });
@@ -177,8 +180,8 @@ mod tests {
             let created = format!("2030-01-0{day}T00:00:00Z");
             let tree = json!({"metadata": {"name": name, "namespace": "n", "uid": name, "creationTimestamp": created}, "status": {"phase": phase}});
             let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object");
-            let row = PodExtract::from_object(&object);
-            store.insert(Item { object, extract: Some(std::sync::Arc::new(row)) });
+            let extract = PodExtract::from_object(&object);
+            store.insert(Item { object, extract: Some(std::sync::Arc::new(extract)) });
         }
         let view = View::new([Source::Fixed(typed::resource::<Pod>(), store)].into());
         let plan = describe(&collect_terminated_pods(&view, 1));

@@ -6,7 +6,7 @@
 use crate::kinds::ServedKinds;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaStatus};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kybern_api::kind::KindDef;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::quota::{self, Quota, ResourceList};
@@ -22,12 +22,12 @@ use std::sync::Arc;
 /// The definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let collections = kinds.collections();
-    let rows = collections.iter().filter_map(|k| Some((k, Arc::new(kinds.find(&k.resource)?.clone()))));
-    let rows: Vec<_> = rows.collect();
+    let defs = collections.iter().filter_map(|k| Some((k, Arc::new(kinds.find(&k.resource)?.clone()))));
+    let defs: Vec<_> = defs.collect();
     let counted: Arc<[Arc<KindDef>]> =
-        rows.iter().filter(|(_, def)| quota::is_countable(def)).map(|(_, def)| Arc::clone(def)).collect();
+        defs.iter().filter(|(_, def)| quota::is_countable(def)).map(|(_, def)| Arc::clone(def)).collect();
     let mut watches = vec![Watch::mapped::<ResourceQuota>(keys_for_quota)];
-    let others = rows.into_iter().filter(|(k, _)| k.namespaced && k.resource.plural != ResourceQuota::URL_PATH_SEGMENT);
+    let others = defs.into_iter().filter(|(k, _)| k.namespaced && k.resource.plural != ResourceQuota::URL_PATH_SEGMENT);
     watches.extend(others.map(|(k, def)| {
         let keys = Arc::new(move |delta: &Delta, view: &View| keys_for_object(&def, delta, view));
         Watch { resource: k.resource.clone(), keys }
@@ -38,7 +38,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         writes: vec![Access::sub::<ResourceQuota>("status", &["update", "patch"])],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan(world, key, &counted)),
+        plan: Arc::new(move |context, key| plan(context, key, &counted)),
     }
 }
 
@@ -55,11 +55,11 @@ fn keys_for_quota(delta: &Delta, view: &View) -> Vec<Key> {
 fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
     let quotas = || view.of::<ResourceQuota>().in_namespace(&latest.object.metadata.namespace);
-    let in_place = delta.old.is_some() && delta.new.is_some();
-    if quotas().next().is_none() || (in_place && !def.strategy.usage_varies()) {
+    let is_update = delta.old.is_some() && delta.new.is_some();
+    if quotas().next().is_none() || (is_update && !def.strategy.usage_varies()) {
         return Vec::new();
     }
-    if !in_place {
+    if !is_update {
         return quotas().map(Key::of).collect();
     }
     let tree = |i: &Option<Item>| i.as_ref().and_then(|i| i.object.tree().ok()).unwrap_or_default();
@@ -71,16 +71,18 @@ fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
     quotas().filter(differs).map(Key::of).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<ResourceQuota>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<ResourceQuota>(&key.namespace, &key.name) else { return Ok(plan) };
     let stored: ResourceQuota = decode(item)?;
     let quota = Quota::from_object(&decode::<Value>(item)?);
-    let used = calculate_usage(world.view, &key.namespace, &quota, kinds)?;
+    let used = calculate_usage(context.view, &key.namespace, &quota, kinds)?;
     let mut new = stored.clone();
     new.status = Some(ResourceQuotaStatus {
         hard: stored.spec.as_ref().and_then(|s| s.hard.clone()),
-        used: Some(used.into_iter().map(|(name, amount)| (name.to_string(), Amount(amount.to_string()))).collect()),
+        used: Some(
+            used.into_iter().map(|(name, amount)| (name.to_string(), ApiQuantity(amount.to_string()))).collect(),
+        ),
     });
     plan.add_action(patch_object(&stored, &new, "status")?);
     Ok(plan)
@@ -98,8 +100,8 @@ fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<Kin
             }
         } else if quota.scopes.is_empty() {
             let number = i64::try_from(objects.count()).unwrap_or(i64::MAX);
-            let each = quota::usage(def, &Value::Null).into_keys().map(|name| (name, Quantity::from_int(number)));
-            let bounded: BTreeMap<_, _> = each.filter(|(name, _)| quota.hard.contains_key(name)).collect();
+            let amounts = quota::usage(def, &Value::Null).into_keys().map(|name| (name, Quantity::from_int(number)));
+            let bounded: BTreeMap<_, _> = amounts.filter(|(name, _)| quota.hard.contains_key(name)).collect();
             quota::add(&mut used, &bounded);
         }
     }

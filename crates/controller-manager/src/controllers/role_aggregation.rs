@@ -29,9 +29,9 @@ fn keys_for_role(_: &Delta, view: &View) -> Vec<Key> {
     view.of::<ClusterRole>().iter().filter(aggregates).map(Key::of).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(role) = world.view.find::<ClusterRole>("", &key.name)? else { return Ok(plan) };
+    let Some(role) = context.view.find::<ClusterRole>("", &key.name)? else { return Ok(plan) };
     let Some(selectors) = role.aggregation_rule.as_ref().map(|a| a.cluster_role_selectors.clone().unwrap_or_default())
     else {
         return Ok(plan);
@@ -40,16 +40,16 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     for selector in &selectors {
         let tree = typed::to_value(selector).map_err(Error::Encode)?;
         let selector = Selector::from_object(Some(&tree)).map_err(Error::Invalid)?;
-        let parts = world.view.of::<ClusterRole>().iter().filter(|i| i.object.metadata.name != key.name);
-        for part in parts.filter(|i| selector.matches(&*i.object.metadata)) {
-            for rule in decode::<ClusterRole>(part)?.rules.into_iter().flatten() {
+        let candidates = context.view.of::<ClusterRole>().iter().filter(|i| i.object.metadata.name != key.name);
+        for source in candidates.filter(|i| selector.matches(&*i.object.metadata)) {
+            for rule in decode::<ClusterRole>(source)?.rules.into_iter().flatten() {
                 if !rules.contains(&rule) {
                     rules.push(rule);
                 }
             }
         }
     }
-    let filled = ClusterRole { rules: (!rules.is_empty()).then_some(rules), ..role.clone() };
-    plan.add_action(patch_object(&role, &filled, "")?);
+    let updated = ClusterRole { rules: (!rules.is_empty()).then_some(rules), ..role.clone() };
+    plan.add_action(patch_object(&role, &updated, "")?);
     Ok(plan)
 }

@@ -36,7 +36,7 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
         writes: vec![Access::to::<Secret>(&["patch", "delete"])],
         seeds: Vec::new(),
         workers: 1,
-        plan: Arc::new(move |world, key| plan(world, key, &*signer)),
+        plan: Arc::new(move |context, key| plan(context, key, &*signer)),
     }
 }
 
@@ -45,37 +45,38 @@ fn secrets_in_namespace(delta: &Delta, view: &View) -> Vec<Key> {
     view.of::<Secret>().in_namespace(&item.object.metadata.namespace).map(Key::of).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Secret>(&key.namespace, &key.name) else { return Ok(plan) };
-    let Some(secret) = world.view.find::<Secret>(&key.namespace, &key.name)? else { return Ok(plan) };
+    let Some(item) = context.view.get::<Secret>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(secret) = context.view.find::<Secret>(&key.namespace, &key.name)? else { return Ok(plan) };
     let annotation = |name: &str| secret.metadata.annotations.as_ref().and_then(|a| a.get(name)).cloned();
     let Some(name) =
         annotation(SERVICE_ACCOUNT_NAME_KEY).filter(|_| secret.type_.as_deref() == Some(SERVICE_ACCOUNT_TOKEN_TYPE))
     else {
         return Ok(plan);
     };
-    let account = world.view.get::<ServiceAccount>(&key.namespace, &name).map(|i| i.object.metadata.uid.to_string());
-    let wanted = annotation(SERVICE_ACCOUNT_UID_KEY);
-    let Some(uid) = account.filter(|uid| wanted.as_ref().is_none_or(|w| w == uid)) else {
+    let account = context.view.get::<ServiceAccount>(&key.namespace, &name).map(|i| i.object.metadata.uid.to_string());
+    let expected_uid = annotation(SERVICE_ACCOUNT_UID_KEY);
+    let Some(uid) = account.filter(|uid| expected_uid.as_ref().is_none_or(|w| w == uid)) else {
         // The service account may exist although the view does not show it. Ask the server.
         let object = ObjectRef::typed::<ServiceAccount>(key.namespace.clone(), name);
-        plan.require(Precondition::Absent { object, uid: wanted.unwrap_or_default().into() });
+        plan.require(Precondition::Absent { object, uid: expected_uid.unwrap_or_default().into() });
         plan.add_action(delete(&typed::resource::<Secret>(), &item.object, None));
         return Ok(plan);
     };
-    let mut filled = secret.clone();
-    let data = filled.data.get_or_insert_default();
+    let mut updated = secret.clone();
+    let data = updated.data.get_or_insert_default();
     data.insert("namespace".into(), ByteString(key.namespace.as_bytes().to_vec()));
-    let root = world.view.find::<ConfigMap>(&key.namespace, ROOT_CA_CONFIG_MAP)?.and_then(|m| m.data?.remove(CA_KEY));
+    let root = context.view.find::<ConfigMap>(&key.namespace, ROOT_CA_CONFIG_MAP)?.and_then(|m| m.data?.remove(CA_KEY));
     data.extend(root.map(|pem| (CA_KEY.to_owned(), ByteString(pem.into_bytes()))));
     if data.get("token").is_none_or(|t| t.0.is_empty()) {
-        let (namespace, own) = (key.namespace.as_str(), item.object.metadata.uid.as_str());
-        let asked = ServiceAccountTokenRequest { namespace, service_account: (&name, &uid), secret: (&key.name, own) };
-        let token = signer.service_account_token(&asked, world.now).map_err(Error::Invalid)?;
+        let (namespace, secret_uid) = (key.namespace.as_str(), item.object.metadata.uid.as_str());
+        let request =
+            ServiceAccountTokenRequest { namespace, service_account: (&name, &uid), secret: (&key.name, secret_uid) };
+        let token = signer.service_account_token(&request, context.now).map_err(Error::Invalid)?;
         data.insert("token".into(), ByteString(token.into_bytes()));
     }
-    filled.metadata.annotations.get_or_insert_default().insert(SERVICE_ACCOUNT_UID_KEY.into(), uid);
-    plan.add_action(patch_object(&secret, &filled, "")?);
+    updated.metadata.annotations.get_or_insert_default().insert(SERVICE_ACCOUNT_UID_KEY.into(), uid);
+    plan.add_action(patch_object(&secret, &updated, "")?);
     Ok(plan)
 }

@@ -50,26 +50,26 @@ fn terminating_keys(view: &View) -> impl Iterator<Item = Key> {
     view.of::<ServiceCIDR>().iter().filter(|i| i.object.metadata.deletion_timestamp.is_some()).map(Key::of)
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<ServiceCIDR>("", &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<ServiceCIDR>("", &key.name) else { return Ok(plan) };
     let range: ServiceCIDR = decode(item)?;
-    let Some(deleted) = range.metadata.deletion_timestamp.as_ref().map(|t| t.0) else {
+    let Some(deleted_at) = range.metadata.deletion_timestamp.as_ref().map(|t| t.0) else {
         if !item.object.metadata.finalizers.iter().any(|f| f == SERVICE_CIDR_FINALIZER) {
-            let mut kept = range.clone();
-            kept.metadata.finalizers.get_or_insert_default().push(SERVICE_CIDR_FINALIZER.to_owned());
-            plan.add_action(patch_object(&range, &kept, "")?);
+            let mut updated = range.clone();
+            updated.metadata.finalizers.get_or_insert_default().push(SERVICE_CIDR_FINALIZER.to_owned());
+            plan.add_action(patch_object(&range, &updated, "")?);
             return Ok(plan);
         }
-        set_ready_condition(&mut plan, world, item, &range, ("True", "", "Kubernetes Service CIDR is ready"));
+        set_ready_condition(&mut plan, context, item, &range, ("True", "", "Kubernetes Service CIDR is ready"));
         return Ok(plan);
     };
-    if has_addresses(world.view, item)? {
-        let why =
+    if has_addresses(context.view, item)? {
+        let message =
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
-        set_ready_condition(&mut plan, world, item, &range, ("False", "Terminating", why));
-    } else if world.now < later(deleted, DELETION_GRACE_PERIOD) {
-        plan.requeue_at(later(deleted, DELETION_GRACE_PERIOD), world.now);
+        set_ready_condition(&mut plan, context, item, &range, ("False", "Terminating", message));
+    } else if context.now < later(deleted_at, DELETION_GRACE_PERIOD) {
+        plan.requeue_at(later(deleted_at, DELETION_GRACE_PERIOD), context.now);
     } else {
         plan.add_action(remove_finalizer::<ServiceCIDR>(item, SERVICE_CIDR_FINALIZER));
     }
@@ -79,16 +79,16 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 /// Sets the condition Ready, unless it has this status.
 fn set_ready_condition(
     plan: &mut Plan,
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     item: &Item,
     range: &ServiceCIDR,
-    (is, reason, message): (&str, &str, &str),
+    (status, reason, message): (&str, &str, &str),
 ) {
     let conditions = range.status.as_ref().and_then(|s| s.conditions.as_ref());
-    if conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == is) {
+    if conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == status) {
         return;
     }
-    let condition = json!({"type": "Ready", "status": is, "reason": reason, "message": message, "lastTransitionTime": world.time()});
+    let condition = json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": context.time()});
     plan.add_action(patch_status::<ServiceCIDR>(&item.object, json!({"conditions": [condition]})));
 }
 

@@ -30,32 +30,33 @@ pub(crate) fn def() -> ControllerDef {
 
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let count = view.of::<Node>().len();
-    let off = |i: &Item| i.extract::<NodeExtract>().is_some_and(|row| desired_ttl(row, count).is_some());
+    let needs_update =
+        |i: &Item| i.extract::<NodeExtract>().is_some_and(|extract| desired_ttl(extract, count).is_some());
     match (&delta.old, &delta.new) {
-        (Some(_), Some(new)) => off(new).then(|| Key::of(new)).into_iter().collect(),
+        (Some(_), Some(new)) => needs_update(new).then(|| Key::of(new)).into_iter().collect(),
         // The other nodes are only affected if their number crosses a boundary.
-        _ if TTL_BOUNDARIES.iter().any(|(least, most, _)| *least == count + 1 || *most == count.saturating_sub(1)) => {
-            view.of::<Node>().iter().filter(|i| off(i)).map(Key::of).collect()
+        _ if TTL_BOUNDARIES.iter().any(|(min, max, _)| *min == count + 1 || *max == count.saturating_sub(1)) => {
+            view.of::<Node>().iter().filter(|i| needs_update(i)).map(Key::of).collect()
         }
-        _ => delta.new.iter().filter(|i| off(i)).map(Key::of).collect(),
+        _ => delta.new.iter().filter(|i| needs_update(i)).map(Key::of).collect(),
     }
 }
 
 /// Returns the new TTL of a node, or None if the current one is in its range.
-fn desired_ttl(row: &NodeExtract, count: usize) -> Option<&'static str> {
-    let fits = |(least, most, _): &&(usize, usize, &str)| (*least..=*most).contains(&count);
-    let has = row.ttl.as_deref();
-    if TTL_BOUNDARIES.iter().filter(fits).any(|(_, _, seconds)| has == Some(*seconds)) {
+fn desired_ttl(extract: &NodeExtract, count: usize) -> Option<&'static str> {
+    let fits = |(min, max, _): &&(usize, usize, &str)| (*min..=*max).contains(&count);
+    let current = extract.ttl.as_deref();
+    if TTL_BOUNDARIES.iter().filter(fits).any(|(_, _, seconds)| current == Some(*seconds)) {
         return None;
     }
     TTL_BOUNDARIES.iter().find(fits).map(|(_, _, seconds)| *seconds)
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let count = world.view.of::<Node>().len();
-    let Some(item) = world.view.get::<Node>("", &key.name) else { return Ok(plan) };
-    if let Some(seconds) = item.extract::<NodeExtract>().and_then(|row| desired_ttl(row, count)) {
+    let count = context.view.of::<Node>().len();
+    let Some(item) = context.view.get::<Node>("", &key.name) else { return Ok(plan) };
+    if let Some(seconds) = item.extract::<NodeExtract>().and_then(|extract| desired_ttl(extract, count)) {
         plan.add_action(Action::Patch {
             to: ObjectRef::typed::<Node>("", key.name.clone()),
             subresource: "",
@@ -72,10 +73,10 @@ mod tests {
 
     #[test]
     fn the_ttl_is_unchanged_in_overlapping_ranges() {
-        let with = |ttl: &str| NodeExtract { ttl: Some(ttl.into()), ..NodeExtract::default() };
+        let with_ttl = |ttl: &str| NodeExtract { ttl: Some(ttl.into()), ..NodeExtract::default() };
         assert_eq!(desired_ttl(&NodeExtract::default(), 3), Some("0"));
-        assert_eq!((desired_ttl(&with("0"), 95), desired_ttl(&with("15"), 95)), (None, None));
-        assert_eq!((desired_ttl(&with("0"), 101), desired_ttl(&with("15"), 89)), (Some("15"), Some("0")));
-        assert_eq!(desired_ttl(&with("x"), 5000), Some("300"));
+        assert_eq!((desired_ttl(&with_ttl("0"), 95), desired_ttl(&with_ttl("15"), 95)), (None, None));
+        assert_eq!((desired_ttl(&with_ttl("0"), 101), desired_ttl(&with_ttl("15"), 89)), (Some("15"), Some("0")));
+        assert_eq!(desired_ttl(&with_ttl("x"), 5000), Some("300"));
     }
 }

@@ -22,16 +22,16 @@ pub(crate) fn def(custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>) -> Control
         writes: vec![Access::sub::<ValidatingAdmissionPolicy>("status", &["get", "patch", "update"])],
         seeds: Vec::new(),
         workers: 1,
-        plan: Arc::new(move |world, key| {
+        plan: Arc::new(move |context, key| {
             let kinds = ServedKinds::new(custom_kinds.borrow().clone(), Arc::default());
-            plan(world, key, &kinds)
+            plan(context, key, &kinds)
         }),
     }
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key, kinds: &ServedKinds) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, kinds: &ServedKinds) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<ValidatingAdmissionPolicy>("", &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<ValidatingAdmissionPolicy>("", &key.name) else { return Ok(plan) };
     let policy: Value = decode(item)?;
     let generation = tree::int(&policy, "metadata.generation").unwrap_or_default();
     if generation <= tree::int(&policy, "status.observedGeneration").unwrap_or_default() {

@@ -27,7 +27,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 
 /// The metrics of a pod, and the labels by which it is selected.
 struct PodMetrics {
-    head: Arc<ObjectMeta>,
+    metadata: Arc<ObjectMeta>,
     timestamp: Timestamp,
     containers: Vec<ContainerMetrics>,
 }
@@ -49,7 +49,7 @@ impl ContainerMetrics {
 #[derive(Default)]
 struct CachedMetrics {
     /// The last response and its time.
-    answer: Option<(Timestamp, Result<Vec<PodMetrics>, String>)>,
+    response: Option<(Timestamp, Result<Vec<PodMetrics>, String>)>,
     is_fetching: bool,
 }
 
@@ -73,13 +73,13 @@ impl MetricsApi {
         tokio::spawn(async move {
             let resource = Resource::new("metrics.k8s.io", "v1beta1", "pods");
             let selection = Selection { namespace: namespace.clone(), ..Selection::default() };
-            let answer = transport.list(&resource, &selection).await;
-            let pods = answer
+            let response = transport.list(&resource, &selection).await;
+            let pods = response
                 .map_err(|status| format!("unable to fetch metrics from resource metrics API: {}", status.message))
                 .and_then(|list| parse_pod_metrics(&list));
             namespaces
                 .lock()
-                .insert(namespace, CachedMetrics { answer: Some((clock.now(), pods)), is_fetching: false });
+                .insert(namespace, CachedMetrics { response: Some((clock.now(), pods)), is_fetching: false });
         });
     }
 }
@@ -94,7 +94,7 @@ fn parse_pod_metrics(list: &List) -> Result<Vec<PodMetrics>, String> {
     let pod = |object: &kybern_api::object::Object| {
         let view: PodMetricsView = object.deserialize().map_err(|e| e.to_string())?;
         let at = time::parse(&view.timestamp).ok_or_else(|| format!("no time: {}", view.timestamp))?;
-        Ok(PodMetrics { head: object.metadata.clone(), timestamp: at, containers: view.containers })
+        Ok(PodMetrics { metadata: object.metadata.clone(), timestamp: at, containers: view.containers })
     };
     let pods: Result<_, String> = list.items.iter().map(pod).collect();
     pods.map_err(|e| format!("unable to read the metrics API's response: {e}"))
@@ -106,7 +106,7 @@ fn pod_usage(pod: &PodMetrics, resource: &str, container: Option<&str>) -> Resul
         return Ok(pod.containers.iter().map(|c| c.milli(resource)).sum());
     };
     let found = pod.containers.iter().find(|c| c.name == name).ok_or_else(|| {
-        format!("container {name} not present in metrics for pod {}/{}", pod.head.namespace, pod.head.name)
+        format!("container {name} not present in metrics for pod {}/{}", pod.metadata.namespace, pod.metadata.name)
     })?;
     Ok(found.milli(resource))
 }
@@ -115,17 +115,17 @@ impl MetricsClient for MetricsApi {
     fn prepare(&self, namespace: &str) -> bool {
         let now = self.clock.now();
         let mut namespaces = self.namespaces.lock();
-        let fresh = |k: &CachedMetrics| {
-            k.answer
+        let is_fresh = |k: &CachedMetrics| {
+            k.response
                 .as_ref()
                 .is_some_and(|(at, _)| Duration::try_from(now.duration_since(*at)).is_ok_and(|d| d < MAX_AGE))
         };
-        namespaces.retain(|name, k| name == namespace || k.is_fetching || fresh(k));
-        let known = namespaces.entry(namespace.to_owned()).or_default();
-        if fresh(known) {
+        namespaces.retain(|name, k| name == namespace || k.is_fetching || is_fresh(k));
+        let cached = namespaces.entry(namespace.to_owned()).or_default();
+        if is_fresh(cached) {
             return true;
         }
-        if !std::mem::replace(&mut known.is_fetching, true) {
+        if !std::mem::replace(&mut cached.is_fetching, true) {
             self.fetch(namespace);
         }
         false
@@ -139,12 +139,17 @@ impl MetricsClient for MetricsApi {
         container: Option<&str>,
     ) -> Result<Vec<Sample>, String> {
         let namespaces = self.namespaces.lock();
-        let answer = namespaces.get(namespace).and_then(|k| k.answer.as_ref());
-        let all = answer.map_or(Ok([].as_slice()), |(_, pods)| pods.as_deref()).map_err(String::clone)?;
+        let response = namespaces.get(namespace).and_then(|k| k.response.as_ref());
+        let all = response.map_or(Ok([].as_slice()), |(_, pods)| pods.as_deref()).map_err(String::clone)?;
         let mut samples = Vec::new();
-        for pod in all.iter().filter(|p| pods.matches(&*p.head)) {
+        for pod in all.iter().filter(|p| pods.matches(&*p.metadata)) {
             if let Some(value) = pod_usage(pod, resource, container)? {
-                samples.push(Sample { pod: pod.head.name.clone(), value, timestamp: pod.timestamp, window: WINDOW });
+                samples.push(Sample {
+                    pod: pod.metadata.name.clone(),
+                    value,
+                    timestamp: pod.timestamp,
+                    window: WINDOW,
+                });
             }
         }
         if samples.is_empty() {

@@ -68,9 +68,10 @@ impl Sim {
         let clock = Arc::new(FixedClock::new(now));
         let writer = Writer::new(transport, "sim", 0);
         // Events are not needed here.
-        let silent = CancellationToken::new();
-        silent.cancel();
-        let recorder = EventRecorder::start(writer.clone(), "sim", clock.clone(), Arc::new(SystemIdGenerator), silent);
+        let cancelled = CancellationToken::new();
+        cancelled.cancel();
+        let recorder =
+            EventRecorder::start(writer.clone(), "sim", clock.clone(), Arc::new(SystemIdGenerator), cancelled);
         Self {
             executor: Executor::new(writer.clone(), recorder, Arc::new(SystemIdGenerator)),
             defs: definitions().into_iter().filter(|d| controllers.contains(&d.name)).collect(),
@@ -93,8 +94,8 @@ impl Sim {
 
     pub async fn patch<K: k8s_openapi::Resource>(&self, name: &str, patch: Value) {
         let resource = typed::resource::<K>();
-        let at = ObjectPath { resource: &resource, namespace: "shop", name, subresource: "" };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.expect("patch");
+        let path = ObjectPath { resource: &resource, namespace: "shop", name, subresource: "" };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     }
 
     pub fn pods(&self) -> Vec<Value> {
@@ -105,8 +106,8 @@ impl Sim {
     pub async fn run_random_steps(&mut self, steps: usize, check: Check<'_>) {
         for _ in 0..steps {
             if self.rng.below(2) == 0 {
-                let at = self.rng.below(self.defs.len());
-                self.run_controller(at, check).await;
+                let index = self.rng.below(self.defs.len());
+                self.run_controller(index, check).await;
             } else {
                 let pods = self.pods();
                 if !pods.is_empty() {
@@ -123,8 +124,8 @@ impl Sim {
         for _ in 0..400 {
             let before = self.api.writes();
             self.run_random_steps(20, check).await;
-            for at in 0..self.defs.len() {
-                self.run_controller(at, check).await;
+            for index in 0..self.defs.len() {
+                self.run_controller(index, check).await;
             }
             for pod in self.pods() {
                 self.advance_pod(&pod).await;
@@ -138,12 +139,12 @@ impl Sim {
     }
 
     /// Runs one controller for all its objects.
-    async fn run_controller(&mut self, at: usize, check: Check<'_>) {
-        let def = self.defs[at].clone();
+    async fn run_controller(&mut self, index: usize, check: Check<'_>) {
+        let def = self.defs[index].clone();
         for key in self.keys(&def) {
             let view = View::new(self.sources(&def));
-            let world = PlanContext { view: &view, now: self.now, steady: self.steady.now(), failure: None };
-            let plan = (def.plan)(&world, &key).expect("a plan");
+            let context = PlanContext { view: &view, now: self.now, steady: self.steady.now(), failure: None };
+            let plan = (def.plan)(&context, &key).expect("a plan");
             drop(view);
             self.execute(plan, check).await;
         }
@@ -151,11 +152,11 @@ impl Sim {
 
     async fn execute(&self, plan: Plan, check: Check<'_>) {
         for step in plan.steps {
-            let single = match step {
+            let single_steps = match step {
                 PlanStep::Batch(actions) => actions.into_iter().map(PlanStep::Do).collect(),
                 other => vec![other],
             };
-            for step in single {
+            for step in single_steps {
                 let outcome = self.executor.execute(&Plan { steps: vec![step], requeue: None }).await;
                 check(&self.api);
                 match outcome.failure {
@@ -175,13 +176,13 @@ impl Sim {
     }
 
     fn sources(&self, def: &ControllerDef) -> Arc<[Source]> {
-        let rows = informer_rows(&self.steady);
+        let extract_fns = informer_rows(&self.steady);
         let source = |resource: &kybern_client::transport::Resource| {
-            let row = rows.get(resource);
+            let extract = extract_fns.get(resource);
             let item = |tree: Value| {
                 let object = codec::parse_object(tree.to_string().as_bytes()).expect("an object");
-                let row = row.map(|make| make(&object));
-                Item { object, extract: row }
+                let extract = extract.map(|make| make(&object));
+                Item { object, extract }
             };
             let store: Store = self.api.trees(resource).into_iter().map(item).collect();
             Source::Fixed(resource.clone(), store)
@@ -205,8 +206,8 @@ impl Sim {
         } else {
             return;
         };
-        let at = ObjectPath { resource: &resource, namespace: "shop", name, subresource };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.expect("a pod lives");
+        let path = ObjectPath { resource: &resource, namespace: "shop", name, subresource };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("a pod lives");
     }
 }
 

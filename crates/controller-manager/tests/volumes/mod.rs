@@ -29,13 +29,13 @@ async fn attach_volumes(writer: Writer, attachments: Arc<Informer>, log: Log) {
     let mut deltas = attachments.subscribe();
     while let Some(delta) = deltas.recv().await {
         let Some(item) = delta.new else { continue };
-        let (head, tree) = (&item.object.metadata, item.object.tree().expect("an object"));
+        let (metadata, tree) = (&item.object.metadata, item.object.tree().expect("an object"));
         let node = tree["spec"]["nodeName"].as_str().unwrap_or_default();
         let record = |verb: &str| log.lock().expect("the log").push(format!("{verb} {node}"));
-        let (subresource, change) = if head.deletion_timestamp.is_some() {
+        let (subresource, change) = if metadata.deletion_timestamp.is_some() {
             record("detach");
             ("", json!({"metadata": {"finalizers": null}}))
-        } else if head.finalizers.is_empty() {
+        } else if metadata.finalizers.is_empty() {
             ("", json!({"metadata": {"finalizers": [ATTACHER_FINALIZER]}}))
         } else if tree["status"]["attached"] == false {
             record("attach");
@@ -43,8 +43,8 @@ async fn attach_volumes(writer: Writer, attachments: Arc<Informer>, log: Log) {
         } else {
             continue;
         };
-        let at = ObjectPath { resource: &resource, namespace: "", name: &head.name, subresource };
-        writer.patch(at, MERGE_PATCH, &change).await.expect("an answer");
+        let path = ObjectPath { resource: &resource, namespace: "", name: &metadata.name, subresource };
+        writer.patch(path, MERGE_PATCH, &change).await.expect("an answer");
     }
 }
 
@@ -60,8 +60,8 @@ impl Cluster {
         let resource = typed::resource::<K>();
         let is_global = kybern_api::kinds::find(&resource.group, &resource.plural).is_some_and(|def| !def.namespaced());
         let namespace = if is_global { "" } else { "default" };
-        let at = ObjectPath { resource: &resource, namespace, name, subresource };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.expect("a change");
+        let path = ObjectPath { resource: &resource, namespace, name, subresource };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("a change");
     }
     /// Sets the volumes that a node has mounted.
     async fn mount(&self, node: &str, volumes: &[&str]) {
@@ -69,16 +69,16 @@ impl Cluster {
     }
     async fn kill_pod(&self, name: &str) {
         let pods = typed::resource::<Pod>();
-        let at = ObjectPath { resource: &pods, namespace: "default", name, subresource: "" };
+        let path = ObjectPath { resource: &pods, namespace: "default", name, subresource: "" };
         let options = DeleteOptions { grace: Some(0), ..DeleteOptions::default() };
-        self.writer.delete(at, &options).await.expect("delete");
+        self.writer.delete(path, &options).await.expect("delete");
     }
     /// Creates an exclusive volume with its claim, and two nodes.
     async fn create_disk(&self) {
-        self.create_disk_of("csi", json!({"driver": DRIVER, "volumeHandle": "h"})).await;
+        self.create_disk_with_source("csi", json!({"driver": DRIVER, "volumeHandle": "h"})).await;
     }
     /// The same, with this source of the volume.
-    async fn create_disk_of(&self, kind: &str, source: Value) {
+    async fn create_disk_with_source(&self, kind: &str, source: Value) {
         for node in ["n1", "n2"] {
             self.create_global::<Node>(objects::node(node)).await;
         }
@@ -89,7 +89,7 @@ impl Cluster {
             "resources": {"requests": {"storage": "1Gi"}}});
         self.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
     }
-    async fn create_user(&self, name: &str, node: &str) {
+    async fn create_consumer_pod(&self, name: &str, node: &str) {
         let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
         let mut spec = objects::pod_spec();
         (spec["nodeName"], spec["volumes"]) = (node.into(), json!([volume]));
@@ -113,12 +113,12 @@ async fn an_exclusive_volume_is_unmounted_and_detached_before_the_next_node_gets
     let c = Cluster::start().await;
     let log = c.start_attacher();
     c.create_disk().await;
-    c.create_user("first", "n1").await;
+    c.create_consumer_pod("first", "n1").await;
     c.wait_until_attached("n1").await;
     c.wait_for_event("SuccessfulAttachVolume", "AttachVolume.Attach succeeded for volume \"v\"").await;
     c.mount("n1", &[VOLUME_IN_STATUS]).await;
 
-    c.create_user("second", "n2").await;
+    c.create_consumer_pod("second", "n2").await;
     c.wait_for_event(
         "FailedAttachVolume",
         "Multi-Attach error for volume \"v\" Volume is already used by pod(s) first",
@@ -137,8 +137,8 @@ async fn an_exclusive_volume_is_unmounted_and_detached_before_the_next_node_gets
 async fn the_volume_of_a_removed_plugin_is_attached_by_its_driver() {
     let c = Cluster::start().await;
     c.start_attacher();
-    c.create_disk_of("awsElasticBlockStore", json!({"volumeID": "aws://eu-1a/vol-1"})).await;
-    c.create_user("first", "n1").await;
+    c.create_disk_with_source("awsElasticBlockStore", json!({"volumeID": "aws://eu-1a/vol-1"})).await;
+    c.create_consumer_pod("first", "n1").await;
     let attached = |s: &Store| {
         value_at(s, "", "n1", "/status/volumesAttached/0/name") == "kubernetes.io/csi/ebs.csi.aws.com^vol-1"
     };
@@ -153,14 +153,14 @@ async fn attachments_that_no_pod_needs_are_removed_after_a_restart() {
     let c = Cluster::start().await;
     let log = c.start_attacher();
     c.create_disk().await;
-    c.create_user("first", "n1").await;
+    c.create_consumer_pod("first", "n1").await;
     c.wait_until_attached("n1").await;
-    let left = c.informer::<VolumeAttachment>().list().first().map(|item| item.object.metadata.name.clone());
+    let attachment_name = c.informer::<VolumeAttachment>().list().first().map(|item| item.object.metadata.name.clone());
     c.kill_pod("first").await;
     c.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
 
     let spec = json!({"attacher": DRIVER, "nodeName": "n1", "source": {"persistentVolumeName": "v"}});
-    let metadata = json!({"name": left, "finalizers": [ATTACHER_FINALIZER]});
+    let metadata = json!({"name": attachment_name, "finalizers": [ATTACHER_FINALIZER]});
     c.create_global::<VolumeAttachment>(json!({"metadata": metadata, "spec": spec})).await;
     let detached = || entries(&log).iter().filter(|entry| **entry == "detach n1").count();
     c.wait_until::<VolumeAttachment>("it is detached again", |s| detached() == 2 && s.is_empty()).await;
@@ -171,7 +171,7 @@ async fn the_volumes_of_a_lost_node_are_detached_after_six_minutes() {
     let c = Cluster::start().await;
     let log = c.start_attacher();
     c.create_disk().await;
-    c.create_user("first", "n1").await;
+    c.create_consumer_pod("first", "n1").await;
     c.wait_until_attached("n1").await;
     c.mount("n1", &[VOLUME_IN_STATUS]).await;
     c.kill_pod("first").await;
@@ -182,11 +182,11 @@ async fn the_volumes_of_a_lost_node_are_detached_after_six_minutes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_volumes_of_a_node_that_is_out_of_service_are_detached_at_once() {
+async fn volumes_of_an_out_of_service_node_are_detached_immediately() {
     let c = Cluster::start().await;
     c.start_attacher();
     c.create_disk().await;
-    c.create_user("first", "n1").await;
+    c.create_consumer_pod("first", "n1").await;
     c.wait_until_attached("n1").await;
     c.mount("n1", &[VOLUME_IN_STATUS]).await;
     c.kill_pod("first").await;
@@ -233,16 +233,16 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     c.change::<PersistentVolumeClaim>("data", "status", json!({ "status": grown })).await;
 
     let claims = typed::resource::<PersistentVolumeClaim>();
-    let at = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };
-    c.writer.delete(at, &DeleteOptions::default()).await.expect("delete");
+    let path = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };
+    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     let phase = |s: &Store| value_at(s, "", "pvc-1", "/status/phase");
     c.wait_until::<PersistentVolume>("the volume is released", |s| phase(s) == "Released").await;
     let volumes = typed::resource::<PersistentVolume>();
-    let at = ObjectPath { resource: &volumes, namespace: "", name: "pvc-1", subresource: "" };
-    c.writer.delete(at, &DeleteOptions::default()).await.expect("delete");
+    let path = ObjectPath { resource: &volumes, namespace: "", name: "pvc-1", subresource: "" };
+    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     let finalizers = |s: &Store| value_at(s, "", "pvc-1", "/metadata/finalizers");
-    let own = json!(["external-provisioner.volume.kubernetes.io/finalizer"]);
-    c.wait_until::<PersistentVolume>("only the provisioner protects it", |s| finalizers(s) == own).await;
+    let expected = json!(["external-provisioner.volume.kubernetes.io/finalizer"]);
+    c.wait_until::<PersistentVolume>("only the provisioner protects it", |s| finalizers(s) == expected).await;
     c.change::<PersistentVolume>("pvc-1", "", json!({"metadata": {"finalizers": null}})).await;
     c.wait_until::<PersistentVolume>("the volume is gone", Store::is_empty).await;
 }

@@ -81,8 +81,8 @@ impl<'a> Attachment<'a> {
     /// Returns the attachments of a node, without those that others have created under their own names.
     pub(super) fn of_node(view: &'a View, name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
         let all = view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
-        let here = all.filter(|(_, extract)| extract.node == name);
-        here.filter_map(|(item, extract)| Self::managed(view, node, item, extract)).collect()
+        let on_node = all.filter(|(_, extract)| extract.node == name);
+        on_node.filter_map(|(item, extract)| Self::managed(view, node, item, extract)).collect()
     }
     fn managed(
         view: &View,
@@ -91,12 +91,12 @@ impl<'a> Attachment<'a> {
         extract: &'a AttachmentExtract,
     ) -> Option<Self> {
         let name = item.object.metadata.name.as_str();
-        let known = csi_volume(view, extract).cloned();
-        let is_managed = match &known {
+        let pv_volume = csi_volume(view, extract).cloned();
+        let is_managed = match &pv_volume {
             Some(volume) => volume.attachment_name(&extract.node) == name,
             None => is_attachment_name(name),
         };
-        let volume = known.or_else(|| find_in_status(node?, &extract.node, name));
+        let volume = pv_volume.or_else(|| find_in_status(node?, &extract.node, name));
         is_managed.then_some(Self { item, extract, volume })
     }
     /// Returns the name of the VolumeAttachment.
@@ -119,7 +119,9 @@ pub(super) fn csi_volume<'a>(view: &'a View, attachment: &AttachmentExtract) -> 
 }
 
 /// Returns the volume in a Node's status to which an attachment belongs.
-fn find_in_status(node: &NodeExtract, name: &str, attachment: &str) -> Option<CsiVolume> {
-    let known = node.volumes_in_use.iter().chain(&node.volumes_attached);
-    known.filter_map(|volume| CsiVolume::from_unique_name(volume)).find(|v| v.attachment_name(name) == attachment)
+fn find_in_status(node: &NodeExtract, node_name: &str, attachment: &str) -> Option<CsiVolume> {
+    let unique_names = node.volumes_in_use.iter().chain(&node.volumes_attached);
+    unique_names
+        .filter_map(|volume| CsiVolume::from_unique_name(volume))
+        .find(|v| v.attachment_name(node_name) == attachment)
 }

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mounted_volume_is_only_taken_from_nodes_that_are_lost() {
+    fn mounted_volume_is_only_detached_from_lost_nodes() {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let node = |ready, out_of_service, used: &str| NodeExtract {
             ready,

@@ -60,7 +60,7 @@ pub(crate) fn def() -> ControllerDef {
         seeds: Vec::new(),
         // A single worker, so that an exclusive volume is never attached to two nodes.
         workers: 1,
-        plan: Arc::new(move |world, key| plan(world, key, &histories)),
+        plan: Arc::new(move |context, key| plan(context, key, &histories)),
     }
 }
 
@@ -138,22 +138,22 @@ fn keys_for_driver(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 /// Plans the attachments of one node.
-fn plan(world: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<Plan, Error> {
-    let item = world.view.get::<Node>("", &key.name);
+fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<Plan, Error> {
+    let item = context.view.get::<Node>("", &key.name);
     let extract = item.and_then(Item::extract::<NodeExtract>);
     let node = NodeVolumes {
         name: &key.name,
         item,
         extract,
-        needed: needed_volumes(world.view, &key.name)?,
-        attachments: Attachment::of_node(world.view, &key.name, extract),
+        needed: needed_volumes(context.view, &key.name)?,
+        attachments: Attachment::of_node(context.view, &key.name, extract),
     };
     let before = histories.get(&key.name);
-    let failures = world.failure.map_or(0, |_| before.failures.saturating_add(1));
+    let failures = context.failure.map_or(0, |_| before.failures.saturating_add(1));
     let mut after = NodeHistory { failures, ..NodeHistory::default() };
     let mut plan = Plan::none();
-    let missing = node.report_problems(world, (&before, &mut after), &mut plan);
-    node.detach(world, (&before, &mut after), &mut plan);
+    let missing = node.report_problems(context, (&before, &mut after), &mut plan);
+    node.detach(context, (&before, &mut after), &mut plan);
     // An exclusive volume would stay attached to a node that does not exist, while the next pod needs it elsewhere.
     if item.is_some() {
         plan.batch(node.attach(missing, failures)?);
@@ -177,21 +177,21 @@ impl<'a> NodeVolumes<'a> {
     /// Reports once why a needed volume is not attached. Returns the volumes that can be attached now.
     fn report_problems(
         &self,
-        world: &PlanContext<'_>,
+        context: &PlanContext<'_>,
         (before, after): (&NodeHistory, &mut NodeHistory),
         plan: &mut Plan,
     ) -> Vec<(&SmolStr, &NeededVolume<'a>)> {
-        let holders = LazyCell::new(|| problems::holders(world.view, self.name));
+        let holders = LazyCell::new(|| problems::holders(context.view, self.name));
         let mut missing = Vec::new();
         for (name, volume) in &self.needed {
             let problem = match self.attachments.iter().find(|attachment| attachment.name() == name) {
                 Some(attachment) if attachment.is_deleting() => None,
                 Some(attachment) if attachment.extract.is_attached => {
-                    problems::multi_attach(world.view, volume, &problems::rivals(world.view, attachment))
+                    problems::multi_attach(context.view, volume, &problems::rivals(context.view, attachment))
                 }
-                Some(attachment) => problems::attach_failure(volume, attachment, world.now, plan),
+                Some(attachment) => problems::attach_failure(volume, attachment, context.now, plan),
                 None => match (!volume.is_shared).then(|| holders.get(volume.csi)).flatten() {
-                    Some(holders) => problems::multi_attach(world.view, volume, holders),
+                    Some(holders) => problems::multi_attach(context.view, volume, holders),
                     None => {
                         missing.push((name, volume));
                         None
@@ -208,25 +208,25 @@ impl<'a> NodeVolumes<'a> {
     }
 
     /// Detaches the volumes that no pod needs, and updates the Node's list of attached volumes.
-    fn detach(&self, world: &PlanContext<'_>, (before, after): (&NodeHistory, &mut NodeHistory), plan: &mut Plan) {
+    fn detach(&self, context: &PlanContext<'_>, (before, after): (&NodeHistory, &mut NodeHistory), plan: &mut Plan) {
         let (mut detached, mut attached) = (Vec::new(), BTreeMap::new());
         for attachment in self.attachments.iter().filter(|attachment| !attachment.is_deleting()) {
             let (name, volume) = (attachment.name(), attachment.unique_name());
             if !self.needed.contains_key(name) {
-                let since = before.unneeded_since.get(name).copied().unwrap_or(world.steady);
+                let since = before.unneeded_since.get(name).copied().unwrap_or(context.steady);
                 // Also for volumes that are detached now: if the write fails, the time must not start again.
                 after.unneeded_since.insert(name.clone(), since);
-                match detach::decide(volume.as_deref(), self.extract, since, world.steady) {
+                match detach::decide(volume.as_deref(), self.extract, since, context.steady) {
                     DetachDecision::Now => {
                         detached.push(&attachment.item.object);
                         continue;
                     }
                     DetachDecision::Wait(due) => {
-                        due.into_iter().for_each(|due| plan.requeue_at(due, world.steady));
+                        due.into_iter().for_each(|due| plan.requeue_at(due, context.steady));
                     }
                 }
             }
-            let may_mount = attachment.extract.is_attached && problems::rivals(world.view, attachment).is_empty();
+            let may_mount = attachment.extract.is_attached && problems::rivals(context.view, attachment).is_empty();
             if let Some(volume) = volume.filter(|_| may_mount) {
                 attached.insert(volume, name);
             }

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_kubernetes() {
+    fn names_match_kubernetes() {
         let volume = CsiVolume { driver: "d.example.com".into(), handle: "a^b".into() };
         assert_eq!(volume.unique_name(), "kubernetes.io/csi/d.example.com^a^b");
         assert_eq!(CsiVolume::from_unique_name(&volume.unique_name()), Some(volume.clone()));

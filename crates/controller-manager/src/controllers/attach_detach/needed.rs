@@ -53,11 +53,11 @@ pub(super) fn pods_on<'a>(view: &'a View, node: &str) -> impl Iterator<Item = (&
 
 /// Returns true if a pod has claims and has not ended. A deleted pod has ended when none of its containers is running.
 pub(super) fn uses_volumes(pod: &Item, extract: &PodExtract) -> bool {
-    let is_ending = pod.object.metadata.deletion_timestamp.is_some();
+    let is_deleting = pod.object.metadata.deletion_timestamp.is_some();
     !extract.claims.is_empty()
         && !extract.node.is_empty()
         && !extract.phase.is_terminal()
-        && (!is_ending || extract.has_running_container)
+        && (!is_deleting || extract.has_running_container)
 }
 
 /// Returns the nodes of the pods that use a claim.

@@ -88,8 +88,8 @@ fn users<'a>(view: &'a View, attachment: &Item) -> Vec<(&'a str, &'a str)> {
     let Some(extract) = attachment.extract::<AttachmentExtract>() else { return Vec::new() };
     let volume = view.get::<PersistentVolume>("", &extract.volume).and_then(Item::extract::<VolumeExtract>);
     let Some((claim, _)) = volume.and_then(|v| v.claim.as_ref()) else { return Vec::new() };
-    let uses = |(pod, row): &(&Item, &PodExtract)| {
-        pod.object.metadata.namespace == claim.namespace && row.claims.contains(&claim.name)
+    let uses = |(pod, pod_extract): &(&Item, &PodExtract)| {
+        pod.object.metadata.namespace == claim.namespace && pod_extract.claims.contains(&claim.name)
     };
     let pods = pods_on(view, &extract.node).filter(uses);
     pods.map(|(pod, _)| (pod.object.metadata.namespace.as_str(), pod.object.metadata.name.as_str())).collect()
@@ -97,14 +97,14 @@ fn users<'a>(view: &'a View, attachment: &Item) -> Vec<(&'a str, &'a str)> {
 
 /// Names the pods of the reader's own namespace, and counts the others.
 fn multi_attach_cause(namespace: &str, users: &BTreeSet<(&str, &str)>) -> String {
-    let own: Vec<&str> = users.iter().filter(|(other, _)| *other == namespace).map(|(_, name)| *name).collect();
-    let others = users.len() - own.len();
-    match (own.is_empty(), others) {
+    let local_pods: Vec<&str> = users.iter().filter(|(other, _)| *other == namespace).map(|(_, name)| *name).collect();
+    let others = users.len() - local_pods.len();
+    match (local_pods.is_empty(), others) {
         (true, 0) => "Volume is already exclusively attached to one node and can't be attached to another".into(),
         (true, n) => format!("Volume is already used by {n} pod(s) in different namespaces"),
-        (false, 0) => format!("Volume is already used by pod(s) {}", own.join(", ")),
+        (false, 0) => format!("Volume is already used by pod(s) {}", local_pods.join(", ")),
         (false, n) => {
-            format!("Volume is already used by pod(s) {} and {n} pod(s) in different namespaces", own.join(", "))
+            format!("Volume is already used by pod(s) {} and {n} pod(s) in different namespaces", local_pods.join(", "))
         }
     }
 }
@@ -117,8 +117,8 @@ pub(super) fn attach_failure(
     now: Timestamp,
     plan: &mut Plan,
 ) -> Option<Problem> {
-    let problem = |id: String, why: &str| {
-        Problem::new(id, volume, |_| format!("AttachVolume.Attach failed for volume {:?} : {why}", volume.name))
+    let problem = |id: String, cause: &str| {
+        Problem::new(id, volume, |_| format!("AttachVolume.Attach failed for volume {:?} : {cause}", volume.name))
     };
     if let Some(AttachError { time, message }) = &attachment.extract.error {
         return Some(problem(format!("{} {message}", time.as_deref().unwrap_or_default()), message));
@@ -130,8 +130,8 @@ pub(super) fn attach_failure(
         return None;
     }
     let CsiVolume { driver, handle } = volume.csi;
-    let why = format!("timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}");
-    Some(problem(format!("timeout {timeouts}"), &why))
+    let cause = format!("timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}");
+    Some(problem(format!("timeout {timeouts}"), &cause))
 }
 
 #[cfg(test)]

@@ -51,22 +51,23 @@ type PodUsage = BTreeMap<SmolStr, i64>;
 
 impl UsageTarget {
     /// Returns the ratio of usage and target, the utilization in percent, and the average value.
-    fn ratio(&self, used: &PodUsage) -> Result<(f64, Option<i32>, i64), String> {
+    fn ratio(&self, usage: &PodUsage) -> Result<(f64, Option<i32>, i64), String> {
         match self {
             Self::Average(target) => {
-                let average = sum(used.values()) / i64::try_from(used.len().max(1)).unwrap_or(i64::MAX);
+                let average = sum(usage.values()) / i64::try_from(usage.len().max(1)).unwrap_or(i64::MAX);
                 Ok((ratio(average, *target), None, average))
             }
             Self::Utilization(target, requests) => {
-                let known = || used.iter().filter_map(|(pod, n)| Some((n, requests.get(pod)?)));
-                let (total, requested) = (sum(known().map(|(n, _)| n)), sum(known().map(|(_, r)| r)));
+                let usage_and_requests = || usage.iter().filter_map(|(pod, n)| Some((n, requests.get(pod)?)));
+                let (total, requested) =
+                    (sum(usage_and_requests().map(|(n, _)| n)), sum(usage_and_requests().map(|(_, r)| r)));
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".into());
                 }
                 let percent = total.saturating_mul(100) / requested;
-                let average = total / i64::try_from(known().count().max(1)).unwrap_or(i64::MAX);
-                let shown = i32::try_from(percent).unwrap_or(i32::MAX);
-                Ok((ratio(percent, i64::from(*target)), Some(shown), average))
+                let average = total / i64::try_from(usage_and_requests().count().max(1)).unwrap_or(i64::MAX);
+                let utilization = i32::try_from(percent).unwrap_or(i32::MAX);
+                Ok((ratio(percent, i64::from(*target)), Some(utilization), average))
             }
         }
     }
@@ -87,8 +88,8 @@ fn sum<'a>(values: impl Iterator<Item = &'a i64>) -> i64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a ratio needs no more than 52 bits")]
-pub(super) fn ratio(have: i64, want: i64) -> f64 {
-    have as f64 / want as f64
+pub(super) fn ratio(actual: i64, target: i64) -> f64 {
+    actual as f64 / target as f64
 }
 
 /// Returns the number of replicas that brings the pods' usage to the target.
@@ -97,39 +98,46 @@ pub(super) fn replicas_for_pods(
     current: i32,
     pods: &[Pod],
     samples: &[Sample],
-    goal: &UsageTarget,
-    (tolerance, startup): (Tolerance, bool),
+    target: &UsageTarget,
+    (tolerance, is_cpu): (Tolerance, bool),
 ) -> Result<MetricResult, String> {
-    let groups = PodGroups::group_pods(now, pods, samples, startup);
-    let mut used = groups.used.clone();
-    if used.is_empty() {
+    let groups = PodGroups::group_pods(now, pods, samples, is_cpu);
+    let mut usage = groups.used.clone();
+    if usage.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
-    let (first, utilization, average) = goal.ratio(&used)?;
-    let figure = |size| MetricResult { replicas: size, utilization, average };
-    let hold_back = !groups.unready.is_empty() && first > 1.0;
-    if !hold_back && groups.missing.is_empty() {
+    let (usage_ratio, utilization, average) = target.ratio(&usage)?;
+    let result = |size| MetricResult { replicas: size, utilization, average };
+    let count_unready = !groups.unready.is_empty() && usage_ratio > 1.0;
+    if !count_unready && groups.missing.is_empty() {
         let ready = f64::from(i32::try_from(groups.ready).unwrap_or(i32::MAX));
-        return Ok(figure(if tolerance.is_within(first) { current } else { to_replicas((first * ready).ceil()) }));
+        return Ok(result(if tolerance.is_within(usage_ratio) {
+            current
+        } else {
+            to_replicas((usage_ratio * ready).ceil())
+        }));
     }
     // Pods without metrics reduce every change.
     for pod in &groups.missing {
-        let taken = if first < 1.0 { goal.assumed_usage(pod) } else { 0 };
-        if first != 1.0 {
-            used.insert(pod.clone(), taken);
+        let assumed_usage = if usage_ratio < 1.0 { target.assumed_usage(pod) } else { 0 };
+        if usage_ratio != 1.0 {
+            usage.insert(pod.clone(), assumed_usage);
         }
     }
-    if hold_back {
-        used.extend(groups.unready.iter().map(|pod| (pod.clone(), 0)));
+    if count_unready {
+        usage.extend(groups.unready.iter().map(|pod| (pod.clone(), 0)));
     }
-    let (second, ..) = goal.ratio(&used)?;
-    if tolerance.is_within(second) || (first < 1.0 && second > 1.0) || (first > 1.0 && second < 1.0) {
-        return Ok(figure(current));
+    let (adjusted_ratio, ..) = target.ratio(&usage)?;
+    if tolerance.is_within(adjusted_ratio)
+        || (usage_ratio < 1.0 && adjusted_ratio > 1.0)
+        || (usage_ratio > 1.0 && adjusted_ratio < 1.0)
+    {
+        return Ok(result(current));
     }
-    let size = to_replicas((second * f64::from(i32::try_from(used.len()).unwrap_or(i32::MAX))).ceil());
+    let size = to_replicas((adjusted_ratio * f64::from(i32::try_from(usage.len()).unwrap_or(i32::MAX))).ceil());
     // Never scale against the direction of the actual usage.
-    let backwards = (second < 1.0 && size > current) || (second > 1.0 && size < current);
-    Ok(figure(if backwards { current } else { size }))
+    let backwards = (adjusted_ratio < 1.0 && size > current) || (adjusted_ratio > 1.0 && size < current);
+    Ok(result(if backwards { current } else { size }))
 }
 
 /// Returns the number of replicas for a metric of the whole target.
@@ -150,7 +158,7 @@ struct PodGroups {
 }
 
 impl PodGroups {
-    fn group_pods(now: Timestamp, pods: &[Pod], samples: &[Sample], startup: bool) -> Self {
+    fn group_pods(now: Timestamp, pods: &[Pod], samples: &[Sample], is_cpu: bool) -> Self {
         let mut groups = Self { used: PodUsage::new(), ready: 0, unready: Vec::new(), missing: Vec::new() };
         groups.used.extend(samples.iter().map(|s| (s.pod.clone(), s.value)));
         for pod in pods {
@@ -162,7 +170,7 @@ impl PodGroups {
                 groups.used.remove(&name);
                 groups.unready.push(name);
             } else if let Some(sample) = samples.iter().find(|s| s.pod == name) {
-                if startup && is_starting(now, pod, sample) {
+                if is_cpu && is_starting(now, pod, sample) {
                     groups.used.remove(&name);
                     groups.unready.push(name);
                 } else {

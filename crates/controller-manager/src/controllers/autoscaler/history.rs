@@ -30,9 +30,9 @@ impl ScalingHistory {
         if self.recommendations.is_empty() {
             self.recommendations.push((now, replicas));
         }
-        let kept = |at: &Timestamp| later(*at, MAX_AGE) >= now;
-        self.recommendations.retain(|(at, _)| kept(at));
-        self.changes.retain(|(at, _)| kept(at));
+        let is_recent = |at: &Timestamp| later(*at, MAX_AGE) >= now;
+        self.recommendations.retain(|(at, _)| is_recent(at));
+        self.changes.retain(|(at, _)| is_recent(at));
     }
     /// Records a recommendation.
     pub(super) fn record_recommendation(&mut self, now: Timestamp, size: i32) {
@@ -44,8 +44,10 @@ impl ScalingHistory {
     }
     /// Returns by how much the target was scaled up and down within the last `period`.
     pub(super) fn replica_changes(&self, now: Timestamp, period: Duration) -> (i32, i32) {
-        let recent = || self.changes.iter().filter(move |(at, _)| is_within(*at, period, now)).map(|(_, by)| *by);
-        let sum = |grew: bool| recent().filter(|by| (*by > 0) == grew).fold(0i32, |a, by| a.saturating_add(by.abs()));
+        let recent = || self.changes.iter().filter(move |(at, _)| is_within(*at, period, now)).map(|(_, delta)| *delta);
+        let sum = |grew: bool| {
+            recent().filter(|delta| (*delta > 0) == grew).fold(0i32, |a, delta| a.saturating_add(delta.abs()))
+        };
         (sum(true), sum(false))
     }
 }

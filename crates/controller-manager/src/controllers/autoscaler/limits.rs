@@ -29,12 +29,12 @@ const TOO_FAST_UP: (&str, &str) =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
 const TOO_FAST_DOWN: (&str, &str) =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
-const FITS: (&str, &str) = ("DesiredWithinRange", "the desired count is within the acceptable range");
-const LOWER_BEFORE: (&str, &str) = (
+const WITHIN_RANGE: (&str, &str) = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const SCALE_UP_STABILIZED: (&str, &str) = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const HIGHER_BEFORE: (&str, &str) = (
+const SCALE_DOWN_STABILIZED: (&str, &str) = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
@@ -52,25 +52,25 @@ pub(super) fn normalize_replicas(
     proposed: i32,
     bounds: &Bounds<'_>,
     history: &mut ScalingHistory,
-    outcome: &mut StatusBuilder<'_>,
+    status: &mut StatusBuilder<'_>,
 ) -> i32 {
-    let steady = match bounds.behavior {
+    let stabilized = match bounds.behavior {
         None => stabilize(now, proposed, history),
         Some(behavior) => stabilize_with_behavior(now, current, proposed, behavior, history),
     };
     history.record_recommendation(now, proposed);
-    if steady.replicas == proposed {
-        outcome.set_condition("AbleToScale", true, "ReadyForNewScale", "recommended size matches current size".into());
+    if stabilized.replicas == proposed {
+        status.set_condition("AbleToScale", true, "ReadyForNewScale", "recommended size matches current size".into());
     } else {
-        outcome.set_condition("AbleToScale", true, steady.reason, steady.message.into());
+        status.set_condition("AbleToScale", true, stabilized.reason, stabilized.message.into());
     }
     let limited = match bounds.behavior {
-        None => limit_replicas(current, steady.replicas, bounds),
-        Some(behavior) => limit_with_behavior(now, current, steady.replicas, bounds, behavior, history),
+        None => limit_replicas(current, stabilized.replicas, bounds),
+        Some(behavior) => limit_with_behavior(now, current, stabilized.replicas, bounds, behavior, history),
     };
-    outcome.set_condition(
+    status.set_condition(
         "ScalingLimited",
-        limited.replicas != steady.replicas,
+        limited.replicas != stabilized.replicas,
         limited.reason,
         limited.message.into(),
     );
@@ -79,19 +79,20 @@ pub(super) fn normalize_replicas(
 
 fn stabilize(now: Timestamp, proposed: i32, history: &ScalingHistory) -> LimitedReplicas {
     let highest = history.recommendations(now, seconds(DOWNSCALE_STABILIZATION_WINDOW)).fold(proposed, i32::max);
-    LimitedReplicas::new(highest, HIGHER_BEFORE)
+    LimitedReplicas::new(highest, SCALE_DOWN_STABILIZED)
 }
 
-fn limit_replicas(current: i32, wanted: i32, bounds: &Bounds<'_>) -> LimitedReplicas {
+fn limit_replicas(current: i32, desired: i32, bounds: &Bounds<'_>) -> LimitedReplicas {
     // At most double the size at once, but always allow four replicas.
-    let rate = current.saturating_mul(2).max(4);
-    let (most, why) = if bounds.max_replicas > rate { (rate, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
-    if wanted < bounds.min_replicas {
+    let rate_limit = current.saturating_mul(2).max(4);
+    let (max, reason) =
+        if bounds.max_replicas > rate_limit { (rate_limit, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
+    if desired < bounds.min_replicas {
         LimitedReplicas::new(bounds.min_replicas, TOO_FEW)
-    } else if wanted > most {
-        LimitedReplicas::new(most, why)
+    } else if desired > max {
+        LimitedReplicas::new(max, reason)
     } else {
-        LimitedReplicas::new(wanted, FITS)
+        LimitedReplicas::new(desired, WITHIN_RANGE)
     }
 }
 
@@ -111,33 +112,33 @@ fn stabilize_with_behavior(
         .fold(proposed, i32::max);
     // `up` never exceeds `down`, because both include the recommendation.
     let size = current.max(up).min(down);
-    LimitedReplicas::new(size, if proposed >= current { LOWER_BEFORE } else { HIGHER_BEFORE })
+    LimitedReplicas::new(size, if proposed >= current { SCALE_UP_STABILIZED } else { SCALE_DOWN_STABILIZED })
 }
 
 fn limit_with_behavior(
     now: Timestamp,
     current: i32,
-    wanted: i32,
+    desired: i32,
     bounds: &Bounds<'_>,
     behavior: &HorizontalPodAutoscalerBehavior,
     history: &ScalingHistory,
 ) -> LimitedReplicas {
-    if wanted > current {
-        let rate = scale_limit(now, current, behavior.scale_up.as_ref(), true, history).max(current);
-        let (most, why) =
-            if bounds.max_replicas > rate { (rate, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
-        if wanted > most {
-            return LimitedReplicas::new(most, why);
+    if desired > current {
+        let rate_limit = scale_limit(now, current, behavior.scale_up.as_ref(), true, history).max(current);
+        let (max, reason) =
+            if bounds.max_replicas > rate_limit { (rate_limit, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
+        if desired > max {
+            return LimitedReplicas::new(max, reason);
         }
-    } else if wanted < current {
-        let rate = scale_limit(now, current, behavior.scale_down.as_ref(), false, history).min(current);
-        let (least, why) =
-            if bounds.min_replicas < rate { (rate, TOO_FAST_DOWN) } else { (bounds.min_replicas, TOO_FEW) };
-        if wanted < least {
-            return LimitedReplicas::new(least, why);
+    } else if desired < current {
+        let rate_limit = scale_limit(now, current, behavior.scale_down.as_ref(), false, history).min(current);
+        let (min, reason) =
+            if bounds.min_replicas < rate_limit { (rate_limit, TOO_FAST_DOWN) } else { (bounds.min_replicas, TOO_FEW) };
+        if desired < min {
+            return LimitedReplicas::new(min, reason);
         }
     }
-    LimitedReplicas::new(wanted, FITS)
+    LimitedReplicas::new(desired, WITHIN_RANGE)
 }
 
 /// Returns the limit of the policies for one direction.
@@ -148,10 +149,10 @@ fn scale_limit(
     up: bool,
     history: &ScalingHistory,
 ) -> i32 {
-    let free = if up { i32::MAX } else { 0 };
-    let Some(rules) = rules else { return free };
-    let chosen = rules.select_policy.as_deref().unwrap_or("Max");
-    if chosen == "Disabled" {
+    let unlimited = if up { i32::MAX } else { 0 };
+    let Some(rules) = rules else { return unlimited };
+    let select_policy = rules.select_policy.as_deref().unwrap_or("Max");
+    if select_policy == "Disabled" {
         return current;
     }
     let allowed = rules.policies.iter().flatten().map(|policy| {
@@ -167,14 +168,14 @@ fn scale_limit(
         }
     });
     // "Max" selects the largest change: the highest size when scaling up, the lowest when scaling down.
-    let highest = (chosen == "Max") == up;
-    (if highest { allowed.max() } else { allowed.min() }).unwrap_or(free)
+    let highest = (select_policy == "Max") == up;
+    (if highest { allowed.max() } else { allowed.min() }).unwrap_or(unlimited)
 }
 
 /// Converts a number to a number of replicas.
-pub(super) fn to_replicas(figure: f64) -> i32 {
+pub(super) fn to_replicas(value: f64) -> i32 {
     #[expect(clippy::cast_possible_truncation, reason = "clamped to the range before")]
-    let n = figure.clamp(0.0, f64::from(i32::MAX)) as i32;
+    let n = value.clamp(0.0, f64::from(i32::MAX)) as i32;
     n
 }
 
@@ -189,19 +190,19 @@ mod tests {
 
     /// Runs the steps of one autoscaler. Each step has the seconds since the last one, the recommendation and the
     /// expected size.
-    fn run(behavior: Value, (least, most): (i32, i32), mut current: i32, steps: &[(i64, i32, i32)]) {
+    fn run(behavior: Value, (min, max): (i32, i32), mut current: i32, steps: &[(i64, i32, i32)]) {
         let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior).expect("a behavior");
-        let bounds = Bounds { min_replicas: least, max_replicas: most, behavior: behavior.as_ref() };
+        let bounds = Bounds { min_replicas: min, max_replicas: max, behavior: behavior.as_ref() };
         let mut history = ScalingHistory::default();
         let mut now = Timestamp::UNIX_EPOCH;
-        for (step, (after, proposed, want)) in steps.iter().enumerate() {
+        for (step, (after, proposed, expected)) in steps.iter().enumerate() {
             now = now.saturating_add(jiff::SignedDuration::from_secs(*after)).expect("a time");
             history.observe(now, current);
             let view = kybern_reconcile::view::View::new([].into());
-            let world = kybern_reconcile::view::PlanContext { view: &view, now, steady: now, failure: None };
-            let mut outcome = StatusBuilder::from_stored(&world, &Default::default());
-            let size = normalize_replicas(now, current, *proposed, &bounds, &mut history, &mut outcome);
-            assert_eq!(size, *want, "step {step}");
+            let context = kybern_reconcile::view::PlanContext { view: &view, now, steady: now, failure: None };
+            let mut status = StatusBuilder::from_stored(&context, &Default::default());
+            let size = normalize_replicas(now, current, *proposed, &bounds, &mut history, &mut status);
+            assert_eq!(size, *expected, "step {step}");
             if size != current {
                 history.expect_resize(current, size);
                 current = size;

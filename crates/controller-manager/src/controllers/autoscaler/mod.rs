@@ -71,13 +71,13 @@ impl Autoscaler {
             ],
             seeds: Vec::new(),
             workers: 2,
-            plan: Arc::new(move |world, key| autoscaler.plan(&kinds, world, key)),
+            plan: Arc::new(move |context, key| autoscaler.plan(&kinds, context, key)),
         }
     }
 
-    fn plan(&self, kinds: &ServedKinds, world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    fn plan(&self, kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         let histories = || self.histories.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(item) = world.view.get::<HorizontalPodAutoscaler>(&key.namespace, &key.name) else {
+        let Some(item) = context.view.get::<HorizontalPodAutoscaler>(&key.namespace, &key.name) else {
             histories().remove(key);
             return Ok(Plan::none());
         };
@@ -87,7 +87,7 @@ impl Autoscaler {
             return Ok(plan);
         }
         let mut history = histories().remove(key).unwrap_or_default();
-        let plan = reconcile_autoscaler(kinds, world, item, self.metrics.as_ref(), &mut history);
+        let plan = reconcile_autoscaler(kinds, context, item, self.metrics.as_ref(), &mut history);
         histories().insert(key.clone(), history);
         plan
     }
@@ -99,53 +99,53 @@ fn autoscalers_of(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(latest) = delta.latest().filter(|_| generation(&delta.old) != generation(&delta.new)) else {
         return Vec::new();
     };
-    let head = &latest.object.metadata;
-    let scalers = view.of::<HorizontalPodAutoscaler>().in_namespace(&head.namespace);
-    scalers.filter(|i| target::target_name(i).is_some_and(|name| name == head.name)).map(Key::of).collect()
+    let metadata = &latest.object.metadata;
+    let autoscalers = view.of::<HorizontalPodAutoscaler>().in_namespace(&metadata.namespace);
+    autoscalers.filter(|i| target::target_name(i).is_some_and(|name| name == metadata.name)).map(Key::of).collect()
 }
 
 /// Plans one evaluation of an autoscaler.
 fn reconcile_autoscaler(
     kinds: &ServedKinds,
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     item: &Item,
     metrics: &dyn MetricsClient,
     history: &mut ScalingHistory,
 ) -> Result<Plan, Error> {
     let stored: HorizontalPodAutoscaler = decode(item)?;
-    let mut outcome = StatusBuilder::from_stored(world, &stored);
-    let found = Target::find(kinds, world.view, &stored);
+    let mut status = StatusBuilder::from_stored(context, &stored);
+    let found = Target::find(kinds, context.view, &stored);
     let rescale = match &found {
         Ok(target) => {
-            let asked = proposal::MetricContext { kinds, context: world, stored: &stored, target, metrics };
-            desired_replicas(&asked, history, &mut outcome)
+            let input = proposal::MetricContext { kinds, context, stored: &stored, target, metrics };
+            desired_replicas(&input, history, &mut status)
         }
-        Err(why) => {
-            outcome.add_event(true, "FailedGetScale", why.clone());
-            let text = format!("the HPA controller was unable to get the target's current scale: {why}");
-            outcome.set_condition("AbleToScale", false, "FailedGetScale", text);
+        Err(message) => {
+            status.add_event(true, "FailedGetScale", message.clone());
+            let text = format!("the HPA controller was unable to get the target's current scale: {message}");
+            status.set_condition("AbleToScale", false, "FailedGetScale", text);
             None
         }
     };
     let mut plan = Plan::none();
     if let (Ok(target), Some((size, reason))) = (&found, rescale) {
-        if let Some(error) = world.failure {
-            outcome.add_event(true, "FailedRescale", format!("New size: {size}; reason: {reason}; error: {error}"));
+        if let Some(error) = context.failure {
+            status.add_event(true, "FailedRescale", format!("New size: {size}; reason: {reason}; error: {error}"));
             let text = format!("the HPA controller was unable to update the target scale: {error}");
-            outcome.set_condition("AbleToScale", false, "FailedUpdateScale", text);
-            report_status(&mut plan, item, &stored, &outcome)?;
+            status.set_condition("AbleToScale", false, "FailedUpdateScale", text);
+            report_status(&mut plan, item, &stored, &status)?;
         }
         history.expect_resize(target.scale.replicas, size);
         plan.add_action(scale_action(target, size));
         let text = format!("the HPA controller was able to update the target scale to {size}");
-        outcome.set_condition("AbleToScale", true, "SucceededRescale", text);
-        outcome.add_event(false, "SuccessfulRescale", format!("New size: {size}; reason: {reason}"));
-        outcome.record_scaling(size);
-        if world.failure.is_none() {
-            report_status(&mut plan, item, &stored, &outcome)?;
+        status.set_condition("AbleToScale", true, "SucceededRescale", text);
+        status.add_event(false, "SuccessfulRescale", format!("New size: {size}; reason: {reason}"));
+        status.record_scaling(size);
+        if context.failure.is_none() {
+            report_status(&mut plan, item, &stored, &status)?;
         }
     } else {
-        report_status(&mut plan, item, &stored, &outcome)?;
+        report_status(&mut plan, item, &stored, &status)?;
     }
     plan.requeue_after(SYNC_PERIOD);
     Ok(plan)
@@ -153,31 +153,31 @@ fn reconcile_autoscaler(
 
 /// Returns the new number of replicas and the reason, if the target must be scaled.
 fn desired_replicas(
-    asked: &proposal::MetricContext<'_>,
+    input: &proposal::MetricContext<'_>,
     history: &mut ScalingHistory,
-    outcome: &mut StatusBuilder<'_>,
+    status: &mut StatusBuilder<'_>,
 ) -> Option<(i32, String)> {
     let text = "the HPA controller was able to get the target's current scale";
-    outcome.set_condition("AbleToScale", true, "SucceededGetScale", text.into());
-    let (now, current) = (asked.context.now, asked.target.scale.replicas);
+    status.set_condition("AbleToScale", true, "SucceededGetScale", text.into());
+    let (now, current) = (input.context.now, input.target.scale.replicas);
     history.observe(now, current);
-    outcome.set_current_replicas(current);
-    let spec = &asked.stored.spec;
-    let (least, most) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
-    if current == 0 && least != 0 {
+    status.set_current_replicas(current);
+    let spec = &input.stored.spec;
+    let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+    if current == 0 && min != 0 {
         let text = "scaling is disabled since the replica count of the target is zero";
-        outcome.set_condition("ScalingActive", false, "ScalingDisabled", text.into());
-        outcome.set_desired_replicas(0);
+        status.set_condition("ScalingActive", false, "ScalingDisabled", text.into());
+        status.set_desired_replicas(0);
         return None;
     }
-    let (size, reason) = if current > most {
-        (most, "Current number of replicas above Spec.MaxReplicas".to_owned())
-    } else if current < least {
-        (least, "Current number of replicas below Spec.MinReplicas".to_owned())
+    let (size, reason) = if current > max {
+        (max, "Current number of replicas above Spec.MaxReplicas".to_owned())
+    } else if current < min {
+        (min, "Current number of replicas below Spec.MinReplicas".to_owned())
     } else {
-        let proposed = proposal::compute_replicas(asked, outcome)?;
-        let bounds = limits::Bounds { min_replicas: least, max_replicas: most, behavior: spec.behavior.as_ref() };
-        let size = limits::normalize_replicas(now, current, proposed.size, &bounds, history, outcome);
+        let proposed = proposal::compute_replicas(input, status)?;
+        let bounds = limits::Bounds { min_replicas: min, max_replicas: max, behavior: spec.behavior.as_ref() };
+        let size = limits::normalize_replicas(now, current, proposed.size, &bounds, history, status);
         let reason = if proposed.size > current {
             format!("{} above target", proposed.metric)
         } else {
@@ -185,7 +185,7 @@ fn desired_replicas(
         };
         (size, reason)
     };
-    outcome.set_desired_replicas(size);
+    status.set_desired_replicas(size);
     (size != current).then_some((size, reason))
 }
 
@@ -203,16 +203,16 @@ fn report_status(
     plan: &mut Plan,
     item: &Item,
     stored: &HorizontalPodAutoscaler,
-    outcome: &StatusBuilder<'_>,
+    status: &StatusBuilder<'_>,
 ) -> Result<(), Error> {
     let mut new = stored.clone();
-    new.status = Some(outcome.status.clone());
+    new.status = Some(status.status.clone());
     let Some(action) = patch_object(stored, &new, "status")? else { return Ok(()) };
     plan.add_action(action);
-    for (warning, reason, message) in &outcome.events {
-        let about = reference::<HorizontalPodAutoscaler>(&item.object);
+    for (warning, reason, message) in &status.events {
+        let involved_object = reference::<HorizontalPodAutoscaler>(&item.object);
         plan.add_event(EventRecord {
-            involved_object: about,
+            involved_object,
             warning: *warning,
             reason: (*reason).into(),
             message: message.clone(),

@@ -13,7 +13,7 @@ use k8s_openapi::api::autoscaling::v2::{
     ObjectMetricStatus, PodsMetricSource, PodsMetricStatus, ResourceMetricStatus,
 };
 use k8s_openapi::api::core::v1::{Container, Pod};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kybern_api::meta::quantity::Quantity;
 use kybern_client::store::Item;
 use kybern_reconcile::view::{PlanContext, decode};
@@ -49,134 +49,135 @@ struct MetricProposal {
 struct MetricError {
     reason: &'static str,
     /// Text for the condition and the event.
-    why: String,
-    /// Prefix of `why` in the message that summarizes all failures.
+    message: String,
+    /// Prefix of `message` in the message that summarizes all failures.
     prefix: String,
 }
 
 /// Returns the largest recommendation. Returns None if no metric is valid, or if the valid ones would scale down while
 /// others are invalid. Sets the corresponding conditions.
-pub(super) fn compute_replicas(asked: &MetricContext<'_>, outcome: &mut StatusBuilder<'_>) -> Option<Proposal> {
-    let Some(pods) = target_pods(asked, outcome) else {
-        outcome.set_current_metrics(Vec::new());
+pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBuilder<'_>) -> Option<Proposal> {
+    let Some(pods) = target_pods(input, builder) else {
+        builder.set_current_metrics(Vec::new());
         return None;
     };
-    let specs = asked.stored.spec.metrics.clone().unwrap_or_default();
+    let specs = input.stored.spec.metrics.clone().unwrap_or_default();
     let mut best: Option<Proposal> = None;
     let mut statuses = Vec::new();
-    let mut mute: Vec<MetricError> = Vec::new();
+    let mut errors: Vec<MetricError> = Vec::new();
     for spec in &specs {
-        match compute_metric(asked, &pods, spec) {
+        match compute_metric(input, &pods, spec) {
             Ok(MetricProposal { size, name, status }) => {
                 statuses.push(status);
                 if best.as_ref().is_none_or(|b| size > b.size) {
                     best = Some(Proposal { size, metric: name });
                 }
             }
-            Err(why) => mute.push(why),
+            Err(message) => errors.push(message),
         }
     }
-    outcome.set_current_metrics(statuses);
-    for MetricError { reason, why, .. } in &mute {
-        outcome.add_event(true, reason, why.clone());
+    builder.set_current_metrics(statuses);
+    for MetricError { reason, message, .. } in &errors {
+        builder.add_event(true, reason, message.clone());
     }
-    let shrinks = best.as_ref().is_none_or(|b| b.size < asked.target.scale.replicas);
-    if let Some(first) = mute.first().filter(|_| shrinks) {
-        let text = format!("the HPA was unable to compute the replica count: {}", first.why);
-        outcome.set_condition("ScalingActive", false, first.reason, text);
+    let shrinks = best.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
+    if let Some(first) = errors.first().filter(|_| shrinks) {
+        let text = format!("the HPA was unable to compute the replica count: {}", first.message);
+        builder.set_condition("ScalingActive", false, first.reason, text);
         let text = format!(
             "invalid metrics ({} invalid out of {}), first error is: {}{}",
-            mute.len(),
+            errors.len(),
             specs.len(),
             first.prefix,
-            first.why
+            first.message
         );
-        outcome.add_event(true, "FailedComputeMetricsReplicas", text);
+        builder.add_event(true, "FailedComputeMetricsReplicas", text);
         return None;
     }
     let best = best?;
     let text = format!("the HPA was able to successfully calculate a replica count from {}", best.metric);
-    outcome.set_condition("ScalingActive", true, "ValidMetricFound", text);
+    builder.set_condition("ScalingActive", true, "ValidMetricFound", text);
     Some(best)
 }
 
 /// Returns the target's pods, unless another autoscaler's target selects them too.
-fn target_pods<'a>(asked: &MetricContext<'a>, outcome: &mut StatusBuilder<'_>) -> Option<Vec<&'a Item>> {
-    let (namespace, selector) = (&asked.target.object.namespace, &asked.target.scale.selector);
+fn target_pods<'a>(input: &MetricContext<'a>, builder: &mut StatusBuilder<'_>) -> Option<Vec<&'a Item>> {
+    let (namespace, selector) = (&input.target.object.namespace, &input.target.scale.selector);
     if selector.to_string().is_empty() {
-        outcome.add_event(true, "SelectorRequired", "selector is required".into());
+        builder.add_event(true, "SelectorRequired", "selector is required".into());
         let text = "the HPA target's scale is missing a selector";
-        outcome.set_condition("ScalingActive", false, "InvalidSelector", text.into());
+        builder.set_condition("ScalingActive", false, "InvalidSelector", text.into());
         return None;
     }
-    let pods = asked.context.view.of::<Pod>().in_namespace(namespace);
+    let pods = input.context.view.of::<Pod>().in_namespace(namespace);
     let pods: Vec<&Item> = pods.filter(|p| selector.matches(&*p.object.metadata)).collect();
-    let mut claimants = conflicting_autoscalers(asked.kinds, asked.context.view, asked.stored, &pods);
-    if claimants.is_empty() {
+    let mut conflicts = conflicting_autoscalers(input.kinds, input.context.view, input.stored, &pods);
+    if conflicts.is_empty() {
         return Some(pods);
     }
-    let name = asked.stored.metadata.name.as_deref().unwrap_or_default();
-    claimants.push(format!("{namespace}/{name}"));
-    claimants.sort();
-    let text = format!("pods by selector {selector} are controlled by multiple HPAs: [{}]", claimants.join(" "));
-    outcome.add_event(true, "AmbiguousSelector", text.clone());
-    outcome.set_condition("ScalingActive", false, "AmbiguousSelector", text);
+    let name = input.stored.metadata.name.as_deref().unwrap_or_default();
+    conflicts.push(format!("{namespace}/{name}"));
+    conflicts.sort();
+    let text = format!("pods by selector {selector} are controlled by multiple HPAs: [{}]", conflicts.join(" "));
+    builder.add_event(true, "AmbiguousSelector", text.clone());
+    builder.set_condition("ScalingActive", false, "AmbiguousSelector", text);
     None
 }
 
-fn compute_metric(asked: &MetricContext<'_>, pods: &[&Item], spec: &MetricSpec) -> Result<MetricProposal, MetricError> {
+fn compute_metric(input: &MetricContext<'_>, pods: &[&Item], spec: &MetricSpec) -> Result<MetricProposal, MetricError> {
     let status = MetricStatus { type_: spec.type_.clone(), ..MetricStatus::default() };
     if let Some(source) = &spec.resource {
-        let mute = |why| MetricError {
+        let to_error = |message| MetricError {
             reason: "FailedGetResourceMetric",
-            why,
+            message,
             prefix: format!("failed to get {} resource metric value: ", source.name),
         };
-        let (figure, name) =
-            compute_resource_metric(asked, pods, (&source.name, None), &source.target).map_err(mute)?;
-        let current = metric_value_status(&figure);
+        let (result, name) =
+            compute_resource_metric(input, pods, (&source.name, None), &source.target).map_err(to_error)?;
+        let current = metric_value_status(&result);
         let resource = Some(ResourceMetricStatus { name: source.name.clone(), current });
-        return Ok(MetricProposal { size: figure.replicas, name, status: MetricStatus { resource, ..status } });
+        return Ok(MetricProposal { size: result.replicas, name, status: MetricStatus { resource, ..status } });
     }
     if let Some(source) = &spec.container_resource {
-        let mute = |why| MetricError {
+        let to_error = |message| MetricError {
             reason: "FailedGetContainerResourceMetric",
-            why,
+            message,
             prefix: format!("failed to get {} container metric value: ", source.name),
         };
-        let of = (source.name.as_str(), Some(source.container.as_str()));
-        let (figure, name) = compute_resource_metric(asked, pods, of, &source.target).map_err(mute)?;
+        let resource_and_container = (source.name.as_str(), Some(source.container.as_str()));
+        let (result, name) =
+            compute_resource_metric(input, pods, resource_and_container, &source.target).map_err(to_error)?;
         let container_resource = Some(ContainerResourceMetricStatus {
             name: source.name.clone(),
             container: source.container.clone(),
-            current: metric_value_status(&figure),
+            current: metric_value_status(&result),
         });
         return Ok(MetricProposal {
-            size: figure.replicas,
+            size: result.replicas,
             name,
             status: MetricStatus { container_resource, ..status },
         });
     }
     if let Some(source) = &spec.pods {
         let prefix = "failed to get pods metric value: ".to_owned();
-        return compute_pods_metric(asked, pods, source, status).map_err(|why| MetricError {
+        return compute_pods_metric(input, pods, source, status).map_err(|message| MetricError {
             reason: "FailedGetPodsMetric",
-            why,
+            message,
             prefix,
         });
     }
     if let Some(source) = &spec.object {
         let prefix = "failed to get object metric value: ".to_owned();
-        let mute = |why| MetricError { reason: "FailedGetObjectMetric", why, prefix };
-        return compute_object_metric(asked, pods, source, status).map_err(mute);
+        let to_error = |message| MetricError { reason: "FailedGetObjectMetric", message, prefix };
+        return compute_object_metric(input, pods, source, status).map_err(to_error);
     }
     if let Some(source) = &spec.external {
         let prefix = format!("failed to get {} external metric value: ", source.metric.name);
-        let mute = |why| MetricError { reason: "FailedGetExternalMetric", why, prefix };
-        return compute_external_metric(asked, pods, source, status).map_err(mute);
+        let to_error = |message| MetricError { reason: "FailedGetExternalMetric", message, prefix };
+        return compute_external_metric(input, pods, source, status).map_err(to_error);
     }
-    let why = format!("unknown metric source type {:?}", spec.type_);
-    Err(MetricError { reason: "InvalidMetricSourceType", why, prefix: String::new() })
+    let message = format!("unknown metric source type {:?}", spec.type_);
+    Err(MetricError { reason: "InvalidMetricSourceType", message, prefix: String::new() })
 }
 
 /// Returns true for CPU, whose usage is high while a pod starts.
@@ -185,32 +186,32 @@ fn is_cpu(resource: &str) -> bool {
 }
 
 fn compute_resource_metric(
-    asked: &MetricContext<'_>,
+    input: &MetricContext<'_>,
     pods: &[&Item],
     (resource, container): (&str, Option<&str>),
     target: &MetricTarget,
 ) -> Result<(MetricResult, String), String> {
     let samples = || {
-        let namespace = &asked.target.object.namespace;
-        let found = asked.metrics.resource_metric(namespace, &asked.target.scale.selector, resource, container);
+        let namespace = &input.target.object.namespace;
+        let found = input.metrics.resource_metric(namespace, &input.target.scale.selector, resource, container);
         found.map_err(|e| format!("unable to get metrics for resource {resource}: {e}"))
     };
-    let size = |goal: &UsageTarget, decoded: &[Pod], samples: &[_]| {
+    let size = |usage_target: &UsageTarget, decoded: &[Pod], samples: &[_]| {
         replicas_for_pods(
-            asked.context.now,
-            asked.target.scale.replicas,
+            input.context.now,
+            input.target.scale.replicas,
             decoded,
             samples,
-            goal,
-            (tolerance(asked), is_cpu(resource)),
+            usage_target,
+            (tolerance(input), is_cpu(resource)),
         )
     };
     if let Some(average) = &target.average_value {
         let wrap = |e| format!("failed to get {resource} usage: {e}");
         let samples = samples().map_err(wrap)?;
         let decoded = decode_pods(pods).map_err(wrap)?;
-        let figure = size(&UsageTarget::Average(milli(average)), &decoded, &samples).map_err(wrap)?;
-        return Ok((figure, format!("{resource} resource")));
+        let result = size(&UsageTarget::Average(milli(average)), &decoded, &samples).map_err(wrap)?;
+        return Ok((result, format!("{resource} resource")));
     }
     let Some(utilization) = target.average_utilization else {
         let text = "invalid resource metric source: neither an average utilization target nor an average value (usage) target was set";
@@ -220,45 +221,46 @@ fn compute_resource_metric(
     let samples = samples().map_err(wrap)?;
     let decoded = decode_pods(pods).map_err(wrap)?;
     let requests = pod_requests(&decoded, resource, container).map_err(wrap)?;
-    let figure = size(&UsageTarget::Utilization(utilization, requests), &decoded, &samples).map_err(wrap)?;
-    Ok((figure, format!("{resource} resource utilization (percentage of request)")))
+    let result = size(&UsageTarget::Utilization(utilization, requests), &decoded, &samples).map_err(wrap)?;
+    Ok((result, format!("{resource} resource utilization (percentage of request)")))
 }
 
 fn compute_pods_metric(
-    asked: &MetricContext<'_>,
+    input: &MetricContext<'_>,
     pods: &[&Item],
     source: &PodsMetricSource,
     status: MetricStatus,
 ) -> Result<MetricProposal, String> {
     let wrap = |e| format!("unable to get metric {}: {e}", source.metric.name);
     let target = source.target.average_value.as_ref().map_or(0, milli);
-    let found = asked.metrics.pods_metric(
-        &asked.target.object.namespace,
-        &asked.target.scale.selector,
+    let found = input.metrics.pods_metric(
+        &input.target.object.namespace,
+        &input.target.scale.selector,
         metric_selector(&source.metric),
     );
     let samples = found.map_err(wrap)?;
-    let (replicas, decoded) = (asked.target.scale.replicas, decode_pods(pods)?);
-    let goal = UsageTarget::Average(target);
-    let figure = replicas_for_pods(asked.context.now, replicas, &decoded, &samples, &goal, (tolerance(asked), false))?;
-    let pods = Some(PodsMetricStatus { metric: source.metric.clone(), current: metric_value_status(&figure) });
+    let (replicas, decoded) = (input.target.scale.replicas, decode_pods(pods)?);
+    let usage_target = UsageTarget::Average(target);
+    let result =
+        replicas_for_pods(input.context.now, replicas, &decoded, &samples, &usage_target, (tolerance(input), false))?;
+    let pods = Some(PodsMetricStatus { metric: source.metric.clone(), current: metric_value_status(&result) });
     let name = format!("pods metric {}", source.metric.name);
-    Ok(MetricProposal { size: figure.replicas, name, status: MetricStatus { pods, ..status } })
+    Ok(MetricProposal { size: result.replicas, name, status: MetricStatus { pods, ..status } })
 }
 
 fn compute_object_metric(
-    asked: &MetricContext<'_>,
+    input: &MetricContext<'_>,
     pods: &[&Item],
     source: &ObjectMetricSource,
     status: MetricStatus,
 ) -> Result<MetricProposal, String> {
     let object = &source.described_object;
-    let namespace = &asked.target.object.namespace;
-    let found = asked.metrics.object_metric(namespace, object, metric_selector(&source.metric)).map_err(|e| {
+    let namespace = &input.target.object.namespace;
+    let found = input.metrics.object_metric(namespace, object, metric_selector(&source.metric)).map_err(|e| {
         let (metric, kind, name) = (&source.metric.name, &object.kind, &object.name);
         format!("failed to get object metric: unable to get metric {metric}: {e} on {kind} {namespace}/{name}")
     })?;
-    let Some((size, current)) = compute_total(asked, pods, found, &source.target) else {
+    let Some((size, current)) = compute_total(input, pods, found, &source.target) else {
         return Err("invalid object metric source: neither a value target nor an average value target was set".into());
     };
     let name = format!("{} metric {}", object.kind, source.metric.name);
@@ -267,7 +269,7 @@ fn compute_object_metric(
 }
 
 fn compute_external_metric(
-    asked: &MetricContext<'_>,
+    input: &MetricContext<'_>,
     pods: &[&Item],
     source: &ExternalMetricSource,
     status: MetricStatus,
@@ -275,10 +277,10 @@ fn compute_external_metric(
     let metric = &source.metric;
     let selector = metric.selector.as_ref().map_or_else(|| "nil".to_owned(), |s| serde_json::json!(s).to_string());
     let found =
-        asked.metrics.external_metric(&asked.target.object.namespace, metric_selector(metric)).map_err(|e| {
+        input.metrics.external_metric(&input.target.object.namespace, metric_selector(metric)).map_err(|e| {
             let text = format!(
                 "unable to get external metric {}/{}/{selector}: {e}",
-                asked.target.object.namespace, metric.name
+                input.target.object.namespace, metric.name
             );
             if source.target.average_value.is_some() {
                 format!("failed to get {} external metric: {text}", metric.name)
@@ -287,7 +289,7 @@ fn compute_external_metric(
             }
         })?;
     let total = found.into_iter().fold(0i64, i64::saturating_add);
-    let Some((size, current)) = compute_total(asked, pods, total, &source.target) else {
+    let Some((size, current)) = compute_total(input, pods, total, &source.target) else {
         return Err("invalid external metric source: neither a value target nor an average value target was set".into());
     };
     let name = format!("external metric {}({selector})", metric.name);
@@ -297,35 +299,35 @@ fn compute_external_metric(
 
 /// Returns the number of replicas for a metric of the whole target, which has a target value in total or per pod.
 fn compute_total(
-    asked: &MetricContext<'_>,
+    input: &MetricContext<'_>,
     pods: &[&Item],
     total: i64,
     target: &MetricTarget,
 ) -> Option<(i32, MetricValueStatus)> {
-    let (replicas, tolerance) = (asked.target.scale.replicas, tolerance(asked));
+    let (replicas, tolerance) = (input.target.scale.replicas, tolerance(input));
     if let Some(value) = &target.value {
         let ready = pods.iter().filter(|p| p.extract::<PodExtract>().is_some_and(|r| r.ready)).count();
         let ready = i32::try_from(ready).unwrap_or(i32::MAX);
         let size = replicas_for_ratio(replicas, ready, ratio(total, milli(value)), tolerance);
         return Some((size, MetricValueStatus { value: Some(to_quantity(total)), ..MetricValueStatus::default() }));
     }
-    let each = milli(target.average_value.as_ref()?);
-    let present = asked.target.scale.current_replicas;
-    let wanted = ratio(total, each);
-    let off = wanted / f64::from(present);
-    let size = if present != 0 && tolerance.is_within(off) { present } else { to_replicas(wanted.ceil()) };
-    let average = if present == 0 { total } else { total.div_euclid(i64::from(present)) };
+    let target_per_pod = milli(target.average_value.as_ref()?);
+    let current = input.target.scale.current_replicas;
+    let desired = ratio(total, target_per_pod);
+    let usage_ratio = desired / f64::from(current);
+    let size = if current != 0 && tolerance.is_within(usage_ratio) { current } else { to_replicas(desired.ceil()) };
+    let average = if current == 0 { total } else { total.div_euclid(i64::from(current)) };
     Some((size, MetricValueStatus { average_value: Some(to_quantity(average)), ..MetricValueStatus::default() }))
 }
 
-fn tolerance(asked: &MetricContext<'_>) -> Tolerance {
-    let behavior = asked.stored.spec.behavior.as_ref();
-    let of = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
+fn tolerance(input: &MetricContext<'_>) -> Tolerance {
+    let behavior = input.stored.spec.behavior.as_ref();
+    let from_rules = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
         rules.and_then(|r| r.tolerance.as_ref()).map_or(TOLERANCE, |t| ratio(milli(t), 1000))
     };
     Tolerance {
-        up: of(behavior.and_then(|b| b.scale_up.as_ref())),
-        down: of(behavior.and_then(|b| b.scale_down.as_ref())),
+        up: from_rules(behavior.and_then(|b| b.scale_up.as_ref())),
+        down: from_rules(behavior.and_then(|b| b.scale_down.as_ref())),
     }
 }
 
@@ -337,22 +339,22 @@ fn decode_pods(pods: &[&Item]) -> Result<Vec<Pod>, String> {
 }
 
 /// Returns the requests of every pod, or of one of its containers, in thousandths.
-fn pod_requests(pods: &[Pod], resource: &str, only: Option<&str>) -> Result<BTreeMap<SmolStr, i64>, String> {
-    let mut all = BTreeMap::new();
+fn pod_requests(pods: &[Pod], resource: &str, container_name: Option<&str>) -> Result<BTreeMap<SmolStr, i64>, String> {
+    let mut requests = BTreeMap::new();
     for pod in pods {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let spec = pod.spec.clone().unwrap_or_default();
         let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
         let mut sum = 0i64;
-        for container in spec.containers.iter().chain(sidecars).filter(|c| only.is_none_or(|o| o == c.name)) {
+        for container in spec.containers.iter().chain(sidecars).filter(|c| container_name.is_none_or(|o| o == c.name)) {
             let request = container_request(container, resource).ok_or_else(|| {
                 format!("missing request for {resource} in container {} of Pod {name}", container.name)
             })?;
             sum = sum.saturating_add(request);
         }
-        all.insert(SmolStr::new(name), sum);
+        requests.insert(SmolStr::new(name), sum);
     }
-    Ok(all)
+    Ok(requests)
 }
 
 fn container_request(container: &Container, resource: &str) -> Option<i64> {
@@ -363,18 +365,18 @@ fn metric_selector(metric: &MetricIdentifier) -> MetricSelector<'_> {
     MetricSelector { name: &metric.name, selector: metric.selector.as_ref() }
 }
 
-fn milli(amount: &Amount) -> i64 {
+fn milli(amount: &ApiQuantity) -> i64 {
     amount.0.parse::<Quantity>().map_or(0, Quantity::milli)
 }
 
-fn to_quantity(milli: i64) -> Amount {
-    Amount(Quantity::from_milli(milli).to_string())
+fn to_quantity(milli: i64) -> ApiQuantity {
+    ApiQuantity(Quantity::from_milli(milli).to_string())
 }
 
-fn metric_value_status(figure: &MetricResult) -> MetricValueStatus {
+fn metric_value_status(result: &MetricResult) -> MetricValueStatus {
     MetricValueStatus {
-        average_utilization: figure.utilization,
-        average_value: Some(to_quantity(figure.average)),
+        average_utilization: result.utilization,
+        average_value: Some(to_quantity(result.average)),
         value: None,
     }
 }

@@ -15,15 +15,16 @@ pub(super) struct StatusBuilder<'a> {
 
 impl<'a> StatusBuilder<'a> {
     /// Starts with the stored status.
-    pub(super) fn from_stored(world: &'a PlanContext<'a>, stored: &HorizontalPodAutoscaler) -> Self {
-        Self { context: world, status: stored.status.clone().unwrap_or_default(), events: Vec::new() }
+    pub(super) fn from_stored(context: &'a PlanContext<'a>, stored: &HorizontalPodAutoscaler) -> Self {
+        Self { context, status: stored.status.clone().unwrap_or_default(), events: Vec::new() }
     }
     /// Sets a condition. Its transition time only changes with its status.
-    pub(super) fn set_condition(&mut self, kind: &str, holds: bool, reason: &str, message: String) {
-        let status = if holds { "True" } else { "False" };
-        let all = self.status.conditions.get_or_insert_default();
-        let at = all.iter().position(|c| c.type_ == kind);
-        let since = at.filter(|i| all[*i].status == status).and_then(|i| all[i].last_transition_time.clone());
+    pub(super) fn set_condition(&mut self, kind: &str, is_true: bool, reason: &str, message: String) {
+        let status = if is_true { "True" } else { "False" };
+        let conditions = self.status.conditions.get_or_insert_default();
+        let index = conditions.iter().position(|c| c.type_ == kind);
+        let since =
+            index.filter(|i| conditions[*i].status == status).and_then(|i| conditions[i].last_transition_time.clone());
         let condition = HorizontalPodAutoscalerCondition {
             type_: kind.into(),
             status: status.into(),
@@ -31,9 +32,9 @@ impl<'a> StatusBuilder<'a> {
             message: Some(message),
             last_transition_time: Some(since.unwrap_or_else(|| self.context.time())),
         };
-        match at {
-            Some(i) => all[i] = condition,
-            None => all.push(condition),
+        match index {
+            Some(i) => conditions[i] = condition,
+            None => conditions.push(condition),
         }
     }
     /// Adds an event, which is recorded if the status changes.

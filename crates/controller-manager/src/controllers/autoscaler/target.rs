@@ -20,25 +20,25 @@ impl Target {
     ///
     /// # Errors
     /// Returns Kubernetes' message if the target does not exist or cannot be scaled.
-    pub(super) fn find(kinds: &ServedKinds, view: &View, scaler: &HorizontalPodAutoscaler) -> Result<Self, String> {
-        let wanted = scaler.spec.scale_target_ref.clone();
-        let version = wanted.api_version.unwrap_or_default();
+    pub(super) fn find(kinds: &ServedKinds, view: &View, autoscaler: &HorizontalPodAutoscaler) -> Result<Self, String> {
+        let target_ref = autoscaler.spec.scale_target_ref.clone();
+        let version = target_ref.api_version.unwrap_or_default();
         let group = version.split_once('/').map_or("", |(g, _)| g);
-        let no_match = || format!("no matches for kind {:?} in group {group:?}", wanted.kind);
-        let resource = kinds.by_owner(&version, &wanted.kind).ok_or_else(no_match)?.resource;
-        let named = kybern_api::error::group_resource(&resource.group, &resource.plural);
-        let missing = || format!("{named} {:?} not found", wanted.name);
+        let no_match = || format!("no matches for kind {:?} in group {group:?}", target_ref.kind);
+        let resource = kinds.by_owner(&version, &target_ref.kind).ok_or_else(no_match)?.resource;
+        let group_resource = kybern_api::error::group_resource(&resource.group, &resource.plural);
+        let missing = || format!("{group_resource} {:?} not found", target_ref.name);
         let def = kinds.scalable(&resource).ok_or("the server could not find the requested resource")?;
-        let namespace = scaler.metadata.namespace.clone().unwrap_or_default();
+        let namespace = autoscaler.metadata.namespace.clone().unwrap_or_default();
         let store = view.store(&resource.group, &resource.plural);
-        let item = store.get(&NamespacedName::new(namespace.clone(), wanted.name.clone())).ok_or_else(missing)?;
+        let item = store.get(&NamespacedName::new(namespace.clone(), target_ref.name.clone())).ok_or_else(missing)?;
         let scale = Scale::read(def, item)?;
-        Ok(Self { object: ObjectRef { resource, namespace: namespace.into(), name: wanted.name.into() }, scale })
+        Ok(Self { object: ObjectRef { resource, namespace: namespace.into(), name: target_ref.name.into() }, scale })
     }
 }
 
 /// Returns the name of an autoscaler's target.
-pub(super) fn target_name(scaler: &Item) -> Option<SmolStr> {
+pub(super) fn target_name(autoscaler: &Item) -> Option<SmolStr> {
     #[derive(Deserialize)]
     struct ScaleView {
         spec: ScaleSpecView,
@@ -52,26 +52,26 @@ pub(super) fn target_name(scaler: &Item) -> Option<SmolStr> {
     struct Named {
         name: SmolStr,
     }
-    scaler.object.deserialize::<ScaleView>().ok().map(|p| p.spec.scale_target_ref.name)
+    autoscaler.object.deserialize::<ScaleView>().ok().map(|p| p.spec.scale_target_ref.name)
 }
 
 /// Returns other autoscalers in the namespace whose targets select some of these pods, as `namespace/name`.
 pub(super) fn conflicting_autoscalers<'a>(
     kinds: &ServedKinds,
     view: &'a View,
-    scaler: &'a HorizontalPodAutoscaler,
+    autoscaler: &'a HorizontalPodAutoscaler,
     pods: &[&Item],
 ) -> Vec<String> {
-    let namespace = scaler.metadata.namespace.as_deref().unwrap_or_default();
-    let own = scaler.metadata.uid.as_deref().unwrap_or_default();
+    let namespace = autoscaler.metadata.namespace.as_deref().unwrap_or_default();
+    let own_uid = autoscaler.metadata.uid.as_deref().unwrap_or_default();
     let others = view.of::<HorizontalPodAutoscaler>().in_namespace(namespace);
-    let contests = |i: &&Item| {
+    let selects_same_pods = |i: &&Item| {
         let Ok(other) = i.object.deserialize::<HorizontalPodAutoscaler>() else { return false };
         Target::find(kinds, view, &other)
             .is_ok_and(|t| pods.iter().any(|p| t.scale.selector.matches(&*p.object.metadata)))
     };
     let others = others
-        .filter(|i| i.object.metadata.uid != own && i.object.metadata.deletion_timestamp.is_none())
-        .filter(contests);
+        .filter(|i| i.object.metadata.uid != own_uid && i.object.metadata.deletion_timestamp.is_none())
+        .filter(selects_same_pods);
     others.map(|i| i.object.metadata.key()).collect()
 }

@@ -41,8 +41,8 @@ impl ChildJob<'_> {
     /// Returns the condition of a finished Job.
     pub(super) fn finished_condition(&self) -> Option<&'static str> {
         let conditions = self.job.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        let is = |kind: &&str| conditions.clone().any(|c| c.type_ == **kind && c.status == "True");
-        ["Complete", "Failed"].iter().find(|kind| is(kind)).copied()
+        let is_true = |kind: &&str| conditions.clone().any(|c| c.type_ == **kind && c.status == "True");
+        ["Complete", "Failed"].iter().find(|kind| is_true(kind)).copied()
     }
     /// Returns the scheduled time of a Job that this controller created.
     pub(super) fn scheduled_time(&self, cron: &str) -> Option<Timestamp> {
@@ -60,12 +60,13 @@ pub(super) fn jobs_over_limit<'c, 'a>(cron: &CronJob, children: &'c [ChildJob<'a
     let spec = &cron.spec;
     let limits = [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)];
     let mut outdated = Vec::new();
-    for (end, limit) in limits {
+    for (condition, limit) in limits {
         let Some(limit) = limit.and_then(|n| usize::try_from(n).ok()) else { continue };
-        let mut ended: Vec<&ChildJob<'a>> = children.iter().filter(|c| c.finished_condition() == Some(end)).collect();
-        ended.sort_by_key(|c| Reverse(c.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0)));
-        let gone = |c: &&&ChildJob<'a>| c.item.object.metadata.deletion_timestamp.is_none();
-        outdated.extend(ended.into_iter().skip(limit).collect::<Vec<_>>().iter().rev().filter(gone));
+        let mut finished: Vec<&ChildJob<'a>> =
+            children.iter().filter(|c| c.finished_condition() == Some(condition)).collect();
+        finished.sort_by_key(|c| Reverse(c.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0)));
+        let is_not_deleting = |c: &&&ChildJob<'a>| c.item.object.metadata.deletion_timestamp.is_none();
+        outdated.extend(finished.into_iter().skip(limit).collect::<Vec<_>>().iter().rev().filter(is_not_deleting));
     }
     outdated
 }

@@ -53,34 +53,34 @@ struct CronJobSync<'a> {
     requeue_at: Option<Timestamp>,
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<CronJob>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<CronJob>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let cron: CronJob = decode(item)?;
-    let mut round = CronJobSync {
-        now: world.now,
+    let mut sync = CronJobSync {
+        now: context.now,
         owner: &item.object,
         cron: &cron,
-        child_jobs: child_jobs(world.view, item)?,
+        child_jobs: child_jobs(context.view, item)?,
         status: cron.status.clone().unwrap_or_default(),
         events: Vec::new(),
         actions: Vec::new(),
         started: None,
         requeue_at: None,
     };
-    round.sync_jobs();
+    sync.sync_jobs();
     if item.object.metadata.deletion_timestamp.is_none() {
         if cron.spec.suspend != Some(true) {
-            round.run_schedule(world)?;
+            sync.run_schedule(context)?;
         }
-        round.cleanup_finished_jobs();
+        sync.cleanup_finished_jobs();
     }
-    round.finish(world.failure.is_some())
+    sync.finish(context.failure.is_some())
 }
 
 impl<'a> CronJobSync<'a> {
     fn add_event(&mut self, warning: bool, reason: &str, message: String) {
-        let about = reference::<CronJob>(self.owner);
-        self.events.push(EventRecord { involved_object: about, warning, reason: reason.into(), message });
+        let involved_object = reference::<CronJob>(self.owner);
+        self.events.push(EventRecord { involved_object, warning, reason: reason.into(), message });
     }
 
     /// Updates the list of active Jobs and the times in the status.
@@ -89,10 +89,10 @@ impl<'a> CronJobSync<'a> {
         for child in &children {
             self.sync_job(child);
         }
-        let gone = |uid: &Option<String>| !children.iter().any(|c| Some(c.uid()) == uid.as_deref());
+        let is_missing = |uid: &Option<String>| !children.iter().any(|c| Some(c.uid()) == uid.as_deref());
         let active = std::mem::take(&mut self.status.active).unwrap_or_default();
-        let (lost, active): (Vec<_>, Vec<_>) = active.into_iter().partition(|r| gone(&r.uid));
-        for job in lost {
+        let (missing, active): (Vec<_>, Vec<_>) = active.into_iter().partition(|r| is_missing(&r.uid));
+        for job in missing {
             self.add_event(false, "MissingJob", format!("Active job went missing: {}", job.name.unwrap_or_default()));
         }
         self.set_active(active);
@@ -114,10 +114,10 @@ impl<'a> CronJobSync<'a> {
             self.status.last_schedule_time = Some(Time(at));
         }
         match (self.is_active(child), child.finished_condition()) {
-            (true, Some(end)) => {
+            (true, Some(condition)) => {
                 let active = self.status.active.take().unwrap_or_default();
                 self.set_active(active.into_iter().filter(|r| r.uid.as_deref() != Some(child.uid())).collect());
-                let text = format!("Saw completed job: {}, condition: {end}", child.name());
+                let text = format!("Saw completed job: {}, condition: {condition}", child.name());
                 self.add_event(false, "SawCompletedJob", text);
             }
             (false, None) if scheduled.is_some() && child.item.object.metadata.deletion_timestamp.is_none() => {
@@ -129,11 +129,11 @@ impl<'a> CronJobSync<'a> {
             }
             _ => {}
         }
-        let done = child.job.status.as_ref().and_then(|s| s.completion_time.as_ref());
-        if let Some(done) = done.filter(|_| child.finished_condition() == Some("Complete"))
-            && self.status.last_successful_time.as_ref().is_none_or(|last| last.0 < done.0)
+        let completed_at = child.job.status.as_ref().and_then(|s| s.completion_time.as_ref());
+        if let Some(completed_at) = completed_at.filter(|_| child.finished_condition() == Some("Complete"))
+            && self.status.last_successful_time.as_ref().is_none_or(|last| last.0 < completed_at.0)
         {
-            self.status.last_successful_time = Some(done.clone());
+            self.status.last_successful_time = Some(completed_at.clone());
         }
     }
 
@@ -142,10 +142,10 @@ impl<'a> CronJobSync<'a> {
     }
 
     /// Creates the Job that is due, and sets the time of the next plan.
-    fn run_schedule(&mut self, world: &PlanContext<'_>) -> Result<(), Error> {
-        let mut followed = self.cron.clone();
-        followed.status = Some(self.status.clone());
-        let times = match Times::from_cron_job(&followed) {
+    fn run_schedule(&mut self, context: &PlanContext<'_>) -> Result<(), Error> {
+        let mut updated = self.cron.clone();
+        updated.status = Some(self.status.clone());
+        let times = match Times::from_cron_job(&updated) {
             Ok(times) => times,
             Err(ScheduleError(reason, text)) => {
                 self.add_event(true, reason, text);
@@ -153,19 +153,19 @@ impl<'a> CronJobSync<'a> {
             }
         };
         match times.due_time(self.now) {
-            Err(why) => {
+            Err(error) => {
                 let schedule = &self.cron.spec.schedule;
-                self.add_event(true, "InvalidSchedule", format!("invalid schedule: {schedule} : {why}"));
+                self.add_event(true, "InvalidSchedule", format!("invalid schedule: {schedule} : {error}"));
                 return Ok(());
             }
             Ok(None) => {}
-            Ok(Some(due)) => self.start_job(world, &times, &due)?,
+            Ok(Some(due)) => self.start_job(context, &times, &due)?,
         }
         self.requeue_at = times.next(self.now);
         Ok(())
     }
 
-    fn start_job(&mut self, world: &PlanContext<'_>, times: &Times, due: &DueTime) -> Result<(), Error> {
+    fn start_job(&mut self, context: &PlanContext<'_>, times: &Times, due: &DueTime) -> Result<(), Error> {
         if due.many_missed {
             self.add_event(
                 true,
@@ -174,13 +174,13 @@ impl<'a> CronJobSync<'a> {
             );
         }
         if times.is_too_late(due.at, self.now) {
-            let shown = due.at.strftime("%a, %d %b %Y %H:%M:%S +0000");
-            self.add_event(true, "MissSchedule", format!("Missed scheduled time to start a job: {shown}"));
+            let formatted_time = due.at.strftime("%a, %d %b %Y %H:%M:%S +0000");
+            self.add_event(true, "MissSchedule", format!("Missed scheduled time to start a job: {formatted_time}"));
             return Ok(());
         }
         let name = jobs::job_name(&self.owner.metadata.name, due.at);
         if self.last_schedule() == Some(due.at)
-            || world.view.get::<Job>(&self.owner.metadata.namespace, &name).is_some()
+            || context.view.get::<Job>(&self.owner.metadata.namespace, &name).is_some()
         {
             return Ok(());
         }
@@ -230,7 +230,7 @@ impl<'a> CronJobSync<'a> {
     fn delete_job(&mut self, name: &str, uid: String) {
         let options =
             DeleteOptions { uid: Some(uid), propagation: Some(Propagation::Background), ..DeleteOptions::default() };
-        let announce = OutcomeEvents {
+        let events = OutcomeEvents {
             involved_object: reference::<CronJob>(self.owner),
             done: ("SuccessfulDelete", "Deleted job {}".into()),
             failed: ("FailedDelete", "Deleted job: ".into()),
@@ -240,7 +240,7 @@ impl<'a> CronJobSync<'a> {
             namespace: self.owner.metadata.namespace.clone(),
             resource: typed::resource::<Job>(),
         };
-        self.actions.push(Action::Delete { to, options, events: Some(announce) });
+        self.actions.push(Action::Delete { to, options, events: Some(events) });
     }
 
     fn cleanup_finished_jobs(&mut self) {
@@ -263,7 +263,7 @@ impl<'a> CronJobSync<'a> {
         updated.status = Some(self.status);
         plan.add_action(patch_object(self.cron, &updated, "status")?);
         self.actions.into_iter().for_each(|action| plan.add_action(action));
-        self.events.into_iter().for_each(|note| plan.add_event(note));
+        self.events.into_iter().for_each(|event| plan.add_event(event));
         if let Some(at) = self.requeue_at.and_then(|at| at.checked_add(MARGIN).ok()) {
             plan.requeue_at(at, self.now);
         }

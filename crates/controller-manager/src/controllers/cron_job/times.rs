@@ -35,14 +35,14 @@ impl Times {
         let spec = &cron.spec;
         let zone_name = spec.time_zone.clone().unwrap_or_default();
         let zone = cron::time_zone(&zone_name)
-            .map_err(|why| ScheduleError("UnknownTimeZone", format!("invalid timeZone: {zone_name:?}: {why}")))?;
-        let schedule = Schedule::parse(&spec.schedule).map_err(|why| {
-            ScheduleError("UnparseableSchedule", format!("unparseable schedule: {:?} : {why}", spec.schedule))
+            .map_err(|error| ScheduleError("UnknownTimeZone", format!("invalid timeZone: {zone_name:?}: {error}")))?;
+        let schedule = Schedule::parse(&spec.schedule).map_err(|error| {
+            ScheduleError("UnparseableSchedule", format!("unparseable schedule: {:?} : {error}", spec.schedule))
         })?;
         let last = cron.status.as_ref().and_then(|s| s.last_schedule_time.as_ref());
-        let begin = last.or(cron.metadata.creation_timestamp.as_ref()).map_or(Timestamp::UNIX_EPOCH, |t| t.0);
+        let earliest_time = last.or(cron.metadata.creation_timestamp.as_ref()).map_or(Timestamp::UNIX_EPOCH, |t| t.0);
         let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
-        Ok(Self { schedule, zone, zone_name, earliest_time: begin, deadline })
+        Ok(Self { schedule, zone, zone_name, earliest_time, deadline })
     }
 
     fn next_after(&self, at: Timestamp) -> Option<Timestamp> {
@@ -54,30 +54,31 @@ impl Times {
     /// # Errors
     /// Fails if the schedule has no times.
     pub(super) fn due_time(&self, now: Timestamp) -> Result<Option<DueTime>, String> {
-        let reach = self.deadline.and_then(|d| now.checked_sub(d).ok()).unwrap_or(self.earliest_time);
-        self.most_recent_time(self.earliest_time.max(reach), now)
+        let deadline_start = self.deadline.and_then(|d| now.checked_sub(d).ok()).unwrap_or(self.earliest_time);
+        self.most_recent_time(self.earliest_time.max(deadline_start), now)
     }
 
-    fn most_recent_time(&self, begin: Timestamp, now: Timestamp) -> Result<Option<DueTime>, String> {
-        let never = || "time difference between two schedules is less than 1 second".to_owned();
-        let first = self.next_after(begin).ok_or_else(never)?;
+    fn most_recent_time(&self, start: Timestamp, now: Timestamp) -> Result<Option<DueTime>, String> {
+        let invalid_schedule = || "time difference between two schedules is less than 1 second".to_owned();
+        let first = self.next_after(start).ok_or_else(invalid_schedule)?;
         if now < first {
             return Ok(None);
         }
-        let second = self.next_after(first).ok_or_else(never)?;
+        let second = self.next_after(first).ok_or_else(invalid_schedule)?;
         if now < second {
             return Ok(Some(DueTime { at: first, many_missed: false }));
         }
         // Do not iterate over all missed times, which may span years. The interval between the first two times gives an
         // estimate of the last one; start the search one interval earlier.
-        let distance = second.as_second() - first.as_second();
-        if distance < 1 {
-            return Err(never());
+        let interval = second.as_second() - first.as_second();
+        if interval < 1 {
+            return Err(invalid_schedule());
         }
-        let missed = (now.as_second() - first.as_second()) / distance + 1;
-        let near = first.checked_add(SignedDuration::from_secs((missed - 2) * distance)).map_err(|e| e.to_string())?;
+        let missed = (now.as_second() - first.as_second()) / interval + 1;
+        let search_start =
+            first.checked_add(SignedDuration::from_secs((missed - 2) * interval)).map_err(|e| e.to_string())?;
         let mut last = None;
-        let mut at = self.next_after(near);
+        let mut at = self.next_after(search_start);
         while let Some(passed) = at.filter(|at| *at <= now) {
             last = Some(passed);
             at = self.next_after(passed);

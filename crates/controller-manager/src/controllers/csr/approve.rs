@@ -34,7 +34,7 @@ pub(crate) fn def(services: ClusterCidrs, signer: Arc<dyn CertificateSigner>) ->
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan(world, key, services, signer.as_ref())),
+        plan: Arc::new(move |context, key| plan(context, key, services, signer.as_ref())),
     }
 }
 
@@ -52,30 +52,30 @@ enum Approval {
     /// Approved, with this message.
     Approved(&'static str),
     /// Left to an administrator, who is told why in an event with this reason and message.
-    Unclear(&'static str, String),
+    ManualWithWarning(&'static str, String),
     /// Left to an administrator.
     Manual,
 }
 
 fn plan(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     key: &Key,
     services: ClusterCidrs,
     signer: &dyn CertificateSigner,
 ) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<CertificateSigningRequest>("", &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<CertificateSigningRequest>("", &key.name) else { return Ok(plan) };
     let csr: CertificateSigningRequest = decode(item)?;
     if ["Approved", "Denied", "Failed"].iter().any(|c| has_condition(&csr, c)) {
         return Ok(plan);
     }
-    match review_request(world.view, &csr.spec, services, signer)? {
+    match review_request(context.view, &csr.spec, services, signer)? {
         Approval::Approved(message) => {
             let mut approved = csr.clone();
-            add_condition(world, &mut approved, "Approved", "AutoApproved", message);
+            add_condition(context, &mut approved, "Approved", "AutoApproved", message);
             plan.add_action(patch_object(&csr, &approved, "approval")?);
         }
-        Approval::Unclear(reason, message) => plan.add_event(EventRecord {
+        Approval::ManualWithWarning(reason, message) => plan.add_event(EventRecord {
             involved_object: reference::<CertificateSigningRequest>(&item.object),
             warning: true,
             reason: reason.into(),
@@ -98,15 +98,15 @@ fn review_request(
     let request = CertificateRequest::parse(&spec.request.0)?;
     let Some(node) = request.node_name() else { return Ok(Approval::Manual) };
     let in_group = |group: &str| spec.groups.iter().flatten().any(|g| g == group);
-    let named = spec.username.as_deref() == Some(request.common_name.as_str());
-    let itself = named && in_group("system:nodes");
+    let username_matches = spec.username.as_deref() == Some(request.common_name.as_str());
+    let is_own_request = username_matches && in_group("system:nodes");
     if spec.signer_name == NODE_CLIENT {
-        let itself = itself || named && in_group(EXPIRED_NODES);
-        let plain = request.dns_names.is_empty() && request.addresses.is_empty() && !request.other_names;
-        if !plain || !usages_are(spec, "client auth") {
+        let is_own_request = is_own_request || username_matches && in_group(EXPIRED_NODES);
+        let has_no_alt_names = request.dns_names.is_empty() && request.addresses.is_empty() && !request.other_names;
+        if !has_no_alt_names || !usages_are(spec, "client auth") {
             return Ok(Approval::Manual);
         }
-        return Ok(match (itself, in_group(BOOTSTRAP_GROUP)) {
+        return Ok(match (is_own_request, in_group(BOOTSTRAP_GROUP)) {
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
             // Otherwise, the owner of a join token could take over any node and read the Secrets of its pods, after
             // waiting until the node is not ready.
@@ -115,18 +115,18 @@ fn review_request(
                     "Node {node} already exists, and a join token cannot replace it: \
                      delete the Node, or approve this request if the new machine replaces the node"
                 );
-                Approval::Unclear("NodeExists", message)
+                Approval::ManualWithWarning("NodeExists", message)
             }
             (false, true) => Approval::Approved("Auto approving kubelet client certificate after a bootstrap token."),
             (false, false) => Approval::Manual,
         });
     }
-    if !itself || request.other_names || !usages_are(spec, "server auth") {
+    if !is_own_request || request.other_names || !usages_are(spec, "server auth") {
         return Ok(Approval::Manual);
     }
     Ok(match find_owner(view, node, &request, services, signer)? {
         Owner::Node => Approval::Approved("Auto approving kubelet serving certificate for the node's own names."),
-        Owner::Unclear(reason) => Approval::Unclear("AddressInUse", reason),
+        Owner::Ambiguous(reason) => Approval::ManualWithWarning("AddressInUse", reason),
         Owner::Other => Approval::Manual,
     })
 }

@@ -28,15 +28,15 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<CertificateSigningRequest>("", &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<CertificateSigningRequest>("", &key.name) else { return Ok(plan) };
     let csr: CertificateSigningRequest = decode(item)?;
     let due = expiration(&csr, Timestamp::from_second(item.object.metadata.creation_timestamp).unwrap_or_default());
-    if due <= world.now {
+    if due <= context.now {
         plan.add_action(delete(&typed::resource::<CertificateSigningRequest>(), &item.object, None));
     } else {
-        plan.requeue_at(due, world.now);
+        plan.requeue_at(due, context.now);
     }
     Ok(plan)
 }

@@ -31,7 +31,7 @@ fn has_condition(csr: &CertificateSigningRequest, condition: &str) -> bool {
 }
 
 fn add_condition(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     csr: &mut CertificateSigningRequest,
     kind: &str,
     reason: &str,
@@ -43,7 +43,7 @@ fn add_condition(
         status: "True".into(),
         reason: Some(reason.into()),
         message: Some(message.into()),
-        last_update_time: Some(world.time()),
-        last_transition_time: Some(world.time()),
+        last_update_time: Some(context.time()),
+        last_transition_time: Some(context.time()),
     });
 }

@@ -21,7 +21,7 @@ pub(super) struct CertificateRequest {
 impl CertificateRequest {
     /// Parses `spec.request` (PEM).
     pub(super) fn parse(pem: &[u8]) -> Result<Self, Error> {
-        let invalid = |what: &str| Error::Invalid(format!("the certificate request {what}"));
+        let invalid = |problem: &str| Error::Invalid(format!("the certificate request {problem}"));
         let (_, block) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| invalid("is not PEM"))?;
         let (_, parsed) =
             X509CertificationRequest::from_der(&block.contents).map_err(|_| invalid("cannot be parsed"))?;
@@ -71,6 +71,6 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 pub(super) fn usages_are(spec: &CertificateSigningRequestSpec, purpose: &str) -> bool {
     let usages: Vec<&str> = spec.usages.iter().flatten().map(String::as_str).collect();
     let has = |u: &str| usages.contains(&u);
-    let known = |u: &&str| ["digital signature", "key encipherment", purpose].contains(u);
-    has("digital signature") && has(purpose) && usages.iter().all(known)
+    let is_allowed = |u: &&str| ["digital signature", "key encipherment", purpose].contains(u);
+    has("digital signature") && has(purpose) && usages.iter().all(is_allowed)
 }

@@ -21,7 +21,7 @@ pub(super) enum Owner {
     /// The requesting node.
     Node,
     /// Possibly another machine, for this reason.
-    Unclear(String),
+    Ambiguous(String),
     /// Not the requesting node, but for example a Service.
     Other,
 }
@@ -35,28 +35,29 @@ pub(super) fn find_owner(
     signer: &dyn CertificateSigner,
 ) -> Result<Owner, Error> {
     let Some(object) = view.find::<Node>("", node)? else { return Ok(Owner::Other) };
-    let joined = object.metadata.creation_timestamp.map(|time| time.0);
-    let own: Vec<String> =
+    let joined_at = object.metadata.creation_timestamp.map(|time| time.0);
+    let node_addresses: Vec<String> =
         object.status.and_then(|s| s.addresses).unwrap_or_default().into_iter().map(|a| a.address).collect();
     // Clients take an IPv4 address in the form of an IPv6 address for the same.
     let addresses: Vec<String> = request.addresses.iter().map(|ip| ip.to_canonical().to_string()).collect();
-    let is_own_name = |name: &String| name == node || own.contains(name) && view.get::<Node>("", name).is_none();
+    let is_own_name =
+        |name: &String| name == node || node_addresses.contains(name) && view.get::<Node>("", name).is_none();
     let is_own = !(request.dns_names.is_empty() && addresses.is_empty())
         && request.dns_names.iter().all(|name| is_own_name(name) && !is_service_name(name))
-        && addresses.iter().all(|address| own.contains(address))
+        && addresses.iter().all(|address| node_addresses.contains(address))
         && !request.addresses.iter().any(|ip| is_service_address(*ip, services));
     if !is_own {
         return Ok(Owner::Other);
     }
     for host in request.dns_names.iter().chain(&addresses) {
         if signer.is_server_elsewhere(host, node) {
-            return Ok(Owner::Unclear(format!(
+            return Ok(Owner::Ambiguous(format!(
                 "A server has the address {host}, but not the name {node}: \
                  approve this request only if the node runs on that server's machine"
             )));
         }
-        if let Some(other) = find_other_node(view, node, host, joined)? {
-            return Ok(Owner::Unclear(format!(
+        if let Some(other) = find_other_node(view, node, host, joined_at)? {
+            return Ok(Owner::Ambiguous(format!(
                 "Node {other} has the address {host} too: delete this Node if its machine is gone"
             )));
         }
@@ -65,9 +66,9 @@ pub(super) fn find_owner(
 }
 
 /// Returns the name of another node that has an address.
-fn find_other_node(view: &View, node: &str, host: &str, joined: Option<Timestamp>) -> Result<Option<String>, Error> {
+fn find_other_node(view: &View, node: &str, host: &str, joined_at: Option<Timestamp>) -> Result<Option<String>, Error> {
     for (other, extract) in other_nodes(view, node) {
-        if extract.internal_addresses.iter().any(|address| address == host) && !is_gone_since(other, joined)? {
+        if extract.internal_addresses.iter().any(|address| address == host) && !is_gone_since(other, joined_at)? {
             return Ok(Some(other.object.metadata.name.to_string()));
         }
     }
@@ -81,12 +82,14 @@ fn other_nodes<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = (&'a I
 
 /// Returns true if a node has sent no heartbeat since another one joined: that one has its address now. A node that
 /// joined earlier could otherwise wait until this one is restarted, and take its address.
-fn is_gone_since(node: &Item, joined: Option<Timestamp>) -> Result<bool, Error> {
+fn is_gone_since(node: &Item, joined_at: Option<Timestamp>) -> Result<bool, Error> {
     let conditions = decode::<Node>(node)?.status.and_then(|status| status.conditions).unwrap_or_default();
     let lost = conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
     // The last heartbeat was the grace period earlier.
-    let noticed = lost.and_then(|condition| condition.last_transition_time);
-    Ok(noticed.zip(joined).is_some_and(|(noticed, joined)| noticed.0 <= later(joined, NODE_MONITOR_GRACE_PERIOD)))
+    let lost_at = lost.and_then(|condition| condition.last_transition_time);
+    Ok(lost_at
+        .zip(joined_at)
+        .is_some_and(|(lost_at, joined_at)| lost_at.0 <= later(joined_at, NODE_MONITOR_GRACE_PERIOD)))
 }
 
 /// Returns true if another node may get an address after this change, because a node that had it too was lost, or has
@@ -119,14 +122,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_with_which_pods_connect_to_the_api_server_are_recognised() {
+    fn api_server_names_are_recognised() {
         let names = ["kubernetes", "Kubernetes.default", "kubernetes.default.svc.test", "localhost", "*.default"];
         assert!(names.into_iter().all(is_service_name));
         assert!(!["n1", "n1.example.com", "svc1", "my-kubernetes"].into_iter().any(is_service_name));
     }
 
     #[test]
-    fn addresses_of_services_and_of_the_machine_itself_are_recognised() {
+    fn service_and_loopback_addresses_are_recognised() {
         let services: ClusterCidrs = "10.43.0.0/16,fd43::/112".parse().expect("ranges");
         let is_service = |ip: &str| is_service_address(ip.parse().expect("an address"), services);
         assert!(["10.43.0.1", "::ffff:10.43.0.1", "fd43::1", "127.0.0.1", "::1"].into_iter().all(is_service));

@@ -29,16 +29,16 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan(world, key, &*signer)),
+        plan: Arc::new(move |context, key| plan(context, key, &*signer)),
     }
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(csr) = world.view.find::<CertificateSigningRequest>("", &key.name)? else { return Ok(plan) };
+    let Some(csr) = context.view.find::<CertificateSigningRequest>("", &key.name)? else { return Ok(plan) };
     let issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
-    let ours = [CLIENT, NODE_CLIENT, NODE_SERVING].contains(&csr.spec.signer_name.as_str());
-    if !ours
+    let is_known_signer = [CLIENT, NODE_CLIENT, NODE_SERVING].contains(&csr.spec.signer_name.as_str());
+    if !is_known_signer
         || issued
         || !has_condition(&csr, "Approved")
         || has_condition(&csr, "Denied")
@@ -46,28 +46,28 @@ fn plan(world: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> R
     {
         return Ok(plan);
     }
-    let mut answered = csr.clone();
-    match sign(world, &csr.spec, signer) {
-        Ok(chain) => answered.status.get_or_insert_default().certificate = Some(ByteString(chain.into_bytes())),
-        Err(why) => add_condition(world, &mut answered, "Failed", "SignerValidationFailed", &why),
+    let mut updated = csr.clone();
+    match sign(context, &csr.spec, signer) {
+        Ok(chain) => updated.status.get_or_insert_default().certificate = Some(ByteString(chain.into_bytes())),
+        Err(message) => add_condition(context, &mut updated, "Failed", "SignerValidationFailed", &message),
     }
-    plan.add_action(patch_object(&csr, &answered, "status")?);
+    plan.add_action(patch_object(&csr, &updated, "status")?);
     Ok(plan)
 }
 
 /// Checks that the request matches its signer, and signs it.
 fn sign(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     spec: &CertificateSigningRequestSpec,
     signer: &dyn CertificateSigner,
 ) -> Result<String, String> {
     let request = CertificateRequest::parse(&spec.request.0).map_err(|e| e.to_string())?;
-    let fits = match spec.signer_name.as_str() {
+    let is_valid = match spec.signer_name.as_str() {
         NODE_CLIENT => request.node_name().is_some() && usages_are(spec, "client auth"),
         NODE_SERVING => request.node_name().is_some() && usages_are(spec, "server auth"),
         _ => usages_are_for_clients(spec),
     };
-    if !fits {
+    if !is_valid {
         return Err(format!("the request does not meet the requirements of the signer {}", spec.signer_name));
     }
     if let Some(group) = FORBIDDEN_GROUPS.iter().find(|group| request.organizations.iter().any(|o| o == *group)) {
@@ -76,7 +76,7 @@ fn sign(
     let pem = std::str::from_utf8(&spec.request.0).map_err(|_| "the request is not PEM".to_owned())?;
     let usages = spec.usages.clone().unwrap_or_default();
     let seconds = spec.expiration_seconds.and_then(|s| u32::try_from(s).ok());
-    signer.sign(&spec.signer_name, pem, &usages, seconds, world.now)
+    signer.sign(&spec.signer_name, pem, &usages, seconds, context.now)
 }
 
 fn usages_are_for_clients(spec: &CertificateSigningRequestSpec) -> bool {

@@ -37,21 +37,21 @@ impl<'a> DaemonSetSync<'a> {
     pub(super) fn manage(&self) -> Result<Plan, Error> {
         let (mut plan, mut creates, mut deletes) = (Plan::none(), Vec::new(), Vec::new());
         let mut replacements = Vec::new();
-        for spot in &self.node_pods {
-            let needs = self.plan_node(spot)?;
-            if let Some(at) = needs.requeue_at {
+        for node in &self.node_pods {
+            let changes = self.plan_node(node)?;
+            if let Some(at) = changes.requeue_at {
                 plan.requeue_at(at, self.context.now);
             }
-            if needs.failures > 0 {
-                replacements.push(self.replacement(spot, needs)?);
+            if changes.failures > 0 {
+                replacements.push(self.replacement(node, changes)?);
                 continue;
             }
-            if needs.create && creates.len() < BURST_REPLICAS {
-                creates.push(self.create(&spot.node, 0)?);
+            if changes.create && creates.len() < BURST_REPLICAS {
+                creates.push(self.create(&node.node, 0)?);
             }
-            let room = BURST_REPLICAS.saturating_sub(deletes.len());
-            deletes.extend(needs.delete.iter().take(room).map(|m| self.delete(m)));
-            needs.events.into_iter().for_each(|note| plan.add_event(note));
+            let remaining = BURST_REPLICAS.saturating_sub(deletes.len());
+            deletes.extend(changes.delete.iter().take(remaining).map(|m| self.delete(m)));
+            changes.events.into_iter().for_each(|event| plan.add_event(event));
         }
         plan.batch(deletes);
         plan.batch(creates);
@@ -61,11 +61,11 @@ impl<'a> DaemonSetSync<'a> {
 
     /// Returns all actions for a node whose pod has failed. They must stay together, because the failed pod has the
     /// number of previous failures.
-    fn replacement(&self, spot: &NodePods<'a>, needs: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
-        let mut actions: Vec<Action> = needs.events.into_iter().map(Action::Event).collect();
-        actions.extend(needs.delete.iter().map(|m| self.delete(m)));
-        if needs.create {
-            actions.push(self.create(&spot.node, needs.failures)?);
+    fn replacement(&self, node: &NodePods<'a>, changes: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
+        let mut actions: Vec<Action> = changes.events.into_iter().map(Action::Event).collect();
+        actions.extend(changes.delete.iter().map(|m| self.delete(m)));
+        if changes.create {
+            actions.push(self.create(&node.node, changes.failures)?);
         }
         Ok(actions)
     }
@@ -75,78 +75,84 @@ impl<'a> DaemonSetSync<'a> {
         create(&pod, Some(create_events::<DaemonSet>(self.owner)))
     }
 
-    fn plan_node(&self, spot: &NodePods<'a>) -> Result<NodeChanges<'a>, Error> {
-        let mut needs = NodeChanges::default();
-        if !spot.exists {
+    fn plan_node(&self, node: &NodePods<'a>) -> Result<NodeChanges<'a>, Error> {
+        let mut changes = NodeChanges::default();
+        if !node.exists {
             // Delete pods that wait for a node that does not exist any more. The pod garbage collector deletes those
             // that were bound to it.
-            needs.delete =
-                spot.pods.iter().copied().filter(|m| m.extract.node.is_empty() && !m.is_deleting()).collect();
-        } else if spot.should_run && spot.pods.is_empty() {
-            needs.create = true;
-        } else if spot.should_continue {
-            self.plan_running_node(spot, &mut needs)?;
+            changes.delete =
+                node.pods.iter().copied().filter(|m| m.extract.node.is_empty() && !m.is_deleting()).collect();
+        } else if node.should_run && node.pods.is_empty() {
+            changes.create = true;
+        } else if node.should_continue {
+            self.plan_running_node(node, &mut changes)?;
         } else {
-            needs.delete = spot.pods.iter().copied().filter(|m| !m.is_deleting()).collect();
+            changes.delete = node.pods.iter().copied().filter(|m| !m.is_deleting()).collect();
         }
-        Ok(needs)
+        Ok(changes)
     }
 
     /// Plans a node that may keep its pod: deletes terminated and surplus pods.
-    fn plan_running_node(&self, spot: &NodePods<'a>, needs: &mut NodeChanges<'a>) -> Result<(), Error> {
+    fn plan_running_node(&self, node: &NodePods<'a>, changes: &mut NodeChanges<'a>) -> Result<(), Error> {
         let mut running = Vec::new();
-        for member in spot.pods.iter().filter(|m| !m.is_deleting()) {
-            match member.extract.phase {
-                Phase::Failed => self.replace_failed(spot, member, needs)?,
+        for daemon_pod in node.pods.iter().filter(|m| !m.is_deleting()) {
+            match daemon_pod.extract.phase {
+                Phase::Failed => self.replace_failed(node, daemon_pod, changes)?,
                 Phase::Succeeded => {
-                    needs.events.push(self.ended_pod_event("succeeded", "delete", spot, member));
-                    needs.delete.push(*member);
+                    changes.events.push(self.ended_pod_event("succeeded", "delete", node, daemon_pod));
+                    changes.delete.push(*daemon_pod);
                 }
-                _ => running.push(*member),
+                _ => running.push(*daemon_pod),
             }
         }
         if self.max_surge() == 0 {
-            needs.delete.extend(running.into_iter().skip(1));
+            changes.delete.extend(running.into_iter().skip(1));
         } else {
-            needs.delete.extend(self.surplus_pods(&running));
+            changes.delete.extend(self.surplus_pods(&running));
         }
         // While the node has another pod, a replacement would be a surplus pod.
-        needs.create = needs.create && spot.should_run && needs.delete.len() == spot.pods.len();
+        changes.create = changes.create && node.should_run && changes.delete.len() == node.pods.len();
         Ok(())
     }
 
     fn replace_failed(
         &self,
-        spot: &NodePods<'a>,
-        member: &OwnedPod<'a>,
-        needs: &mut NodeChanges<'a>,
+        node: &NodePods<'a>,
+        daemon_pod: &OwnedPod<'a>,
+        changes: &mut NodeChanges<'a>,
     ) -> Result<(), Error> {
         let now = self.context.now;
-        let lived = now.as_second().saturating_sub(member.object.metadata.creation_timestamp);
-        let failures = if lived > FAILURE_RESET_SECONDS { 0 } else { pod::previous_failures(member)? };
-        let created = Timestamp::from_second(member.object.metadata.creation_timestamp).unwrap_or(now);
+        let age = now.as_second().saturating_sub(daemon_pod.object.metadata.creation_timestamp);
+        let failures = if age > FAILURE_RESET_SECONDS { 0 } else { pod::previous_failures(daemon_pod)? };
+        let created = Timestamp::from_second(daemon_pod.object.metadata.creation_timestamp).unwrap_or(now);
         let due = later(created, backoff(failures));
         if due > now {
-            needs.requeue_at = Some(due);
+            changes.requeue_at = Some(due);
             return Ok(());
         }
-        needs.events.push(self.ended_pod_event("failed", "kill", spot, member));
-        needs.delete.push(*member);
-        needs.create = true;
-        needs.failures = failures.saturating_add(1);
+        changes.events.push(self.ended_pod_event("failed", "kill", node, daemon_pod));
+        changes.delete.push(*daemon_pod);
+        changes.create = true;
+        changes.failures = failures.saturating_add(1);
         Ok(())
     }
 
-    fn ended_pod_event(&self, ended: &str, deed: &str, spot: &NodePods<'_>, member: &OwnedPod<'_>) -> EventRecord {
-        let failed = ended == "failed";
+    fn ended_pod_event(
+        &self,
+        outcome: &str,
+        verb: &str,
+        node: &NodePods<'_>,
+        daemon_pod: &OwnedPod<'_>,
+    ) -> EventRecord {
+        let failed = outcome == "failed";
         EventRecord {
             involved_object: reference::<DaemonSet>(self.owner),
             warning: failed,
             reason: if failed { "FailedDaemonPod" } else { "SucceededDaemonPod" }.into(),
             message: format!(
-                "Found {ended} daemon pod {} on node {}, will try to {deed} it",
-                member.object.metadata.key(),
-                spot.node
+                "Found {outcome} daemon pod {} on node {}, will try to {verb} it",
+                daemon_pod.object.metadata.key(),
+                node.node
             ),
         }
     }
@@ -157,13 +163,13 @@ impl<'a> DaemonSetSync<'a> {
     fn surplus_pods(&self, running: &[OwnedPod<'a>]) -> Vec<OwnedPod<'a>> {
         let (new, mut old): (Vec<OwnedPod<'a>>, Vec<OwnedPod<'a>>) = running.iter().partition(|m| self.is_updated(m));
         old.sort_by_key(|m| !self.is_available(m));
-        let mut going: Vec<OwnedPod<'a>> = new.iter().skip(1).chain(old.iter().skip(1)).copied().collect();
+        let mut surplus: Vec<OwnedPod<'a>> = new.iter().skip(1).chain(old.iter().skip(1)).copied().collect();
         if let (Some(new), Some(old)) = (new.first(), old.first())
             && (!old.extract.ready || self.is_available(new))
         {
-            going.push(*old);
+            surplus.push(*old);
         }
-        going
+        surplus
     }
 }
 

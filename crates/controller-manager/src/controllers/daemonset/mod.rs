@@ -68,15 +68,16 @@ fn watch_revisions() -> Watch {
 /// Returns all DaemonSets if a node was created or deleted, or if its labels or taints have changed. Ignores
 /// heartbeats.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let decisive = |i: &Item| (i.object.metadata.labels.clone(), i.extract::<NodeExtract>().map(|r| r.taints.clone()));
-    if delta.old.is_some() && delta.old.as_ref().map(decisive) == delta.new.as_ref().map(decisive) {
+    let labels_and_taints =
+        |i: &Item| (i.object.metadata.labels.clone(), i.extract::<NodeExtract>().map(|r| r.taints.clone()));
+    if delta.old.is_some() && delta.old.as_ref().map(labels_and_taints) == delta.new.as_ref().map(labels_and_taints) {
         return Vec::new();
     }
     view.of::<DaemonSet>().iter().map(Key::of).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<DaemonSet>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<DaemonSet>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let owner = &item.object;
     if owner.metadata.deletion_timestamp.is_some() {
@@ -85,7 +86,7 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if selector.is_everything() {
         return Ok(selecting_all(owner));
     }
-    let (owned, claims) = claim_objects::<Pod, DaemonSet>(world.view, owner, selector);
+    let (owned, claims) = claim_objects::<Pod, DaemonSet>(context.view, owner, selector);
     if !claims.is_empty() {
         return Ok(claims);
     }
@@ -99,7 +100,7 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         collision_count: set.status.as_ref().and_then(|s| s.collision_count),
         hash_label: HASH_LABEL,
     };
-    let history = match revisions::sync_history::<DaemonSet>(world.view, &subject)? {
+    let history = match revisions::sync_history::<DaemonSet>(context.view, &subject)? {
         HistoryState::Pending(plan) => return Ok(plan),
         HistoryState::Ready(history) => history,
     };
@@ -110,18 +111,8 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(plan);
     }
     let pods: Vec<OwnedPod<'_>> = owned.into_iter().filter_map(OwnedPod::from_item).collect();
-    let spots = nodes::node_pods(world.view, &template, &pods)?;
-    DaemonSetSync {
-        context: world,
-        owner,
-        set: &set,
-        template: &template,
-        pods,
-        node_pods: spots,
-        hash,
-        history: &history,
-    }
-    .plan()
+    let node_pods = nodes::node_pods(context.view, &template, &pods)?;
+    DaemonSetSync { context, owner, set: &set, template: &template, pods, node_pods, hash, history: &history }.plan()
 }
 
 fn selecting_all(owner: &Object) -> Plan {
@@ -155,9 +146,9 @@ impl<'a> DaemonSetSync<'a> {
         plan.extend(self.dedup_revisions());
         let managed = self.manage()?;
         // Updates depend on the result of manage(), so they follow in a later plan.
-        let steady = managed.is_empty();
+        let is_in_sync = managed.is_empty();
         plan.extend(managed);
-        if steady && self.is_rolling() {
+        if is_in_sync && self.is_rolling() {
             plan.extend(self.rolling_step()?);
         }
         plan.extend(self.cleanup_history());
@@ -199,8 +190,8 @@ impl<'a> DaemonSetSync<'a> {
         if limit == 0 && self.max_surge() == 0 { 1 } else { limit }
     }
     fn delete(&self, pod: &OwnedPod<'_>) -> Action {
-        let announce = crate::pod_template::delete_events::<DaemonSet>(self.owner);
-        delete(&typed::resource::<Pod>(), pod.object, Some(announce))
+        let events = crate::pod_template::delete_events::<DaemonSet>(self.owner);
+        delete(&typed::resource::<Pod>(), pod.object, Some(events))
     }
 
     /// Merges several revisions of the current template, which may have been adopted, and relabels their pods.

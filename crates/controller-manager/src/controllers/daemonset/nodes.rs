@@ -33,10 +33,10 @@ pub(super) fn node_pods<'a>(
     pods: &[OwnedPod<'a>],
 ) -> Result<Vec<NodePods<'a>>, Error> {
     let mut by_node: BTreeMap<SmolStr, Vec<OwnedPod<'a>>> = BTreeMap::new();
-    for member in pods.iter().filter(|m| !(m.extract.phase.is_terminal() && m.is_deleting())) {
-        let node = pod::target_node(member)?;
+    for daemon_pod in pods.iter().filter(|m| !(m.extract.phase.is_terminal() && m.is_deleting())) {
+        let node = pod::target_node(daemon_pod)?;
         if !node.is_empty() {
-            by_node.entry(node).or_default().push(*member);
+            by_node.entry(node).or_default().push(*daemon_pod);
         }
     }
     for pods in by_node.values_mut() {
@@ -45,7 +45,7 @@ pub(super) fn node_pods<'a>(
         });
     }
     let scheduling = pod::SchedulingSpec::from_template(template);
-    let mut spots: Vec<NodePods<'a>> = view
+    let mut nodes: Vec<NodePods<'a>> = view
         .of::<Node>()
         .iter()
         .map(|item| {
@@ -55,28 +55,28 @@ pub(super) fn node_pods<'a>(
             NodePods { node, exists: true, should_run, should_continue, pods }
         })
         .collect();
-    let lost = by_node.into_iter();
-    spots.extend(lost.map(|(node, pods)| NodePods {
+    let missing_nodes = by_node.into_iter();
+    nodes.extend(missing_nodes.map(|(node, pods)| NodePods {
         node,
         exists: false,
         should_run: false,
         should_continue: false,
         pods,
     }));
-    Ok(spots)
+    Ok(nodes)
 }
 
 /// Returns whether a node should have a pod, and whether it may keep an existing one.
 fn node_should_run_pod(scheduling: &pod::SchedulingSpec, node: &Item) -> (bool, bool) {
     let (object, spec): (&Object, _) = (&node.object, &scheduling.spec);
-    let named = spec.node_name.as_deref().filter(|n| !n.is_empty());
-    if named.is_some_and(|n| n != object.metadata.name)
+    let node_name = spec.node_name.as_deref().filter(|n| !n.is_empty());
+    if node_name.is_some_and(|n| n != object.metadata.name)
         || !matches_node_affinity(spec, &object.metadata.name, |k| object.metadata.label(k))
     {
         return (false, false);
     }
     let taints = node.extract::<NodeExtract>().map(|r| r.taints.as_slice()).unwrap_or_default();
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
-    let settles = find_untolerated_taint(taints, tolerations, &[NO_SCHEDULE, NO_EXECUTE]).is_none();
-    (settles, settles || find_untolerated_taint(taints, tolerations, &[NO_EXECUTE]).is_none())
+    let should_run = find_untolerated_taint(taints, tolerations, &[NO_SCHEDULE, NO_EXECUTE]).is_none();
+    (should_run, should_run || find_untolerated_taint(taints, tolerations, &[NO_EXECUTE]).is_none())
 }

@@ -74,7 +74,7 @@ fn add_tolerations(spec: &mut PodSpec) {
             t.key == toleration.key && t.operator == toleration.operator && t.effect == toleration.effect
         };
         match tolerations.iter_mut().find(|t| same(t)) {
-            Some(there) => *there = toleration,
+            Some(existing) => *existing = toleration,
             None => tolerations.push(toleration),
         }
     }
@@ -94,30 +94,30 @@ fn require_node(spec: &mut PodSpec, node: &str) {
 }
 
 /// Returns the node that a pod is bound to or created for, or an empty name.
-pub(super) fn target_node(member: &OwnedPod<'_>) -> Result<SmolStr, Error> {
-    if !member.extract.node.is_empty() {
-        return Ok(member.extract.node.clone());
+pub(super) fn target_node(daemon_pod: &OwnedPod<'_>) -> Result<SmolStr, Error> {
+    if !daemon_pod.extract.node.is_empty() {
+        return Ok(daemon_pod.extract.node.clone());
     }
-    let pod = decode(member)?;
+    let pod = decode(daemon_pod)?;
     let required = pod
         .spec
         .and_then(|s| s.affinity?.node_affinity?.required_during_scheduling_ignored_during_execution)
         .map(|r| r.node_selector_terms)
         .unwrap_or_default();
     let mut fields = required.into_iter().flat_map(|t| t.match_fields.unwrap_or_default());
-    let named = fields.find(|f| f.key == "metadata.name" && f.operator == "In");
-    let name = named.and_then(|f| f.values).filter(|v| v.len() == 1).and_then(|v| v.into_iter().next());
+    let name_requirement = fields.find(|f| f.key == "metadata.name" && f.operator == "In");
+    let name = name_requirement.and_then(|f| f.values).filter(|v| v.len() == 1).and_then(|v| v.into_iter().next());
     Ok(name.map(SmolStr::from).unwrap_or_default())
 }
 
 /// Returns the number of consecutive failures on the node before this pod.
-pub(super) fn previous_failures(member: &OwnedPod<'_>) -> Result<u32, Error> {
-    let annotations = decode(member)?.metadata.annotations.unwrap_or_default();
+pub(super) fn previous_failures(daemon_pod: &OwnedPod<'_>) -> Result<u32, Error> {
+    let annotations = decode(daemon_pod)?.metadata.annotations.unwrap_or_default();
     Ok(annotations.get(FAILURES_ANNOTATION).and_then(|n| n.parse().ok()).unwrap_or(0))
 }
 
-fn decode(member: &OwnedPod<'_>) -> Result<Pod, Error> {
-    member.object.deserialize().map_err(|e| Error::Decode(member.object.metadata.key(), e))
+fn decode(daemon_pod: &OwnedPod<'_>) -> Result<Pod, Error> {
+    daemon_pod.object.deserialize().map_err(|e| Error::Decode(daemon_pod.object.metadata.key(), e))
 }
 
 /// Assigns a pod to another revision with the same template.

@@ -19,9 +19,9 @@ impl<'a> DaemonSetSync<'a> {
     }
 
     /// Returns None if a node has more pods.
-    fn pod_pair<'p>(&self, spot: &'p NodePods<'a>) -> Option<PodPair<'p, 'a>> {
-        let staying = spot.pods.iter().filter(|m| !m.is_deleting());
-        let (new, old): (Vec<_>, Vec<_>) = staying.partition(|m| self.is_updated(m));
+    fn pod_pair<'p>(&self, node: &'p NodePods<'a>) -> Option<PodPair<'p, 'a>> {
+        let active = node.pods.iter().filter(|m| !m.is_deleting());
+        let (new, old): (Vec<_>, Vec<_>) = active.partition(|m| self.is_updated(m));
         (new.len() <= 1 && old.len() <= 1).then(|| PodPair { new: new.first().copied(), old: old.first().copied() })
     }
 
@@ -33,8 +33,8 @@ impl<'a> DaemonSetSync<'a> {
     /// Deletes old pods as far as `maxUnavailable` allows. manage() creates their replacements.
     fn roll_by_deleting(&self) -> Plan {
         let (mut unavailable, mut down, mut candidates) = (0_usize, Vec::new(), Vec::new());
-        for spot in self.relevant_nodes() {
-            match self.pod_pair(spot) {
+        for node in self.relevant_nodes() {
+            match self.pod_pair(node) {
                 Some(PodPair { new: Some(new), old: None }) if self.is_available(new) => {}
                 Some(PodPair { new: None, old: Some(old) }) if self.is_available(old) => candidates.push(old),
                 // The pod is already unavailable. Replacing it costs nothing, but it counts as unavailable.
@@ -53,9 +53,10 @@ impl<'a> DaemonSetSync<'a> {
     /// pod is available.
     fn roll_by_surging(&self) -> Result<Plan, Error> {
         let (mut surging, mut available) = (0_usize, 0_usize);
-        let (mut delete, mut leaving, mut free, mut candidates) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        for spot in self.relevant_nodes() {
-            let Some(PodPair { new, old }) = self.pod_pair(spot) else {
+        let (mut delete, mut obsolete, mut unavailable_nodes, mut candidates) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for node in self.relevant_nodes() {
+            let Some(PodPair { new, old }) = self.pod_pair(node) else {
                 surging += 1;
                 continue;
             };
@@ -64,9 +65,9 @@ impl<'a> DaemonSetSync<'a> {
             available += usize::from(new_up || old_up);
             match (new, old) {
                 (_, None) => {}
-                (None, Some(old)) if !spot.should_run => leaving.push((old_up, old)),
-                (None, Some(_)) if old_up => candidates.push(spot),
-                (None, Some(_)) => free.push(spot),
+                (None, Some(old)) if !node.should_run => obsolete.push((old_up, old)),
+                (None, Some(_)) if old_up => candidates.push(node),
+                (None, Some(_)) => unavailable_nodes.push(node),
                 (Some(_), Some(old)) if !old_up || new_up => delete.push(old),
                 (Some(_), Some(_)) => surging += 1,
             }
@@ -74,10 +75,10 @@ impl<'a> DaemonSetSync<'a> {
         // On nodes that should no longer have a pod, old pods stay until enough others are available.
         let desired = usize::try_from(self.desired_number_scheduled()).unwrap_or(0);
         let spare = available.saturating_sub(desired);
-        let (up, down): (Vec<_>, Vec<_>) = leaving.into_iter().partition(|(up, _)| *up);
+        let (up, down): (Vec<_>, Vec<_>) = obsolete.into_iter().partition(|(up, _)| *up);
         delete.extend(down.into_iter().chain(up.into_iter().take(spare)).map(|(_, m)| m));
-        let room = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging);
-        let nodes = free.into_iter().chain(candidates.into_iter().take(room));
+        let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging);
+        let nodes = unavailable_nodes.into_iter().chain(candidates.into_iter().take(remaining_surge));
         let mut plan = Plan::none();
         plan.batch(nodes.map(|s| self.create(&s.node, 0)).collect::<Result<_, _>>()?);
         plan.batch(delete.into_iter().map(|m| self.delete(m)).collect());

@@ -48,8 +48,8 @@ pub(super) fn set_new_set_annotations(set: &mut ReplicaSet, deployment: &Deploym
         annotations.insert(key.clone(), value.clone());
     }
     let before = annotations.get(REVISION).cloned();
-    let stands_at = before.as_ref().and_then(|r| r.parse::<i64>().ok()).unwrap_or(0);
-    if stands_at >= revision {
+    let current_revision = before.as_ref().and_then(|r| r.parse::<i64>().ok()).unwrap_or(0);
+    if current_revision >= revision {
         return;
     }
     annotations.insert(REVISION.into(), revision.to_string());

@@ -46,17 +46,17 @@ pub(crate) fn def() -> ControllerDef {
 /// A Recreate rollout may be waiting for the deletion of a pod.
 fn keys_for_pod(delta: &kybern_client::store::Delta, view: &kybern_reconcile::view::View) -> Vec<Key> {
     let (Some(old), None) = (&delta.old, &delta.new) else { return Vec::new() };
-    let head = &old.object.metadata;
-    let Some(set) = head.controller().and_then(|set| view.get::<ReplicaSet>(&head.namespace, &set.name)) else {
+    let metadata = &old.object.metadata;
+    let Some(set) = metadata.controller().and_then(|set| view.get::<ReplicaSet>(&metadata.namespace, &set.name)) else {
         return Vec::new();
     };
-    set.object.metadata.controller().map(|d| Key::new(head.namespace.clone(), d.name.clone())).into_iter().collect()
+    set.object.metadata.controller().map(|d| Key::new(metadata.namespace.clone(), d.name.clone())).into_iter().collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<Deployment>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<Deployment>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
-    let (owned, claims) = claim_objects::<ReplicaSet, Deployment>(world.view, &item.object, selector);
+    let (owned, claims) = claim_objects::<ReplicaSet, Deployment>(context.view, &item.object, selector);
     if !claims.is_empty() {
         return Ok(claims);
     }
@@ -73,7 +73,7 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(plan);
     }
     let sets = owned.into_iter().map(DecodedSet::decode).collect::<Result<Vec<_>, _>>()?;
-    Rollout { context: world, item, sets: Sets::partition(&deployment, sets), deployment }.plan()
+    Rollout { context, item, sets: Sets::partition(&deployment, sets), deployment }.plan()
 }
 
 /// The state of one Deployment and its ReplicaSets during a plan.
@@ -103,10 +103,10 @@ impl Rollout<'_> {
             return Ok(plan);
         }
         plan = self.rollout_step()?;
-        let moving = !plan.is_empty();
+        let is_resizing = !plan.is_empty();
         plan.extend(self.update_status(&status::Progress::Rolling)?);
         plan.extend(self.update_revision());
-        if !moving && self.is_complete() {
+        if !is_resizing && self.is_complete() {
             plan.extend(self.cleanup_sets());
         }
         Ok(plan)
@@ -142,12 +142,12 @@ impl Rollout<'_> {
     /// Scales a ReplicaSet, records the Deployment's size in it, and records an event.
     fn scale(&self, set: &DecodedSet<'_>, replicas: i32) -> Result<Plan, Error> {
         let mut plan = Plan::none();
-        let mut sized = set.object.clone();
-        if let Some(spec) = sized.spec.as_mut() {
+        let mut updated = set.object.clone();
+        if let Some(spec) = updated.spec.as_mut() {
             spec.replicas = Some(replicas);
         }
-        annotations::set_replicas_annotations(&mut sized, self.desired(), self.max_replicas());
-        let action: Option<Action> = kybern_reconcile::plan::patch_object(&set.object, &sized, "")?;
+        annotations::set_replicas_annotations(&mut updated, self.desired(), self.max_replicas());
+        let action: Option<Action> = kybern_reconcile::plan::patch_object(&set.object, &updated, "")?;
         plan.add_action(action);
         if replicas != set.replicas() {
             plan.add_event(self.scaling_event(set.name(), set.replicas(), replicas));

@@ -47,16 +47,16 @@ impl Rollout<'_> {
             }
         };
         active.sort_by_key(|s| (Reverse(s.replicas()), created(s)));
-        let mut left = change;
+        let mut remaining = change;
         let mut sizes: Vec<(&DecodedSet<'_>, i32)> = Vec::with_capacity(active.len());
         for set in active {
             let share = self.replica_change(set);
-            let share = if change > 0 { share.clamp(0, left) } else { share.clamp(left, 0) };
-            left -= share;
+            let share = if change > 0 { share.clamp(0, remaining) } else { share.clamp(remaining, 0) };
+            remaining -= share;
             sizes.push((set, set.replicas().saturating_add(share)));
         }
         if let Some((_, size)) = sizes.first_mut() {
-            *size = size.saturating_add(left).max(0);
+            *size = size.saturating_add(remaining).max(0);
         }
         sizes
     }
@@ -66,11 +66,11 @@ impl Rollout<'_> {
         if self.desired() == 0 {
             return -set.replicas();
         }
-        let whole_then = set.annotation_number(annotations::MAX_REPLICAS).filter(|n| *n > 0);
-        let whole_then =
-            whole_then.unwrap_or_else(|| self.deployment.status.as_ref().and_then(|s| s.replicas).unwrap_or(1).max(1));
-        let whole_now = self.max_replicas();
-        let exact = f64::from(set.replicas()) * f64::from(whole_now) / f64::from(whole_then);
+        let old_total = set.annotation_number(annotations::MAX_REPLICAS).filter(|n| *n > 0);
+        let old_total =
+            old_total.unwrap_or_else(|| self.deployment.status.as_ref().and_then(|s| s.replicas).unwrap_or(1).max(1));
+        let new_total = self.max_replicas();
+        let exact = f64::from(set.replicas()) * f64::from(new_total) / f64::from(old_total);
         #[expect(clippy::cast_possible_truncation, reason = "a pod count, far below the limits of i32")]
         let size = exact.round() as i32;
         size - set.replicas()

@@ -24,8 +24,8 @@ impl Rollout<'_> {
         }
         let size = self.new_set_replicas();
         let mut plan = Plan::none();
-        if let Some(why) = self.context.failure {
-            plan.extend(self.update_status(&Progress::CreateFailed(name.clone(), why.to_owned()))?);
+        if let Some(error) = self.context.failure {
+            plan.extend(self.update_status(&Progress::CreateFailed(name.clone(), error.to_owned()))?);
         }
         plan.add_action(create(&self.build_new_set(&name, size)?, Some(self.create_events(&name)))?);
         if size > 0 {
@@ -62,9 +62,9 @@ impl Rollout<'_> {
     fn patch_revision(&self, revision: i64) -> Plan {
         let mut plan = Plan::none();
         if annotations::revision(self.deployment.metadata.annotations.as_ref()) != revision {
-            let head = &self.item.object.metadata;
+            let metadata = &self.item.object.metadata;
             plan.add_action(Action::Patch {
-                to: ObjectRef::typed::<Deployment>(head.namespace.clone(), head.name.clone()),
+                to: ObjectRef::typed::<Deployment>(metadata.namespace.clone(), metadata.name.clone()),
                 subresource: "status",
                 media_type: MERGE_PATCH,
                 patch: json!({"metadata": {"annotations": {annotations::REVISION: revision.to_string()}}}),
@@ -75,10 +75,10 @@ impl Rollout<'_> {
 
     fn increment_collision_count(&self) -> Result<Plan, Error> {
         let mut plan = Plan::none();
-        let mut counted = self.deployment.clone();
-        let status = counted.status.get_or_insert_with(DeploymentStatus::default);
+        let mut updated = self.deployment.clone();
+        let status = updated.status.get_or_insert_with(DeploymentStatus::default);
         status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
-        plan.add_action(patch_object(&self.deployment, &counted, "status")?);
+        plan.add_action(patch_object(&self.deployment, &updated, "status")?);
         Ok(plan)
     }
 

@@ -47,8 +47,8 @@ impl Rollout<'_> {
             return self.desired();
         }
         let size = self.sets.new.as_ref().map_or(0, DecodedSet::replicas);
-        let room = self.max_replicas().saturating_sub(self.sets.sum(DecodedSet::replicas));
-        if room <= 0 { size } else { size + room.min(self.desired() - size).max(0) }
+        let remaining_surge = self.max_replicas().saturating_sub(self.sets.sum(DecodedSet::replicas));
+        if remaining_surge <= 0 { size } else { size + remaining_surge.min(self.desired() - size).max(0) }
     }
 
     /// Plans one step of the rollout.
@@ -108,15 +108,15 @@ impl Rollout<'_> {
         }
         // Unavailable pods of old ReplicaSets are removed first, because this does not reduce the availability.
         for (set, size) in &mut sizes {
-            let broken = (*size - set.available()).clamp(0, spare);
-            *size -= broken;
-            spare -= broken;
+            let unavailable = (*size - set.available()).clamp(0, spare);
+            *size -= unavailable;
+            spare -= unavailable;
         }
         let mut surplus = self.sets.sum(DecodedSet::retained_available_replicas).saturating_sub(min_available).max(0);
         for (_, size) in &mut sizes {
-            let give = (*size).min(surplus);
-            *size -= give;
-            surplus -= give;
+            let reduction = (*size).min(surplus);
+            *size -= reduction;
+            surplus -= reduction;
         }
         sizes.retain(|(set, size)| *size != set.replicas());
         sizes

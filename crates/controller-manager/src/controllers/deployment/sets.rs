@@ -68,11 +68,11 @@ pub(super) struct Sets<'a> {
 impl<'a> Sets<'a> {
     pub(super) fn partition(deployment: &Deployment, mut all: Vec<DecodedSet<'a>>) -> Self {
         all.sort_by_key(|s| (s.item.object.metadata.creation_timestamp, s.item.object.metadata.name.clone()));
-        let wanted = deployment.spec.as_ref().map(|s| &s.template);
-        let position = all.iter().position(|s| same_template(s.template(), wanted)).or_else(|| {
+        let desired = deployment.spec.as_ref().map(|s| &s.template);
+        let position = all.iter().position(|s| same_template(s.template(), desired)).or_else(|| {
             // A template that was stored by an older release may have a different form.
-            let wanted = normalize_template(wanted?);
-            all.iter().position(|s| same_template(s.template().and_then(normalize_template).as_ref(), wanted.as_ref()))
+            let desired = normalize_template(desired?);
+            all.iter().position(|s| same_template(s.template().and_then(normalize_template).as_ref(), desired.as_ref()))
         });
         let new = position.map(|i| all.remove(i));
         Self { new, old: all }
@@ -81,8 +81,8 @@ impl<'a> Sets<'a> {
         self.old.iter().chain(&self.new)
     }
     /// Sums a number over all ReplicaSets. Saturates, because users set the numbers.
-    pub(super) fn sum(&self, of: fn(&DecodedSet<'a>) -> i32) -> i32 {
-        self.all().map(of).fold(0, i32::saturating_add)
+    pub(super) fn sum(&self, count: fn(&DecodedSet<'a>) -> i32) -> i32 {
+        self.all().map(count).fold(0, i32::saturating_add)
     }
     /// Returns the number of terminating pods, or None if a ReplicaSet does not report it.
     pub(super) fn terminating(&self) -> Option<i32> {

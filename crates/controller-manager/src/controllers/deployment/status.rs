@@ -49,9 +49,9 @@ impl Rollout<'_> {
             plan.requeue_at(deadline, self.context.now);
         }
         status.conditions = (!conditions.is_empty()).then_some(conditions);
-        let mut reported = self.deployment.clone();
-        reported.status = Some(status);
-        plan.add_action(patch_object(&self.deployment, &reported, "status")?);
+        let mut updated = self.deployment.clone();
+        updated.status = Some(status);
+        plan.add_action(patch_object(&self.deployment, &updated, "status")?);
         Ok(plan)
     }
 
@@ -59,8 +59,8 @@ impl Rollout<'_> {
     pub(super) fn is_complete(&self) -> bool {
         let desired = self.desired();
         let counts = self.current_status();
-        let at = |n: Option<i32>| n.unwrap_or(0) == desired;
-        at(counts.updated_replicas) && at(counts.replicas) && at(counts.available_replicas)
+        let is_desired = |n: Option<i32>| n.unwrap_or(0) == desired;
+        is_desired(counts.updated_replicas) && is_desired(counts.replicas) && is_desired(counts.available_replicas)
     }
 
     fn current_status(&self) -> DeploymentStatus {
@@ -90,7 +90,7 @@ impl Rollout<'_> {
     fn progressing_condition(
         &self,
         progress: &Progress,
-        now: &DeploymentStatus,
+        status: &DeploymentStatus,
         conditions: &[DeploymentCondition],
     ) -> Option<DeploymentCondition> {
         let current = conditions.iter().find(|c| c.type_ == PROGRESSING);
@@ -111,66 +111,66 @@ impl Rollout<'_> {
                 "NewReplicaSetCreated",
                 format!("Created new replica set \"{name}\""),
             )),
-            Progress::CreateFailed(name, why) => Some(self.condition(
+            Progress::CreateFailed(name, error) => Some(self.condition(
                 PROGRESSING,
                 "False",
                 "ReplicaSetCreateError",
-                format!("Failed to create new replica set \"{name}\": {why}"),
+                format!("Failed to create new replica set \"{name}\": {error}"),
             )),
             Progress::Found if current.is_none() => {
                 let message = format!("Found new replica set \"{}\"", self.new_set_name());
                 Some(self.condition(PROGRESSING, "True", "FoundNewReplicaSet", message))
             }
-            Progress::Found | Progress::Rolling => self.rolling_condition(now, current),
+            Progress::Found | Progress::Rolling => self.rolling_condition(status, current),
         }
     }
 
     fn rolling_condition(
         &self,
-        now: &DeploymentStatus,
+        status: &DeploymentStatus,
         current: Option<&DeploymentCondition>,
     ) -> Option<DeploymentCondition> {
         let finished = current.is_some_and(|c| c.reason.as_deref() == Some(NEW_SET_AVAILABLE));
-        if finished && now.replicas == now.updated_replicas {
+        if finished && status.replicas == status.updated_replicas {
             return None;
         }
-        let what = self.progress_subject();
+        let subject = self.progress_subject();
         if self.is_complete() {
-            let message = format!("{what} has successfully progressed.");
+            let message = format!("{subject} has successfully progressed.");
             return Some(self.condition(PROGRESSING, "True", NEW_SET_AVAILABLE, message));
         }
-        if self.has_progressed(now) || current.is_none() {
+        if self.has_progressed(status) || current.is_none() {
             let mut condition =
-                self.condition(PROGRESSING, "True", "ReplicaSetUpdated", format!("{what} is progressing."));
+                self.condition(PROGRESSING, "True", "ReplicaSetUpdated", format!("{subject} is progressing."));
             if let Some(current) = current.filter(|c| c.status == "True") {
                 condition.last_transition_time.clone_from(&current.last_transition_time);
             }
             return Some(condition);
         }
-        let late = !finished && self.condition_deadline(current).is_some_and(|at| at <= self.context.now);
-        late.then(|| {
-            let message = format!("{what} has timed out progressing.");
+        let is_overdue = !finished && self.condition_deadline(current).is_some_and(|at| at <= self.context.now);
+        is_overdue.then(|| {
+            let message = format!("{subject} has timed out progressing.");
             self.condition(PROGRESSING, "False", TIMED_OUT, message)
         })
     }
 
     /// Returns true if the rollout has progressed since the last status update.
-    fn has_progressed(&self, now: &DeploymentStatus) -> bool {
+    fn has_progressed(&self, status: &DeploymentStatus) -> bool {
         let before = self.deployment.status.clone().unwrap_or_default();
         let n = |v: Option<i32>| v.unwrap_or(0);
         let old_pods = |s: &DeploymentStatus| n(s.replicas) - n(s.updated_replicas);
-        n(now.updated_replicas) > n(before.updated_replicas)
-            || old_pods(now) < old_pods(&before)
-            || n(now.ready_replicas) > n(before.ready_replicas)
-            || n(now.available_replicas) > n(before.available_replicas)
+        n(status.updated_replicas) > n(before.updated_replicas)
+            || old_pods(status) < old_pods(&before)
+            || n(status.ready_replicas) > n(before.ready_replicas)
+            || n(status.available_replicas) > n(before.available_replicas)
     }
 
     /// Returns the time of the progress deadline during a rollout.
     fn next_progress_deadline(&self, conditions: &[DeploymentCondition]) -> Option<Timestamp> {
         let current = conditions.iter().find(|c| c.type_ == PROGRESSING)?;
         let reason = current.reason.as_deref().unwrap_or_default();
-        let open = ![NEW_SET_AVAILABLE, TIMED_OUT].contains(&reason) && !self.is_paused();
-        self.condition_deadline(Some(current)).filter(|at| open && *at > self.context.now)
+        let is_in_progress = ![NEW_SET_AVAILABLE, TIMED_OUT].contains(&reason) && !self.is_paused();
+        self.condition_deadline(Some(current)).filter(|at| is_in_progress && *at > self.context.now)
     }
 
     fn condition_deadline(&self, condition: Option<&DeploymentCondition>) -> Option<Timestamp> {

@@ -36,20 +36,20 @@ pub(super) fn expected_pods(
     pods: &[&Item],
 ) -> Result<ExpectedPods, String> {
     let spec = budget.spec.clone().unwrap_or_default();
-    if let Some(most) = &spec.max_unavailable {
+    if let Some(max_unavailable) = &spec.max_unavailable {
         let scale = OwnerScale::from_pods(kinds, view, pods)?;
-        let healthy = scale.total.saturating_sub(scaled_value(most, scale.total, Rounding::Up)).max(0);
+        let healthy = scale.total.saturating_sub(scaled_value(max_unavailable, scale.total, Rounding::Up)).max(0);
         return Ok(ExpectedPods { pods: scale.total, desired_healthy: healthy, unmanaged: scale.unmanaged });
     }
     match &spec.min_available {
         None => Ok(ExpectedPods::default()),
-        Some(IntOrString::Int(least)) => {
+        Some(IntOrString::Int(min_available)) => {
             let pods = i32::try_from(pods.len()).unwrap_or(i32::MAX);
-            Ok(ExpectedPods { pods, desired_healthy: *least, unmanaged: false })
+            Ok(ExpectedPods { pods, desired_healthy: *min_available, unmanaged: false })
         }
-        Some(least) => {
+        Some(min_available) => {
             let scale = OwnerScale::from_pods(kinds, view, pods)?;
-            let healthy = scaled_value(least, scale.total, Rounding::Up);
+            let healthy = scaled_value(min_available, scale.total, Rounding::Up);
             Ok(ExpectedPods { pods: scale.total, desired_healthy: healthy, unmanaged: scale.unmanaged })
         }
     }
@@ -64,20 +64,21 @@ struct OwnerScale {
 impl OwnerScale {
     fn from_pods(kinds: &ServedKinds, view: &View, pods: &[&Item]) -> Result<Self, String> {
         let mut unmanaged = false;
-        let mut seen: BTreeMap<SmolStr, i32> = BTreeMap::new();
+        let mut replicas_by_uid: BTreeMap<SmolStr, i32> = BTreeMap::new();
         for pod in pods {
             match pod.object.metadata.controller() {
                 None => unmanaged = true,
-                Some(owner) if seen.contains_key(&owner.uid) => {}
+                Some(owner) if replicas_by_uid.contains_key(&owner.uid) => {}
                 Some(owner) => {
                     let (uid, replicas) = owner_scale(kinds, view, &pod.object.metadata, owner)?;
                     // Two ReplicaSets of one Deployment have the same scale: that of the Deployment.
-                    seen.insert(owner.uid.clone(), if seen.contains_key(&uid) { 0 } else { replicas });
-                    seen.entry(uid).or_insert(0);
+                    replicas_by_uid
+                        .insert(owner.uid.clone(), if replicas_by_uid.contains_key(&uid) { 0 } else { replicas });
+                    replicas_by_uid.entry(uid).or_insert(0);
                 }
             }
         }
-        let total = seen.values().fold(0i32, |sum, n| sum.saturating_add(*n));
+        let total = replicas_by_uid.values().fold(0i32, |sum, n| sum.saturating_add(*n));
         Ok(Self { total, unmanaged })
     }
 }
@@ -92,15 +93,17 @@ fn owner_scale(kinds: &ServedKinds, view: &View, pod: &ObjectMeta, owner: &Owner
         return Err(format!("{name} does not implement the scale subresource"));
     };
     let item = find_owner(view, &resource, &pod.namespace, owner).ok_or_else(missing)?;
-    let above = item.object.metadata.controller().and_then(|above| {
-        let resource = by_owner(&above.api_version, &above.kind)?.resource;
-        Some((kinds.scalable(&resource)?, resource, above))
+    let parent = item.object.metadata.controller().and_then(|parent| {
+        let resource = by_owner(&parent.api_version, &parent.kind)?.resource;
+        Some((kinds.scalable(&resource)?, resource, parent))
     });
-    let (def, item) = match above {
-        Some((def, resource, above)) => (def, find_owner(view, &resource, &pod.namespace, above).ok_or_else(missing)?),
+    let (def, item) = match parent {
+        Some((def, resource, parent)) => {
+            (def, find_owner(view, &resource, &pod.namespace, parent).ok_or_else(missing)?)
+        }
         None => (def, item),
     };
-    let scale = Scale::read(def, item).map_err(|why| format!("{}: {why}", item.object.metadata.key()))?;
+    let scale = Scale::read(def, item).map_err(|error| format!("{}: {error}", item.object.metadata.key()))?;
     Ok((item.object.metadata.uid.clone(), scale.replicas))
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan(&kinds, world, key)),
+        plan: Arc::new(move |context, key| plan(&kinds, context, key)),
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
 /// has a disruption condition.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&delta.old, &delta.new)
-        && counts_equally(old, new)
+        && has_same_budget_state(old, new)
     {
         return Vec::new();
     }
@@ -58,17 +58,19 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = both.flat_map(|i| keys_selecting::<PodDisruptionBudget>(view, &i.object)).collect();
     keys.sort();
     keys.dedup();
-    let marked = |i: &&Item| i.extract::<PodExtract>().is_some_and(|r| r.disruption_time.is_some());
-    keys.extend(delta.new.iter().filter(marked).map(|i| Key { kind: SmolStr::new_static(POD_KEY_KIND), ..Key::of(i) }));
+    let is_disrupted = |i: &&Item| i.extract::<PodExtract>().is_some_and(|r| r.disruption_time.is_some());
+    keys.extend(
+        delta.new.iter().filter(is_disrupted).map(|i| Key { kind: SmolStr::new_static(POD_KEY_KIND), ..Key::of(i) }),
+    );
     keys
 }
 
-fn counts_equally(old: &Item, new: &Item) -> bool {
-    let counted = |i: &Item| i.extract::<PodExtract>().map(|r| (r.ready, r.disruption_time, r.phase));
+fn has_same_budget_state(old: &Item, new: &Item) -> bool {
+    let budget_state = |i: &Item| i.extract::<PodExtract>().map(|r| (r.ready, r.disruption_time, r.phase));
     let (a, b) = (&old.object.metadata, &new.object.metadata);
     (&a.labels, &a.owner_references, &a.uid) == (&b.labels, &b.owner_references, &b.uid)
         && a.deletion_timestamp.is_some() == b.deletion_timestamp.is_some()
-        && counted(old) == counted(new)
+        && budget_state(old) == budget_state(new)
 }
 
 /// Returns all budgets in the namespace, because a scale change does not tell which pods are affected.
@@ -82,15 +84,15 @@ fn keys_for_scale(delta: &Delta, view: &View) -> Vec<Key> {
     view.of::<PodDisruptionBudget>().in_namespace(&latest.object.metadata.namespace).map(Key::of).collect()
 }
 
-fn plan(kinds: &ServedKinds, world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if key.kind == POD_KEY_KIND {
-        return stale_disruption::plan(world, key);
+        return stale_disruption::plan(context, key);
     }
-    let found = world.view.get::<PodDisruptionBudget>(&key.namespace, &key.name);
+    let found = context.view.get::<PodDisruptionBudget>(&key.namespace, &key.name);
     let Some(item) = found.filter(|i| i.object.metadata.deletion_timestamp.is_none()) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let budget: PodDisruptionBudget = decode(item)?;
-    let pods = world.view.of::<Pod>().in_namespace(&key.namespace);
+    let pods = context.view.of::<Pod>().in_namespace(&key.namespace);
     let pods: Vec<&Item> = pods.filter(|p| selector.matches(&*p.object.metadata)).collect();
-    status::update_status(kinds, world, item, &budget, &pods, selector)
+    status::update_status(kinds, context, item, &budget, &pods, selector)
 }

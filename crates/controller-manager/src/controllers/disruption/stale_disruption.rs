@@ -9,28 +9,29 @@ use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{Plan, later, patch_object};
 use kybern_reconcile::view::{PlanContext, decode};
 
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
-    let Some(row) = item.extract::<PodExtract>() else { return Ok(plan) };
-    let Some(since) =
-        row.disruption_time.filter(|_| item.object.metadata.deletion_timestamp.is_none() && !row.phase.is_terminal())
+    let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(extract) = item.extract::<PodExtract>() else { return Ok(plan) };
+    let Some(since) = extract
+        .disruption_time
+        .filter(|_| item.object.metadata.deletion_timestamp.is_none() && !extract.phase.is_terminal())
     else {
         return Ok(plan);
     };
     let due = later(Timestamp::from_second(since).unwrap_or(Timestamp::UNIX_EPOCH), DELETION_TIMEOUT);
-    if due > world.now {
-        plan.requeue_at(due, world.now);
+    if due > context.now {
+        plan.requeue_at(due, context.now);
         return Ok(plan);
     }
     let pod: Pod = decode(item)?;
     let mut restored = pod.clone();
     let conditions = restored.status.get_or_insert_default().conditions.get_or_insert_default();
-    if let Some(mark) = conditions.iter_mut().find(|c| c.type_ == "DisruptionTarget") {
-        *mark = PodCondition {
+    if let Some(condition) = conditions.iter_mut().find(|c| c.type_ == "DisruptionTarget") {
+        *condition = PodCondition {
             type_: "DisruptionTarget".into(),
             status: "False".into(),
-            last_transition_time: Some(world.time()),
+            last_transition_time: Some(context.time()),
             observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         };

@@ -20,15 +20,15 @@ const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 /// Updates the status.
 pub(super) fn update_status(
     kinds: &ServedKinds,
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     item: &Item,
     budget: &PodDisruptionBudget,
     pods: &[&Item],
     selector: &Selector,
 ) -> Result<Plan, Error> {
-    let mut notes = Vec::new();
-    let mut note = |warning, reason: &str, message: String| {
-        notes.push(EventRecord {
+    let mut events = Vec::new();
+    let mut add_event = |warning, reason: &str, message: String| {
+        events.push(EventRecord {
             involved_object: reference::<PodDisruptionBudget>(&item.object),
             warning,
             reason: reason.into(),
@@ -36,39 +36,39 @@ pub(super) fn update_status(
         });
     };
     if pods.is_empty() {
-        note(false, "NoPods", "No matching pods found".into());
+        add_event(false, "NoPods", "No matching pods found".into());
     }
     let mut new = budget.clone();
     let mut plan = Plan::none();
-    match expected_pods(kinds, world.view, budget, pods) {
-        Err(why) => {
-            note(
+    match expected_pods(kinds, context.view, budget, pods) {
+        Err(error) => {
+            add_event(
                 true,
                 "CalculateExpectedPodCountFailed",
-                format!("Failed to calculate the number of expected pods: {why}"),
+                format!("Failed to calculate the number of expected pods: {error}"),
             );
-            new.status = Some(failed_status(world, budget, &why));
+            new.status = Some(failed_status(context, budget, &error));
         }
         Ok(expected) => {
             if expected.unmanaged {
                 let text = "were found to be unmanaged. As a result, the status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an integer value.";
-                note(
+                add_event(
                     true,
                     "UnmanagedPods",
                     format!("Pods selected by this PodDisruptionBudget (selector: {selector}) {text}"),
                 );
             }
-            let promised = PendingDisruptions::from_budget(world, budget, pods);
-            new.status = Some(calculate_status(world, budget, pods, &expected, &promised));
-            if let Some(at) = promised.next_timeout {
-                plan.requeue_at(at, world.now);
+            let pending = PendingDisruptions::from_budget(context, budget, pods);
+            new.status = Some(calculate_status(context, budget, pods, &expected, &pending));
+            if let Some(at) = pending.next_timeout {
+                plan.requeue_at(at, context.now);
             }
-            promised.overdue.iter().for_each(|pod| plan.add_event(not_deleted_event(item, pod)));
+            pending.overdue.iter().for_each(|pod| plan.add_event(not_deleted_event(item, pod)));
         }
     }
     // Events are only recorded when the status changes, so that they are not repeated.
     if let Some(action) = patch_object(budget, &new, "status")? {
-        notes.into_iter().for_each(|n| plan.add_event(n));
+        events.into_iter().for_each(|n| plan.add_event(n));
         plan.add_action(action);
     }
     Ok(plan)
@@ -89,34 +89,34 @@ struct PendingDisruptions<'a> {
 }
 
 impl<'a> PendingDisruptions<'a> {
-    fn from_budget(world: &PlanContext<'_>, budget: &PodDisruptionBudget, pods: &[&'a Item]) -> Self {
+    fn from_budget(context: &PlanContext<'_>, budget: &PodDisruptionBudget, pods: &[&'a Item]) -> Self {
         let granted = budget.status.as_ref().and_then(|s| s.disrupted_pods.clone()).unwrap_or_default();
-        let mut promised = Self::default();
+        let mut pending = Self::default();
         for pod in pods.iter().filter(|p| p.object.metadata.deletion_timestamp.is_none()) {
             let Some(at) = granted.get(pod.object.metadata.name.as_str()) else { continue };
             let due = later(at.0, DELETION_TIMEOUT);
-            if due <= world.now {
-                promised.overdue.push(pod);
+            if due <= context.now {
+                pending.overdue.push(pod);
             } else {
-                promised.next_timeout = Some(promised.next_timeout.map_or(due, |n| n.min(due)));
-                promised.pods.insert(pod.object.metadata.name.to_string(), at.clone());
+                pending.next_timeout = Some(pending.next_timeout.map_or(due, |n| n.min(due)));
+                pending.pods.insert(pod.object.metadata.name.to_string(), at.clone());
             }
         }
-        promised
+        pending
     }
 }
 
 fn calculate_status(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     budget: &PodDisruptionBudget,
     pods: &[&Item],
     expected: &ExpectedPods,
-    promised: &PendingDisruptions<'_>,
+    pending: &PendingDisruptions<'_>,
 ) -> PodDisruptionBudgetStatus {
     let healthy = pods.iter().filter(|p| {
-        let head = &p.object.metadata;
-        head.deletion_timestamp.is_none()
-            && !promised.pods.contains_key(head.name.as_str())
+        let metadata = &p.object.metadata;
+        metadata.deletion_timestamp.is_none()
+            && !pending.pods.contains_key(metadata.name.as_str())
             && p.extract::<PodExtract>().is_some_and(|r| r.ready)
     });
     let current_healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
@@ -128,45 +128,45 @@ fn calculate_status(
         desired_healthy: Some(expected.desired_healthy),
         expected_pods: Some(expected.pods),
         disruptions_allowed: Some(disruptions_allowed),
-        disrupted_pods: (!promised.pods.is_empty()).then(|| promised.pods.clone()),
+        disrupted_pods: (!pending.pods.is_empty()).then(|| pending.pods.clone()),
         observed_generation: budget.metadata.generation,
-        conditions: Some(conditions(world, budget, disruptions_allowed > 0, reason, "")),
+        conditions: Some(conditions(context, budget, disruptions_allowed > 0, reason, "")),
     }
 }
 
 /// Allows no evictions while the expected number of pods is unknown.
-fn failed_status(world: &PlanContext<'_>, budget: &PodDisruptionBudget, why: &str) -> PodDisruptionBudgetStatus {
+fn failed_status(context: &PlanContext<'_>, budget: &PodDisruptionBudget, error: &str) -> PodDisruptionBudgetStatus {
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),
         observed_generation: budget.metadata.generation,
-        conditions: Some(conditions(world, budget, false, "SyncFailed", why)),
+        conditions: Some(conditions(context, budget, false, "SyncFailed", error)),
         ..budget.status.clone().unwrap_or_default()
     }
 }
 
 /// Returns the conditions with an updated DisruptionAllowed. Its transition time only changes with its status.
 fn conditions(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     budget: &PodDisruptionBudget,
     allowed: bool,
     reason: &str,
     message: &str,
 ) -> Vec<Condition> {
-    let mut all = budget.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
+    let mut conditions = budget.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     let status = if allowed { "True" } else { "False" };
-    let old = all.iter().position(|c| c.type_ == DISRUPTION_ALLOWED);
-    let since = old.filter(|i| all[*i].status == status).map(|i| all[i].last_transition_time.clone());
+    let old = conditions.iter().position(|c| c.type_ == DISRUPTION_ALLOWED);
+    let since = old.filter(|i| conditions[*i].status == status).map(|i| conditions[i].last_transition_time.clone());
     let condition = Condition {
         type_: DISRUPTION_ALLOWED.into(),
         status: status.into(),
         reason: reason.into(),
         message: message.into(),
         observed_generation: budget.metadata.generation,
-        last_transition_time: since.unwrap_or_else(|| world.time()),
+        last_transition_time: since.unwrap_or_else(|| context.time()),
     };
     match old {
-        Some(i) => all[i] = condition,
-        None => all.push(condition),
+        Some(i) => conditions[i] = condition,
+        None => conditions.push(condition),
     }
-    all
+    conditions
 }

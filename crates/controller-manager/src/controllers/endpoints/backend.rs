@@ -46,36 +46,36 @@ impl Backend {
 pub(super) fn backends(view: &View, item: &Item, service: &Service) -> Result<Vec<Backend>, Error> {
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Vec::new()) };
     let ports = service.spec.as_ref().and_then(|s| s.ports.clone()).unwrap_or_default();
-    let named = ports.iter().any(|p| matches!(p.target_port, Some(IntOrString::String(_))));
+    let has_named_ports = ports.iter().any(|p| matches!(p.target_port, Some(IntOrString::String(_))));
     let pods = view.of::<Pod>().in_namespace(&item.object.metadata.namespace);
     pods.filter(|p| selector.matches(&*p.object.metadata))
-        .filter_map(|p| p.extract::<PodExtract>().map(|row| (p, row)))
-        .filter(|(_, row)| !row.phase.is_terminal() && !row.ips.is_empty())
-        .map(|(pod, row)| {
-            let spec = if named { Some(pod_spec(pod)?) } else { None };
-            Ok(backend(pod, row, &item.object.metadata.name, resolve_ports(&ports, spec.as_ref())))
+        .filter_map(|p| p.extract::<PodExtract>().map(|extract| (p, extract)))
+        .filter(|(_, extract)| !extract.phase.is_terminal() && !extract.ips.is_empty())
+        .map(|(pod, extract)| {
+            let spec = if has_named_ports { Some(pod_spec(pod)?) } else { None };
+            Ok(backend(pod, extract, &item.object.metadata.name, resolve_ports(&ports, spec.as_ref())))
         })
         .collect()
 }
 
-fn backend(pod: &Item, row: &PodExtract, service: &str, ports: Vec<Port>) -> Backend {
-    let head = &pod.object.metadata;
+fn backend(pod: &Item, extract: &PodExtract, service: &str, ports: Vec<Port>) -> Backend {
+    let metadata = &pod.object.metadata;
     Backend {
-        ips: row.ips.clone(),
+        ips: extract.ips.clone(),
         ports,
-        serving: row.ready,
-        terminating: head.deletion_timestamp.is_some(),
-        node: (!row.node.is_empty()).then(|| row.node.to_string()),
-        hostname: row
+        serving: extract.ready,
+        terminating: metadata.deletion_timestamp.is_some(),
+        node: (!extract.node.is_empty()).then(|| extract.node.to_string()),
+        hostname: extract
             .hostname_and_subdomain
             .as_ref()
             .filter(|(_, sub)| sub == service)
             .map(|(host, _)| host.to_string()),
         target_ref: ObjectReference {
             kind: Some(<Pod as k8s_openapi::Resource>::KIND.into()),
-            namespace: Some(head.namespace.to_string()),
-            name: Some(head.name.to_string()),
-            uid: Some(head.uid.to_string()),
+            namespace: Some(metadata.namespace.to_string()),
+            name: Some(metadata.name.to_string()),
+            uid: Some(metadata.uid.to_string()),
             ..ObjectReference::default()
         },
     }

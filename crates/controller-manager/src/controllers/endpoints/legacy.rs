@@ -17,11 +17,11 @@ const CONTROLLER_NAME: &str = "endpoint-controller";
 const MAX_ADDRESSES: usize = 1000;
 const OVER_CAPACITY_ANNOTATION: &str = "endpoints.kubernetes.io/over-capacity";
 
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let present = world.view.get::<Endpoints>(&key.namespace, &key.name);
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let existing = context.view.get::<Endpoints>(&key.namespace, &key.name);
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Service>(&key.namespace, &key.name) else {
-        if let Some(endpoints) = present.filter(|e| e.object.metadata.label(MANAGED_BY) == Some(CONTROLLER_NAME)) {
+    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else {
+        if let Some(endpoints) = existing.filter(|e| e.object.metadata.label(MANAGED_BY) == Some(CONTROLLER_NAME)) {
             plan.add_action(delete(&typed::resource::<Endpoints>(), &endpoints.object, None));
         }
         return Ok(plan);
@@ -30,8 +30,8 @@ pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if !is_managed(&service, &key.namespace) {
         return Ok(plan);
     }
-    let old = present.map(decode::<Endpoints>).transpose()?;
-    let backends = backends(world.view, item, &service)?;
+    let old = existing.map(decode::<Endpoints>).transpose()?;
+    let backends = backends(context.view, item, &service)?;
     let new = with_backends(old.clone().unwrap_or_else(|| new_endpoints(key)), &service, &backends);
     plan.add_action(match &old {
         Some(old) => patch_object(old, &new, "")?,
@@ -80,15 +80,15 @@ fn subsets(backends: &[&Backend], publish_not_ready: bool) -> Vec<EndpointSubset
         let (ready, not_ready) = groups.entry(&backend.ports).or_default();
         if backend.is_ready(publish_not_ready) { ready.push(address) } else { not_ready.push(address) }
     }
-    let some = |mut addresses: Vec<EndpointAddress>| {
+    let sorted_or_none = |mut addresses: Vec<EndpointAddress>| {
         addresses.sort_by(|a, b| a.ip.cmp(&b.ip));
         (!addresses.is_empty()).then_some(addresses)
     };
     groups
         .into_iter()
         .map(|(ports, (ready, not_ready))| EndpointSubset {
-            addresses: some(ready),
-            not_ready_addresses: some(not_ready),
+            addresses: sorted_or_none(ready),
+            not_ready_addresses: sorted_or_none(not_ready),
             ports: (!ports.is_empty()).then(|| ports.iter().map(port).collect()),
         })
         .collect()

@@ -23,36 +23,36 @@ const ANNOTATIONS_TO_SKIP: [&str; 2] =
 /// Maximum number of mirrored addresses of each subset.
 const MAX_ADDRESSES_PER_SUBSET: usize = 1000;
 
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let mut present: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
-    for slice in mirrored_slices(world.view, key) {
-        let (group, kept) = ExistingSlice::from_item(slice)?;
-        present.entry(group).or_default().push(kept);
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let mut existing: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
+    for slice in mirrored_slices(context.view, key) {
+        let (group, existing_slice) = ExistingSlice::from_item(slice)?;
+        existing.entry(group).or_default().push(existing_slice);
     }
     let mut plan = Plan::none();
-    if let Some((item, endpoints)) = endpoints_to_mirror(world.view, key)? {
+    if let Some((item, endpoints)) = endpoints_to_mirror(context.view, key)? {
         let mirror = MirroredEndpoints::from_endpoints(&endpoints);
         let owner = controller_reference::<Endpoints>(&item.object);
         let writer = SliceWriter::new(item, owner, labels(&endpoints)).with_annotations(annotations(&endpoints));
         for (group, endpoints) in mirror.groups {
-            let slices = present.remove(&group).unwrap_or_default();
+            let slices = existing.remove(&group).unwrap_or_default();
             plan.extend(writer.reconcile(&group, endpoints, slices)?);
         }
-        present.into_values().flatten().for_each(|kept| plan.add_action(delete_slice(kept.item)));
+        existing.into_values().flatten().for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
         // Events are only recorded when something changes, so that they are not repeated.
         if !plan.is_empty() {
             add_events(&mut plan, item, (mirror.invalid, mirror.skipped));
         }
     } else {
-        present.into_values().flatten().for_each(|kept| plan.add_action(delete_slice(kept.item)));
+        existing.into_values().flatten().for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
     }
     Ok(plan)
 }
 
 fn add_events(plan: &mut Plan, item: &Item, (invalid, skipped): (usize, usize)) {
     let mut warn = |reason: &str, message: String| {
-        let about = reference::<Endpoints>(&item.object);
-        plan.add_event(EventRecord { involved_object: about, warning: true, reason: reason.into(), message });
+        let involved_object = reference::<Endpoints>(&item.object);
+        plan.add_event(EventRecord { involved_object, warning: true, reason: reason.into(), message });
     };
     if invalid > 0 {
         let text = format!("Skipped {invalid} invalid IP addresses when mirroring to EndpointSlices");
@@ -70,10 +70,10 @@ fn add_events(plan: &mut Plan, item: &Item, (invalid, skipped): (usize, usize)) 
 fn mirrored_slices<'a>(view: &'a View, key: &'a Key) -> impl Iterator<Item = &'a Item> {
     let all = view.of::<EndpointSlice>().in_namespace(&key.namespace);
     all.filter(|i| {
-        let head = &i.object.metadata;
-        head.label(MANAGED_BY_LABEL) == Some(CONTROLLER_NAME)
-            && head.label(SERVICE_NAME_LABEL) == Some(key.name.as_str())
-            && head.deletion_timestamp.is_none()
+        let metadata = &i.object.metadata;
+        metadata.label(MANAGED_BY_LABEL) == Some(CONTROLLER_NAME)
+            && metadata.label(SERVICE_NAME_LABEL) == Some(key.name.as_str())
+            && metadata.deletion_timestamp.is_none()
     })
 }
 
@@ -124,18 +124,18 @@ impl MirroredEndpoints {
     fn add(&mut self, subset: &EndpointSubset) {
         let mut ports: Vec<Port> = subset.ports.iter().flatten().map(port).collect();
         ports.sort();
-        let mut room = MAX_ADDRESSES_PER_SUBSET;
+        let mut remaining = MAX_ADDRESSES_PER_SUBSET;
         for (addresses, ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
             for address in addresses.iter().flatten() {
                 let Ok(ip) = address.ip.parse::<IpAddr>() else {
                     self.invalid += 1;
                     continue;
                 };
-                if room == 0 {
+                if remaining == 0 {
                     self.skipped += 1;
                     continue;
                 }
-                room -= 1;
+                remaining -= 1;
                 let group = (ip.is_ipv6(), ports.clone());
                 self.groups.entry(group).or_default().push(endpoint(address, ready));
             }

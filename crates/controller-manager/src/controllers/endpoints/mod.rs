@@ -92,13 +92,13 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
 
 /// Returns true if both states of a pod result in the same endpoints. Its ports are immutable.
 fn has_equal_endpoints(old: &Item, new: &Item) -> bool {
-    let shown =
+    let endpoint_state =
         |i: &Item| i.extract::<PodExtract>().map(|r| (r.ready, r.phase.is_terminal(), r.node.clone(), r.ips.clone()));
     let (a, b) = (&old.object.metadata, &new.object.metadata);
     a.labels == b.labels
         && a.deletion_timestamp.is_some() == b.deletion_timestamp.is_some()
         && a.uid == b.uid
-        && shown(old) == shown(new)
+        && endpoint_state(old) == endpoint_state(new)
 }
 
 fn keys_for_slice(delta: &Delta, _: &View) -> Vec<Key> {
@@ -112,12 +112,12 @@ fn keys_for_slice(delta: &Delta, _: &View) -> Vec<Key> {
 
 /// Returns true if this controller maintains the endpoints of the Service. Services without a selector are managed by
 /// users.
-fn is_managed(service: &Service, namespace_of: &SmolStr) -> bool {
+fn is_managed(service: &Service, namespace: &SmolStr) -> bool {
     let spec = service.spec.clone().unwrap_or_default();
-    let selects = spec.selector.is_some_and(|s| !s.is_empty());
-    selects
+    let has_selector = spec.selector.is_some_and(|s| !s.is_empty());
+    has_selector
         && spec.type_.as_deref() != Some("ExternalName")
-        && !namespace_of.is_empty()
+        && !namespace.is_empty()
         && service.metadata.deletion_timestamp.is_none()
 }
 

@@ -40,30 +40,30 @@ impl<'a> ExistingSlice<'a> {
     }
 }
 
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<Service>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let service: Service = decode(item)?;
     if !is_managed(&service, &key.namespace) {
         return Ok(Plan::none());
     }
-    let mut present: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
-    for slice in slices_of(world.view, item) {
-        let (group, kept) = ExistingSlice::from_item(slice)?;
-        present.entry(group).or_default().push(kept);
+    let mut existing: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
+    for slice in slices_of(context.view, item) {
+        let (group, existing_slice) = ExistingSlice::from_item(slice)?;
+        existing.entry(group).or_default().push(existing_slice);
     }
-    let mut wanted = desired_endpoints(world.view, item, &service)?;
+    let mut desired = desired_endpoints(context.view, item, &service)?;
     // A Service without endpoints has one empty slice, so that clients can distinguish this from missing data.
-    if wanted.is_empty() {
-        let group = present.keys().next().cloned().unwrap_or_else(|| (families(&service)[0], Vec::new()));
-        wanted.insert(group, Vec::new());
+    if desired.is_empty() {
+        let group = existing.keys().next().cloned().unwrap_or_else(|| (families(&service)[0], Vec::new()));
+        desired.insert(group, Vec::new());
     }
     let mut plan = Plan::none();
     let writer = SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service));
-    for (group, endpoints) in wanted {
-        let slices = present.remove(&group).unwrap_or_default();
+    for (group, endpoints) in desired {
+        let slices = existing.remove(&group).unwrap_or_default();
         plan.extend(writer.reconcile(&group, endpoints, slices)?);
     }
-    present.into_values().flatten().for_each(|kept| plan.add_action(delete_slice(kept.item)));
+    existing.into_values().flatten().for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
     Ok(plan)
 }
 
@@ -102,43 +102,43 @@ impl<'a> SliceWriter<'a> {
         endpoints: Vec<Endpoint>,
         mut slices: Vec<ExistingSlice<'_>>,
     ) -> Result<Plan, Error> {
-        let mut left: BTreeMap<String, Endpoint> = endpoints.into_iter().map(|e| (endpoint_key(&e), e)).collect();
-        for kept in &mut slices {
-            kept.endpoints =
-                kept.slice.endpoints.iter().flatten().filter_map(|e| left.remove(&endpoint_key(e))).collect();
+        let mut unassigned: BTreeMap<String, Endpoint> = endpoints.into_iter().map(|e| (endpoint_key(&e), e)).collect();
+        for existing in &mut slices {
+            existing.endpoints =
+                existing.slice.endpoints.iter().flatten().filter_map(|e| unassigned.remove(&endpoint_key(e))).collect();
         }
         slices.sort_by_key(|k| (k.slice.endpoints.as_ref() == Some(&k.endpoints), k.endpoints.len()));
-        for kept in &mut slices {
-            let room = MAX_ENDPOINTS_PER_SLICE.saturating_sub(kept.endpoints.len());
-            kept.endpoints.extend(std::iter::from_fn(|| left.pop_first()).take(room).map(|(_, e)| e));
+        for existing in &mut slices {
+            let free_slots = MAX_ENDPOINTS_PER_SLICE.saturating_sub(existing.endpoints.len());
+            existing.endpoints.extend(std::iter::from_fn(|| unassigned.pop_first()).take(free_slots).map(|(_, e)| e));
         }
         let mut plan = Plan::none();
-        let rest: Vec<Endpoint> = left.into_values().collect();
+        let rest: Vec<Endpoint> = unassigned.into_values().collect();
         if slices.is_empty() && rest.is_empty() {
             plan.add_action(create(&self.slice(group, &[]), None)?);
         }
         for chunk in rest.chunks(MAX_ENDPOINTS_PER_SLICE) {
             plan.add_action(create(&self.slice(group, chunk), None)?);
         }
-        let some_filled = !rest.is_empty() || slices.iter().any(|k| !k.endpoints.is_empty());
-        for (i, kept) in slices.into_iter().enumerate() {
+        let has_endpoints = !rest.is_empty() || slices.iter().any(|k| !k.endpoints.is_empty());
+        for (i, existing) in slices.into_iter().enumerate() {
             // Delete empty slices, except for the last one.
-            let superfluous = kept.endpoints.is_empty() && (some_filled || i > 0);
-            plan.add_action(if superfluous { Some(delete_slice(kept.item)) } else { self.update(kept)? });
+            let superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);
+            plan.add_action(if superfluous { Some(delete_slice(existing.item)) } else { self.update(existing)? });
         }
         Ok(plan)
     }
 
-    fn update(&self, mut kept: ExistingSlice<'_>) -> Result<Option<Action>, Error> {
+    fn update(&self, mut existing: ExistingSlice<'_>) -> Result<Option<Action>, Error> {
         // A missing list of endpoints equals an empty one.
-        kept.slice.endpoints.get_or_insert_default();
-        let mut updated = kept.slice.clone();
-        updated.endpoints = Some(kept.endpoints);
+        existing.slice.endpoints.get_or_insert_default();
+        let mut updated = existing.slice.clone();
+        updated.endpoints = Some(existing.endpoints);
         updated.metadata.labels = Some(self.labels.clone());
         if let Some(annotations) = &self.annotations {
             updated.metadata.annotations = (!annotations.is_empty()).then(|| annotations.clone());
         }
-        patch_object(&kept.slice, &updated, "")
+        patch_object(&existing.slice, &updated, "")
     }
 
     fn slice(&self, group: &SliceGroup, endpoints: &[Endpoint]) -> EndpointSlice {
@@ -169,17 +169,17 @@ fn desired_endpoints(
     service: &Service,
 ) -> Result<BTreeMap<SliceGroup, Vec<Endpoint>>, Error> {
     let publish_not_ready = publishes_not_ready(service);
-    let mut wanted: BTreeMap<SliceGroup, Vec<Endpoint>> = BTreeMap::new();
+    let mut desired: BTreeMap<SliceGroup, Vec<Endpoint>> = BTreeMap::new();
     for backend in backends(view, item, service)? {
         let zone = backend.node.as_deref().and_then(|node| zone_of(view, node));
         for v6 in families(service) {
             let Some(address) = backend.address(v6) else { continue };
             let mut endpoint = endpoint(&backend, address, publish_not_ready, zone.clone());
             endpoint.hints = hints(service, &endpoint);
-            wanted.entry((v6, backend.ports.clone())).or_default().push(endpoint);
+            desired.entry((v6, backend.ports.clone())).or_default().push(endpoint);
         }
     }
-    Ok(wanted)
+    Ok(desired)
 }
 
 fn endpoint(backend: &Backend, address: &str, publish_not_ready: bool, zone: Option<String>) -> Endpoint {
@@ -201,13 +201,13 @@ fn endpoint(backend: &Backend, address: &str, publish_not_ready: bool, zone: Opt
 /// Returns the topology hints of an endpoint if the Service has a traffic distribution. Only ready endpoints have
 /// hints.
 fn hints(service: &Service, endpoint: &Endpoint) -> Option<EndpointHints> {
-    let wanted = service.spec.as_ref()?.traffic_distribution.as_deref()?;
+    let distribution = service.spec.as_ref()?.traffic_distribution.as_deref()?;
     if endpoint.conditions.as_ref().and_then(|c| c.ready) != Some(true) {
         return None;
     }
     let zones = || endpoint.zone.clone().map(|name| vec![ForZone { name }]);
     let nodes = || endpoint.node_name.clone().map(|name| vec![ForNode { name }]);
-    let hints = match wanted {
+    let hints = match distribution {
         "PreferClose" | "PreferSameZone" => EndpointHints { for_zones: zones(), for_nodes: None },
         "PreferSameNode" => EndpointHints { for_zones: zones(), for_nodes: nodes() },
         _ => return None,

@@ -24,14 +24,14 @@ pub(super) enum OwnerState {
 }
 
 /// Returns true if the object is being deleted and has a finalizer of the garbage collector.
-pub(super) fn has_gc_finalizer(head: &ObjectMeta) -> bool {
-    head.deletion_timestamp.is_some()
-        && head.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER || f == ORPHAN_FINALIZER)
+pub(super) fn has_gc_finalizer(metadata: &ObjectMeta) -> bool {
+    metadata.deletion_timestamp.is_some()
+        && metadata.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER || f == ORPHAN_FINALIZER)
 }
 
 /// Returns true if the object is being deleted and waits for its dependents.
-pub(super) fn waits_for_dependents(head: &ObjectMeta) -> bool {
-    head.deletion_timestamp.is_some() && head.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER)
+pub(super) fn waits_for_dependents(metadata: &ObjectMeta) -> bool {
+    metadata.deletion_timestamp.is_some() && metadata.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER)
 }
 
 /// Returns all objects with this uid among their owner references.
@@ -52,18 +52,18 @@ fn is_namespaced(kinds: &ServedKinds, owner: &OwnerRef) -> bool {
 
 /// Returns the state of the owner of an object in `namespace`.
 pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, namespace: &SmolStr) -> OwnerState {
-    let Some(at) = owner_ref(kinds, owner, namespace) else { return OwnerState::Solid };
-    if at.namespace.is_empty() && is_namespaced(kinds, owner) {
+    let Some(object_ref) = owner_ref(kinds, owner, namespace) else { return OwnerState::Solid };
+    if object_ref.namespace.is_empty() && is_namespaced(kinds, owner) {
         return OwnerState::Unresolvable;
     }
-    let store = view.store(&at.resource.group, &at.resource.plural);
+    let store = view.store(&object_ref.resource.group, &object_ref.resource.plural);
     let found = store
-        .get(&NamespacedName::new(at.namespace.clone(), at.name.clone()))
+        .get(&NamespacedName::new(object_ref.namespace.clone(), object_ref.name.clone()))
         .filter(|i| i.object.metadata.uid == owner.uid);
     match found {
         None => {
             let elsewhere = is_namespaced(kinds, owner) && store.iter().any(|i| i.object.metadata.uid == owner.uid);
-            OwnerState::Absent { object: at, in_other_namespace: elsewhere }
+            OwnerState::Absent { object: object_ref, in_other_namespace: elsewhere }
         }
         Some(item) => {
             if waits_for_dependents(&item.object.metadata) {
@@ -77,13 +77,14 @@ pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, na
 
 /// Returns the keys of an object's owners that wait for a finalizer of the garbage collector.
 pub(super) fn owner_keys(kinds: &ServedKinds, view: &View, item: &Item) -> Vec<Key> {
-    let head = &item.object.metadata;
-    let held = |owner: &OwnerRef| {
-        let at = owner_ref(kinds, owner, &head.namespace)?;
-        let found =
-            view.store(&at.resource.group, &at.resource.plural).get(&NamespacedName::new(at.namespace, at.name))?;
+    let metadata = &item.object.metadata;
+    let waiting_owner_key = |owner: &OwnerRef| {
+        let object_ref = owner_ref(kinds, owner, &metadata.namespace)?;
+        let found = view
+            .store(&object_ref.resource.group, &object_ref.resource.plural)
+            .get(&NamespacedName::new(object_ref.namespace, object_ref.name))?;
         (found.object.metadata.uid == owner.uid && has_gc_finalizer(&found.object.metadata))
-            .then(|| object_key(&at.resource, found))
+            .then(|| object_key(&object_ref.resource, found))
     };
-    head.owner_references.iter().filter_map(held).collect()
+    metadata.owner_references.iter().filter_map(waiting_owner_key).collect()
 }

@@ -35,7 +35,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         workers: 8,
         plan: Arc::new({
             let kinds = kinds.clone();
-            move |world, key| plan::plan(&kinds, world, key)
+            move |context, key| plan::plan(&kinds, context, key)
         }),
     }
 }
@@ -57,17 +57,20 @@ fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: 
     let was_deleting = delta.old.as_ref().is_some_and(|i| i.object.metadata.deletion_timestamp.is_some());
     match (&delta.old, &delta.new) {
         (_, Some(new)) => {
-            let head = &new.object.metadata;
+            let metadata = &new.object.metadata;
             let owners_changed =
-                delta.old.as_ref().is_none_or(|old| old.object.metadata.owner_references != head.owner_references);
-            let begins_to_go = head.deletion_timestamp.is_some() && !was_deleting;
-            if (owners_changed && !head.owner_references.is_empty()) || graph::has_gc_finalizer(head) {
+                delta.old.as_ref().is_none_or(|old| old.object.metadata.owner_references != metadata.owner_references);
+            let is_newly_deleting = metadata.deletion_timestamp.is_some() && !was_deleting;
+            if (owners_changed && !metadata.owner_references.is_empty()) || graph::has_gc_finalizer(metadata) {
                 keys.push(object_key(resource, new));
             }
-            if begins_to_go
-                || delta.old.as_ref().is_some_and(|old| old.object.metadata.owner_references != head.owner_references)
+            if is_newly_deleting
+                || delta
+                    .old
+                    .as_ref()
+                    .is_some_and(|old| old.object.metadata.owner_references != metadata.owner_references)
             {
-                keys.extend(graph::dependents(view, &head.uid).map(|(r, i)| object_key(r, i)));
+                keys.extend(graph::dependents(view, &metadata.uid).map(|(r, i)| object_key(r, i)));
                 keys.extend(delta.latest().into_iter().flat_map(|i| graph::owner_keys(kinds, view, i)));
                 keys.extend(delta.old.iter().flat_map(|i| graph::owner_keys(kinds, view, i)));
             }

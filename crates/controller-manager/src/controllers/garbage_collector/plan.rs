@@ -17,16 +17,16 @@ use kybern_reconcile::view::{PlanContext, View};
 use serde_json::{Value, json};
 use smol_str::SmolStr;
 
-pub(super) fn plan(kinds: &ServedKinds, world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some((resource, item)) = find_object(world.view, key) else { return Ok(Plan::none()) };
-    let head = &item.object.metadata;
-    if head.deletion_timestamp.is_some() {
-        return Ok(process_deletion(world.view, &resource, item));
+pub(super) fn plan(kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some((resource, item)) = find_object(context.view, key) else { return Ok(Plan::none()) };
+    let metadata = &item.object.metadata;
+    if metadata.deletion_timestamp.is_some() {
+        return Ok(process_deletion(context.view, &resource, item));
     }
-    if head.owner_references.is_empty() {
+    if metadata.owner_references.is_empty() {
         return Ok(Plan::none());
     }
-    Ok(process_dependent(kinds, world.view, &resource, item))
+    Ok(process_dependent(kinds, context.view, &resource, item))
 }
 
 fn find_object<'a>(view: &'a View, key: &Key) -> Option<(Resource, &'a Item)> {
@@ -40,22 +40,22 @@ fn find_object<'a>(view: &'a View, key: &Key) -> Option<(Resource, &'a Item)> {
 
 /// Plans an object with owners. It is kept while one of them exists.
 fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item: &Item) -> Plan {
-    let head = &item.object.metadata;
+    let metadata = &item.object.metadata;
     let mut plan = Plan::none();
     let (mut solid, mut waiting, mut absent) = (Vec::new(), Vec::new(), Vec::new());
-    for owner in &head.owner_references {
-        match graph::owner_state(kinds, view, owner, &head.namespace) {
+    for owner in &metadata.owner_references {
+        match graph::owner_state(kinds, view, owner, &metadata.namespace) {
             OwnerState::Solid => solid.push(owner),
             OwnerState::WaitingForDependents => waiting.push(owner),
             OwnerState::Unresolvable => {
                 solid.push(owner);
                 plan.add_event(invalid_namespace(kinds, resource, item, owner));
             }
-            OwnerState::Absent { object: at, in_other_namespace: elsewhere } => {
+            OwnerState::Absent { object: object_ref, in_other_namespace: elsewhere } => {
                 if elsewhere {
                     plan.add_event(invalid_namespace(kinds, resource, item, owner));
                 }
-                absent.push((at, owner.uid.clone()));
+                absent.push((object_ref, owner.uid.clone()));
             }
         }
     }
@@ -66,26 +66,26 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         plan.require(Precondition::Absent { object, uid });
     }
     if !solid.is_empty() {
-        let rest: Vec<Value> = solid.into_iter().map(|o| json!(owner_reference(o))).collect();
-        plan.add_action(patch(resource, &item.object, json!({"ownerReferences": rest})));
+        let remaining_owners: Vec<Value> = solid.into_iter().map(|o| json!(owner_reference(o))).collect();
+        plan.add_action(patch(resource, &item.object, json!({"ownerReferences": remaining_owners})));
         return plan;
     }
     // A dependent with its own blocking dependents is also deleted in the foreground, so that the topmost owner is
     // deleted last.
-    let dependents = || graph::dependents(view, &head.uid);
+    let dependents = || graph::dependents(view, &metadata.uid);
     let in_foreground = !waiting.is_empty() && dependents().next().is_some();
-    let propagation = if in_foreground { Propagation::Foreground } else { finalizer_policy(head) };
+    let propagation = if in_foreground { Propagation::Foreground } else { finalizer_policy(metadata) };
     // A dependent that is waiting too indicates a cycle, in which no object would ever be deleted first.
-    let circle = in_foreground && dependents().any(|(_, i)| graph::waits_for_dependents(&i.object.metadata));
-    if circle && head.owner_references.iter().any(|o| o.block_owner_deletion) {
-        let free = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };
-        let freed: Vec<Value> = head.owner_references.iter().map(|o| json!(free(o))).collect();
+    let has_cycle = in_foreground && dependents().any(|(_, i)| graph::waits_for_dependents(&i.object.metadata));
+    if has_cycle && metadata.owner_references.iter().any(|o| o.block_owner_deletion) {
+        let unblock = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };
+        let unblocked: Vec<Value> = metadata.owner_references.iter().map(|o| json!(unblock(o))).collect();
         // The deletion follows when the view shows the change.
-        plan.add_action(patch(resource, &item.object, json!({"ownerReferences": freed})));
+        plan.add_action(patch(resource, &item.object, json!({"ownerReferences": unblocked})));
         return plan;
     }
     let options = DeleteOptions {
-        uid: Some(head.uid.to_string()),
+        uid: Some(metadata.uid.to_string()),
         revision: Some(item.object.revision),
         propagation: Some(propagation),
         grace: None,
@@ -95,32 +95,32 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
 }
 
 fn invalid_namespace(kinds: &ServedKinds, resource: &Resource, item: &Item, owner: &OwnerRef) -> EventRecord {
-    let head = &item.object.metadata;
+    let metadata = &item.object.metadata;
     let def = kinds.find(resource);
     let text = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
-    let about = ObjectReference {
+    let involved_object = ObjectReference {
         api_version: def.map(|d| d.api_version(d.stored_version())),
         kind: def.map(|d| d.kind.to_string()),
-        namespace: text(&head.namespace),
-        name: text(&head.name),
-        uid: text(&head.uid),
+        namespace: text(&metadata.namespace),
+        name: text(&metadata.name),
+        uid: text(&metadata.uid),
         ..ObjectReference::default()
     };
     let message = format!(
         "ownerRef [{}/{}, namespace: {}, name: {}, uid: {}] does not exist in namespace {:?}",
         owner.api_version,
         owner.kind,
-        head.namespace,
+        metadata.namespace,
         owner.name,
         owner.uid,
-        head.namespace.as_str()
+        metadata.namespace.as_str()
     );
-    EventRecord { involved_object: about, warning: true, reason: "OwnerRefInvalidNamespace".into(), message }
+    EventRecord { involved_object, warning: true, reason: "OwnerRefInvalidNamespace".into(), message }
 }
 
 /// Returns the propagation policy according to the object's finalizers.
-fn finalizer_policy(head: &ObjectMeta) -> Propagation {
-    let has = |name: &str| head.finalizers.iter().any(|f| f == name);
+fn finalizer_policy(metadata: &ObjectMeta) -> Propagation {
+    let has = |name: &str| metadata.finalizers.iter().any(|f| f == name);
     if has(ORPHAN_FINALIZER) {
         Propagation::Orphan
     } else if has(FOREGROUND_FINALIZER) {
@@ -132,16 +132,17 @@ fn finalizer_policy(head: &ObjectMeta) -> Propagation {
 
 /// Plans an object that is being deleted, according to its remaining finalizers.
 fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
-    let head = &item.object.metadata;
-    let has = |name: &str| head.finalizers.iter().any(|f| f == name);
-    let dependents: Vec<(&Resource, &Item)> = graph::dependents(view, &head.uid).collect();
+    let metadata = &item.object.metadata;
+    let has = |name: &str| metadata.finalizers.iter().any(|f| f == name);
+    let dependents: Vec<(&Resource, &Item)> = graph::dependents(view, &metadata.uid).collect();
     let mut plan = Plan::none();
     if has(ORPHAN_FINALIZER) {
-        plan.batch(dependents.iter().map(|(r, i)| remove_owner(r, i, &head.uid)).collect());
+        plan.batch(dependents.iter().map(|(r, i)| remove_owner(r, i, &metadata.uid)).collect());
         plan.add_action(remove_finalizer(resource, &item.object, ORPHAN_FINALIZER));
     } else if has(FOREGROUND_FINALIZER) {
-        let blocking =
-            |i: &Item| i.object.metadata.owner_references.iter().any(|o| o.uid == head.uid && o.block_owner_deletion);
+        let blocking = |i: &Item| {
+            i.object.metadata.owner_references.iter().any(|o| o.uid == metadata.uid && o.block_owner_deletion)
+        };
         if !dependents.iter().any(|(_, i)| blocking(i)) {
             plan.add_action(remove_finalizer(resource, &item.object, FOREGROUND_FINALIZER));
         }
@@ -150,7 +151,7 @@ fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
 }
 
 fn remove_owner(resource: &Resource, item: &Item, uid: &SmolStr) -> Action {
-    let rest: Vec<Value> = item
+    let remaining_owners: Vec<Value> = item
         .object
         .metadata
         .owner_references
@@ -158,12 +159,12 @@ fn remove_owner(resource: &Resource, item: &Item, uid: &SmolStr) -> Action {
         .filter(|o| o.uid != *uid)
         .map(|o| json!(owner_reference(o)))
         .collect();
-    patch(resource, &item.object, json!({"ownerReferences": rest}))
+    patch(resource, &item.object, json!({"ownerReferences": remaining_owners}))
 }
 
 fn remove_finalizer(resource: &Resource, object: &Object, name: &str) -> Action {
-    let rest: Vec<&SmolStr> = object.metadata.finalizers.iter().filter(|f| *f != name).collect();
-    patch(resource, object, json!({"finalizers": rest}))
+    let remaining_finalizers: Vec<&SmolStr> = object.metadata.finalizers.iter().filter(|f| *f != name).collect();
+    patch(resource, object, json!({"finalizers": remaining_finalizers}))
 }
 
 fn patch(resource: &Resource, object: &Object, mut metadata: Value) -> Action {

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::networking::v1::{
     Ingress, IngressClass, IngressLoadBalancerIngress, IngressLoadBalancerStatus, IngressStatus,
 };
-use kybern_api::ingress::{self as facts, ServedClass};
+use kybern_api::ingress::{self as ingress_api, ServedClass};
 use kybern_api::object::Object;
 use kybern_client::store::{Delta, Extract, Item};
 use kybern_reconcile::Error;
@@ -26,14 +26,14 @@ const ADDRESSES_KEY_KIND: &str = "addresses";
 
 /// An Ingress as the proxies read it, or None if it cannot be read.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct IngressExtract(Option<facts::Ingress>);
+pub(crate) struct IngressExtract(Option<ingress_api::Ingress>);
 
 /// Returns the extract of an Ingress.
 pub(crate) fn extract(object: &Object) -> Extract {
-    Arc::new(IngressExtract(facts::Ingress::from_object(object).ok()))
+    Arc::new(IngressExtract(ingress_api::Ingress::from_object(object).ok()))
 }
 
-fn parsed_ingress(item: &Item) -> Option<&facts::Ingress> {
+fn parsed_ingress(item: &Item) -> Option<&ingress_api::Ingress> {
     item.extract::<IngressExtract>()?.0.as_ref()
 }
 
@@ -78,18 +78,18 @@ fn addresses_key() -> Key {
 /// Returns the key for the addresses, the Ingress itself, and all Ingresses with the same hosts.
 fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys = vec![addresses_key()];
-    let row = |item: &Option<Item>| item.as_ref().and_then(parsed_ingress).cloned();
-    let (old, new) = (row(&delta.old), row(&delta.new));
+    let parsed = |item: &Option<Item>| item.as_ref().and_then(parsed_ingress).cloned();
+    let (old, new) = (parsed(&delta.old), parsed(&delta.new));
     if old == new {
         return keys;
     }
     keys.extend(delta.new.as_ref().map(Key::of));
     let both = || old.iter().chain(&new);
-    let beside = |item: &&Item| {
+    let shares_host = |item: &&Item| {
         let is_other = delta.latest().is_some_and(|i| Key::of(i) != Key::of(item));
         is_other && parsed_ingress(item).is_some_and(|other| both().any(|i| problems::share_host(i, other)))
     };
-    keys.extend(view.of::<Ingress>().iter().filter(beside).map(Key::of));
+    keys.extend(view.of::<Ingress>().iter().filter(shares_host).map(Key::of));
     keys
 }
 
@@ -100,28 +100,32 @@ fn keys_for_class(_: &Delta, view: &View) -> Vec<Key> {
 }
 
 fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
-    let of = |item: &Option<Item>| {
+    let node_state = |item: &Option<Item>| {
         let item = item.as_ref()?;
-        let row = item.extract::<NodeExtract>()?;
-        Some((row.ready, row.addresses.clone(), item.object.metadata.labels.clone()))
+        let extract = item.extract::<NodeExtract>()?;
+        Some((extract.ready, extract.addresses.clone(), item.object.metadata.labels.clone()))
     };
-    if of(&delta.old) == of(&delta.new) { Vec::new() } else { vec![addresses_key()] }
+    if node_state(&delta.old) == node_state(&delta.new) { Vec::new() } else { vec![addresses_key()] }
 }
 
 /// Returns the Ingresses in the namespace that refer to the object.
-fn keys_for_referenced_object(delta: &Delta, view: &View, names: fn(&facts::Ingress, &str) -> bool) -> Vec<Key> {
+fn keys_for_referenced_object(
+    delta: &Delta,
+    view: &View,
+    refers_to: fn(&ingress_api::Ingress, &str) -> bool,
+) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
-    let head = &latest.object.metadata;
-    let of_namespace = view.of::<Ingress>().in_namespace(&head.namespace);
-    of_namespace.filter(|i| parsed_ingress(i).is_some_and(|i| names(i, &head.name))).map(Key::of).collect()
+    let metadata = &latest.object.metadata;
+    let ingresses = view.of::<Ingress>().in_namespace(&metadata.namespace);
+    ingresses.filter(|i| parsed_ingress(i).is_some_and(|i| refers_to(i, &metadata.name))).map(Key::of).collect()
 }
 
 fn classes(view: &View) -> Vec<ServedClass> {
-    facts::classes(view.of::<IngressClass>().iter().map(|i| &i.object))
+    ingress_api::classes(view.of::<IngressClass>().iter().map(|i| &i.object))
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    if key.kind == ADDRESSES_KEY_KIND { plan_addresses(world.view) } else { plan_events(world.view, key) }
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    if key.kind == ADDRESSES_KEY_KIND { plan_addresses(context.view) } else { plan_events(context.view, key) }
 }
 
 /// Updates the status of every Ingress with the addresses of the ready nodes that serve its class.
@@ -139,8 +143,8 @@ fn plan_addresses(view: &View) -> Result<Plan, Error> {
 
 fn status(view: &View, class: &ServedClass) -> IngressStatus {
     let serves = |item: &&Item| class.is_served_by(&item.object.metadata);
-    let rows = view.of::<Node>().iter().filter(serves).filter_map(Item::extract::<NodeExtract>);
-    let addresses: BTreeSet<&SmolStr> = rows.filter(|r| r.ready).flat_map(|r| &r.addresses).collect();
+    let nodes = view.of::<Node>().iter().filter(serves).filter_map(Item::extract::<NodeExtract>);
+    let addresses: BTreeSet<&SmolStr> = nodes.filter(|r| r.ready).flat_map(|r| &r.addresses).collect();
     let entry =
         |ip: &SmolStr| IngressLoadBalancerIngress { ip: Some(ip.to_string()), ..IngressLoadBalancerIngress::default() };
     let ingress = Some(addresses.into_iter().map(entry).collect::<Vec<_>>()).filter(|list| !list.is_empty());
@@ -152,13 +156,14 @@ fn plan_events(view: &View, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = view.get::<Ingress>(&key.namespace, &key.name) else { return Ok(plan) };
     let classes = classes(view);
-    let ours = |i: &facts::Ingress| classes.iter().any(|c| c.name == i.class);
-    let Some(ingress) = parsed_ingress(item).filter(|i| ours(i) && item.object.metadata.deletion_timestamp.is_none())
+    let is_served = |i: &ingress_api::Ingress| classes.iter().any(|c| c.name == i.class);
+    let Some(ingress) =
+        parsed_ingress(item).filter(|i| is_served(i) && item.object.metadata.deletion_timestamp.is_none())
     else {
         return Ok(plan);
     };
-    let rivals = view.of::<Ingress>().iter().filter_map(parsed_ingress).filter(|other| ours(other));
-    for (reason, message) in problems::find_problems(ingress, rivals, view)? {
+    let served_ingresses = view.of::<Ingress>().iter().filter_map(parsed_ingress).filter(|other| is_served(other));
+    for (reason, message) in problems::find_problems(ingress, served_ingresses, view)? {
         plan.add_event(EventRecord {
             involved_object: reference::<Ingress>(&item.object),
             warning: true,

@@ -11,28 +11,30 @@ type Problem = (&'static str, String);
 
 /// Returns true if both have a common host, both have rules without a host, or both have only a default backend.
 pub(super) fn share_host(a: &Ingress, b: &Ingress) -> bool {
-    let bare = |i: &Ingress| i.rules.iter().any(|r| r.host.is_empty());
-    let default = |i: &Ingress| i.rules.is_empty() && i.default.is_some();
-    (bare(a) && bare(b)) || (default(a) && default(b)) || a.hosts().any(|host| b.hosts().any(|other| host == other))
+    let has_hostless_rule = |i: &Ingress| i.rules.iter().any(|r| r.host.is_empty());
+    let has_only_default = |i: &Ingress| i.rules.is_empty() && i.default.is_some();
+    (has_hostless_rule(a) && has_hostless_rule(b))
+        || (has_only_default(a) && has_only_default(b))
+        || a.hosts().any(|host| b.hosts().any(|other| host == other))
 }
 
-/// Returns all problems. `rivals` are all served Ingresses, which may include this one.
+/// Returns all problems. `served_ingresses` are all served Ingresses, which may include this one.
 pub(super) fn find_problems<'a>(
     ingress: &Ingress,
-    rivals: impl Iterator<Item = &'a Ingress>,
+    served_ingresses: impl Iterator<Item = &'a Ingress>,
     view: &View,
 ) -> Result<Vec<Problem>, Error> {
     let mut problems: Vec<Problem> = Vec::new();
     let mut older: Vec<&Ingress> =
-        rivals.filter(|r| compare_age(r, ingress) == Ordering::Less && share_host(r, ingress)).collect();
+        served_ingresses.filter(|r| compare_age(r, ingress) == Ordering::Less && share_host(r, ingress)).collect();
     older.sort_by(|a, b| compare_age(a, b));
     let mut claims = HostOwnership::default();
-    for rival in older {
-        claims.assign(rival);
+    for other in older {
+        claims.assign(other);
     }
-    problems.extend(claims.assign(ingress).conflicts.into_iter().map(|why| ("Conflict", why)));
-    let (settings, wrong) = Settings::read(&ingress.annotations);
-    problems.extend(wrong.into_iter().map(|why| ("InvalidAnnotation", why)));
+    problems.extend(claims.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
+    let (settings, errors) = Settings::read(&ingress.annotations);
+    problems.extend(errors.into_iter().map(|message| ("InvalidAnnotation", message)));
     for path in ingress.rules.iter().flat_map(|r| &r.paths) {
         if let Err(e) = path.expression(settings.rewrite.is_some()) {
             problems.push(("InvalidPath", format!("path {:?}: {e}", path.path)));
@@ -63,19 +65,19 @@ fn check_service(backend: &Backend, ingress: &Ingress, view: &View) -> Result<Op
         return Ok(Some(("UnsupportedBackend", format!("service {name:?} has no endpoints: it is an ExternalName"))));
     }
     let mut ports = spec.ports.iter().flatten();
-    let (known, port) = match &backend.port {
+    let (has_port, port) = match &backend.port {
         Port::Name(port) => (ports.any(|p| p.name.as_deref() == Some(port)), format!("{port:?}")),
         Port::Number(port) => (ports.any(|p| p.port == i32::from(*port)), port.to_string()),
     };
-    Ok((!known).then(|| ("ServiceNotFound", format!("service {name:?} has no port {port}"))))
+    Ok((!has_port).then(|| ("ServiceNotFound", format!("service {name:?} has no port {port}"))))
 }
 
 fn check_certificate(name: &str, ingress: &Ingress, view: &View) -> Result<Option<Problem>, Error> {
     let Some(item) = view.get::<Secret>(&ingress.namespace, name) else {
         return Ok(Some(("SecretNotFound", format!("secret {name:?} not found"))));
     };
-    let wrong = validate_certificate(&decode(item)?).err();
-    Ok(wrong.map(|why| ("InvalidCertificate", format!("secret {name:?} has no valid certificate: {why}"))))
+    let error = validate_certificate(&decode(item)?).err();
+    Ok(error.map(|message| ("InvalidCertificate", format!("secret {name:?} has no valid certificate: {message}"))))
 }
 
 /// Returns the reason why a Secret has no valid certificate.
@@ -114,8 +116,8 @@ mod tests {
             validate_certificate(&secret(&[("tls.crt", certificate.to_owned()), ("tls.key", key.to_owned())]))
         };
         assert_eq!(validate(&pem, &key.serialize_pem()), Ok(()));
-        let why = validate(&pem, &other.serialize_pem()).expect_err("another key");
-        assert_eq!(why, "the certificate does not match the key");
+        let message = validate(&pem, &other.serialize_pem()).expect_err("another key");
+        assert_eq!(message, "the certificate does not match the key");
         assert_eq!(validate("x", &key.serialize_pem()), Err("its tls.crt is not PEM".to_owned()));
         assert!(validate(&pem, "x").expect_err("no key").starts_with("its tls.key"));
         assert_eq!(validate_certificate(&secret(&[])), Err("it has no tls.crt".to_owned()));

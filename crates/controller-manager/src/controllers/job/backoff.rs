@@ -45,10 +45,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_ten_minutes() {
+    fn backoff_doubles_up_to_ten_minutes() {
         let wait = |failures| ready_at(failures, 1000).map(|at| at.as_second() - 1000);
         let waits: Vec<Option<i64>> = [0, 1, 2, 3, 6, 7, 8, 64, i32::MAX].map(wait).into();
-        let want = [None, Some(10), Some(20), Some(40), Some(320), Some(600), Some(600), Some(600), Some(600)];
-        assert_eq!(waits, want);
+        let expected = [None, Some(10), Some(20), Some(40), Some(320), Some(600), Some(600), Some(600), Some(600)];
+        assert_eq!(waits, expected);
     }
 }

@@ -29,11 +29,11 @@ impl<'a> FailureActions<'a> {
     /// Evaluates the pods. Without a policy, all failures count, and no pod needs to be decoded.
     pub(super) fn evaluate(spec: JobSpecView<'_>, pods: &[TrackedPod<'a>]) -> Result<Self, Error> {
         let Some(policy) = &spec.0.pod_failure_policy else { return Ok(Self::default()) };
-        let mut verdicts = HashMap::new();
+        let mut actions = HashMap::new();
         for pod in pods.iter().filter(|p| p.is_tracked() && p.has_failed(&spec)) {
-            verdicts.insert(pod.uid(), match_rules(&policy.rules, &decode(pod.item)?));
+            actions.insert(pod.uid(), match_rules(&policy.rules, &decode(pod.item)?));
         }
-        Ok(Self(verdicts))
+        Ok(Self(actions))
     }
     pub(super) fn action(&self, pod: &TrackedPod<'_>) -> &FailureAction {
         self.0.get(pod.uid()).unwrap_or(&FailureAction::Count)
@@ -51,16 +51,16 @@ impl<'a> FailureActions<'a> {
 }
 
 fn match_rules(rules: &[PodFailurePolicyRule], pod: &k8s_openapi::api::core::v1::Pod) -> FailureAction {
-    let none = PodStatus::default();
-    let status = pod.status.as_ref().unwrap_or(&none);
+    let empty_status = PodStatus::default();
+    let status = pod.status.as_ref().unwrap_or(&empty_status);
     let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
     let pod = format!("{}/{}", namespace.unwrap_or_default(), name.unwrap_or_default());
     for (i, rule) in rules.iter().enumerate() {
-        let Some(what) = match_description(rule, status, &pod) else { continue };
+        let Some(description) = match_description(rule, status, &pod) else { continue };
         return match rule.action.as_str() {
             "Ignore" => FailureAction::Ignore,
             "FailIndex" => FailureAction::FailIndex,
-            "FailJob" => FailureAction::FailJob(format!("{what} matching {} rule at index {i}", rule.action)),
+            "FailJob" => FailureAction::FailJob(format!("{description} matching {} rule at index {i}", rule.action)),
             _ => FailureAction::Count,
         };
     }
@@ -76,16 +76,16 @@ fn match_description(rule: &PodFailurePolicyRule, status: &PodStatus, pod: &str)
         return Some(format!("Container {container} for pod {pod} failed with exit code {code}"));
     }
     let patterns = rule.on_pod_conditions.as_deref().unwrap_or_default();
-    let wanted = |kind: &str, status: &str| {
+    let matches_pattern = |kind: &str, status: &str| {
         patterns.iter().any(|p| p.type_ == kind && p.status.as_deref().unwrap_or("True") == status)
     };
-    let condition = status.conditions.iter().flatten().find(|c| wanted(&c.type_, &c.status))?;
+    let condition = status.conditions.iter().flatten().find(|c| matches_pattern(&c.type_, &c.status))?;
     Some(format!("Pod {pod} has condition {}", condition.type_))
 }
 
 fn matching_code(container: &ContainerStatus, codes: &PodFailurePolicyOnExitCodesRequirement) -> Option<i32> {
     let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
-    let named = codes.container_name.as_ref().is_none_or(|name| *name == container.name);
-    let wanted = codes.values.contains(&code) == (codes.operator == "In");
-    (code != 0 && named && wanted).then_some(code)
+    let name_matches = codes.container_name.as_ref().is_none_or(|name| *name == container.name);
+    let code_matches = codes.values.contains(&code) == (codes.operator == "In");
+    (code != 0 && name_matches && code_matches).then_some(code)
 }

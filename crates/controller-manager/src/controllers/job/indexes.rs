@@ -77,7 +77,7 @@ fn retryable_pods<'a>(
     for pod in pods.iter().filter(|p| p.is_tracked() && p.has_failed(&spec)) {
         let Some(index) = pod.index(&spec).filter(|i| !finished.has(*i) && !active.has(*i)) else { continue };
         let failure_order = |p: &TrackedPod<'_>| (p.job.failures_of_index(), p.job.finish_time);
-        if retryable.get(&index).is_none_or(|known| failure_order(known) <= failure_order(pod)) {
+        if retryable.get(&index).is_none_or(|latest| failure_order(latest) <= failure_order(pod)) {
             retryable.insert(index, *pod);
         }
     }

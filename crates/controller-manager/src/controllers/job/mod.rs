@@ -62,11 +62,11 @@ fn keys_for_pod() -> impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static 
     }
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if orphan::is_key(key) {
-        return orphan::plan(world, key);
+        return orphan::plan(context, key);
     }
-    let Some(item) = world.view.get::<Job>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+    let Some(item) = context.view.get::<Job>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let job: Job = decode(item)?;
     let Some(spec) = JobSpecView::from_job(&job).filter(|s| s.is_managed_here() && s.has_known_completion_mode())
@@ -76,13 +76,13 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if job.status.as_ref().is_some_and(outcome::is_finished) {
         return Ok(Plan::none());
     }
-    let (owned, mut claims) = claim_objects::<Pod, Job>(world.view, &item.object, selector);
+    let (owned, mut claims) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
     if !claims.is_empty() {
         // Adopt pods first. They are counted when the view shows their owner.
-        set_tracking_finalizers(world.view, &item.object.metadata.uid, &mut claims);
+        set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut claims);
         return Ok(claims);
     }
-    JobSync::new(world, &item.object, (&job, spec), owned)?.plan(world.failure.is_some())
+    JobSync::new(context, &item.object, (&job, spec), owned)?.plan(context.failure.is_some())
 }
 
 /// Adds the tracking finalizer to adopted pods, and removes it from released ones.

@@ -28,21 +28,23 @@ pub(super) fn orphan_key(pod: &Item) -> Option<Key> {
 
 /// Returns true if the pod's Job does not exist in the view.
 pub(super) fn is_orphan(pod: &Item, view: &View) -> bool {
-    let head = &pod.object.metadata;
-    match head.controller() {
+    let metadata = &pod.object.metadata;
+    match metadata.controller() {
         None => keys_selecting::<Job>(view, &pod.object).is_empty(),
         Some(owner) if owner.kind != "Job" || !owner.api_version.starts_with("batch/") => false,
-        Some(owner) => view.get::<Job>(&head.namespace, &owner.name).is_none_or(|j| j.object.metadata.uid != owner.uid),
+        Some(owner) => {
+            view.get::<Job>(&metadata.namespace, &owner.name).is_none_or(|j| j.object.metadata.uid != owner.uid)
+        }
     }
 }
 
 /// Removes the finalizer if the pod's Job does not exist or has finished.
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(pod) = world.view.get::<Pod>(&key.namespace, &key.name).filter(|p| self::orphan_key(p).is_some()) else {
+    let Some(pod) = context.view.get::<Pod>(&key.namespace, &key.name).filter(|p| self::orphan_key(p).is_some()) else {
         return Ok(plan);
     };
-    if is_orphan(pod, world.view) {
+    if is_orphan(pod, context.view) {
         if let Some(owner) = pod.object.metadata.controller() {
             // The view may lack a Job that was created just now. Ask the server.
             let object = ObjectRef::typed::<Job>(key.namespace.clone(), owner.name.clone());
@@ -52,10 +54,10 @@ pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(plan);
     }
     let owner = pod.object.metadata.controller().filter(|o| o.kind == "Job");
-    let Some(job) = owner.and_then(|o| world.view.get::<Job>(&key.namespace, &o.name)) else { return Ok(plan) };
+    let Some(job) = owner.and_then(|o| context.view.get::<Job>(&key.namespace, &o.name)) else { return Ok(plan) };
     let job: Job = decode(job)?;
-    let is_ours = JobSpecView::from_job(&job).is_some_and(JobSpecView::is_managed_here);
-    if is_ours && job.status.as_ref().is_some_and(outcome::is_finished) {
+    let is_managed = JobSpecView::from_job(&job).is_some_and(JobSpecView::is_managed_here);
+    if is_managed && job.status.as_ref().is_some_and(outcome::is_finished) {
         plan.add_action(tracking::remove_finalizer(&pod.object));
     }
     Ok(plan)

@@ -86,73 +86,73 @@ pub(super) fn set_condition(
 }
 
 /// Determines the outcome, as far as it does not depend on the creation or deletion of pods.
-pub(super) fn determine_outcome(round: &JobSync<'_>) -> Option<JobOutcome> {
-    JobOutcome::from_status(&round.status)
+pub(super) fn determine_outcome(sync: &JobSync<'_>) -> Option<JobOutcome> {
+    JobOutcome::from_status(&sync.status)
         .or_else(|| {
-            round
-                .failure_actions
-                .job_failure_message(&round.pods)
+            sync.failure_actions
+                .job_failure_message(&sync.pods)
                 .map(|message| JobOutcome::failure("PodFailurePolicy", message))
         })
-        .or_else(|| check_backoff_limit(round))
-        .or_else(|| check_active_deadline(round))
-        .or_else(|| check_failed_indexes(round))
-        .or_else(|| check_success_policy(round))
+        .or_else(|| check_backoff_limit(sync))
+        .or_else(|| check_active_deadline(sync))
+        .or_else(|| check_failed_indexes(sync))
+        .or_else(|| check_success_policy(sync))
 }
 
-fn check_backoff_limit(round: &JobSync<'_>) -> Option<JobOutcome> {
-    let limit = round.spec.backoff_limit();
-    let exceeded = round.failed > limit || round.spec.restarts_on_failure() && exceeds_restart_limit(round, limit);
+fn check_backoff_limit(sync: &JobSync<'_>) -> Option<JobOutcome> {
+    let limit = sync.spec.backoff_limit();
+    let exceeded = sync.failed > limit || sync.spec.restarts_on_failure() && exceeds_restart_limit(sync, limit);
     exceeded.then(|| JobOutcome::failure("BackoffLimitExceeded", "Job has reached the specified backoff limit"))
 }
 
 /// With restartPolicy OnFailure, container restarts count as failures.
-fn exceeds_restart_limit(round: &JobSync<'_>, limit: i32) -> bool {
-    let running = round.pods.iter().filter(|p| !p.member.extract.phase.is_terminal());
+fn exceeds_restart_limit(sync: &JobSync<'_>, limit: i32) -> bool {
+    let running = sync.pods.iter().filter(|p| !p.member.extract.phase.is_terminal());
     let restarts: i32 = running.map(|p| p.member.extract.restarts + p.job.init_restarts).sum();
     if limit == 0 { restarts > 0 } else { restarts >= limit }
 }
 
 /// Returns the deadline of a running Job with a time limit. Suspended Jobs have none, because their start time is set
 /// when they resume.
-pub(super) fn deadline(round: &JobSync<'_>) -> Option<Timestamp> {
-    let rests = round.spec.is_suspended() || condition(&round.status, "Suspended").is_some_and(|c| c.status == "True");
-    let seconds = round.spec.0.active_deadline_seconds.filter(|_| !rests)?;
-    let start = round.status.start_time.as_ref()?;
+pub(super) fn deadline(sync: &JobSync<'_>) -> Option<Timestamp> {
+    let is_suspended =
+        sync.spec.is_suspended() || condition(&sync.status, "Suspended").is_some_and(|c| c.status == "True");
+    let seconds = sync.spec.0.active_deadline_seconds.filter(|_| !is_suspended)?;
+    let start = sync.status.start_time.as_ref()?;
     Some(start.0.checked_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX))
 }
 
-fn check_active_deadline(round: &JobSync<'_>) -> Option<JobOutcome> {
-    let is_past = deadline(round).is_some_and(|at| at <= round.now);
+fn check_active_deadline(sync: &JobSync<'_>) -> Option<JobOutcome> {
+    let is_past = deadline(sync).is_some_and(|at| at <= sync.now);
     is_past.then(|| JobOutcome::failure("DeadlineExceeded", "Job was active longer than specified deadline"))
 }
 
-fn check_failed_indexes(round: &JobSync<'_>) -> Option<JobOutcome> {
-    let failed = round.indexes.failed.as_ref()?.total();
-    let at_most = round.spec.0.max_failed_indexes.and_then(|n| usize::try_from(n).ok());
-    if at_most.is_some_and(|n| failed > n) {
+fn check_failed_indexes(sync: &JobSync<'_>) -> Option<JobOutcome> {
+    let failed = sync.indexes.failed.as_ref()?.total();
+    let max_failed = sync.spec.0.max_failed_indexes.and_then(|n| usize::try_from(n).ok());
+    if max_failed.is_some_and(|n| failed > n) {
         let text = "Job has exceeded the specified maximal number of failed indexes";
         return Some(JobOutcome::failure("MaxFailedIndexesExceeded", text));
     }
-    let all = failed + round.indexes.succeeded.total() >= round.spec.index_count() as usize;
-    (failed > 0 && all).then(|| JobOutcome::failure("FailedIndexes", "Job has failed indexes"))
+    let all_finished = failed + sync.indexes.succeeded.total() >= sync.spec.index_count() as usize;
+    (failed > 0 && all_finished).then(|| JobOutcome::failure("FailedIndexes", "Job has failed indexes"))
 }
 
-fn check_success_policy(round: &JobSync<'_>) -> Option<JobOutcome> {
-    let policy = round.spec.0.success_policy.as_ref().filter(|_| round.spec.is_indexed())?;
-    let rule = matching_rule(policy, &round.indexes.succeeded, round.spec.index_count())?;
+fn check_success_policy(sync: &JobSync<'_>) -> Option<JobOutcome> {
+    let policy = sync.spec.0.success_policy.as_ref().filter(|_| sync.spec.is_indexed())?;
+    let rule = matching_rule(policy, &sync.indexes.succeeded, sync.spec.index_count())?;
     Some(JobOutcome::success("SuccessPolicy", format!("Matched rules at index {rule}")))
 }
 
 /// Returns the first rule that the succeeded indexes fulfil.
 fn matching_rule(policy: &SuccessPolicy, succeeded: &Indexes, completions: u32) -> Option<usize> {
     policy.rules.iter().position(|rule| {
-        let wanted = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse_stored(text, completions));
+        let required = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse_stored(text, completions));
         let count = rule.succeeded_count.and_then(|n| usize::try_from(n).ok());
-        match (wanted, count) {
-            (Some(wanted), count) => {
-                let have = wanted.intersection(succeeded).total();
-                have >= count.unwrap_or(wanted.total())
+        match (required, count) {
+            (Some(required), count) => {
+                let matched = required.intersection(succeeded).total();
+                matched >= count.unwrap_or(required.total())
             }
             (None, Some(count)) => succeeded.total() >= count,
             (None, None) => false,

@@ -49,63 +49,64 @@ impl PodChanges {
 }
 
 /// Deletes all active pods of a finished Job. They are counted, and tracking removes their finalizers.
-pub(super) fn delete_active_pods(round: &JobSync<'_>) -> PodChanges {
-    let active: Vec<TrackedPod<'_>> = active_pods(round).collect();
-    PodChanges { remove_finalizers: Vec::new(), ..delete_pods(round, &active) }
+pub(super) fn delete_active_pods(sync: &JobSync<'_>) -> PodChanges {
+    let active: Vec<TrackedPod<'_>> = active_pods(sync).collect();
+    PodChanges { remove_finalizers: Vec::new(), ..delete_pods(sync, &active) }
 }
 
 /// Creates missing pods or deletes surplus ones, but never both at once.
-pub(super) fn manage_pods(round: &JobSync<'_>) -> Result<PodChanges, Error> {
-    let running: Vec<TrackedPod<'_>> = active_pods(round).collect();
-    let wanted = if round.spec.is_suspended() { 0 } else { desired_active(round, to_i32(running.len())) };
-    let surplus = usize::try_from(to_i32(running.len()) - wanted).unwrap_or(0);
-    let victims = pods_to_delete(round, running.clone(), surplus);
+pub(super) fn manage_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
+    let running: Vec<TrackedPod<'_>> = active_pods(sync).collect();
+    let desired = if sync.spec.is_suspended() { 0 } else { desired_active(sync, to_i32(running.len())) };
+    let surplus = usize::try_from(to_i32(running.len()) - desired).unwrap_or(0);
+    let victims = pods_to_delete(sync, running.clone(), surplus);
     if !victims.is_empty() {
-        return Ok(delete_pods(round, &victims[..victims.len().min(MAX_CHANGES_PER_PLAN)]));
+        return Ok(delete_pods(sync, &victims[..victims.len().min(MAX_CHANGES_PER_PLAN)]));
     }
     // If only failed pods are replaced, terminating pods count until they have failed.
-    let going = if round.spec.only_replaces_failed() { count(&round.pods, |p| p.member.is_terminating()) } else { 0 };
-    let missing = usize::try_from(wanted - going - to_i32(running.len())).unwrap_or(0).min(MAX_CHANGES_PER_PLAN);
-    if missing == 0 || round.spec.is_suspended() {
+    let terminating =
+        if sync.spec.only_replaces_failed() { count(&sync.pods, |p| p.member.is_terminating()) } else { 0 };
+    let missing = usize::try_from(desired - terminating - to_i32(running.len())).unwrap_or(0).min(MAX_CHANGES_PER_PLAN);
+    if missing == 0 || sync.spec.is_suspended() {
         return Ok(PodChanges::default());
     }
-    create_pods(round, missing)
+    create_pods(sync, missing)
 }
 
 fn to_i32(n: usize) -> i32 {
     i32::try_from(n).unwrap_or(i32::MAX)
 }
 
-fn active_pods<'a>(round: &JobSync<'a>) -> impl Iterator<Item = TrackedPod<'a>> {
-    round.pods.iter().filter(|p| p.member.is_active()).copied()
+fn active_pods<'a>(sync: &JobSync<'a>) -> impl Iterator<Item = TrackedPod<'a>> {
+    sync.pods.iter().filter(|p| p.member.is_active()).copied()
 }
 
 /// Returns the desired number of active pods.
-fn desired_active(round: &JobSync<'_>, active: i32) -> i32 {
-    match round.spec.completions() {
+fn desired_active(sync: &JobSync<'_>, active: i32) -> i32 {
+    match sync.spec.completions() {
         // After the first success, the remaining pods run to completion.
-        None if round.succeeded > 0 => active,
-        None => round.spec.parallelism(),
-        Some(completions) => (completions - round.succeeded).clamp(0, round.spec.parallelism().max(0)),
+        None if sync.succeeded > 0 => active,
+        None => sync.spec.parallelism(),
+        Some(completions) => (completions - sync.succeeded).clamp(0, sync.spec.parallelism().max(0)),
     }
 }
 
 /// Returns the pods to delete: those without a valid index, duplicates of an index, and up to `surplus` pods with the
 /// least progress.
-fn pods_to_delete<'a>(round: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus: usize) -> Vec<TrackedPod<'a>> {
+fn pods_to_delete<'a>(sync: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus: usize) -> Vec<TrackedPod<'a>> {
     let (mut victims, mut rest) = (Vec::new(), Vec::new());
-    if round.spec.is_indexed() {
-        let mut of_index: BTreeMap<u32, Vec<TrackedPod<'a>>> = BTreeMap::new();
+    if sync.spec.is_indexed() {
+        let mut by_index: BTreeMap<u32, Vec<TrackedPod<'a>>> = BTreeMap::new();
         for pod in running {
-            match pod.index(&round.spec) {
-                Some(index) => of_index.entry(index).or_default().push(pod),
+            match pod.index(&sync.spec) {
+                Some(index) => by_index.entry(index).or_default().push(pod),
                 None => victims.push(pod),
             }
         }
-        for mut same in of_index.into_values() {
-            same.sort_by_cached_key(deletion_rank);
-            rest.extend(same.pop());
-            victims.extend(same);
+        for mut duplicates in by_index.into_values() {
+            duplicates.sort_by_cached_key(deletion_rank);
+            rest.extend(duplicates.pop());
+            victims.extend(duplicates);
         }
     } else {
         rest = running;
@@ -120,53 +121,52 @@ fn pods_to_delete<'a>(round: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus
 
 /// Sorts by progress: unassigned, not running, not ready, recently ready, often restarted and young pods come first.
 fn deletion_rank(pod: &TrackedPod<'_>) -> impl Ord + use<> {
-    let row = pod.member.extract;
-    let ready_since = if row.ready { row.ready_since } else { 0 };
-    let far = (!row.node.is_empty(), row.phase, row.ready, Reverse(ready_since));
+    let extract = pod.member.extract;
+    let ready_since = if extract.ready { extract.ready_since } else { 0 };
+    let progress = (!extract.node.is_empty(), extract.phase, extract.ready, Reverse(ready_since));
     (
-        far,
-        Reverse(row.restarts),
+        progress,
+        Reverse(extract.restarts),
         Reverse(pod.member.object.metadata.creation_timestamp),
         pod.member.object.metadata.name.clone(),
     )
 }
 
-fn delete_pods(round: &JobSync<'_>, victims: &[TrackedPod<'_>]) -> PodChanges {
+fn delete_pods(sync: &JobSync<'_>, victims: &[TrackedPod<'_>]) -> PodChanges {
     let resource = typed::resource::<k8s_openapi::api::core::v1::Pod>();
-    let announce = || Some(delete_events::<Job>(round.owner));
+    let events = || Some(delete_events::<Job>(sync.owner));
     PodChanges {
         remove_finalizers: victims
             .iter()
             .filter(|p| p.is_tracked())
             .map(|p| tracking::remove_finalizer(p.member.object))
             .collect(),
-        delete: victims.iter().map(|p| delete(&resource, p.member.object, announce())).collect(),
+        delete: victims.iter().map(|p| delete(&resource, p.member.object, events())).collect(),
         ready_deleted: count(victims, |p| p.member.extract.ready),
         ..PodChanges::default()
     }
 }
 
-fn create_pods(round: &JobSync<'_>, missing: usize) -> Result<PodChanges, Error> {
-    let later = |at| PodChanges { requeue_at: Some((at, round.now)), ..PodChanges::default() };
-    if round.spec.backoff_limit_per_index().is_none()
-        && let Some(at) = backoff::job_backoff(round.spec, &round.pods, round.now)
+fn create_pods(sync: &JobSync<'_>, missing: usize) -> Result<PodChanges, Error> {
+    let retry_at = |at| PodChanges { requeue_at: Some((at, sync.now)), ..PodChanges::default() };
+    if sync.spec.backoff_limit_per_index().is_none()
+        && let Some(at) = backoff::job_backoff(sync.spec, &sync.pods, sync.now)
     {
-        return Ok(later(at));
+        return Ok(retry_at(at));
     }
-    if !round.spec.is_indexed() {
-        let action = template::create_pod(round, None)?;
+    if !sync.spec.is_indexed() {
+        let action = template::create_pod(sync, None)?;
         return Ok(PodChanges { create: vec![action; missing], ..PodChanges::default() });
     }
-    let mut indexes = round.indexes.pending(round.spec, &round.pods, missing);
-    let mut wake: Option<Timestamp> = None;
-    if round.spec.backoff_limit_per_index().is_some() {
+    let mut indexes = sync.indexes.pending(sync.spec, &sync.pods, missing);
+    let mut next_retry: Option<Timestamp> = None;
+    if sync.spec.backoff_limit_per_index().is_some() {
         indexes.retain(|i| {
-            let at = backoff::index_backoff(round.indexes.retryable.get(i), round.now);
-            wake = [wake, at].into_iter().flatten().min();
+            let at = backoff::index_backoff(sync.indexes.retryable.get(i), sync.now);
+            next_retry = [next_retry, at].into_iter().flatten().min();
             at.is_none()
         });
     }
-    let create: Result<Vec<Action>, Error> =
-        indexes.into_iter().map(|i| template::create_pod(round, Some(i))).collect();
-    Ok(PodChanges { create: create?, requeue_at: wake.map(|at| (at, round.now)), ..PodChanges::default() })
+    let create: Result<Vec<Action>, Error> = indexes.into_iter().map(|i| template::create_pod(sync, Some(i))).collect();
+    Ok(PodChanges { create: create?, requeue_at: next_retry.map(|at| (at, sync.now)), ..PodChanges::default() })
 }

@@ -35,7 +35,7 @@ pub(super) struct JobSync<'a> {
 
 impl<'a> JobSync<'a> {
     pub(super) fn new(
-        world: &PlanContext<'_>,
+        context: &PlanContext<'_>,
         owner: &'a Object,
         (job, spec): (&'a Job, JobSpecView<'a>),
         owned: Vec<&'a Item>,
@@ -44,13 +44,13 @@ impl<'a> JobSync<'a> {
         let mut status = job.status.clone().unwrap_or_default();
         status.uncounted_terminated_pods.get_or_insert_default();
         if status.start_time.is_none() && !spec.is_suspended() {
-            status.start_time = Some(world.time());
+            status.start_time = Some(context.time());
         }
-        let verdicts = FailureActions::evaluate(spec, &pods)?;
-        let indexes = IndexState::of(spec, &status, &pods, &verdicts);
-        let (succeeded, failed) = count_finished_pods(spec, &status, &pods, &verdicts, &indexes);
-        let now = world.now;
-        Ok(Self { now, owner, job, spec, pods, failure_actions: verdicts, indexes, status, succeeded, failed })
+        let failure_actions = FailureActions::evaluate(spec, &pods)?;
+        let indexes = IndexState::of(spec, &status, &pods, &failure_actions);
+        let (succeeded, failed) = count_finished_pods(spec, &status, &pods, &failure_actions, &indexes);
+        let now = context.now;
+        Ok(Self { now, owner, job, spec, pods, failure_actions, indexes, status, succeeded, failed })
     }
 
     pub(super) fn active(&self) -> i32 {
@@ -59,25 +59,25 @@ impl<'a> JobSync<'a> {
 
     /// Plans the changes. The status is updated first, so that it always includes the other changes.
     pub(super) fn plan(mut self, has_failed_before: bool) -> Result<Plan, Error> {
-        let mut ending = outcome::determine_outcome(&self);
-        let mut notes = Vec::new();
-        let change = match &ending {
+        let mut job_outcome = outcome::determine_outcome(&self);
+        let mut events = Vec::new();
+        let changes = match &job_outcome {
             Some(_) => pod_changes::delete_active_pods(&self),
-            None => self.sync_active_job(&mut ending, &mut notes)?,
+            None => self.sync_active_job(&mut job_outcome, &mut events)?,
         };
-        self.update_pod_counts(&change, has_failed_before);
-        let done = tracking::track_finished_pods(&mut self, ending.as_ref());
-        if let Some(ending) = &ending {
-            self.set_outcome_conditions(ending, &change, &mut notes);
+        self.update_pod_counts(&changes, has_failed_before);
+        let finalizer_removals = tracking::track_finished_pods(&mut self, job_outcome.as_ref());
+        if let Some(job_outcome) = &job_outcome {
+            self.set_outcome_conditions(job_outcome, &changes, &mut events);
         }
         let mut plan = Plan::none();
         let mut updated = self.job.clone();
         updated.status = Some(self.status.clone());
         plan.add_action(kybern_reconcile::plan::patch_object(self.job, &updated, "status")?);
-        notes.into_iter().for_each(|note| plan.add_event(note));
-        plan.batch(done);
-        change.into_steps(&mut plan);
-        if let Some(at) = outcome::deadline(&self).filter(|at| ending.is_none() && *at > self.now) {
+        events.into_iter().for_each(|event| plan.add_event(event));
+        plan.batch(finalizer_removals);
+        changes.into_steps(&mut plan);
+        if let Some(at) = outcome::deadline(&self).filter(|at| job_outcome.is_none() && *at > self.now) {
             plan.requeue_at(at, self.now);
         }
         Ok(plan)
@@ -86,26 +86,26 @@ impl<'a> JobSync<'a> {
     /// Plans an active Job: creates or deletes pods, and determines whether the Job is complete.
     fn sync_active_job(
         &mut self,
-        ending: &mut Option<JobOutcome>,
-        notes: &mut Vec<EventRecord>,
+        job_outcome: &mut Option<JobOutcome>,
+        events: &mut Vec<EventRecord>,
     ) -> Result<PodChanges, Error> {
-        let is_going = self.owner.metadata.deletion_timestamp.is_some();
-        let change = if is_going { PodChanges::default() } else { pod_changes::manage_pods(self)? };
-        let active = self.active() + change.created_count() - change.deleted_count();
+        let is_deleting = self.owner.metadata.deletion_timestamp.is_some();
+        let changes = if is_deleting { PodChanges::default() } else { pod_changes::manage_pods(self)? };
+        let active = self.active() + changes.created_count() - changes.deleted_count();
         let is_complete = match self.spec.completions() {
             // Any success is sufficient. The Job then waits for the pods that are still running.
             None => self.succeeded > 0 && active == 0,
-            Some(wanted) => self.succeeded >= wanted && active == 0,
+            Some(completions) => self.succeeded >= completions && active == 0,
         };
         if is_complete {
-            *ending = Some(JobOutcome::completed());
-        } else if !is_going {
-            self.suspend_or_resume(notes);
+            *job_outcome = Some(JobOutcome::completed());
+        } else if !is_deleting {
+            self.suspend_or_resume(events);
         }
-        Ok(change)
+        Ok(changes)
     }
 
-    fn suspend_or_resume(&mut self, notes: &mut Vec<EventRecord>) {
+    fn suspend_or_resume(&mut self, events: &mut Vec<EventRecord>) {
         let now = whole_seconds(self.now);
         let (value, text) = if self.spec.is_suspended() {
             ("True", ("JobSuspended", "Job suspended"))
@@ -115,46 +115,52 @@ impl<'a> JobSync<'a> {
         if !outcome::set_condition(&mut self.status, ("Suspended", value), text, now) {
             return;
         }
-        notes.push(self.event(false, if value == "True" { "Suspended" } else { "Resumed" }, text.1));
+        events.push(self.event(false, if value == "True" { "Suspended" } else { "Resumed" }, text.1));
         // Time spent suspended does not count towards the deadline.
         self.status.start_time = (value == "False").then_some(Time(now));
     }
 
     /// Updates the pod counts. They include the planned changes, unless the last plan has failed.
-    fn update_pod_counts(&mut self, change: &PodChanges, has_failed_before: bool) {
-        let (made, gone) = if has_failed_before { (0, 0) } else { (change.created_count(), change.deleted_count()) };
+    fn update_pod_counts(&mut self, changes: &PodChanges, has_failed_before: bool) {
+        let (created, deleted) =
+            if has_failed_before { (0, 0) } else { (changes.created_count(), changes.deleted_count()) };
         let ready = count(&self.pods, |p| p.member.is_active() && p.member.extract.ready);
-        let ready_gone = if has_failed_before { 0 } else { change.ready_deleted_count() };
+        let ready_deleted = if has_failed_before { 0 } else { changes.ready_deleted_count() };
         let terminating = count(&self.pods, |p| p.member.is_terminating());
-        self.status.active = nonzero(self.active() + made - gone);
-        self.status.ready = Some(ready - ready_gone);
-        self.status.terminating = Some(terminating + gone);
+        self.status.active = nonzero(self.active() + created - deleted);
+        self.status.ready = Some(ready - ready_deleted);
+        self.status.terminating = Some(terminating + deleted);
     }
 
     /// Sets the interim condition, or the terminal one if the interim condition is stored and all pods are counted.
-    fn set_outcome_conditions(&mut self, ending: &JobOutcome, change: &PodChanges, notes: &mut Vec<EventRecord>) {
+    fn set_outcome_conditions(
+        &mut self,
+        job_outcome: &JobOutcome,
+        changes: &PodChanges,
+        events: &mut Vec<EventRecord>,
+    ) {
         let now = whole_seconds(self.now);
-        let text = (ending.reason.as_str(), ending.message.as_str());
+        let text = (job_outcome.reason.as_str(), job_outcome.message.as_str());
         let stored = self.job.status.as_ref().and_then(JobOutcome::from_status).is_some();
-        outcome::set_condition(&mut self.status, (ending.interim_condition(), "True"), text, now);
-        let busy =
-            self.active() > 0 || change.deleted_count() > 0 || self.pods.iter().any(|p| p.member.is_terminating());
-        if !stored || busy || !tracking::is_everything_counted(self) {
+        outcome::set_condition(&mut self.status, (job_outcome.interim_condition(), "True"), text, now);
+        let has_running_pods =
+            self.active() > 0 || changes.deleted_count() > 0 || self.pods.iter().any(|p| p.member.is_terminating());
+        if !stored || has_running_pods || !tracking::is_everything_counted(self) {
             return;
         }
-        outcome::set_condition(&mut self.status, (ending.terminal_condition(), "True"), text, now);
+        outcome::set_condition(&mut self.status, (job_outcome.terminal_condition(), "True"), text, now);
         // Validation requires a start time in finished Jobs, which suspended ones lack.
         self.status.start_time.get_or_insert(Time(now));
-        if !ending.is_success {
-            notes.push(self.event(true, &ending.reason, &ending.message));
+        if !job_outcome.is_success {
+            events.push(self.event(true, &job_outcome.reason, &job_outcome.message));
             return;
         }
         self.status.completion_time = Some(Time(now));
-        if self.spec.completions().is_some_and(|wanted| self.status.succeeded.unwrap_or(0) > wanted) {
+        if self.spec.completions().is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions) {
             let text = "Too many succeeded pods running after completion count reached";
-            notes.push(self.event(true, "TooManySucceededPods", text));
+            events.push(self.event(true, "TooManySucceededPods", text));
         }
-        notes.push(self.event(false, "Completed", "Job completed"));
+        events.push(self.event(false, "Completed", "Job completed"));
     }
 
     fn event(&self, warning: bool, reason: &str, message: &str) -> EventRecord {
@@ -172,20 +178,21 @@ fn count_finished_pods(
     spec: JobSpecView<'_>,
     status: &JobStatus,
     pods: &[TrackedPod<'_>],
-    verdicts: &FailureActions<'_>,
+    failure_actions: &FailureActions<'_>,
     indexes: &IndexState<'_>,
 ) -> (i32, i32) {
-    let known = tracking::UncountedPods::from_status(status);
-    let new = |p: &&TrackedPod<'_>| p.is_tracked() && p.is_valid(&spec);
-    let succeeded = count(pods.iter().filter(new), |p| p.has_succeeded() && !known.succeeded.contains(p.uid()));
-    let failed = count(pods.iter().filter(new), |p| {
-        p.has_failed(&spec) && !known.failed.contains(p.uid()) && verdicts.is_counted(p)
+    let uncounted = tracking::UncountedPods::from_status(status);
+    let is_countable = |p: &&TrackedPod<'_>| p.is_tracked() && p.is_valid(&spec);
+    let succeeded =
+        count(pods.iter().filter(is_countable), |p| p.has_succeeded() && !uncounted.succeeded.contains(p.uid()));
+    let failed = count(pods.iter().filter(is_countable), |p| {
+        p.has_failed(&spec) && !uncounted.failed.contains(p.uid()) && failure_actions.is_counted(p)
     });
     let size = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
     let succeeded = if spec.is_indexed() {
         size(indexes.succeeded.total())
     } else {
-        status.succeeded.unwrap_or(0) + succeeded + size(known.succeeded.len())
+        status.succeeded.unwrap_or(0) + succeeded + size(uncounted.succeeded.len())
     };
-    (succeeded, status.failed.unwrap_or(0) + failed + size(known.failed.len()))
+    (succeeded, status.failed.unwrap_or(0) + failed + size(uncounted.failed.len()))
 }

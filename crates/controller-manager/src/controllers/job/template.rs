@@ -19,27 +19,27 @@ const COMPLETION_INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
 const MAX_PREFIX: usize = 58;
 
 /// Returns an action that creates a pod, with an index if one is given.
-pub(super) fn create_pod(round: &JobSync<'_>, index: Option<u32>) -> Result<Action, Error> {
-    let mut pod = pod_from_template::<Job>(round.owner, round.spec.0.template.clone());
+pub(super) fn create_pod(sync: &JobSync<'_>, index: Option<u32>) -> Result<Action, Error> {
+    let mut pod = pod_from_template::<Job>(sync.owner, sync.spec.0.template.clone());
     let finalizers = pod.metadata.finalizers.get_or_insert_default();
     if !finalizers.iter().any(|f| f == TRACKING_FINALIZER) {
         finalizers.push(TRACKING_FINALIZER.to_owned());
     }
     if let Some(index) = index {
-        set_index(round, &mut pod, index);
+        set_index(sync, &mut pod, index);
     }
-    create_action(&pod, Some(create_events::<Job>(round.owner)))
+    create_action(&pod, Some(create_events::<Job>(sync.owner)))
 }
 
-fn set_index(round: &JobSync<'_>, pod: &mut Pod, index: u32) {
-    let (name, suffix) = (&round.owner.metadata.name, format!("-{index}-"));
+fn set_index(sync: &JobSync<'_>, pod: &mut Pod, index: u32) {
+    let (name, suffix) = (&sync.owner.metadata.name, format!("-{index}-"));
     let stem: String = name.chars().take(MAX_PREFIX.saturating_sub(suffix.len())).collect();
     pod.metadata.generate_name = Some(stem + &suffix);
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX_KEY.to_owned(), index.to_string());
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(COMPLETION_INDEX_KEY.to_owned(), index.to_string());
-    if round.spec.backoff_limit_per_index().is_some() {
-        let (counted, ignored) = previous_failures(round, index);
+    if sync.spec.backoff_limit_per_index().is_some() {
+        let (counted, ignored) = previous_failures(sync, index);
         annotations.insert(FAILURE_COUNT_ANNOTATION.to_owned(), counted.to_string());
         if ignored > 0 {
             annotations.insert(IGNORED_FAILURE_COUNT_ANNOTATION.to_owned(), ignored.to_string());
@@ -62,10 +62,10 @@ fn add_index_env(container: &mut Container) {
 }
 
 /// Returns the counted and the ignored failures of an index, including that of the replaced pod.
-fn previous_failures(round: &JobSync<'_>, index: u32) -> (i32, i32) {
-    let Some(replaced) = round.indexes.retryable.get(&index) else { return (0, 0) };
+fn previous_failures(sync: &JobSync<'_>, index: u32) -> (i32, i32) {
+    let Some(replaced) = sync.indexes.retryable.get(&index) else { return (0, 0) };
     let (counted, ignored) = replaced.job.index_failures;
-    match round.failure_actions.action(replaced) {
+    match sync.failure_actions.action(replaced) {
         FailureAction::Ignore => (counted, ignored + 1),
         _ => (counted + 1, ignored),
     }

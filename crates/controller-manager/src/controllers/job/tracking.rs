@@ -40,34 +40,34 @@ impl<'a> UncountedPods<'a> {
 }
 
 /// Returns true if all finished pods are counted and have no finalizer.
-pub(super) fn is_everything_counted(round: &JobSync<'_>) -> bool {
-    let known = UncountedPods::from_status(&round.status);
-    known.succeeded.is_empty() && known.failed.is_empty() && !round.pods.iter().any(TrackedPod::is_tracked)
+pub(super) fn is_everything_counted(sync: &JobSync<'_>) -> bool {
+    let uncounted = UncountedPods::from_status(&sync.status);
+    uncounted.succeeded.is_empty() && uncounted.failed.is_empty() && !sync.pods.iter().any(TrackedPod::is_tracked)
 }
 
 /// Updates the counters and lists in the status. Returns the removals of the finalizers of all pods that are then in
 /// the status.
-pub(super) fn track_finished_pods(round: &mut JobSync<'_>, ending: Option<&JobOutcome>) -> Vec<Action> {
-    let mut status = std::mem::take(&mut round.status);
-    count_pods_without_finalizer(&mut status, &round.pods);
-    let known = UncountedPods::from_status(&status);
+pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOutcome>) -> Vec<Action> {
+    let mut status = std::mem::take(&mut sync.status);
+    count_pods_without_finalizer(&mut status, &sync.pods);
+    let uncounted = UncountedPods::from_status(&status);
     let mut entries = NewlyUncounted::from_status(&status);
     let mut released = Vec::new();
-    let mut pods: Vec<&TrackedPod<'_>> = round.pods.iter().filter(|p| p.is_tracked()).collect();
+    let mut pods: Vec<&TrackedPod<'_>> = sync.pods.iter().filter(|p| p.is_tracked()).collect();
     pods.sort_by_key(|p| p.job.index);
-    for pod in pods.into_iter().filter(|p| can_remove_finalizer(round, p, ending)) {
+    for pod in pods.into_iter().filter(|p| can_remove_finalizer(sync, p, outcome)) {
         // A pod that is already listed stays in its list: a pod that was recorded as failed remains failed. Remove its
         // finalizer regardless of the limit, because this makes room for others.
-        if !known.contains(pod) {
+        if !uncounted.contains(pod) {
             if entries.len() >= MAX_UNCOUNTED_PODS {
                 continue;
             }
-            entries.add_pod(round, pod, ending);
+            entries.add_pod(sync, pod, outcome);
         }
         released.push(remove_finalizer(pod.member.object));
     }
-    entries.store(&mut status, round);
-    round.status = status;
+    entries.store(&mut status, sync);
+    sync.status = status;
     released
 }
 
@@ -82,17 +82,17 @@ fn count_pods_without_finalizer(status: &mut JobStatus, pods: &[TrackedPod<'_>])
         if let Some(list) = list {
             list.retain(|uid| tracked.contains(uid.as_str()));
         }
-        let gone = before - list.as_ref().map_or(0, Vec::len);
-        *counter = nonzero(counter.unwrap_or(0).saturating_add(i32::try_from(gone).unwrap_or(i32::MAX)));
+        let removed = before - list.as_ref().map_or(0, Vec::len);
+        *counter = nonzero(counter.unwrap_or(0).saturating_add(i32::try_from(removed).unwrap_or(i32::MAX)));
     }
 }
 
 /// Returns true if the pod's finalizer can be removed.
-fn can_remove_finalizer(round: &JobSync<'_>, pod: &TrackedPod<'_>, ending: Option<&JobOutcome>) -> bool {
-    if round.owner.metadata.deletion_timestamp.is_some() || ending.is_some() || pod.has_succeeded() {
+fn can_remove_finalizer(sync: &JobSync<'_>, pod: &TrackedPod<'_>, outcome: Option<&JobOutcome>) -> bool {
+    if sync.owner.metadata.deletion_timestamp.is_some() || outcome.is_some() || pod.has_succeeded() {
         return true;
     }
-    pod.has_failed(&round.spec) && !round.indexes.retains_pod(pod, round.spec)
+    pod.has_failed(&sync.spec) && !sync.indexes.retains_pod(pod, sync.spec)
 }
 
 /// New entries for the status.
@@ -116,15 +116,15 @@ impl NewlyUncounted {
     }
 
     /// Adds a finished pod.
-    fn add_pod(&mut self, round: &JobSync<'_>, pod: &TrackedPod<'_>, ending: Option<&JobOutcome>) {
-        if !pod.is_valid(&round.spec) {
+    fn add_pod(&mut self, sync: &JobSync<'_>, pod: &TrackedPod<'_>, outcome: Option<&JobOutcome>) {
+        if !pod.is_valid(&sync.spec) {
             return;
         }
         let uid = pod.uid();
         if pod.has_succeeded() {
-            match pod.index(&round.spec) {
-                Some(index) if round.spec.is_indexed() => {
-                    if !round.indexes.counted.has(index) {
+            match pod.index(&sync.spec) {
+                Some(index) if sync.spec.is_indexed() => {
+                    if !sync.indexes.counted.has(index) {
                         self.indexes.push(index);
                     }
                 }
@@ -133,35 +133,35 @@ impl NewlyUncounted {
             return;
         }
         // If a Job fails, its running pods have failed too.
-        let ends_badly = ending.is_some_and(|e| !e.is_success);
-        if (pod.has_failed(&round.spec) || ends_badly) && round.failure_actions.is_counted(pod) {
+        let job_failed = outcome.is_some_and(|e| !e.is_success);
+        if (pod.has_failed(&sync.spec) || job_failed) && sync.failure_actions.is_counted(pod) {
             self.failed.push(uid.to_owned());
         }
     }
 
-    fn store(self, status: &mut JobStatus, round: &JobSync<'_>) {
+    fn store(self, status: &mut JobStatus, sync: &JobSync<'_>) {
         let list = |uids: Vec<String>| (!uids.is_empty()).then_some(uids);
         let uncounted = UncountedTerminatedPods { succeeded: list(self.succeeded), failed: list(self.failed) };
         status.uncounted_terminated_pods = Some(uncounted);
-        if !round.spec.is_indexed() {
+        if !sync.spec.is_indexed() {
             return;
         }
-        let done = round.indexes.counted.union(&self.indexes.into_iter().collect::<Indexes>());
-        status.succeeded = nonzero(i32::try_from(done.total()).unwrap_or(i32::MAX));
-        status.completed_indexes = Some(done.to_string()).filter(|text| !text.is_empty());
-        status.failed_indexes = round.indexes.failed.as_ref().map(Indexes::to_string);
+        let completed = sync.indexes.counted.union(&self.indexes.into_iter().collect::<Indexes>());
+        status.succeeded = nonzero(i32::try_from(completed.total()).unwrap_or(i32::MAX));
+        status.completed_indexes = Some(completed.to_string()).filter(|text| !text.is_empty());
+        status.failed_indexes = sync.indexes.failed.as_ref().map(Indexes::to_string);
     }
 }
 
 /// Removes the finalizer of a pod, unless the pod has changed.
 pub(super) fn remove_finalizer(pod: &Object) -> Action {
-    let rest: Vec<&str> =
+    let other_finalizers: Vec<&str> =
         pod.metadata.finalizers.iter().map(|f| f.as_str()).filter(|f| *f != TRACKING_FINALIZER).collect();
     Action::Patch {
         to: ObjectRef::to(&typed::resource::<k8s_openapi::api::core::v1::Pod>(), pod),
         subresource: "",
         media_type: MERGE_PATCH,
-        patch: json!({"metadata": {"finalizers": rest, "resourceVersion": pod.revision.to_string()}}),
+        patch: json!({"metadata": {"finalizers": other_finalizers, "resourceVersion": pod.revision.to_string()}}),
     }
 }
 
@@ -176,7 +176,7 @@ mod tests {
     use serde_json::Value;
 
     #[test]
-    fn a_full_status_first_releases_the_pods_that_it_lists() {
+    fn listed_pods_are_released_first_when_the_uncounted_list_is_full() {
         let owner = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "work", "uid": "j", "controller": true}]);
         let pod = |i: usize| {
             let metadata = json!({"name": format!("p{i}"), "namespace": "shop", "uid": format!("u{i}"), "resourceVersion": "11",
@@ -184,17 +184,17 @@ mod tests {
             json!({"kind": "Pod", "metadata": metadata, "status": {"phase": "Succeeded"}})
         };
         // The listed pods are not the first ones in the order of processing.
-        let entered: Vec<String> = (3..3 + MAX_UNCOUNTED_PODS).map(|i| format!("u{i}")).collect();
+        let listed_uids: Vec<String> = (3..3 + MAX_UNCOUNTED_PODS).map(|i| format!("u{i}")).collect();
         let template = json!({"metadata": {"labels": {"job": "work"}}, "spec": {"containers": [{"name": "c"}]}});
         let job = json!({"kind": "Job", "apiVersion": "batch/v1",
             "metadata": {"name": "work", "namespace": "shop", "uid": "j", "resourceVersion": "10"},
             "spec": {"parallelism": 0, "completions": 1000, "selector": {"matchLabels": {"job": "work"}}, "template": template},
-            "status": {"startTime": "2030-01-01T00:00:00Z", "uncountedTerminatedPods": {"succeeded": entered}}});
+            "status": {"startTime": "2030-01-01T00:00:00Z", "uncountedTerminatedPods": {"succeeded": listed_uids}}});
         let objects: Vec<Value> = std::iter::once(job).chain((0..3 + MAX_UNCOUNTED_PODS).map(pod)).collect();
         let view = View::new(sources(&ServedKinds::default(), &objects));
         let now = "2030-01-01T00:00:00Z".parse().expect("a time");
-        let world = PlanContext { view: &view, now, steady: now, failure: None };
-        let plan = super::super::plan(&world, &Key::new("shop", "work")).expect("a plan");
+        let context = PlanContext { view: &view, now, steady: now, failure: None };
+        let plan = super::super::plan(&context, &Key::new("shop", "work")).expect("a plan");
         let released: Vec<&ObjectRef> = plan
             .steps
             .iter()

@@ -22,15 +22,15 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Job>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<Job>(&key.namespace, &key.name) else { return Ok(plan) };
     if item.object.metadata.deletion_timestamp.is_some() {
         return Ok(plan);
     }
     match expiry(&decode(item)?) {
         None => {}
-        Some(at) if at > world.now => plan.requeue_at(at, world.now),
+        Some(at) if at > context.now => plan.requeue_at(at, context.now),
         Some(_) => {
             let options = DeleteOptions {
                 uid: Some(item.object.metadata.uid.to_string()),

@@ -51,8 +51,8 @@ pub(crate) fn def() -> ControllerDef {
 
 /// Returns the Service itself and all others, which may be waiting for its ports or addresses.
 fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
-    let ours = |i: &Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
-    if ![&delta.old, &delta.new].into_iter().flatten().any(ours) {
+    let is_managed_item = |i: &Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
+    if ![&delta.old, &delta.new].into_iter().flatten().any(is_managed_item) {
         return Vec::new();
     }
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
@@ -63,9 +63,9 @@ fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
 /// Returns all load balancers if a node's addresses have changed, or its labels, which select the nodes that serve
 /// Ingresses.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let offered = |i: &Item| decode::<Node>(i).ok().and_then(|n| nodes::load_balancer_addresses(&n));
-    let shown = |i: &Option<Item>| i.as_ref().map(|i| (offered(i), i.object.metadata.labels.clone()));
-    if shown(&delta.old) == shown(&delta.new) { Vec::new() } else { managed_service_keys(view) }
+    let addresses = |i: &Item| decode::<Node>(i).ok().and_then(|n| nodes::load_balancer_addresses(&n));
+    let node_state = |i: &Option<Item>| i.as_ref().map(|i| (addresses(i), i.object.metadata.labels.clone()));
+    if node_state(&delta.old) == node_state(&delta.new) { Vec::new() } else { managed_service_keys(view) }
 }
 
 /// Returns all load balancers if the class of an Ingress has changed: the first Ingress of a class occupies ports of
@@ -77,19 +77,20 @@ fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
 
 fn keys_for_slice(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(item) = delta.latest() else { return Vec::new() };
-    let head = &item.object.metadata;
-    if (head.namespace.as_str(), head.name.as_str()) == reserved_ports::API_SERVER_SLICE {
+    let metadata = &item.object.metadata;
+    if (metadata.namespace.as_str(), metadata.name.as_str()) == reserved_ports::API_SERVER_SLICE {
         return managed_service_keys(view);
     }
-    let Some(name) = head.label("kubernetes.io/service-name") else { return Vec::new() };
-    let service = view.get::<Service>(&head.namespace, name).and_then(|i| decode::<Service>(i).ok());
-    let concerned = service.is_some_and(|s| is_managed(&s) && has_local_traffic_policy(&s));
-    if concerned { vec![Key::new(head.namespace.clone(), name)] } else { Vec::new() }
+    let Some(name) = metadata.label("kubernetes.io/service-name") else { return Vec::new() };
+    let service = view.get::<Service>(&metadata.namespace, name).and_then(|i| decode::<Service>(i).ok());
+    let is_affected = service.is_some_and(|s| is_managed(&s) && has_local_traffic_policy(&s));
+    if is_affected { vec![Key::new(metadata.namespace.clone(), name)] } else { Vec::new() }
 }
 
 fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
-    let is_it = |i: &Item| (i.object.metadata.namespace.as_str(), i.object.metadata.name.as_str()) == POOLS_CONFIG_MAP;
-    if !delta.latest().is_some_and(is_it) {
+    let is_pool_config =
+        |i: &Item| (i.object.metadata.namespace.as_str(), i.object.metadata.name.as_str()) == POOLS_CONFIG_MAP;
+    if !delta.latest().is_some_and(is_pool_config) {
         return Vec::new();
     }
     let config = Key { kind: CONFIG_KEY_KIND.into(), ..Key::default() };
@@ -97,8 +98,8 @@ fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 fn managed_service_keys(view: &View) -> Vec<Key> {
-    let ours = |i: &&Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
-    view.of::<Service>().iter().filter(ours).map(Key::of).collect()
+    let is_managed_item = |i: &&Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
+    view.of::<Service>().iter().filter(is_managed_item).map(Key::of).collect()
 }
 
 fn spec(service: &Service) -> Option<&ServiceSpec> {
@@ -106,11 +107,11 @@ fn spec(service: &Service) -> Option<&ServiceSpec> {
 }
 
 fn is_managed(service: &Service) -> bool {
-    let ours = |class: &str| [NODE_CLASS, POOL_CLASS].contains(&class);
-    let asks = |s: &ServiceSpec| {
-        s.type_.as_deref() == Some("LoadBalancer") && s.load_balancer_class.as_deref().is_none_or(ours)
+    let is_own_class = |class: &str| [NODE_CLASS, POOL_CLASS].contains(&class);
+    let needs_load_balancer = |s: &ServiceSpec| {
+        s.type_.as_deref() == Some("LoadBalancer") && s.load_balancer_class.as_deref().is_none_or(is_own_class)
     };
-    service.metadata.deletion_timestamp.is_none() && spec(service).is_some_and(asks)
+    service.metadata.deletion_timestamp.is_none() && spec(service).is_some_and(needs_load_balancer)
 }
 
 fn has_local_traffic_policy(service: &Service) -> bool {
@@ -123,68 +124,68 @@ fn has_ip_family(service: &Service, address: IpAddr) -> bool {
     families.is_empty() || families.iter().any(|f| (f == "IPv6") == address.is_ipv6())
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if key.kind == CONFIG_KEY_KIND {
-        return pools::plan_pool_events(world.view);
+        return pools::plan_pool_events(context.view);
     }
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Service>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else { return Ok(plan) };
     let service: Service = decode(item)?;
     if !is_managed(&service) {
         return Ok(plan);
     }
-    let config = pools::read_pools(world.view)?;
-    let of_pool = pools::is_pool_service(&config.0, &service);
-    let found = match of_pool {
-        true => pools::addresses(world.view, item, &config)?,
-        false => nodes::addresses(world.view, item, &service, &config.0)?,
+    let config = pools::read_pools(context.view)?;
+    let uses_pool = pools::is_pool_service(&config.0, &service);
+    let found = match uses_pool {
+        true => pools::addresses(context.view, item, &config)?,
+        false => nodes::addresses(context.view, item, &service, &config.0)?,
     };
-    let say = |plan: &mut Plan, warning: bool, reason: &str, message: String| {
-        let about = reference::<Service>(&item.object);
-        plan.add_event(EventRecord { involved_object: about, warning, reason: reason.into(), message });
+    let add_event = |plan: &mut Plan, warning: bool, reason: &str, message: String| {
+        let involved_object = reference::<Service>(&item.object);
+        plan.add_event(EventRecord { involved_object, warning, reason: reason.into(), message });
     };
-    let wanted = found.unwrap_or_else(|why| {
-        say(&mut plan, true, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {why}"));
+    let desired = found.unwrap_or_else(|error| {
+        add_event(&mut plan, true, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {error}"));
         Vec::new()
     });
     let mut status = json!({});
-    let moved = ingress_addresses(&service) != wanted;
-    if moved {
-        let entries: Vec<Value> = wanted.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+    let is_changed = ingress_addresses(&service) != desired;
+    if is_changed {
+        let entries: Vec<Value> = desired.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
         status["loadBalancer"] =
             json!({"ingress": if entries.is_empty() { Value::Null } else { Value::from(entries) }});
     }
-    if let Some(conditions) = conditions(&service, of_pool && !wanted.is_empty(), world) {
+    if let Some(conditions) = conditions(&service, uses_pool && !desired.is_empty(), context) {
         status["conditions"] = json!(conditions);
     }
     if status != json!({}) {
         plan.add_action(patch_status::<Service>(&item.object, status));
     }
-    if moved && !wanted.is_empty() {
-        say(&mut plan, false, "EnsuredLoadBalancer", "Ensured load balancer".to_owned());
+    if is_changed && !desired.is_empty() {
+        add_event(&mut plan, false, "EnsuredLoadBalancer", "Ensured load balancer".to_owned());
     }
     Ok(plan)
 }
 
 /// Returns the Service's new conditions if the one for announcing the addresses must be added or removed.
-fn conditions(service: &Service, announced: bool, world: &PlanContext<'_>) -> Option<Vec<Condition>> {
-    let present = service.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
-    let is_it = |c: &Condition| c.type_ == ANNOUNCED_CONDITION;
-    if present.iter().any(|c| is_it(c) && c.status == "True") == announced {
+fn conditions(service: &Service, announced: bool, context: &PlanContext<'_>) -> Option<Vec<Condition>> {
+    let existing = service.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
+    let is_announced_condition = |c: &Condition| c.type_ == ANNOUNCED_CONDITION;
+    if existing.iter().any(|c| is_announced_condition(c) && c.status == "True") == announced {
         return None;
     }
-    let mut all: Vec<Condition> = present.into_iter().filter(|c| !is_it(c)).collect();
+    let mut updated: Vec<Condition> = existing.into_iter().filter(|c| !is_announced_condition(c)).collect();
     if announced {
-        all.push(Condition {
+        updated.push(Condition {
             type_: ANNOUNCED_CONDITION.into(),
             status: "True".into(),
             reason: "AddressOfPool".into(),
             message: "One node at a time announces the load balancer's addresses".into(),
-            last_transition_time: world.time(),
+            last_transition_time: context.time(),
             observed_generation: None,
         });
     }
-    Some(all)
+    Some(updated)
 }
 
 /// Returns the current addresses of a Service.

@@ -24,28 +24,28 @@ pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Poo
     if let Some(port) = reserved_ports::reserved_port(view, service)? {
         return Ok(Err(format!("port {port} is reserved for the nodes")));
     }
-    if let Some((port, rival)) = port_owner(view, item, service, pools)? {
-        return Ok(Err(format!("port {port} of the nodes belongs to Service {rival}")));
+    if let Some((port, owner)) = port_owner(view, item, service, pools)? {
+        return Ok(Err(format!("port {port} of the nodes belongs to Service {owner}")));
     }
     let with_endpoints =
         if has_local_traffic_policy(service) { Some(nodes_with_endpoints(view, &Key::of(item))?) } else { None };
     let proxies = reserved_ports::conflicting_ingress_classes(view, service);
-    let (mut all, mut proxied) = (BTreeSet::new(), false);
+    let (mut node_addresses, mut has_proxy_conflict) = (BTreeSet::new(), false);
     for item in view.of::<Node>().iter() {
-        let head = &item.object.metadata;
-        if with_endpoints.as_ref().is_some_and(|n| !n.contains(head.name.as_str())) {
+        let metadata = &item.object.metadata;
+        if with_endpoints.as_ref().is_some_and(|n| !n.contains(metadata.name.as_str())) {
             continue;
         }
-        if proxies.iter().any(|class| class.is_served_by(head)) {
-            proxied = true;
+        if proxies.iter().any(|class| class.is_served_by(metadata)) {
+            has_proxy_conflict = true;
             continue;
         }
-        all.extend(load_balancer_addresses(&decode::<Node>(item)?).unwrap_or_default());
+        node_addresses.extend(load_balancer_addresses(&decode::<Node>(item)?).unwrap_or_default());
     }
-    if all.is_empty() && proxied {
+    if node_addresses.is_empty() && has_proxy_conflict {
         return Ok(Err("ports 80 and 443 of the nodes belong to the Ingress proxy".into()));
     }
-    Ok(Ok(all.into_iter().filter(|ip| has_ip_family(service, *ip)).collect()))
+    Ok(Ok(node_addresses.into_iter().filter(|ip| has_ip_family(service, *ip)).collect()))
 }
 
 /// Returns the Service that already has one of these ports, and the port. Services with addresses take precedence, then
@@ -57,13 +57,13 @@ fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Res
     };
     let own = rank(item, service);
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
-        let rival: Service = decode(other)?;
-        let shared = service_ports(&rival).find(|p| service_ports(service).any(|own| own == *p));
+        let other_service: Service = decode(other)?;
+        let shared = service_ports(&other_service).find(|p| service_ports(service).any(|own| own == *p));
         if let Some((port, protocol)) = shared
-            && is_managed(&rival)
-            && !pools::is_pool_service(pools, &rival)
-            && rank(other, &rival) < own
-            && reserved_ports::reserved_port(view, &rival)?.is_none()
+            && is_managed(&other_service)
+            && !pools::is_pool_service(pools, &other_service)
+            && rank(other, &other_service) < own
+            && reserved_ports::reserved_port(view, &other_service)?.is_none()
         {
             return Ok(Some((format!("{port}/{protocol}"), other.object.metadata.key())));
         }
@@ -80,19 +80,20 @@ pub(super) fn load_balancer_addresses(node: &Node) -> Option<BTreeSet<IpAddr>> {
     if !ready || excluded || node.metadata.deletion_timestamp.is_some() {
         return None;
     }
-    let of = |kind: &str| -> BTreeSet<IpAddr> {
+    let addresses_of_type = |kind: &str| -> BTreeSet<IpAddr> {
         let all = status.addresses.iter().flatten();
         all.filter(|a| a.type_ == kind).filter_map(|a| a.address.parse().ok()).collect()
     };
-    let external = of("ExternalIP");
-    Some(if external.is_empty() { of("InternalIP") } else { external })
+    let external = addresses_of_type("ExternalIP");
+    Some(if external.is_empty() { addresses_of_type("InternalIP") } else { external })
 }
 
 fn nodes_with_endpoints(view: &View, key: &Key) -> Result<BTreeSet<String>, Error> {
     let mut nodes = BTreeSet::new();
     let slices = view.of::<EndpointSlice>().in_namespace(&key.namespace);
-    let own = slices.filter(|s| s.object.metadata.label("kubernetes.io/service-name") == Some(key.name.as_str()));
-    for slice in own {
+    let service_slices =
+        slices.filter(|s| s.object.metadata.label("kubernetes.io/service-name") == Some(key.name.as_str()));
+    for slice in service_slices {
         let slice: EndpointSlice = decode(slice)?;
         let ready = |c: Option<bool>| c.unwrap_or(true);
         let endpoints = slice.endpoints.into_iter().flatten();

@@ -36,8 +36,8 @@ pub(super) fn plan_pool_events(view: &View) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(map) = view.get::<ConfigMap>(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1) else { return Ok(plan) };
     for message in read_pools(view)?.1 {
-        let about = reference::<ConfigMap>(&map.object);
-        plan.add_event(EventRecord { involved_object: about, warning: true, reason: "InvalidPool".into(), message });
+        let involved_object = reference::<ConfigMap>(&map.object);
+        plan.add_event(EventRecord { involved_object, warning: true, reason: "InvalidPool".into(), message });
     }
     Ok(plan)
 }
@@ -98,37 +98,37 @@ impl Claimant {
     /// Returns true if both can use the address. The same node then serves both, so neither can have
     /// externalTrafficPolicy Local.
     fn can_share(&self, other: &Self, address: IpAddr) -> bool {
-        let differ = || !service_ports(&self.service).any(|own| service_ports(&other.service).any(|p| p == own));
+        let ports_differ = || !service_ports(&self.service).any(|own| service_ports(&other.service).any(|p| p == own));
         let both = [self, other];
-        both.iter().all(|s| s.requested.contains(&address) && !has_local_traffic_policy(&s.service)) && differ()
+        both.iter().all(|s| s.requested.contains(&address) && !has_local_traffic_policy(&s.service)) && ports_differ()
     }
 
     /// Returns the Service that prevents this one from using the address.
-    fn conflicting_owner<'a>(&self, rivals: &'a [Self], address: IpAddr) -> Option<&'a Self> {
-        let goes_before = |r: &&Self| !(self.assigned.contains(&address) && self.rank < r.rank);
-        let holds = |r: &&Self| r.assigned.contains(&address) && !self.can_share(r, address);
-        rivals.iter().filter(goes_before).find(holds)
+    fn conflicting_owner<'a>(&self, others: &'a [Self], address: IpAddr) -> Option<&'a Self> {
+        let has_precedence = |r: &&Self| !(self.assigned.contains(&address) && self.rank < r.rank);
+        let holds_address = |r: &&Self| r.assigned.contains(&address) && !self.can_share(r, address);
+        others.iter().filter(has_precedence).find(holds_address)
     }
 }
 
 /// Returns the addresses from pools for a Service: one for each of its IP families, if available.
 pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>)) -> Result<AddressResult, Error> {
     let own = Claimant::from_item(item)?;
-    let mut rivals = Vec::new();
+    let mut others = Vec::new();
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
-        let rival = Claimant::from_item(other)?;
-        if is_managed(&rival.service) {
-            rivals.push(rival);
+        let claimant = Claimant::from_item(other)?;
+        if is_managed(&claimant.service) {
+            others.push(claimant);
         }
     }
     let nodes = view.of::<Node>().iter().filter_map(|i| i.extract::<NodeExtract>());
     let nodes: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
-    Ok(choose_addresses(&own, &rivals, &nodes, config))
+    Ok(choose_addresses(&own, &others, &nodes, config))
 }
 
 fn choose_addresses(
     own: &Claimant,
-    rivals: &[Claimant],
+    other_services: &[Claimant],
     nodes: &BTreeSet<IpAddr>,
     (pools, problems): &(Pools, Vec<String>),
 ) -> AddressResult {
@@ -141,7 +141,7 @@ fn choose_addresses(
         if !has_ip_family(&own.service, *address) {
             return Err(format!("{address} does not match the IP families of the Service"));
         }
-        if let Some(holder) = own.conflicting_owner(rivals, *address) {
+        if let Some(holder) = own.conflicting_owner(other_services, *address) {
             return Err(format!("{address} belongs to Service {}", holder.key));
         }
     }
@@ -151,18 +151,18 @@ fn choose_addresses(
     };
     // While the ConfigMap has errors, Services keep their addresses, which an invalid line may contain.
     let usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !problems.is_empty();
-    let others = rivals.iter().flat_map(|r| r.assigned.iter().chain(&r.requested));
-    let taken: BTreeSet<IpAddr> = others.chain(nodes).copied().collect();
+    let claimed = other_services.iter().flat_map(|r| r.assigned.iter().chain(&r.requested));
+    let taken: BTreeSet<IpAddr> = claimed.chain(nodes).copied().collect();
     for is_ipv6 in [false, true] {
         if found.iter().any(|a| a.is_ipv6() == is_ipv6) {
             continue;
         }
-        let mut present =
+        let mut current =
             own.assigned.iter().copied().filter(|a| a.is_ipv6() == is_ipv6 && has_ip_family(&own.service, *a));
-        let kept = present.find(|a| usable(*a) && own.conflicting_owner(rivals, *a).is_none());
-        let all = ranges.iter().filter(|r| r.is_ipv6() == is_ipv6).flat_map(AddressRange::addresses);
-        let free = || all.take_while(|a| has_ip_family(&own.service, *a)).find(|a| !taken.contains(a));
-        found.extend(kept.or_else(free));
+        let existing = current.find(|a| usable(*a) && own.conflicting_owner(other_services, *a).is_none());
+        let candidates = ranges.iter().filter(|r| r.is_ipv6() == is_ipv6).flat_map(AddressRange::addresses);
+        let first_free = || candidates.take_while(|a| has_ip_family(&own.service, *a)).find(|a| !taken.contains(a));
+        found.extend(existing.or_else(first_free));
     }
     if found.is_empty() {
         return Err(format!("no pool of {map} for this Service has a free address"));

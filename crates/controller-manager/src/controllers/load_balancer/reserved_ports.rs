@@ -20,8 +20,8 @@ pub(super) const API_SERVER_SLICE: (&str, &str) = ("default", "kubernetes");
 pub(super) fn reserved_port(view: &View, service: &Service) -> Result<Option<String>, Error> {
     let slice: Option<EndpointSlice> = view.find(API_SERVER_SLICE.0, API_SERVER_SLICE.1)?;
     let api: Vec<i32> = slice.and_then(|s| s.ports).into_iter().flatten().filter_map(|p| p.port).collect();
-    let is_own = |port: &(i32, &str)| NODE_PORTS.contains(port) || (port.1 == "TCP" && api.contains(&port.0));
-    Ok(service_ports(service).find(is_own).map(|(port, protocol)| format!("{port}/{protocol}")))
+    let is_reserved = |port: &(i32, &str)| NODE_PORTS.contains(port) || (port.1 == "TCP" && api.contains(&port.0));
+    Ok(service_ports(service).find(is_reserved).map(|(port, protocol)| format!("{port}/{protocol}")))
 }
 
 /// Returns the Ingress classes whose proxies use one of these ports on their nodes. The proxies only listen while there

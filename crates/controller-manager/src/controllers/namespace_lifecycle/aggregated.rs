@@ -14,9 +14,9 @@ use smol_str::SmolStr;
 /// Returns all terminating namespaces when a server becomes available or unavailable, or when its APIService is
 /// deleted.
 pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
-    let fails =
+    let is_unavailable =
         |item: &Option<Item>| item.as_ref().and_then(extension_version).is_some_and(|(_, is_available)| !is_available);
-    if fails(&delta.old) == fails(&delta.new) {
+    if is_unavailable(&delta.old) == is_unavailable(&delta.new) {
         return Vec::new();
     }
     let deleted = view.of::<Namespace>().iter().filter(|item| item.object.metadata.deletion_timestamp.is_some());

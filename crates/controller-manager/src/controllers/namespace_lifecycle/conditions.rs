@@ -23,25 +23,25 @@ const FINALIZERS_REMAINING: &str = "NamespaceFinalizersRemaining";
 /// Updates the conditions. Returns None if nothing remains, because the namespace is then about to be deleted.
 /// `discovery_failure` tells which resources are unknown.
 pub(super) fn update_conditions(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     namespace: &Namespace,
     resources: &[Resource],
     discovery_failure: Option<&str>,
 ) -> Result<Option<Action>, Error> {
     let name = namespace.metadata.name.as_deref().unwrap_or_default();
-    let mut troubles = deletion_problems(world, name, resources);
+    let mut problems = deletion_problems(context, name, resources);
     if let Some(text) = discovery_failure {
-        troubles.insert(DISCOVERY_FAILURE, ("DiscoveryFailed", text.to_owned()));
+        problems.insert(DISCOVERY_FAILURE, ("DiscoveryFailed", text.to_owned()));
     }
-    if troubles.is_empty() {
+    if problems.is_empty() {
         return Ok(None);
     }
     let mut new = namespace.clone();
     let conditions = new.status.get_or_insert_default().conditions.get_or_insert_default();
     for (kind, reason, message) in DEFAULT_CONDITIONS {
-        match troubles.get(kind) {
-            Some((reason, message)) => set_condition(world, conditions, (kind, "True", reason, message)),
-            None => set_condition(world, conditions, (kind, "False", reason, message)),
+        match problems.get(kind) {
+            Some((reason, message)) => set_condition(context, conditions, (kind, "True", reason, message)),
+            None => set_condition(context, conditions, (kind, "False", reason, message)),
         }
     }
     patch_object(namespace, &new, "status")
@@ -49,12 +49,12 @@ pub(super) fn update_conditions(
 
 type DeletionProblems = BTreeMap<&'static str, (&'static str, String)>;
 
-fn deletion_problems(world: &PlanContext<'_>, namespace: &str, resources: &[Resource]) -> DeletionProblems {
-    let mut troubles = DeletionProblems::new();
+fn deletion_problems(context: &PlanContext<'_>, namespace: &str, resources: &[Resource]) -> DeletionProblems {
+    let mut problems = DeletionProblems::new();
     let mut remaining = Vec::new();
     let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
     for resource in resources {
-        let store = world.view.store(&resource.group, &resource.plural);
+        let store = context.view.store(&resource.group, &resource.plural);
         let mut count = 0;
         for item in store.in_namespace(namespace).filter(|i| i.object.metadata.deletion_timestamp.is_some()) {
             count += 1;
@@ -64,41 +64,42 @@ fn deletion_problems(world: &PlanContext<'_>, namespace: &str, resources: &[Reso
             remaining.push(format!("{}.{} has {count} resource instances", resource.plural, resource.group));
         }
     }
-    if let Some(error) = world.failure {
+    if let Some(error) = context.failure {
         let text = format!("Failed to delete all resource types, 1 remaining: {error}");
-        troubles.insert(CONTENT_FAILURE, ("ContentDeletionFailed", text));
+        problems.insert(CONTENT_FAILURE, ("ContentDeletionFailed", text));
     }
     if !remaining.is_empty() {
         remaining.sort();
         let text = format!("Some resources are remaining: {}", remaining.join(", "));
-        troubles.insert(CONTENT_REMAINING, ("SomeResourcesRemain", text));
+        problems.insert(CONTENT_REMAINING, ("SomeResourcesRemain", text));
     }
     if !finalizers.is_empty() {
         let list: Vec<String> =
             finalizers.iter().map(|(name, n)| format!("{name} in {n} resource instances")).collect();
         let text = format!("Some content in the namespace has finalizers remaining: {}", list.join(", "));
-        troubles.insert(FINALIZERS_REMAINING, ("SomeFinalizersRemain", text));
+        problems.insert(FINALIZERS_REMAINING, ("SomeFinalizersRemain", text));
     }
-    troubles
+    problems
 }
 
 /// Sets a condition. Its transition time only changes with its status.
 fn set_condition(
-    world: &PlanContext<'_>,
-    all: &mut Vec<NamespaceCondition>,
+    context: &PlanContext<'_>,
+    conditions: &mut Vec<NamespaceCondition>,
     (kind, status, reason, message): (&str, &str, &str, &str),
 ) {
-    let at = all.iter().position(|c| c.type_ == kind);
-    let since = at.filter(|i| all[*i].status == status).and_then(|i| all[i].last_transition_time.clone());
+    let index = conditions.iter().position(|c| c.type_ == kind);
+    let since =
+        index.filter(|i| conditions[*i].status == status).and_then(|i| conditions[i].last_transition_time.clone());
     let condition = NamespaceCondition {
         type_: kind.into(),
         status: status.into(),
         reason: Some(reason.into()),
         message: Some(message.into()),
-        last_transition_time: Some(since.unwrap_or_else(|| world.time())),
+        last_transition_time: Some(since.unwrap_or_else(|| context.time())),
     };
-    match at {
-        Some(i) => all[i] = condition,
-        None => all.push(condition),
+    match index {
+        Some(i) => conditions[i] = condition,
+        None => conditions.push(condition),
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |world, key| plan(world, key, &namespaced, &remote, &expiring)),
+        plan: Arc::new(move |context, key| plan(context, key, &namespaced, &remote, &expiring)),
     }
 }
 
@@ -48,26 +48,27 @@ fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
         i.as_ref().map(|i| (i.object.metadata.deletion_timestamp.is_some(), i.object.metadata.finalizers.clone()))
     };
     let (before, after) = (state(&delta.old), state(&delta.new));
-    let lingers = after.as_ref().is_some_and(|(deleting, _)| *deleting);
-    let Some(latest) = delta.latest().filter(|_| before != after && (after.is_none() || lingers)) else {
+    let is_deleting = after.as_ref().is_some_and(|(deleting, _)| *deleting);
+    let Some(latest) = delta.latest().filter(|_| before != after && (after.is_none() || is_deleting)) else {
         return Vec::new();
     };
     let namespace = &latest.object.metadata.namespace;
-    let dying = view.get::<Namespace>("", namespace).is_some_and(|n| n.object.metadata.deletion_timestamp.is_some());
-    dying.then(|| Key::new("", namespace.clone())).into_iter().collect()
+    let is_terminating =
+        view.get::<Namespace>("", namespace).is_some_and(|n| n.object.metadata.deletion_timestamp.is_some());
+    is_terminating.then(|| Key::new("", namespace.clone())).into_iter().collect()
 }
 
 /// Plans the next step of a namespace's deletion. `remote` are the resources of extension API servers, `expiring` those
 /// that are not watched, such as events.
 fn plan(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     key: &Key,
     namespaced: &[Resource],
     remote: &AggregatedResources,
     expiring: &[Resource],
 ) -> Result<Plan, Error> {
     let Some(item) =
-        world.view.get::<Namespace>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_some())
+        context.view.get::<Namespace>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_some())
     else {
         return Ok(Plan::none());
     };
@@ -76,22 +77,22 @@ fn plan(
     if !finalizers.iter().any(|f| f == FINALIZER) {
         return Ok(Plan::none());
     }
-    let discovery_failure = aggregated::discovery_failure(world.view, remote);
+    let discovery_failure = aggregated::discovery_failure(context.view, remote);
     let discovery_failure = discovery_failure.as_deref();
     // Delete pods first, because they may need the other objects.
     let pods = [typed::resource::<Pod>()];
-    if world.view.of::<Pod>().in_namespace(&key.name).next().is_some() {
-        let mut plan = delete_contents(world.view, &key.name, pods.iter());
-        plan.add_action(conditions::update_conditions(world, &namespace, &pods, discovery_failure)?);
+    if context.view.of::<Pod>().in_namespace(&key.name).next().is_some() {
+        let mut plan = delete_contents(context.view, &key.name, pods.iter());
+        plan.add_action(conditions::update_conditions(context, &namespace, &pods, discovery_failure)?);
         return Ok(plan);
     }
-    let mut plan = delete_contents(world.view, &key.name, namespaced.iter());
-    let occupied =
-        namespaced.iter().any(|r| world.view.store(&r.group, &r.plural).in_namespace(&key.name).next().is_some());
-    if occupied || discovery_failure.is_some() || (world.failure.is_some() && !remote.resources.is_empty()) {
-        plan.add_action(conditions::update_conditions(world, &namespace, namespaced, discovery_failure)?);
+    let mut plan = delete_contents(context.view, &key.name, namespaced.iter());
+    let has_contents =
+        namespaced.iter().any(|r| context.view.store(&r.group, &r.plural).in_namespace(&key.name).next().is_some());
+    if has_contents || discovery_failure.is_some() || (context.failure.is_some() && !remote.resources.is_empty()) {
+        plan.add_action(conditions::update_conditions(context, &namespace, namespaced, discovery_failure)?);
     }
-    if occupied {
+    if has_contents {
         return Ok(plan);
     }
     plan.batch(aggregated::delete_collections(&remote.resources, &key.name));

@@ -11,53 +11,53 @@ use kybern_reconcile::plan::{EventRecord, OutcomeEvents, Plan, delete, later, pa
 use kybern_reconcile::view::{PlanContext, decode};
 use std::time::Duration;
 
-fn pods_on_node<'a>(world: &'a PlanContext<'_>, node: &'a str) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
-    let pods = world.view.of::<Pod>().iter();
+fn pods_on_node<'a>(context: &'a PlanContext<'_>, node: &'a str) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
+    let pods = context.view.of::<Pod>().iter();
     pods.filter_map(move |i| i.extract::<PodExtract>().filter(|r| r.node == node).map(|r| (i, r)))
 }
 
 /// Marks the pods of an unreachable node as not ready.
-pub(super) fn mark_pods_not_ready(world: &PlanContext<'_>, node: &str) -> Result<Plan, Error> {
+pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node: &str) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let (mut actions, mut notes) = (Vec::new(), Vec::new());
-    for (item, _) in pods_on_node(world, node).filter(|(_, row)| row.ready) {
+    let (mut actions, mut events) = (Vec::new(), Vec::new());
+    for (item, _) in pods_on_node(context, node).filter(|(_, extract)| extract.ready) {
         let pod: Pod = decode(item)?;
-        let mut marked = pod.clone();
-        let conditions = marked.status.get_or_insert_default().conditions.get_or_insert_default();
+        let mut updated = pod.clone();
+        let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
         if let Some(ready) = conditions.iter_mut().find(|c| c.type_ == "Ready") {
             ready.status = "False".into();
             ready.reason = Some("NodeNotReady".into());
-            ready.last_transition_time = Some(world.time());
+            ready.last_transition_time = Some(context.time());
         }
-        actions.extend(patch_object(&pod, &marked, "status")?);
-        let about = reference::<Pod>(&item.object);
-        notes.push(EventRecord {
-            involved_object: about,
+        actions.extend(patch_object(&pod, &updated, "status")?);
+        let involved_object = reference::<Pod>(&item.object);
+        events.push(EventRecord {
+            involved_object,
             warning: true,
             reason: "NodeNotReady".into(),
             message: "Node is not ready".into(),
         });
     }
     plan.batch(actions);
-    notes.into_iter().for_each(|n| plan.add_event(n));
+    events.into_iter().for_each(|n| plan.add_event(n));
     Ok(plan)
 }
 
 /// Deletes the pods whose toleration of the taints has expired, and schedules a plan for the next ones.
-pub(super) fn evict_pods(world: &PlanContext<'_>, node: &str, taints: Vec<Taint>) -> Result<Plan, Error> {
+pub(super) fn evict_pods(context: &PlanContext<'_>, node: &str, taints: Vec<Taint>) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if taints.is_empty() {
         return Ok(plan);
     }
-    for (item, _) in pods_on_node(world, node)
-        .filter(|(i, row)| i.object.metadata.deletion_timestamp.is_none() && !row.phase.is_terminal())
+    for (item, _) in pods_on_node(context, node)
+        .filter(|(i, extract)| i.object.metadata.deletion_timestamp.is_none() && !extract.phase.is_terminal())
     {
         let pod: Pod = decode(item)?;
         let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
-        match eviction_time(&taints, tolerations, scheduled_time(&pod), world.now) {
+        match eviction_time(&taints, tolerations, scheduled_time(&pod), context.now) {
             None => {}
-            Some(at) if at <= world.now => plan.extend(evict_pod(world, item, &pod)?),
-            Some(at) => plan.requeue_at(at, world.now),
+            Some(at) if at <= context.now => plan.extend(evict_pod(context, item, &pod)?),
+            Some(at) => plan.requeue_at(at, context.now),
         }
     }
     Ok(plan)
@@ -67,7 +67,7 @@ pub(super) fn evict_pods(world: &PlanContext<'_>, node: &str, taints: Vec<Taint>
 fn eviction_time(
     taints: &[Taint],
     tolerations: &[Toleration],
-    arrived: Option<Timestamp>,
+    scheduled_at: Option<Timestamp>,
     now: Timestamp,
 ) -> Option<Timestamp> {
     let mut earliest: Option<Timestamp> = None;
@@ -75,7 +75,7 @@ fn eviction_time(
         let matching: Vec<&Toleration> = tolerations.iter().filter(|t| tolerates(t, taint)).collect();
         let added = taint.time_added.as_ref().map_or(now, |t| t.0);
         // The toleration time of a pod that was scheduled later starts at its arrival.
-        let since = arrived.map_or(added, |a| a.max(added));
+        let since = scheduled_at.map_or(added, |a| a.max(added));
         let at = if matching.is_empty() {
             Some(since.min(now))
         } else {
@@ -94,28 +94,28 @@ fn scheduled_time(pod: &Pod) -> Option<Timestamp> {
     conditions.iter().find(|c| c.type_ == "PodScheduled")?.last_transition_time.as_ref().map(|t| t.0)
 }
 
-fn evict_pod(world: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, Error> {
+fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let mut marked = pod.clone();
-    let conditions = marked.status.get_or_insert_default().conditions.get_or_insert_default();
+    let mut updated = pod.clone();
+    let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
     if !conditions.iter().any(|c| c.type_ == "DisruptionTarget") {
         conditions.push(PodCondition {
             type_: "DisruptionTarget".into(),
             status: "True".into(),
             reason: Some("DeletionByTaintManager".into()),
             message: Some("Taint manager: deleting due to NoExecute taint".into()),
-            last_transition_time: Some(world.time()),
+            last_transition_time: Some(context.time()),
             observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         });
     }
-    plan.add_action(patch_object(pod, &marked, "status")?);
+    plan.add_action(patch_object(pod, &updated, "status")?);
     let text = format!("Marking for deletion Pod {}", item.object.metadata.key());
-    let announce = OutcomeEvents {
+    let events = OutcomeEvents {
         involved_object: reference::<Pod>(&item.object),
         done: ("TaintManagerEviction", text.clone()),
         failed: ("TaintManagerEviction", format!("{text}: ")),
     };
-    plan.add_action(delete(&typed::resource::<Pod>(), &item.object, Some(announce)));
+    plan.add_action(delete(&typed::resource::<Pod>(), &item.object, Some(events)));
     Ok(plan)
 }

@@ -23,13 +23,14 @@ const NODE_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "
 
 /// Returns the steady time until which the node counts as alive. Without a Lease, the grace period starts at the node's
 /// creation.
-pub(super) fn heartbeat_deadline(world: &PlanContext<'_>, node: &Node) -> Option<Timestamp> {
+pub(super) fn heartbeat_deadline(context: &PlanContext<'_>, node: &Node) -> Option<Timestamp> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let seen = match world.view.get::<Lease>(LEASE_NAMESPACE, name).and_then(Item::extract::<LeaseExtract>) {
-        Some(row) => row.last_observed_change,
+    let last_heartbeat = match context.view.get::<Lease>(LEASE_NAMESPACE, name).and_then(Item::extract::<LeaseExtract>)
+    {
+        Some(lease) => lease.last_observed_change,
         None => node.metadata.creation_timestamp.as_ref()?.0,
     };
-    Some(later(seen, NODE_MONITOR_GRACE_PERIOD))
+    Some(later(last_heartbeat, NODE_MONITOR_GRACE_PERIOD))
 }
 
 /// Returns the status of the Ready condition.
@@ -46,7 +47,7 @@ pub(super) fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondit
 }
 
 /// Sets the conditions of an unresponsive node to Unknown.
-pub(super) fn mark_unknown(world: &PlanContext<'_>, node: &mut Node) {
+pub(super) fn mark_unknown(context: &PlanContext<'_>, node: &mut Node) {
     let conditions = node.status.get_or_insert_with(NodeStatus::default).conditions.get_or_insert_default();
     for kind in NODE_CONDITIONS {
         match conditions.iter_mut().find(|c| c.type_ == kind) {
@@ -55,7 +56,7 @@ pub(super) fn mark_unknown(world: &PlanContext<'_>, node: &mut Node) {
                 c.status = "Unknown".into();
                 c.reason = Some("NodeStatusUnknown".into());
                 c.message = Some("Kubelet stopped posting node status.".into());
-                c.last_transition_time = Some(world.time());
+                c.last_transition_time = Some(context.time());
             }
             None => conditions.push(NodeCondition {
                 type_: kind.into(),
@@ -63,7 +64,7 @@ pub(super) fn mark_unknown(world: &PlanContext<'_>, node: &mut Node) {
                 reason: Some("NodeStatusNeverUpdated".into()),
                 message: Some("Kubelet never posted node status.".into()),
                 last_heartbeat_time: node.metadata.creation_timestamp.clone(),
-                last_transition_time: Some(world.time()),
+                last_transition_time: Some(context.time()),
             }),
         }
     }

@@ -52,8 +52,8 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|r| r.ready);
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
     if ready(&delta.old) != ready(&delta.new) {
-        let unwell = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|r| !r.ready);
-        keys.extend(view.of::<Node>().iter().filter(unwell).map(Key::of));
+        let is_not_ready = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|r| !r.ready);
+        keys.extend(view.of::<Node>().iter().filter(is_not_ready).map(Key::of));
     }
     keys
 }
@@ -64,10 +64,10 @@ fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(lease) = delta.latest().filter(|i| i.object.metadata.namespace == LEASE_NAMESPACE) else {
         return Vec::new();
     };
-    let fresh = delta.old.is_some() && delta.new.is_some();
-    let row = || view.get::<Node>("", &lease.object.metadata.name).and_then(Item::extract::<NodeExtract>);
-    let well = || row().is_some_and(|r| r.ready);
-    if fresh && well() { Vec::new() } else { vec![Key::new("", lease.object.metadata.name.clone())] }
+    let is_renewal = delta.old.is_some() && delta.new.is_some();
+    let node = || view.get::<Node>("", &lease.object.metadata.name).and_then(Item::extract::<NodeExtract>);
+    let is_ready = || node().is_some_and(|r| r.ready);
+    if is_renewal && is_ready() { Vec::new() } else { vec![Key::new("", lease.object.metadata.name.clone())] }
 }
 
 /// Returns the node of a newly assigned pod if the node is not ready or has NoExecute taints. Later changes of the node
@@ -79,27 +79,27 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
         return Vec::new();
     }
     let Some(name) = after else { return Vec::new() };
-    let troubled = |r: &NodeExtract| !r.ready || r.taints.iter().any(|t| t.effect == "NoExecute");
-    let row = view.get::<Node>("", &name).and_then(Item::extract::<NodeExtract>);
-    if row.is_some_and(troubled) { vec![Key::new("", name)] } else { Vec::new() }
+    let needs_eviction_check = |r: &NodeExtract| !r.ready || r.taints.iter().any(|t| t.effect == "NoExecute");
+    let extract = view.get::<Node>("", &name).and_then(Item::extract::<NodeExtract>);
+    if extract.is_some_and(needs_eviction_check) { vec![Key::new("", name)] } else { Vec::new() }
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<Node>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_none())
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<Node>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_none())
     else {
         return Ok(Plan::none());
     };
     let node: Node = decode(item)?;
     let mut plan = Plan::none();
 
-    let heartbeat = health::heartbeat_deadline(world, &node);
-    let dead = heartbeat.is_none_or(|due| due <= world.steady);
-    if let Some(due) = heartbeat.filter(|due| *due > world.steady) {
-        plan.requeue_at(due, world.steady);
+    let heartbeat = health::heartbeat_deadline(context, &node);
+    let dead = heartbeat.is_none_or(|due| due <= context.steady);
+    if let Some(due) = heartbeat.filter(|due| *due > context.steady) {
+        plan.requeue_at(due, context.steady);
     }
     let mut updated = node.clone();
     if dead {
-        health::mark_unknown(world, &mut updated);
+        health::mark_unknown(context, &mut updated);
     }
     plan.add_action(patch_object(&node, &updated, "status")?);
     let ready = health::ready_condition(&updated);
@@ -112,8 +112,8 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         });
     }
     let mut tainted = node.clone();
-    if let Some(at) = taints::update_taints(world, &updated, &mut tainted) {
-        plan.requeue_at(at, world.now);
+    if let Some(at) = taints::update_taints(context, &updated, &mut tainted) {
+        plan.requeue_at(at, context.now);
     }
     // The status update above changes the revision. The taints then follow in the next plan.
     if node == updated {
@@ -121,8 +121,8 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     // A responsive node reports the status of its pods itself.
     if ready == health::ReadyCondition::Unknown {
-        plan.extend(eviction::mark_pods_not_ready(world, &key.name)?);
+        plan.extend(eviction::mark_pods_not_ready(context, &key.name)?);
     }
-    plan.extend(eviction::evict_pods(world, &key.name, taints::no_execute_taints(&tainted))?);
+    plan.extend(eviction::evict_pods(context, &key.name, taints::no_execute_taints(&tainted))?);
     Ok(plan)
 }

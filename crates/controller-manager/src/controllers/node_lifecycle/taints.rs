@@ -21,45 +21,46 @@ const NO_EXECUTE: &str = "NoExecute";
 
 /// Updates the taints of `node` according to the conditions of `updated`. Keeps other taints. If the NoExecute taint
 /// must wait, returns the time at which it can be set.
-pub(super) fn update_taints(world: &PlanContext<'_>, updated: &Node, node: &mut Node) -> Option<Timestamp> {
+pub(super) fn update_taints(context: &PlanContext<'_>, updated: &Node, node: &mut Node) -> Option<Timestamp> {
     let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
     let ready = health::ready_condition(updated);
-    let mut wanted: Vec<(&str, &str)> = Vec::new();
-    let ill = match ready {
+    let mut desired: Vec<(&str, &str)> = Vec::new();
+    let readiness_taint = match ready {
         ReadyCondition::True => None,
         ReadyCondition::False => Some(NOT_READY),
         ReadyCondition::Unknown => Some(UNREACHABLE),
     };
-    let mut later = None;
-    if let Some(key) = ill {
-        wanted.push((key, NO_SCHEDULE));
-        match zones::eviction_time(world, node) {
-            EvictionTime::Now => wanted.push((key, NO_EXECUTE)),
-            EvictionTime::At(at) => later = Some(at),
+    let mut retry_at = None;
+    if let Some(key) = readiness_taint {
+        desired.push((key, NO_SCHEDULE));
+        match zones::eviction_time(context, node) {
+            EvictionTime::Now => desired.push((key, NO_EXECUTE)),
+            EvictionTime::At(at) => retry_at = Some(at),
             EvictionTime::Never => {}
         }
     }
     let before = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
     if unschedulable {
-        wanted.push((UNSCHEDULABLE, NO_SCHEDULE));
+        desired.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
-    let pressed = CONDITION_TAINTS.iter().filter(|(c, _)| condition(updated, c).is_some_and(|c| c.status == "True"));
-    wanted.extend(pressed.map(|(_, taint)| (*taint, NO_SCHEDULE)));
+    let active_conditions =
+        CONDITION_TAINTS.iter().filter(|(c, _)| condition(updated, c).is_some_and(|c| c.status == "True"));
+    desired.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
     let mut taints: Vec<Taint> = before
         .into_iter()
-        .filter(|t| !is_managed(t) || wanted.contains(&(t.key.as_str(), t.effect.as_str())))
+        .filter(|t| !is_managed(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
         .collect();
-    for (key, effect) in wanted {
+    for (key, effect) in desired {
         if !taints.iter().any(|t| t.key == key && t.effect == effect) {
-            let time_added = (effect == NO_EXECUTE || key == UNSCHEDULABLE).then(|| world.time());
+            let time_added = (effect == NO_EXECUTE || key == UNSCHEDULABLE).then(|| context.time());
             taints.push(Taint { key: key.into(), effect: effect.into(), time_added, value: None });
         }
     }
     if let Some(spec) = node.spec.as_mut() {
         spec.taints = (!taints.is_empty()).then_some(taints);
     }
-    later
+    retry_at
 }
 
 /// Returns the taints with the effect NoExecute.

@@ -36,36 +36,44 @@ pub(super) enum EvictionTime {
 }
 
 /// Returns the eviction time for a node that is not ready.
-pub(super) fn eviction_time(world: &PlanContext<'_>, node: &Node) -> EvictionTime {
+pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionTime {
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let rows = || world.view.of::<Node>().iter().filter_map(|i| Some((i, i.extract::<NodeExtract>()?)));
-    if !rows().any(|(_, row)| row.ready) {
+    let nodes = || context.view.of::<Node>().iter().filter_map(|i| Some((i, i.extract::<NodeExtract>()?)));
+    if !nodes().any(|(_, extract)| extract.ready) {
         return EvictionTime::Never;
     }
-    let Some(own) = world.view.get::<Node>("", name).and_then(Item::extract::<NodeExtract>) else {
+    let Some(this_node) = context.view.get::<Node>("", name).and_then(Item::extract::<NodeExtract>) else {
         return EvictionTime::Never;
     };
-    if own.no_execute_since.is_some() {
+    if this_node.no_execute_since.is_some() {
         return EvictionTime::Now;
     }
-    let zone: Vec<(&Item, &NodeExtract)> = rows().filter(|(_, row)| row.zone == own.zone).collect();
-    let ill = zone.iter().filter(|(_, row)| !row.ready).count();
-    let well = zone.len() - ill;
-    let mostly_ill = well > 0 && ill > MIN_UNHEALTHY_NODES && ill * 100 >= UNHEALTHY_ZONE_PERCENT * zone.len();
-    let pace = match (mostly_ill, zone.len() > LARGE_ZONE_THRESHOLD) {
+    let zone: Vec<(&Item, &NodeExtract)> = nodes().filter(|(_, extract)| extract.zone == this_node.zone).collect();
+    let unhealthy = zone.iter().filter(|(_, extract)| !extract.ready).count();
+    let healthy = zone.len() - unhealthy;
+    let is_mostly_unhealthy =
+        healthy > 0 && unhealthy > MIN_UNHEALTHY_NODES && unhealthy * 100 >= UNHEALTHY_ZONE_PERCENT * zone.len();
+    let interval = match (is_mostly_unhealthy, zone.len() > LARGE_ZONE_THRESHOLD) {
         (false, _) => EVICTION_INTERVAL,
         (true, true) => SECONDARY_EVICTION_INTERVAL,
         (true, false) => return EvictionTime::Never,
     };
-    let last =
-        zone.iter().filter_map(|(_, row)| row.no_execute_since).max().and_then(|s| Timestamp::from_second(s).ok());
-    if let Some(next) = last.map(|last| later(last, pace)).filter(|next| *next > world.now) {
+    let last = zone
+        .iter()
+        .filter_map(|(_, extract)| extract.no_execute_since)
+        .max()
+        .and_then(|s| Timestamp::from_second(s).ok());
+    if let Some(next) = last.map(|last| later(last, interval)).filter(|next| *next > context.now) {
         return EvictionTime::At(next);
     }
     // Nodes are selected by name, so that two nodes are never evicted at the same time.
-    let waits = |(item, row): &&(&Item, &NodeExtract)| {
-        !row.ready && row.no_execute_since.is_none() && item.object.metadata.deletion_timestamp.is_none()
+    let awaits_eviction = |(item, extract): &&(&Item, &NodeExtract)| {
+        !extract.ready && extract.no_execute_since.is_none() && item.object.metadata.deletion_timestamp.is_none()
     };
-    let first = zone.iter().filter(waits).map(|(item, _)| item.object.metadata.name.as_str()).min();
-    if first.is_none_or(|first| first >= name) { EvictionTime::Now } else { EvictionTime::At(later(world.now, pace)) }
+    let first = zone.iter().filter(awaits_eviction).map(|(item, _)| item.object.metadata.name.as_str()).min();
+    if first.is_none_or(|first| first >= name) {
+        EvictionTime::Now
+    } else {
+        EvictionTime::At(later(context.now, interval))
+    }
 }

@@ -18,9 +18,9 @@ pub(super) struct MissingNodes(Mutex<HashMap<SmolStr, Timestamp>>);
 impl MissingNodes {
     /// Returns the time at which a missing node was first seen missing.
     pub(super) fn missing_since(&self, node: &SmolStr, now: Timestamp) -> Timestamp {
-        let mut known = self.0.lock();
-        known.retain(|_, since| later(*since, MAX_AGE) > now);
-        *known.entry(node.clone()).or_insert(now)
+        let mut entries = self.0.lock();
+        entries.retain(|_, since| later(*since, MAX_AGE) > now);
+        *entries.entry(node.clone()).or_insert(now)
     }
     /// Removes the entry of an existing node.
     pub(super) fn node_found(&self, node: &str) {

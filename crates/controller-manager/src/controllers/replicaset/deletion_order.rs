@@ -15,8 +15,8 @@ use std::collections::HashMap;
 pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMap<&'a SmolStr, usize> {
     let mut count = HashMap::new();
     let mut add = |uid: &str| {
-        for member in view.of::<Pod>().owned(uid).filter_map(OwnedPod::from_item).filter(OwnedPod::is_active) {
-            *count.entry(&member.extract.node).or_insert(0) += 1;
+        for pod in view.of::<Pod>().owned(uid).filter_map(OwnedPod::from_item).filter(OwnedPod::is_active) {
+            *count.entry(&pod.extract.node).or_insert(0) += 1;
         }
     };
     match owner.metadata.controller() {
@@ -26,29 +26,29 @@ pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMa
     count
 }
 
-/// Returns the first `many` pods in the order of deletion: unassigned, not running, not ready, with a low deletion
+/// Returns the first `count` pods in the order of deletion: unassigned, not running, not ready, with a low deletion
 /// cost, on nodes with many related pods, recently ready, often restarted, young. Ages are compared by their logarithm,
 /// and ties are broken by the uid, so that scaling down does not always delete the pods that were created last.
 pub(super) fn pods_to_delete<'a>(
     pods: &[OwnedPod<'a>],
-    many: usize,
-    neighbours: &HashMap<&SmolStr, usize>,
+    count: usize,
+    related_by_node: &HashMap<&SmolStr, usize>,
     now: Timestamp,
 ) -> Vec<OwnedPod<'a>> {
     let rank = |m: &OwnedPod<'a>| {
-        let crowd = neighbours.get(&m.extract.node).copied().unwrap_or(0);
+        let related = related_by_node.get(&m.extract.node).copied().unwrap_or(0);
         let ready_for = if m.extract.ready { log2_age(now, m.extract.ready_since) } else { 0 };
         (
-            (!m.extract.node.is_empty(), m.extract.phase, m.extract.ready, m.extract.deletion_cost, Reverse(crowd)),
+            (!m.extract.node.is_empty(), m.extract.phase, m.extract.ready, m.extract.deletion_cost, Reverse(related)),
             (ready_for, Reverse(m.extract.restarts), log2_age(now, m.object.metadata.creation_timestamp)),
             m.object.metadata.uid.as_str(),
         )
     };
     let mut ranked: Vec<_> = pods.iter().map(|m| (rank(m), *m)).collect();
     // Only the selected pods must be sorted.
-    if many > 0 && many < ranked.len() {
-        ranked.select_nth_unstable_by(many - 1, |a, b| a.0.cmp(&b.0));
-        ranked.truncate(many);
+    if count > 0 && count < ranked.len() {
+        ranked.select_nth_unstable_by(count - 1, |a, b| a.0.cmp(&b.0));
+        ranked.truncate(count);
     }
     ranked.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     ranked.into_iter().map(|(_, m)| m).collect()

@@ -27,7 +27,7 @@ use std::sync::Arc;
 const BURST_REPLICAS: usize = 500;
 /// Number of kept pods that failed immediately after their start. A larger ReplicaSet keeps as many as it has replicas,
 /// because [`count_early_failures`] counts them.
-const KEPT: usize = 10;
+const RETAINED_EARLY_FAILURES: usize = 10;
 
 /// The controller of ReplicaSets.
 pub(crate) fn def() -> ControllerDef {
@@ -77,12 +77,12 @@ impl ReplicaSetView {
     }
 }
 
-fn plan<K: Kind>(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<K>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<K>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let owner = &item.object;
     let set: ReplicaSetView = decode(item)?;
-    let (owned, claims) = claim_objects::<Pod, K>(world.view, owner, selector);
+    let (owned, claims) = claim_objects::<Pod, K>(context.view, owner, selector);
     if !claims.is_empty() {
         // Do not create pods that are about to be adopted.
         return Ok(claims);
@@ -91,29 +91,29 @@ fn plan<K: Kind>(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let all: Vec<OwnedPod<'_>> = owned.into_iter().filter_map(OwnedPod::from_item).collect();
     let pods: Vec<OwnedPod<'_>> = all.iter().copied().filter(OwnedPod::is_active).collect();
 
-    let status = status::calculate_status::<K>(world, owner, &set, &all, &pods);
+    let status = status::calculate_status::<K>(context, owner, &set, &all, &pods);
     plan.add_action(update_status::<K>(owner, set.status.as_ref(), &status)?);
     if owner.metadata.deletion_timestamp.is_none() {
-        plan.batch(surplus_failures(&all, set.desired_replicas().max(KEPT)));
-        manage_replicas::<K>(world, owner, &set, (&all, &pods), &mut plan)?;
+        plan.batch(delete_surplus_failures(&all, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
+        manage_replicas::<K>(context, owner, &set, (&all, &pods), &mut plan)?;
     }
-    if let Some(at) = next_available_time(pods.iter().copied(), set.spec.min_ready_seconds, world.now) {
-        plan.requeue_at(at, world.now);
+    if let Some(at) = next_available_time(pods.iter().copied(), set.spec.min_ready_seconds, context.now) {
+        plan.requeue_at(at, context.now);
     }
     Ok(plan)
 }
 
 /// Creates missing pods or deletes surplus ones. Gets all pods, and the active ones among them.
 fn manage_replicas<K: Kind>(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     owner: &Object,
     set: &ReplicaSetView,
-    (all, pods): (&[OwnedPod<'_>], &[OwnedPod<'_>]),
+    (all, active): (&[OwnedPod<'_>], &[OwnedPod<'_>]),
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let wanted = set.desired_replicas();
-    if pods.len() < wanted {
-        let missing = (wanted - pods.len()).min(BURST_REPLICAS);
+    let desired = set.desired_replicas();
+    if active.len() < desired {
+        let missing = (desired - active.len()).min(BURST_REPLICAS);
         let replaced = missing.min(count_early_failures(all));
         let pod = pod_from_template::<K>(owner, set.spec.template.clone().unwrap_or_default());
         let action = create(&pod, Some(create_events::<K>(owner)))?;
@@ -121,27 +121,29 @@ fn manage_replicas<K: Kind>(
         plan.replace(Spacing::ByKey, vec![vec![action]; replaced]);
         return Ok(());
     }
-    let surplus = (pods.len() - wanted).min(BURST_REPLICAS);
+    let surplus = (active.len() - desired).min(BURST_REPLICAS);
     if surplus > 0 {
         let resource = typed::resource::<Pod>();
-        let going = deletion_order::pods_to_delete(
-            pods,
+        let pods_to_delete = deletion_order::pods_to_delete(
+            active,
             surplus,
-            &deletion_order::related_pods_by_node(world.view, owner),
-            world.now,
+            &deletion_order::related_pods_by_node(context.view, owner),
+            context.now,
         );
-        plan.batch(going.iter().map(|m| delete(&resource, m.object, Some(delete_events::<K>(owner)))).collect());
+        plan.batch(
+            pods_to_delete.iter().map(|m| delete(&resource, m.object, Some(delete_events::<K>(owner)))).collect(),
+        );
     }
     Ok(())
 }
 
-/// Deletes the oldest pods that failed immediately after their start, except for the latest `kept`. The pod garbage
+/// Deletes the oldest pods that failed immediately after their start, except for the latest `limit`. The pod garbage
 /// collector would keep thousands of them.
-fn surplus_failures(all: &[OwnedPod<'_>], kept: usize) -> Vec<Action> {
+fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
     let mut failed: Vec<_> = all.iter().filter(|m| m.extract.failed_early && !m.is_deleting()).collect();
     failed.sort_by_key(|m| Reverse((m.object.metadata.creation_timestamp, m.object.metadata.name.clone())));
     let resource = typed::resource::<Pod>();
-    failed.into_iter().skip(kept).take(BURST_REPLICAS).map(|m| delete(&resource, m.object, None)).collect()
+    failed.into_iter().skip(limit).take(BURST_REPLICAS).map(|m| delete(&resource, m.object, None)).collect()
 }
 
 /// Returns the number of pods that failed immediately after their start, since the last one that ran.

@@ -13,11 +13,11 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// Returns the status. Gets all pods, and the active ones among them.
 pub(super) fn calculate_status<K: Kind>(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     owner: &Object,
     set: &ReplicaSetView,
     all: &[OwnedPod<'_>],
-    pods: &[OwnedPod<'_>],
+    active: &[OwnedPod<'_>],
 ) -> ReplicaSetStatus {
     let min_ready = set.spec.min_ready_seconds;
     let template = template_selector(set);
@@ -26,22 +26,22 @@ pub(super) fn calculate_status<K: Kind>(
     let terminating = (K::KIND == ReplicaSet::KIND).then(|| count(all, |m| m.is_terminating()));
     // Iterate once, because there may be many pods.
     let (mut labeled, mut ready, mut available) = (0, 0, 0);
-    for member in pods {
-        labeled += i32::from(template.matches(&*member.object.metadata));
-        ready += i32::from(member.extract.ready);
-        available += i32::from(member.is_available(min_ready, world.now));
+    for pod in active {
+        labeled += i32::from(template.matches(&*pod.object.metadata));
+        ready += i32::from(pod.extract.ready);
+        available += i32::from(pod.is_available(min_ready, context.now));
     }
     ReplicaSetStatus {
-        replicas: count(pods, |_| true),
+        replicas: count(active, |_| true),
         fully_labeled_replicas: nonzero(labeled),
         ready_replicas: nonzero(ready),
         available_replicas: nonzero(available),
         terminating_replicas: terminating,
         observed_generation: Some(owner.metadata.generation),
         conditions: replica_failure_conditions(
-            world,
+            context,
             old.conditions,
-            failure_reason(pods.len().cmp(&set.desired_replicas())),
+            failure_reason(active.len().cmp(&set.desired_replicas())),
         ),
     }
 }
@@ -53,8 +53,8 @@ fn template_selector(set: &ReplicaSetView) -> Selector {
 }
 
 /// Returns the reason for a failure while there are too few or too many pods, and None if the number is right.
-fn failure_reason(pods_to_wanted: Ordering) -> Option<&'static str> {
-    match pods_to_wanted {
+fn failure_reason(actual_vs_desired: Ordering) -> Option<&'static str> {
+    match actual_vs_desired {
         Ordering::Less => Some("FailedCreate"),
         Ordering::Greater => Some("FailedDelete"),
         Ordering::Equal => None,
@@ -63,20 +63,20 @@ fn failure_reason(pods_to_wanted: Ordering) -> Option<&'static str> {
 
 /// Keeps the first failure until an attempt succeeds. Later messages only differ in the names of the rejected pods.
 fn replica_failure_conditions(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     old: Option<Vec<ReplicaSetCondition>>,
     reason: Option<&str>,
 ) -> Option<Vec<ReplicaSetCondition>> {
-    let mut all = old.unwrap_or_default();
-    let before = all.iter().position(|c| c.type_ == REPLICA_FAILURE).map(|i| all.remove(i));
-    if let (Some(message), Some(reason)) = (world.failure, reason) {
-        all.push(before.unwrap_or_else(|| ReplicaSetCondition {
+    let mut conditions = old.unwrap_or_default();
+    let before = conditions.iter().position(|c| c.type_ == REPLICA_FAILURE).map(|i| conditions.remove(i));
+    if let (Some(message), Some(reason)) = (context.failure, reason) {
+        conditions.push(before.unwrap_or_else(|| ReplicaSetCondition {
             type_: REPLICA_FAILURE.into(),
             status: "True".into(),
             reason: Some(reason.into()),
             message: Some(message.into()),
-            last_transition_time: Some(world.time()),
+            last_transition_time: Some(context.time()),
         }));
     }
-    (!all.is_empty()).then_some(all)
+    (!conditions.is_empty()).then_some(conditions)
 }

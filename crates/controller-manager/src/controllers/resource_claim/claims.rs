@@ -14,29 +14,29 @@ use serde_json::json;
 /// removed when the claim is deleted, because an earlier removal could coincide with the next allocation.
 const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<ResourceClaim>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<ResourceClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let status = decode::<ResourceClaim>(item)?.status.unwrap_or_default();
     let consumers = status.reserved_for.unwrap_or_default();
     let is_deleted = item.object.metadata.deletion_timestamp.is_some();
     let mut remaining = Vec::new();
     for consumer in &consumers {
-        if is_using(world, &key.namespace, consumer, &mut plan) {
+        if is_using(context, &key.namespace, consumer, &mut plan) {
             remaining.push(consumer);
         }
     }
     if remaining.len() < consumers.len() || is_deleted && remaining.is_empty() && status.allocation.is_some() {
-        let freed = if remaining.is_empty() {
+        let status_patch = if remaining.is_empty() {
             json!({"reservedFor": null, "allocation": null, "devices": null})
         } else {
             json!({ "reservedFor": remaining })
         };
-        plan.add_action(patch_status::<ResourceClaim>(&item.object, freed));
+        plan.add_action(patch_status::<ResourceClaim>(&item.object, status_patch));
     } else if is_deleted && remaining.is_empty() {
         plan.add_action(remove_finalizer::<ResourceClaim>(item, FINALIZER));
     }
-    if remaining.is_empty() && !is_deleted && has_lost_its_pod(world, key, item) {
+    if remaining.is_empty() && !is_deleted && is_owner_pod_done(context, key, item) {
         plan.add_action(delete(&typed::resource::<ResourceClaim>(), &item.object, None));
     }
     Ok(plan)
@@ -45,7 +45,7 @@ pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 /// Returns true if a consumer may still use the claim. If its pod is unknown, the plan requires that it does not
 /// exist on the server either.
 fn is_using(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     namespace: &str,
     consumer: &ResourceClaimConsumerReference,
     plan: &mut Plan,
@@ -53,7 +53,7 @@ fn is_using(
     if consumer.resource != "pods" || consumer.api_group.as_ref().is_some_and(|group| !group.is_empty()) {
         return true;
     }
-    let Some(pod) = world.view.get::<Pod>(namespace, &consumer.name) else {
+    let Some(pod) = context.view.get::<Pod>(namespace, &consumer.name) else {
         let object = ObjectRef::typed::<Pod>(namespace, consumer.name.clone());
         plan.require(Precondition::Absent { object, uid: consumer.uid.clone().into() });
         return false;
@@ -63,8 +63,8 @@ fn is_using(
 
 /// Returns true if the claim was created for a pod that no longer needs it. If the pod does not exist any more,
 /// the garbage collector deletes the claim.
-fn has_lost_its_pod(world: &PlanContext<'_>, key: &Key, claim: &kybern_client::store::Item) -> bool {
+fn is_owner_pod_done(context: &PlanContext<'_>, key: &Key, claim: &kybern_client::store::Item) -> bool {
     let Some(owner) = claim.object.metadata.controller().filter(|owner| owner.kind == "Pod") else { return false };
-    let pod = world.view.get::<Pod>(&key.namespace, &owner.name);
+    let pod = context.view.get::<Pod>(&key.namespace, &owner.name);
     pod.is_some_and(|pod| pod.object.metadata.uid != owner.uid || super::is_done(pod))
 }

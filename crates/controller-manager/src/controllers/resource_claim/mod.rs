@@ -33,7 +33,7 @@ pub(crate) fn def() -> ControllerDef {
         seeds: Vec::new(),
         workers: 10,
         plan: Arc::new(
-            |world, key| if key.kind == POD_KEY_KIND { pods::plan(world, key) } else { claims::plan(world, key) },
+            |context, key| if key.kind == POD_KEY_KIND { pods::plan(context, key) } else { claims::plan(context, key) },
         ),
     }
 }
@@ -60,8 +60,8 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
         return extract.resource_claims.iter().map(|claim| Key::new(namespace.clone(), claim.clone())).collect();
     }
     let before = delta.old.as_ref().and_then(|old| old.extract::<PodExtract>());
-    let is_news = before.is_none_or(|b| b.node != extract.node || b.resource_claims != extract.resource_claims);
-    if is_news { vec![pod_key(namespace, name)] } else { Vec::new() }
+    let is_changed = before.is_none_or(|b| b.node != extract.node || b.resource_claims != extract.resource_claims);
+    if is_changed { vec![pod_key(namespace, name)] } else { Vec::new() }
 }
 
 /// Returns the key of the claim, and the keys of the pods that use it.
@@ -87,8 +87,9 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
 fn keys_for_template(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(template) = delta.new.as_ref().filter(|_| delta.old.is_none()) else { return Vec::new() };
     let namespace = &template.object.metadata.namespace;
-    let waits = |pod: &&Item| pod.extract::<PodExtract>().is_some_and(|e| e.has_resource_claims && e.node.is_empty());
-    let pods = view.of::<Pod>().in_namespace(namespace).filter(waits);
+    let is_waiting =
+        |pod: &&Item| pod.extract::<PodExtract>().is_some_and(|e| e.has_resource_claims && e.node.is_empty());
+    let pods = view.of::<Pod>().in_namespace(namespace).filter(is_waiting);
     pods.map(|pod| pod_key(namespace, &pod.object.metadata.name)).collect()
 }
 

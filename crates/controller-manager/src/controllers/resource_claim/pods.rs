@@ -24,54 +24,54 @@ const NAME_BASE_MAX: usize = 57;
 const CONSUMERS_MAX: usize = 256;
 
 /// The entry of a pod's status for a claim of its spec.
-enum Recorded<'a> {
+enum PodClaimStatus<'a> {
     Nothing,
     NotNeeded,
     Name(&'a str),
 }
 
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
     if item.object.metadata.deletion_timestamp.is_some() || super::is_done(item) {
         return Ok(plan);
     }
     let pod: Pod = decode(item)?;
-    let wanted = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
+    let pod_claims = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
     let mut statuses = Vec::new();
-    for claim in wanted {
+    for claim in pod_claims {
         let Some(template) = &claim.resource_claim_template_name else { continue };
-        let is_settled = match recorded(&pod, &claim.name) {
-            Recorded::Nothing => false,
-            Recorded::NotNeeded => true,
-            Recorded::Name(name) => {
-                let found = world.view.get::<ResourceClaim>(&key.namespace, name);
+        let is_resolved = match pod_claim_status(&pod, &claim.name) {
+            PodClaimStatus::Nothing => false,
+            PodClaimStatus::NotNeeded => true,
+            PodClaimStatus::Name(name) => {
+                let found = context.view.get::<ResourceClaim>(&key.namespace, name);
                 found.is_some_and(|found| is_owned_by(found, item))
             }
         };
-        if is_settled {
+        if is_resolved {
             continue;
         }
         // The claim may already exist although the pod's status does not contain its name yet.
-        match made_claim(world, item, &claim.name)? {
+        match find_created_claim(context, item, &claim.name)? {
             Some(name) => statuses.push(json!({"name": claim.name, "resourceClaimName": name})),
-            None => create_claim(world, item, claim, template, &mut plan)?,
+            None => create_claim(context, item, claim, template, &mut plan)?,
         }
     }
     if !statuses.is_empty() {
         plan.add_action(record_claims(item, statuses));
     }
     if pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
-        reserve_claims(world, item, &pod, &mut plan)?;
+        reserve_claims(context, item, &pod, &mut plan)?;
     }
     Ok(plan)
 }
 
-fn recorded<'a>(pod: &'a Pod, claim: &str) -> Recorded<'a> {
+fn pod_claim_status<'a>(pod: &'a Pod, claim: &str) -> PodClaimStatus<'a> {
     let statuses = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
     match statuses.into_iter().find(|status| status.name == claim) {
-        None => Recorded::Nothing,
-        Some(status) => status.resource_claim_name.as_deref().map_or(Recorded::NotNeeded, Recorded::Name),
+        None => PodClaimStatus::Nothing,
+        Some(status) => status.resource_claim_name.as_deref().map_or(PodClaimStatus::NotNeeded, PodClaimStatus::Name),
     }
 }
 
@@ -80,12 +80,12 @@ fn is_owned_by(claim: &Item, pod: &Item) -> bool {
 }
 
 /// Returns the name of the ResourceClaim that was created for a claim of the pod's spec.
-fn made_claim(world: &PlanContext<'_>, pod: &Item, name: &str) -> Result<Option<String>, Error> {
-    for item in world.view.of::<ResourceClaim>().owned(&pod.object.metadata.uid) {
+fn find_created_claim(context: &PlanContext<'_>, pod: &Item, name: &str) -> Result<Option<String>, Error> {
+    for item in context.view.of::<ResourceClaim>().owned(&pod.object.metadata.uid) {
         let claim: ResourceClaim = decode(item)?;
         let annotations = claim.metadata.annotations.unwrap_or_default();
-        let is_going = item.object.metadata.deletion_timestamp.is_some();
-        if annotations.get(POD_CLAIM_NAME).is_some_and(|of| of == name) && !is_going {
+        let is_deleting = item.object.metadata.deletion_timestamp.is_some();
+        if annotations.get(POD_CLAIM_NAME).is_some_and(|value| value == name) && !is_deleting {
             return Ok(claim.metadata.name);
         }
     }
@@ -93,29 +93,29 @@ fn made_claim(world: &PlanContext<'_>, pod: &Item, name: &str) -> Result<Option<
 }
 
 fn create_claim(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     pod: &Item,
-    wanted: &PodResourceClaim,
+    pod_claim: &PodResourceClaim,
     template: &str,
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let head = &pod.object.metadata;
-    let about = reference::<Pod>(&pod.object);
-    let prefix = format!("PodResourceClaim {}: ", wanted.name);
-    let Some(template) = world.view.find::<ResourceClaimTemplate>(&head.namespace, template)? else {
+    let pod_metadata = &pod.object.metadata;
+    let involved_object = reference::<Pod>(&pod.object);
+    let prefix = format!("PodResourceClaim {}: ", pod_claim.name);
+    let Some(template) = context.view.find::<ResourceClaimTemplate>(&pod_metadata.namespace, template)? else {
         let message = format!(
             "{prefix}resource claim template {template:?}: resourceclaimtemplate.resource.k8s.io {template:?} not found"
         );
-        plan.add_event(EventRecord { involved_object: about, warning: true, reason: FAILED_CREATION.into(), message });
+        plan.add_event(EventRecord { involved_object, warning: true, reason: FAILED_CREATION.into(), message });
         return Ok(());
     };
     let metadata = template.spec.metadata.unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
-    annotations.insert(POD_CLAIM_NAME.into(), wanted.name.clone());
+    annotations.insert(POD_CLAIM_NAME.into(), pod_claim.name.clone());
     let claim = ResourceClaim {
         metadata: ObjectMeta {
-            generate_name: Some(name_base(&head.name, &wanted.name)),
-            namespace: Some(head.namespace.to_string()),
+            generate_name: Some(name_base(&pod_metadata.name, &pod_claim.name)),
+            namespace: Some(pod_metadata.namespace.to_string()),
             labels: metadata.labels,
             annotations: Some(annotations),
             owner_references: Some(vec![controller_reference::<Pod>(&pod.object)]),
@@ -125,7 +125,7 @@ fn create_claim(
         status: None,
     };
     let failed = (FAILED_CREATION, format!("{prefix}create ResourceClaim: "));
-    let events = OutcomeEvents { involved_object: about, done: ("", String::new()), failed };
+    let events = OutcomeEvents { involved_object, done: ("", String::new()), failed };
     plan.add_action(create(&claim, Some(events))?);
     Ok(())
 }
@@ -136,8 +136,8 @@ fn name_base(pod: &str, claim: &str) -> String {
     if base.len() <= NAME_BASE_MAX {
         return base;
     }
-    let cut = |name: &str| name[..name.len() * NAME_BASE_MAX / base.len()].to_owned();
-    format!("{}-{}", cut(pod), cut(claim))
+    let shorten = |name: &str| name[..name.len() * NAME_BASE_MAX / base.len()].to_owned();
+    format!("{}-{}", shorten(pod), shorten(claim))
 }
 
 fn record_claims(pod: &Item, statuses: Vec<Value>) -> Action {
@@ -152,28 +152,28 @@ fn record_claims(pod: &Item, statuses: Vec<Value>) -> Action {
 
 /// Reserves allocated claims for a pod that has a node. The scheduler has already done so for the pods that it has
 /// placed.
-fn reserve_claims(world: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut Plan) -> Result<(), Error> {
-    let head = &item.object.metadata;
-    for wanted in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
-        let name = match (&wanted.resource_claim_name, recorded(pod, &wanted.name)) {
+fn reserve_claims(context: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut Plan) -> Result<(), Error> {
+    let metadata = &item.object.metadata;
+    for pod_claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
+        let name = match (&pod_claim.resource_claim_name, pod_claim_status(pod, &pod_claim.name)) {
             (Some(name), _) => name.as_str(),
-            (None, Recorded::Name(name)) => name,
+            (None, PodClaimStatus::Name(name)) => name,
             (None, _) => continue,
         };
-        let Some(found) = world.view.get::<ResourceClaim>(&head.namespace, name) else { continue };
+        let Some(found) = context.view.get::<ResourceClaim>(&metadata.namespace, name) else { continue };
         let status = decode::<ResourceClaim>(found)?.status.unwrap_or_default();
         let mut consumers = status.reserved_for.unwrap_or_default();
-        let is_reserved = consumers.iter().any(|consumer| consumer.uid == *head.uid);
-        let is_foreign = wanted.resource_claim_name.is_none() && !is_owned_by(found, item);
-        let is_going = found.object.metadata.deletion_timestamp.is_some();
-        if status.allocation.is_none() || is_reserved || is_foreign || is_going || consumers.len() >= CONSUMERS_MAX {
+        let is_reserved = consumers.iter().any(|consumer| consumer.uid == *metadata.uid);
+        let is_foreign = pod_claim.resource_claim_name.is_none() && !is_owned_by(found, item);
+        let is_deleting = found.object.metadata.deletion_timestamp.is_some();
+        if status.allocation.is_none() || is_reserved || is_foreign || is_deleting || consumers.len() >= CONSUMERS_MAX {
             continue;
         }
         consumers.push(k8s_openapi::api::resource::v1::ResourceClaimConsumerReference {
             api_group: None,
             resource: "pods".into(),
-            name: head.name.to_string(),
-            uid: head.uid.to_string(),
+            name: metadata.name.to_string(),
+            uid: metadata.uid.to_string(),
         });
         plan.add_action(patch_status::<ResourceClaim>(&found.object, json!({ "reservedFor": consumers })));
     }
@@ -185,7 +185,7 @@ mod tests {
     use super::name_base;
 
     #[test]
-    fn both_names_of_a_claim_stay_recognisable() {
+    fn name_base_keeps_part_of_both_names() {
         assert_eq!(name_base("web", "gpu"), "web-gpu-");
         let long = name_base(&"p".repeat(100), &"c".repeat(50));
         assert!(long.len() < 58 && long.contains("p-c") && long.ends_with("cc"), "{long}");

@@ -68,10 +68,11 @@ impl<'a> ClaimManager<'a> {
     }
 
     fn create_claim(&self, name: &str, template: &PersistentVolumeClaim, ordinal: i64) -> Result<Action, Error> {
-        let selected = self.set.spec.as_ref().and_then(|s| s.selector.match_labels.clone()).unwrap_or_default();
+        let selector_labels = self.set.spec.as_ref().and_then(|s| s.selector.match_labels.clone()).unwrap_or_default();
         let mut labels = template.metadata.labels.clone().unwrap_or_default();
-        labels.extend(selected);
-        let owned = self.deletes_when_deleted().then(|| vec![controller_reference::<StatefulSet>(self.owner)]);
+        labels.extend(selector_labels);
+        let owner_references =
+            self.deletes_when_deleted().then(|| vec![controller_reference::<StatefulSet>(self.owner)]);
         let claim = PersistentVolumeClaim {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
@@ -79,7 +80,7 @@ impl<'a> ClaimManager<'a> {
                 labels: (!labels.is_empty()).then_some(labels),
                 annotations: template.metadata.annotations.clone(),
                 finalizers: template.metadata.finalizers.clone(),
-                owner_references: owned,
+                owner_references,
                 ..ObjectMeta::default()
             },
             spec: template.spec.clone(),
@@ -112,26 +113,27 @@ impl<'a> ClaimManager<'a> {
 
     /// Returns the new owner references of a claim, or None if they are unchanged.
     fn desired_owners(&self, claim: &Object, pod: &Object, in_range: bool) -> Option<Vec<OwnerReference>> {
-        let (set, held) = (&self.owner.metadata, &claim.metadata.owner_references);
-        let named = |o: &OwnerRef, kind: &str, name: &str| o.kind == kind && o.name == name;
-        let ours = |o: &&OwnerRef| named(o, StatefulSet::KIND, &set.name) || named(o, Pod::KIND, &pod.metadata.name);
-        let others: Vec<&OwnerRef> = held.iter().filter(|o| !ours(o)).collect();
+        let (set, current_owners) = (&self.owner.metadata, &claim.metadata.owner_references);
+        let refers_to = |o: &OwnerRef, kind: &str, name: &str| o.kind == kind && o.name == name;
+        let is_set_or_pod =
+            |o: &&OwnerRef| refers_to(o, StatefulSet::KIND, &set.name) || refers_to(o, Pod::KIND, &pod.metadata.name);
+        let others: Vec<&OwnerRef> = current_owners.iter().filter(|o| !is_set_or_pod(o)).collect();
         // Another controller of the claim determines its lifetime.
-        let free = !others.iter().any(|o| o.controller);
-        let to_pod = free && self.deletes_when_scaled() && !in_range;
-        let to_set = free && self.deletes_when_deleted() && !to_pod;
-        let mut wanted: BTreeMap<&str, OwnerReference> = BTreeMap::new();
-        if to_pod {
-            wanted.insert(&pod.metadata.uid, controller_reference::<Pod>(pod));
+        let can_own = !others.iter().any(|o| o.controller);
+        let owned_by_pod = can_own && self.deletes_when_scaled() && !in_range;
+        let owned_by_set = can_own && self.deletes_when_deleted() && !owned_by_pod;
+        let mut desired: BTreeMap<&str, OwnerReference> = BTreeMap::new();
+        if owned_by_pod {
+            desired.insert(&pod.metadata.uid, controller_reference::<Pod>(pod));
         }
-        if to_set {
-            wanted.insert(&set.uid, controller_reference::<StatefulSet>(self.owner));
+        if owned_by_set {
+            desired.insert(&set.uid, controller_reference::<StatefulSet>(self.owner));
         }
-        let have: Vec<&str> = held.iter().filter(ours).map(|o| o.uid.as_str()).collect();
-        if have.len() == wanted.len() && have.iter().all(|uid| wanted.contains_key(uid)) {
+        let current_uids: Vec<&str> = current_owners.iter().filter(is_set_or_pod).map(|o| o.uid.as_str()).collect();
+        if current_uids.len() == desired.len() && current_uids.iter().all(|uid| desired.contains_key(uid)) {
             return None;
         }
-        Some(others.into_iter().map(crate::controller_refs::owner_reference).chain(wanted.into_values()).collect())
+        Some(others.into_iter().map(crate::controller_refs::owner_reference).chain(desired.into_values()).collect())
     }
 
     fn is_delete_policy(

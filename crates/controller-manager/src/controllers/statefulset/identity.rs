@@ -18,10 +18,10 @@ const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 /// Parses a pod's name into the name of its StatefulSet and its ordinal.
 pub(super) fn parse_pod_name(pod: &str) -> Option<(&str, i64)> {
     let (set, ordinal) = pod.rsplit_once('-')?;
-    let plain = !ordinal.is_empty() && ordinal.bytes().all(|b| b.is_ascii_digit());
+    let is_numeric = !ordinal.is_empty() && ordinal.bytes().all(|b| b.is_ascii_digit());
     // Ordinals have no leading zeros, so that each pod has a unique name: web-01 is not valid.
     let canonical = ordinal == "0" || !ordinal.starts_with('0');
-    (plain && canonical).then_some(())?;
+    (is_numeric && canonical).then_some(())?;
     ordinal.parse::<i32>().ok().map(|n| (set, i64::from(n)))
 }
 
@@ -56,9 +56,9 @@ pub(super) fn new_pod(
 ) -> Pod {
     let name = pod_name(&owner.metadata.name, ordinal);
     let mut pod = crate::pod_template::pod_from_template::<StatefulSet>(owner, template);
-    let own = pod.metadata.labels.get_or_insert_with(BTreeMap::new);
-    own.extend(identity_labels(&owner.metadata.name, ordinal).map(|(key, value)| (key.to_owned(), value)));
-    own.insert(REVISION_LABEL.into(), revision.to_owned());
+    let labels = pod.metadata.labels.get_or_insert_with(BTreeMap::new);
+    labels.extend(identity_labels(&owner.metadata.name, ordinal).map(|(key, value)| (key.to_owned(), value)));
+    labels.insert(REVISION_LABEL.into(), revision.to_owned());
     pod.metadata.name = Some(name.to_string());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name.to_string());
@@ -78,11 +78,11 @@ fn claim_volume(claim: &str, set: &str, ordinal: i64) -> Volume {
 
 /// Restores the identifying labels of a pod, if they are missing.
 pub(super) fn restore_labels(pod: &Object, set: &str, ordinal: i64) -> Option<Action> {
-    let wanted = identity_labels(set, ordinal);
-    if wanted.iter().all(|(key, value)| pod.metadata.label(key) == Some(value)) {
+    let expected = identity_labels(set, ordinal);
+    if expected.iter().all(|(key, value)| pod.metadata.label(key) == Some(value)) {
         return None;
     }
-    let labels: BTreeMap<&str, &String> = wanted.iter().map(|(k, v)| (*k, v)).collect();
+    let labels: BTreeMap<&str, &String> = expected.iter().map(|(k, v)| (*k, v)).collect();
     Some(Action::Patch {
         to: ObjectRef::to(&typed::resource::<Pod>(), pod),
         subresource: "",

@@ -60,10 +60,10 @@ fn pod_watch() -> Watch {
     let claimed = watch_claimed::<Pod, StatefulSet>();
     Watch::mapped::<Pod>(move |delta, view| {
         let mut keys = (claimed.keys)(delta, view);
-        let head = delta.latest().map(|i| &i.object.metadata);
-        let named = head.and_then(|h| Some((h, identity::parse_pod_name(&h.name)?.0)));
-        if let Some((head, set)) = named.filter(|(h, set)| view.get::<StatefulSet>(&h.namespace, set).is_some()) {
-            keys.push(Key::new(head.namespace.clone(), set));
+        let metadata = delta.latest().map(|i| &i.object.metadata);
+        let parsed = metadata.and_then(|h| Some((h, identity::parse_pod_name(&h.name)?.0)));
+        if let Some((metadata, set)) = parsed.filter(|(h, set)| view.get::<StatefulSet>(&h.namespace, set).is_some()) {
+            keys.push(Key::new(metadata.namespace.clone(), set));
         }
         keys
     })
@@ -71,24 +71,24 @@ fn pod_watch() -> Watch {
 
 /// Returns the StatefulSets whose pods may wait for a claim of this name.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
-    let Some(head) = delta.latest().map(|i| &i.object.metadata) else { return Vec::new() };
-    let Some((rest, _)) = identity::parse_pod_name(&head.name) else { return Vec::new() };
-    let sets = view.of::<StatefulSet>().in_namespace(&head.namespace);
-    sets.filter(|i| rest.strip_suffix(i.object.metadata.name.as_str()).is_some_and(|r| r.ends_with('-')))
+    let Some(metadata) = delta.latest().map(|i| &i.object.metadata) else { return Vec::new() };
+    let Some((prefix, _)) = identity::parse_pod_name(&metadata.name) else { return Vec::new() };
+    let sets = view.of::<StatefulSet>().in_namespace(&metadata.namespace);
+    sets.filter(|i| prefix.strip_suffix(i.object.metadata.name.as_str()).is_some_and(|r| r.ends_with('-')))
         .map(Key::of)
         .collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<StatefulSet>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<StatefulSet>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
     let set: StatefulSet = decode(item)?;
     let owner = &item.object;
-    let ours = |pod: &Object| {
+    let belongs_to_set = |pod: &Object| {
         selector.matches(&*pod.metadata)
             && identity::parse_pod_name(&pod.metadata.name).is_some_and(|(set, _)| set == owner.metadata.name)
     };
-    let (owned, claims) = claim_matching::<Pod, StatefulSet>(world.view, owner, ours);
+    let (owned, claims) = claim_matching::<Pod, StatefulSet>(context.view, owner, belongs_to_set);
     if !claims.is_empty() {
         return Ok(claims);
     }
@@ -101,7 +101,7 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         collision_count: set.status.as_ref().and_then(|s| s.collision_count),
         hash_label: "controller.kubernetes.io/hash",
     };
-    let history = match revisions::sync_history::<StatefulSet>(world.view, &subject)? {
+    let history = match revisions::sync_history::<StatefulSet>(context.view, &subject)? {
         HistoryState::Pending(plan) => return Ok(plan),
         HistoryState::Ready(history) => history,
     };
@@ -110,7 +110,7 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let current = current_revision(&set, &history, &template)?;
     let update = RevisionTemplate { name: history.latest().name().to_owned(), template: template.clone() };
     StatefulSetSync {
-        context: world,
+        context,
         owner,
         set: &set,
         pods,
@@ -125,12 +125,12 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 fn current_revision(
     set: &StatefulSet,
     history: &RevisionHistory<'_>,
-    present: &PodTemplateSpec,
+    latest_template: &PodTemplateSpec,
 ) -> Result<RevisionTemplate, Error> {
     let name = set.status.as_ref().and_then(|s| s.current_revision.as_deref()).unwrap_or_default();
     match history.find(name).filter(|r| r.name() != history.latest().name()) {
         Some(revision) => Ok(RevisionTemplate { name: name.to_owned(), template: revision.template()? }),
-        None => Ok(RevisionTemplate { name: history.latest().name().to_owned(), template: present.clone() }),
+        None => Ok(RevisionTemplate { name: history.latest().name().to_owned(), template: latest_template.clone() }),
     }
 }
 
@@ -214,8 +214,8 @@ impl<'a> StatefulSetSync<'a> {
         let Ok(limit) = usize::try_from(limit) else { return plan };
         let mut live: BTreeSet<&str> = self.pods.values().map(|m| m.label(identity::REVISION_LABEL)).collect();
         live.insert(&self.current_revision.name);
-        let dead: Vec<_> = self.history.previous().filter(|r| !live.contains(r.name())).collect();
-        for revision in dead.iter().take(dead.len().saturating_sub(limit)) {
+        let unused: Vec<_> = self.history.previous().filter(|r| !live.contains(r.name())).collect();
+        for revision in unused.iter().take(unused.len().saturating_sub(limit)) {
             plan.add_action(revisions::delete_revision(revision));
         }
         plan

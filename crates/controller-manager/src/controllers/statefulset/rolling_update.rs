@@ -15,16 +15,17 @@ impl StatefulSetSync<'_> {
         let (old, budget) = (self.outdated_pods(), self.allowed_disruptions());
         // Unavailable pods do not count, because a broken template would otherwise prevent its own replacement.
         let (down, up): (Vec<_>, Vec<_>) = old.into_iter().partition(|(_, m)| self.is_unavailable(m));
-        let going = down.into_iter().chain(up.into_iter().take(budget));
-        plan.batch(going.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
+        let pods_to_delete = down.into_iter().chain(up.into_iter().take(budget));
+        plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan
     }
 
     /// Returns the outdated pods at or above the partition, the highest ordinal first.
     fn outdated_pods(&self) -> Vec<(i64, &OwnedPod<'_>)> {
         let from = self.start_ordinal().saturating_add(self.partition());
-        let old = |m: &OwnedPod<'_>| m.label(identity::REVISION_LABEL) != self.update_revision.name && !m.is_deleting();
-        self.pods_in_range().rev().filter(|(ordinal, m)| *ordinal >= from && old(m)).collect()
+        let is_outdated =
+            |m: &OwnedPod<'_>| m.label(identity::REVISION_LABEL) != self.update_revision.name && !m.is_deleting();
+        self.pods_in_range().rev().filter(|(ordinal, m)| *ordinal >= from && is_outdated(m)).collect()
     }
 
     /// Returns how many more pods may become unavailable.

@@ -48,8 +48,8 @@ impl<'a> StatefulSetSync<'a> {
         // All remaining pods are available, so the first unavailable one is the lowest of those to delete.
         let first_unavailable = self.condemned().rev().find(|(_, m)| self.is_unavailable(m)).map(|(o, _)| o);
         if let Some((ordinal, pod)) = self.condemned().next() {
-            let held_up = self.is_unavailable(pod) && first_unavailable != Some(ordinal);
-            if !pod.is_deleting() && !held_up {
+            let must_wait = self.is_unavailable(pod) && first_unavailable != Some(ordinal);
+            if !pod.is_deleting() && !must_wait {
                 plan.add_action(self.delete_pod(ordinal, pod));
             }
             return Ok(plan);
@@ -67,8 +67,8 @@ impl<'a> StatefulSetSync<'a> {
             self.ordinal_range().filter(|o| !self.pods.contains_key(o)).take(MAX_CREATIONS_PER_PLAN).collect();
         plan.extend(self.create_pods(&missing)?);
         plan.extend(self.update_claim_owners());
-        let going = self.condemned().filter(|(_, m)| !m.is_deleting());
-        plan.batch(going.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
+        let pods_to_delete = self.condemned().filter(|(_, m)| !m.is_deleting());
+        plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan.extend(self.replace_outdated_pods());
         Ok(plan)
     }
@@ -111,11 +111,11 @@ impl<'a> StatefulSetSync<'a> {
                 continue;
             }
             match self.claims().prepare_claims(*ordinal)? {
-                ClaimReadiness::Blocked(why) => plan.add_event(self.failed_create_event(*ordinal, &why)),
+                ClaimReadiness::Blocked(cause) => plan.add_event(self.failed_create_event(*ordinal, &cause)),
                 ClaimReadiness::Create(missing) => {
-                    let version = self.revision_for(*ordinal);
-                    let template = version.template.clone();
-                    let pod = identity::new_pod(self.owner, self.set, *ordinal, &version.name, template);
+                    let revision = self.revision_for(*ordinal);
+                    let template = revision.template.clone();
+                    let pod = identity::new_pod(self.owner, self.set, *ordinal, &revision.name, template);
                     pods.push(create(&pod, Some(self.outcome_events("create", *ordinal)))?);
                     claims.extend(missing);
                 }
@@ -128,12 +128,12 @@ impl<'a> StatefulSetSync<'a> {
 
     /// Returns the revision for the new pod of an ordinal.
     fn revision_for(&self, ordinal: i64) -> &RevisionTemplate {
-        let kept = match self.rolling_update() {
+        let current_count = match self.rolling_update() {
             Some(_) => self.partition(),
             None if self.is_rolling() => self.current_replicas(),
             None => 0,
         };
-        if ordinal < self.start_ordinal() + kept { &self.current_revision } else { &self.update_revision }
+        if ordinal < self.start_ordinal() + current_count { &self.current_revision } else { &self.update_revision }
     }
 
     /// Returns the pods outside the range, the highest ordinal first.
@@ -165,12 +165,12 @@ impl<'a> StatefulSetSync<'a> {
         }
     }
 
-    fn failed_create_event(&self, ordinal: i64, why: &str) -> EventRecord {
+    fn failed_create_event(&self, ordinal: i64, cause: &str) -> EventRecord {
         EventRecord {
             involved_object: reference::<StatefulSet>(self.owner),
             warning: true,
             reason: "FailedCreate".into(),
-            message: format!("{} failed error: {why}", self.action_message("create", ordinal)),
+            message: format!("{} failed error: {cause}", self.action_message("create", ordinal)),
         }
     }
 

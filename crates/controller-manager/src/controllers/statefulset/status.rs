@@ -7,7 +7,8 @@ use k8s_openapi::api::apps::v1::StatefulSetStatus;
 impl StatefulSetSync<'_> {
     pub(super) fn status(&self) -> StatefulSetStatus {
         let pods = || self.pods.values();
-        let at = |name: &str| count(pods(), |m| !m.is_deleting() && m.label(identity::REVISION_LABEL) == name);
+        let count_at_revision =
+            |name: &str| count(pods(), |m| !m.is_deleting() && m.label(identity::REVISION_LABEL) == name);
         let available =
             |m: &OwnedPod<'_>| m.is_running_and_ready() && m.is_available(self.min_ready_seconds(), self.context.now);
         let old = self.set.status.clone().unwrap_or_default();
@@ -16,8 +17,8 @@ impl StatefulSetSync<'_> {
             replicas: count(pods(), |_| true),
             ready_replicas: nonzero(count(pods(), |m| m.is_running_and_ready())),
             available_replicas: Some(count(pods(), |m| available(m))),
-            current_replicas: nonzero(at(&self.current_revision.name)),
-            updated_replicas: nonzero(at(&self.update_revision.name)),
+            current_replicas: nonzero(count_at_revision(&self.current_revision.name)),
+            updated_replicas: nonzero(count_at_revision(&self.update_revision.name)),
             current_revision: Some(self.current_revision.name.clone()),
             update_revision: Some(self.update_revision.name.clone()),
             collision_count: Some(old.collision_count.unwrap_or(0)),
@@ -32,9 +33,9 @@ impl StatefulSetSync<'_> {
 
     /// Returns true if all pods have the current template and are ready.
     fn is_update_complete(&self, status: &StatefulSetStatus) -> bool {
-        let wanted = self.replicas();
-        let all = |n: Option<i32>| n.unwrap_or(0) == wanted;
-        all(status.updated_replicas) && all(status.ready_replicas) && status.replicas == wanted
+        let desired = self.replicas();
+        let is_desired = |n: Option<i32>| n.unwrap_or(0) == desired;
+        is_desired(status.updated_replicas) && is_desired(status.ready_replicas) && status.replicas == desired
     }
 
     /// Returns the number of pods with the current revision.

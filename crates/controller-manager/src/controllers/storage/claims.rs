@@ -24,13 +24,13 @@ const PROVISIONER_ANNOTATIONS: [&str; 2] =
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// Binds a claim, or reports why it cannot be bound.
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else {
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else {
         return Ok(Plan::none());
     };
-    let Some(row) = item.extract::<ClaimExtract>() else { return Ok(Plan::none()) };
-    let claim = ClaimSync { item, extract: row, view: world.view, time: world.time() };
-    match (row.is_bound, row.volume.is_empty()) {
+    let Some(extract) = item.extract::<ClaimExtract>() else { return Ok(Plan::none()) };
+    let claim = ClaimSync { item, extract, view: context.view, time: context.time() };
+    match (extract.is_bound, extract.volume.is_empty()) {
         (false, _) if item.object.metadata.deletion_timestamp.is_some() => Ok(Plan::none()),
         (false, true) => claim.sync_unbound(),
         (false, false) => claim.bind_named_volume(),
@@ -54,8 +54,8 @@ impl<'a> ClaimSync<'a> {
         self.view.get::<StorageClass>("", &self.extract.class)?.extract()
     }
     fn event(&self, warning: bool, reason: &str, message: impl Into<String>) -> EventRecord {
-        let about = reference::<PersistentVolumeClaim>(&self.item.object);
-        EventRecord { involved_object: about, warning, reason: reason.into(), message: message.into() }
+        let involved_object = reference::<PersistentVolumeClaim>(&self.item.object);
+        EventRecord { involved_object, warning, reason: reason.into(), message: message.into() }
     }
     fn pending_with_event(&self, warning: bool, reason: &str, message: impl Into<String>) -> Result<Plan, Error> {
         let mut plan = self.set_phase("Pending")?;
@@ -66,9 +66,9 @@ impl<'a> ClaimSync<'a> {
     /// Binds a claim to the smallest matching volume, or requests the provisioning of one.
     fn sync_unbound(&self) -> Result<Plan, Error> {
         let class = self.class();
-        let is_scheduled = class.is_some_and(|c| c.waits_for_first_consumer);
-        if let Some((volume, row)) = self.find_best_match(is_scheduled) {
-            return self.bind(volume, row);
+        let delays_binding = class.is_some_and(|c| c.waits_for_first_consumer);
+        if let Some((volume, extract)) = self.find_best_match(delays_binding) {
+            return self.bind(volume, extract);
         }
         if let Some(class) = self.default_class() {
             let mut plan = Plan::none();
@@ -76,7 +76,7 @@ impl<'a> ClaimSync<'a> {
             plan.add_action(merge_patch::<PersistentVolumeClaim>(self.item, "", json!({ "spec": spec })));
             return Ok(plan);
         }
-        if is_scheduled && self.extract.selected_node.is_empty() {
+        if delays_binding && self.extract.selected_node.is_empty() {
             let (reason, text) = self.missing_consumer();
             return self.pending_with_event(false, reason, text);
         }
@@ -90,18 +90,18 @@ impl<'a> ClaimSync<'a> {
         };
         match in_tree::external_provisioner(&class.provisioner) {
             Ok(provisioner) => self.request_volume(provisioner),
-            Err(why) => self.pending_with_event(true, "ProvisioningFailed", why),
+            Err(message) => self.pending_with_event(true, "ProvisioningFailed", message),
         }
     }
 
     /// Returns the event for a claim that needs a pod with a node.
     fn missing_consumer(&self) -> (&'static str, String) {
         let metadata = &self.item.object.metadata;
-        let waits = |pod: &&Item| {
-            let uses = |row: &PodExtract| row.node.is_empty() && row.claims.contains(&metadata.name);
-            pod.extract::<PodExtract>().is_some_and(|row| uses(row) && !row.phase.is_terminal())
+        let is_unscheduled_consumer = |pod: &&Item| {
+            let uses = |extract: &PodExtract| extract.node.is_empty() && extract.claims.contains(&metadata.name);
+            pod.extract::<PodExtract>().is_some_and(|extract| uses(extract) && !extract.phase.is_terminal())
         };
-        let pods = self.view.of::<Pod>().in_namespace(&metadata.namespace).filter(waits);
+        let pods = self.view.of::<Pod>().in_namespace(&metadata.namespace).filter(is_unscheduled_consumer);
         let names: Vec<&str> = pods.map(|pod| pod.object.metadata.name.as_str()).collect();
         match &names[..] {
             [] => ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".into()),
@@ -113,9 +113,9 @@ impl<'a> ClaimSync<'a> {
     /// Tells an external provisioner to create a volume for the claim.
     fn request_volume(&self, provisioner: &str) -> Result<Plan, Error> {
         let mut plan = self.set_phase("Pending")?;
-        let asked: PersistentVolumeClaim = decode(self.item)?;
-        let told = asked.metadata.annotations.unwrap_or_default();
-        if PROVISIONER_ANNOTATIONS.iter().any(|key| told.get(*key).is_none_or(|p| p != provisioner)) {
+        let claim: PersistentVolumeClaim = decode(self.item)?;
+        let current_annotations = claim.metadata.annotations.unwrap_or_default();
+        if PROVISIONER_ANNOTATIONS.iter().any(|key| current_annotations.get(*key).is_none_or(|p| p != provisioner)) {
             let annotations: serde_json::Map<_, _> =
                 PROVISIONER_ANNOTATIONS.iter().map(|key| ((*key).to_owned(), json!(provisioner))).collect();
             plan.add_action(merge_patch::<PersistentVolumeClaim>(
@@ -138,17 +138,18 @@ impl<'a> ClaimSync<'a> {
 
     /// Returns the smallest available volume that matches the claim. A volume that is reserved for the claim takes
     /// precedence. It is the only option if the scheduler chooses the volume, because others may be on another node.
-    fn find_best_match(&self, is_scheduled: bool) -> Option<(&'a Item, &'a VolumeExtract)> {
+    fn find_best_match(&self, delays_binding: bool) -> Option<(&'a Item, &'a VolumeExtract)> {
         let name = NamespacedName::of(&self.item.object);
-        let rows = self.view.of::<PersistentVolume>().iter().filter_map(|i| Some((i, i.extract::<VolumeExtract>()?)));
+        let volumes =
+            self.view.of::<PersistentVolume>().iter().filter_map(|i| Some((i, i.extract::<VolumeExtract>()?)));
         let mut best: Option<(bool, i64, &Item, &VolumeExtract)> = None;
-        for (item, volume) in rows {
-            let is_set_aside = volume.claim.as_ref().is_some_and(|(n, uid)| *n == name && self.matches_uid(uid));
-            let is_free = volume.claim.is_none() && volume.phase == "Available" && !is_scheduled;
-            if !(is_set_aside || is_free) || self.mismatch(item, volume, is_set_aside).is_some() {
+        for (item, volume) in volumes {
+            let is_reserved = volume.claim.as_ref().is_some_and(|(n, uid)| *n == name && self.matches_uid(uid));
+            let is_free = volume.claim.is_none() && volume.phase == "Available" && !delays_binding;
+            if !(is_reserved || is_free) || self.mismatch(item, volume, is_reserved).is_some() {
                 continue;
             }
-            let rank = (!is_set_aside, volume.size);
+            let rank = (!is_reserved, volume.size);
             if best.as_ref().is_none_or(|b| rank < (b.0, b.1)) {
                 best = Some((rank.0, rank.1, item, volume));
             }
@@ -182,17 +183,17 @@ impl<'a> ClaimSync<'a> {
 
     /// Binds a claim that names its volume to that volume only.
     fn bind_named_volume(&self) -> Result<Plan, Error> {
-        let Some((volume, row)) = self.volume() else { return self.set_phase("Pending") };
+        let Some((volume, extract)) = self.volume() else { return self.set_phase("Pending") };
         let name = NamespacedName::of(&self.item.object);
-        match &row.claim {
-            None => match self.mismatch(volume, row, true) {
-                None => self.bind(volume, row),
-                Some(why) => {
-                    let text = format!("Cannot bind to requested volume {:?}: {why}", self.extract.volume);
+        match &extract.claim {
+            None => match self.mismatch(volume, extract, true) {
+                None => self.bind(volume, extract),
+                Some(reason) => {
+                    let text = format!("Cannot bind to requested volume {:?}: {reason}", self.extract.volume);
                     self.pending_with_event(true, "VolumeMismatch", text)
                 }
             },
-            Some((claim, uid)) if *claim == name && self.matches_uid(uid) => self.bind(volume, row),
+            Some((claim, uid)) if *claim == name && self.matches_uid(uid) => self.bind(volume, extract),
             Some(_) => {
                 let text = format!("volume {:?} already bound to a different claim.", self.extract.volume);
                 self.pending_with_event(true, "FailedBinding", text)
@@ -204,8 +205,8 @@ impl<'a> ClaimSync<'a> {
     /// authoritative, and because its phase protects it from deletion when the claim can be used.
     fn bind(&self, item: &Item, volume: &VolumeExtract) -> Result<Plan, Error> {
         let mut plan = Plan::none();
-        let head = &self.item.object.metadata;
-        if volume.claim.as_ref().is_none_or(|(_, uid)| *uid != head.uid) {
+        let metadata = &self.item.object.metadata;
+        if volume.claim.as_ref().is_none_or(|(_, uid)| *uid != metadata.uid) {
             let claim = reference::<PersistentVolumeClaim>(&self.item.object);
             let mut change = json!({"spec": {"claimRef": claim}});
             if volume.claim.is_none() {
@@ -253,14 +254,14 @@ impl<'a> ClaimSync<'a> {
                 "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!",
             );
         }
-        let Some((volume, row)) = self.volume() else {
+        let Some((volume, extract)) = self.volume() else {
             return lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
         };
-        match &row.claim {
-            None => self.bind(volume, row),
+        match &extract.claim {
+            None => self.bind(volume, extract),
             Some((_, uid)) if *uid == self.item.object.metadata.uid => self.update_status(volume),
             Some((claim, uid)) if *claim == NamespacedName::of(&self.item.object) && uid.is_empty() => {
-                self.bind(volume, row)
+                self.bind(volume, extract)
             }
             Some(_) => lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly"),
         }

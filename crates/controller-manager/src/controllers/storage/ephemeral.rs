@@ -48,9 +48,9 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     pods.filter(uses).map(Key::of).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<Pod>(&key.namespace, &key.name).filter(|p| has_ephemeral_volumes(p)) else {
+    let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name).filter(|p| has_ephemeral_volumes(p)) else {
         return Ok(plan);
     };
     let pod: Pod = decode(item)?;
@@ -58,7 +58,7 @@ fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         let template = volume.ephemeral.as_ref().and_then(|e| e.volume_claim_template.as_ref());
         let Some(template) = template else { continue };
         let name = format!("{}-{}", key.name, volume.name);
-        match world.view.get::<PersistentVolumeClaim>(&key.namespace, &name) {
+        match context.view.get::<PersistentVolumeClaim>(&key.namespace, &name) {
             None => plan.add_action(create_claim(&item.object, &volume.name, name, template)?),
             Some(claim) if claim.object.metadata.controller().is_some_and(|o| o.uid == item.object.metadata.uid) => {}
             Some(_) => plan.add_event(EventRecord {
@@ -92,9 +92,6 @@ fn create_claim(
         ..ObjectMeta::default()
     };
     let claim = PersistentVolumeClaim { metadata, spec: Some(template.spec.clone()), status: None };
-    let about = reference::<Pod>(pod);
-    create(
-        &claim,
-        Some(OutcomeEvents { involved_object: about, done: ("", String::new()), failed: (FAILED_BINDING, failed) }),
-    )
+    let involved_object = reference::<Pod>(pod);
+    create(&claim, Some(OutcomeEvents { involved_object, done: ("", String::new()), failed: (FAILED_BINDING, failed) }))
 }

@@ -32,27 +32,27 @@ fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
     let size = |item: &Item| item.extract::<ClaimExtract>().map(|claim| claim.size);
     match (&delta.old, &delta.new) {
         (Some(old), Some(new)) if size(old) != size(new) => vec![Key::of(new)],
-        (None, Some(new)) if growing(new).is_some() => vec![Key::of(new)],
+        (None, Some(new)) if claim_to_expand(new).is_some() => vec![Key::of(new)],
         _ => Vec::new(),
     }
 }
 
 /// Returns the data of a claim that requests more than its volume has.
-fn growing(item: &Item) -> Option<&ClaimExtract> {
+fn claim_to_expand(item: &Item) -> Option<&ClaimExtract> {
     item.extract::<ClaimExtract>().filter(|claim| claim.is_bound && claim.capacity > 0 && claim.size > claim.capacity)
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
-    let Some(claim) = growing(item) else { return Ok(plan) };
-    let Some(volume) = world.view.get::<PersistentVolume>("", &claim.volume) else { return Ok(plan) };
-    let Some(row) = volume.extract::<VolumeExtract>().filter(|row| row.provisioner != PROVISIONER) else {
+    let Some(item) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(claim) = claim_to_expand(item) else { return Ok(plan) };
+    let Some(volume) = context.view.get::<PersistentVolume>("", &claim.volume) else { return Ok(plan) };
+    let Some(extract) = volume.extract::<VolumeExtract>().filter(|extract| extract.provisioner != PROVISIONER) else {
         return Ok(plan);
     };
     let is_in_tree = decode::<PersistentVolume>(volume)?.spec.is_some_and(|spec| spec.csi.is_none());
     let mut message = "waiting for an external controller to expand this PVC".to_owned();
-    if let Some(driver) = row.csi.as_ref().filter(|_| is_in_tree).map(|csi| csi.driver.as_str()) {
+    if let Some(driver) = extract.csi.as_ref().filter(|_| is_in_tree).map(|csi| csi.driver.as_str()) {
         let plugin = in_tree::migrated_plugin(driver).unwrap_or_default();
         message = format!("CSI migration enabled for {plugin}; waiting for external resizer to expand the pvc");
         let annotations = decode::<PersistentVolumeClaim>(item)?.metadata.annotations.unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kybern_api::csi_migration;
 use kybern_api::kinds::DEFAULT_CLASS_ANNOTATIONS;
 use kybern_api::meta::quantity::Quantity;
@@ -88,7 +88,7 @@ pub(crate) struct StorageClassExtract {
     pub(super) allow_volume_expansion: bool,
 }
 
-fn storage_size(amounts: Option<&BTreeMap<String, Text>>) -> i64 {
+fn storage_size(amounts: Option<&BTreeMap<String, ApiQuantity>>) -> i64 {
     amounts.and_then(|a| a.get("storage")).and_then(|t| t.0.parse().ok()).map_or(0, Quantity::value)
 }
 
@@ -102,9 +102,9 @@ fn annotation(meta: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
 
 /// Returns an empty extract for an object that cannot be read, which is a bug of the store. The controllers ignore such
 /// objects.
-fn to_extract<T: Send + Sync + 'static>(object: &Object, made: Result<T, serde_json::Error>) -> Extract {
-    match made {
-        Ok(row) => Arc::new(row),
+fn to_extract<T: Send + Sync + 'static>(object: &Object, parsed: Result<T, serde_json::Error>) -> Extract {
+    match parsed {
+        Ok(extract) => Arc::new(extract),
         Err(error) => {
             tracing::error!(object = %object.metadata.key(), %error, "cannot read a stored object");
             Arc::new(())
@@ -123,8 +123,8 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
     let text = |t: Option<String>| SmolStr::from(t.unwrap_or_default());
     // A volume that cannot be translated has no driver. The node reports the reason to its pod.
     let translated = csi_migration::translate(volume).unwrap_or_default();
-    let attached = translated.as_ref().unwrap_or(volume).spec.as_ref();
-    let csi = attached.and_then(|spec| spec.csi.as_ref());
+    let effective_spec = translated.as_ref().unwrap_or(volume).spec.as_ref();
+    let csi = effective_spec.and_then(|spec| spec.csi.as_ref());
     VolumeExtract {
         class: class.unwrap_or_default(),
         attributes_class: text(spec.volume_attributes_class_name),
@@ -139,7 +139,7 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
         provisioner: annotation(&volume.metadata, PROVISIONED_BY).unwrap_or_default(),
         migrated_to: annotation(&volume.metadata, MIGRATED_TO).unwrap_or_default(),
         csi: csi.map(|csi| CsiVolume { driver: (&csi.driver).into(), handle: (&csi.volume_handle).into() }),
-        is_shared: attached.and_then(|spec| spec.access_modes.as_deref()).is_none_or(allow_several_nodes),
+        is_shared: effective_spec.and_then(|spec| spec.access_modes.as_deref()).is_none_or(allow_several_nodes),
     }
 }
 
@@ -179,14 +179,14 @@ fn parse_claim(claim: PersistentVolumeClaim) -> Result<ClaimExtract, serde_json:
 
 /// Returns the extract of a class.
 pub(crate) fn class_extract(object: &Object) -> Extract {
-    let marked = |c: &StorageClass, mark: &str| annotation(&c.metadata, mark).is_some_and(|value| value == "true");
-    let of = |c: StorageClass| StorageClassExtract {
-        is_default: DEFAULT_CLASS_ANNOTATIONS.iter().any(|mark| marked(&c, mark)),
+    let is_true = |c: &StorageClass, key: &str| annotation(&c.metadata, key).is_some_and(|value| value == "true");
+    let parse_class = |c: StorageClass| StorageClassExtract {
+        is_default: DEFAULT_CLASS_ANNOTATIONS.iter().any(|key| is_true(&c, key)),
         provisioner: c.provisioner.into(),
         waits_for_first_consumer: c.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
         reclaim_policy: c.reclaim_policy.unwrap_or_default().into(),
         mount_options: c.mount_options.unwrap_or_default(),
         allow_volume_expansion: c.allow_volume_expansion == Some(true),
     };
-    to_extract(object, object.deserialize::<StorageClass>().map(of))
+    to_extract(object, object.deserialize::<StorageClass>().map(parse_class))
 }

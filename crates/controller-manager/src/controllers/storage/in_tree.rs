@@ -42,12 +42,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removed_provisioners_lead_to_their_drivers() {
+    fn removed_provisioners_map_to_csi_drivers() {
         assert_eq!(external_provisioner("example.com/disks"), Ok("example.com/disks"));
         assert_eq!(external_provisioner("kubernetes.io/aws-ebs"), Ok("ebs.csi.aws.com"));
-        let refused = |name| external_provisioner(name).expect_err("removed");
-        assert!(refused("kubernetes.io/rbd").ends_with("use a StorageClass of the CSI driver rbd.csi.ceph.com"));
-        let by_hand = "kubernetes.io/no-provisioner";
-        assert_eq!(refused(by_hand), format!("no volume plugin matched name: {by_hand}"));
+        let error_for = |name| external_provisioner(name).expect_err("removed");
+        assert!(error_for("kubernetes.io/rbd").ends_with("use a StorageClass of the CSI driver rbd.csi.ceph.com"));
+        let no_provisioner = "kubernetes.io/no-provisioner";
+        assert_eq!(error_for(no_provisioner), format!("no volume plugin matched name: {no_provisioner}"));
     }
 }

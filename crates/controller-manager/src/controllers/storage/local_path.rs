@@ -49,7 +49,7 @@ pub(crate) fn def() -> ControllerDef {
         seeds: Vec::new(),
         workers: 4,
         plan: Arc::new(
-            |world, key| if key.kind == VOLUME_KEY_KIND { reclaim::plan(world, key) } else { plan(world, key) },
+            |context, key| if key.kind == VOLUME_KEY_KIND { reclaim::plan(context, key) } else { plan(context, key) },
         ),
     }
 }
@@ -57,56 +57,56 @@ pub(crate) fn def() -> ControllerDef {
 /// Returns the claims that wait for a node, and the volumes whose removal it reports.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(node) = delta.latest() else { return Vec::new() };
-    let waits = |i: &&Item| {
+    let is_waiting = |i: &&Item| {
         i.extract::<ClaimExtract>().is_some_and(|c| !c.is_bound && c.selected_node == node.object.metadata.name)
     };
-    let claims = view.of::<PersistentVolumeClaim>().iter().filter(waits).map(Key::of);
+    let claims = view.of::<PersistentVolumeClaim>().iter().filter(is_waiting).map(Key::of);
     claims.chain(reclaim::reclaim_requests(node).into_keys().map(|name| super::volume_key(&name))).collect()
 }
 
-fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else {
         return Ok(Plan::none());
     };
-    let Some(row) = item.extract::<ClaimExtract>() else { return Ok(Plan::none()) };
-    let class = world.view.get::<StorageClass>("", &row.class).and_then(Item::extract::<StorageClassExtract>);
+    let Some(extract) = item.extract::<ClaimExtract>() else { return Ok(Plan::none()) };
+    let class = context.view.get::<StorageClass>("", &extract.class).and_then(Item::extract::<StorageClassExtract>);
     let Some(class) = class.filter(|c| c.provisioner == PROVISIONER) else { return Ok(Plan::none()) };
-    if row.is_bound {
-        return expand_volume(world, item, row, class);
+    if extract.is_bound {
+        return expand_volume(context, item, extract, class);
     }
-    if !row.volume.is_empty() {
+    if !extract.volume.is_empty() {
         return Ok(Plan::none());
     }
     let name = format!("pvc-{}", item.object.metadata.uid);
-    let is_made = world.view.get::<PersistentVolume>("", &name).is_some();
+    let exists = context.view.get::<PersistentVolume>("", &name).is_some();
     // For other kinds of data sources, a populator provides the volume.
-    let is_populated = row.data_source.as_ref().is_some_and(|source| !is_copy(source));
-    if is_made
+    let is_populated = extract.data_source.as_ref().is_some_and(|source| !is_copy(source));
+    if exists
         || is_populated
         || item.object.metadata.deletion_timestamp.is_some()
-        || class.waits_for_first_consumer && row.selected_node.is_empty()
+        || class.waits_for_first_consumer && extract.selected_node.is_empty()
     {
         return Ok(Plan::none());
     }
     let mut plan = Plan::none();
-    match find_location(world, row)? {
-        Ok(place) => {
+    match find_location(context, extract)? {
+        Ok(location) => {
             let claim: PersistentVolumeClaim = decode(item)?;
             plan.add_action(create(
-                &new_volume(item, claim, class, row, (name, place)),
+                &new_volume(item, claim, class, extract, (name, location)),
                 Some(provisioning_events(item)),
             )?);
         }
-        Err(why) => {
-            let about = reference::<PersistentVolumeClaim>(&item.object);
-            let message = format!("failed to provision volume with StorageClass {:?}: {why}", row.class);
+        Err(cause) => {
+            let involved_object = reference::<PersistentVolumeClaim>(&item.object);
+            let message = format!("failed to provision volume with StorageClass {:?}: {cause}", extract.class);
             plan.add_event(EventRecord {
-                involved_object: about,
+                involved_object,
                 warning: true,
                 reason: "ProvisioningFailed".into(),
                 message,
             });
-            if !row.selected_node.is_empty() && world.view.get::<Node>("", &row.selected_node).is_none() {
+            if !extract.selected_node.is_empty() && context.view.get::<Node>("", &extract.selected_node).is_none() {
                 // The node does not exist any more. Let the scheduler select another one.
                 let change = json!({"metadata": {"annotations": {SELECTED_NODE: Value::Null}}});
                 plan.add_action(merge_patch::<PersistentVolumeClaim>(item, "", change));
@@ -123,13 +123,13 @@ fn is_copy((group, kind): &(SmolStr, SmolStr)) -> bool {
 
 /// Sets a volume's capacity to the size in its claim. The volume is a directory, so nothing else has to change.
 fn expand_volume(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     claim: &Item,
-    row: &ClaimExtract,
+    extract: &ClaimExtract,
     class: &StorageClassExtract,
 ) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<PersistentVolume>("", &row.volume) else { return Ok(plan) };
+    let Some(item) = context.view.get::<PersistentVolume>("", &extract.volume) else { return Ok(plan) };
     let Some(volume) = item.extract::<VolumeExtract>().filter(|v| v.provisioner == PROVISIONER) else {
         return Ok(plan);
     };
@@ -139,10 +139,10 @@ fn expand_volume(
     }
     let spec = decode::<PersistentVolumeClaim>(claim)?.spec;
     let size = spec.and_then(|s| s.resources).and_then(|r| r.requests);
-    if volume.size < row.size {
+    if volume.size < extract.size {
         plan.add_action(merge_patch::<PersistentVolume>(item, "", json!({"spec": {"capacity": size}})));
     }
-    if row.capacity > 0 && row.capacity < row.size {
+    if extract.capacity > 0 && extract.capacity < extract.size {
         plan.add_action(merge_patch::<PersistentVolumeClaim>(claim, "status", json!({"status": {"capacity": size}})));
     }
     Ok(plan)
@@ -156,7 +156,7 @@ struct VolumeLocation {
 }
 
 /// Returns the location of a new volume, or the reason why it cannot be provisioned.
-fn find_location(world: &PlanContext<'_>, claim: &ClaimExtract) -> Result<Result<VolumeLocation, String>, Error> {
+fn find_location(context: &PlanContext<'_>, claim: &ClaimExtract) -> Result<Result<VolumeLocation, String>, Error> {
     if claim.is_block {
         return Ok(Err("volumeMode Block is not supported".into()));
     }
@@ -175,15 +175,15 @@ fn find_location(world: &PlanContext<'_>, claim: &ClaimExtract) -> Result<Result
             "no node was selected; the StorageClass needs the volumeBindingMode WaitForFirstConsumer".into()
         ));
     }
-    let Some(node) = world.view.find::<Node>("", &claim.selected_node)? else {
+    let Some(node) = context.view.find::<Node>("", &claim.selected_node)? else {
         return Ok(Err(format!("node {:?} not found", claim.selected_node)));
     };
-    let of = |map: Option<BTreeMap<String, String>>, key: &str| map.and_then(|m| m.get(key).cloned());
-    let host_name = of(node.metadata.labels, HOSTNAME_LABEL).unwrap_or_else(|| claim.selected_node.to_string());
-    let directory = of(node.metadata.annotations, DIRECTORY_ANNOTATION);
-    let place =
+    let lookup = |map: Option<BTreeMap<String, String>>, key: &str| map.and_then(|m| m.get(key).cloned());
+    let host_name = lookup(node.metadata.labels, HOSTNAME_LABEL).unwrap_or_else(|| claim.selected_node.to_string());
+    let directory = lookup(node.metadata.annotations, DIRECTORY_ANNOTATION);
+    let location =
         directory.map(|directory| VolumeLocation { node: claim.selected_node.to_string(), host_name, directory });
-    Ok(place.ok_or_else(|| {
+    Ok(location.ok_or_else(|| {
         format!("node {:?} does not support volumes: it has no annotation {DIRECTORY_ANNOTATION}", claim.selected_node)
     }))
 }
@@ -192,19 +192,19 @@ fn new_volume(
     item: &Item,
     claim: PersistentVolumeClaim,
     class: &StorageClassExtract,
-    row: &ClaimExtract,
-    (name, place): (String, VolumeLocation),
+    extract: &ClaimExtract,
+    (name, location): (String, VolumeLocation),
 ) -> PersistentVolume {
     let spec = claim.spec.unwrap_or_default();
     let term = NodeSelectorTerm {
         match_expressions: Some(vec![NodeSelectorRequirement {
             key: HOSTNAME_LABEL.into(),
             operator: "In".into(),
-            values: Some(vec![place.host_name]),
+            values: Some(vec![location.host_name]),
         }]),
         ..NodeSelectorTerm::default()
     };
-    let annotations = [(PROVISIONED_BY, PROVISIONER.to_owned()), (NODE_ANNOTATION, place.node)];
+    let annotations = [(PROVISIONED_BY, PROVISIONER.to_owned()), (NODE_ANNOTATION, location.node)];
     PersistentVolume {
         metadata: ObjectMeta {
             annotations: Some(annotations.map(|(k, v)| (k.to_owned(), v)).into()),
@@ -215,10 +215,10 @@ fn new_volume(
             capacity: spec.resources.and_then(|r| r.requests),
             access_modes: spec.access_modes,
             persistent_volume_reclaim_policy: Some(class.reclaim_policy.to_string()),
-            storage_class_name: Some(row.class.to_string()),
+            storage_class_name: Some(extract.class.to_string()),
             volume_mode: Some("Filesystem".into()),
             mount_options: (!class.mount_options.is_empty()).then(|| class.mount_options.clone()),
-            local: Some(LocalVolumeSource { path: format!("{}/{name}", place.directory), fs_type: None }),
+            local: Some(LocalVolumeSource { path: format!("{}/{name}", location.directory), fs_type: None }),
             node_affinity: Some(VolumeNodeAffinity {
                 required: Some(NodeSelector { node_selector_terms: vec![term] }),
             }),

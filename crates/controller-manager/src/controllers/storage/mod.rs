@@ -59,9 +59,9 @@ pub(crate) fn binder() -> ControllerDef {
         seeds: Vec::new(),
         // A single worker, so that a volume is never assigned to two claims.
         workers: 1,
-        plan: Arc::new(
-            |world, key| if key.kind == VOLUME_KEY_KIND { volumes::plan(world, key) } else { claims::plan(world, key) },
-        ),
+        plan: Arc::new(|context, key| {
+            if key.kind == VOLUME_KEY_KIND { volumes::plan(context, key) } else { claims::plan(context, key) }
+        }),
     }
 }
 
@@ -83,11 +83,11 @@ fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
 fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.latest().map(|v| volume_key(&v.object.metadata.name)).into_iter().collect();
     for item in [&delta.old, &delta.new].into_iter().flatten() {
-        let Some(row) = item.extract::<VolumeExtract>() else { continue };
-        match &row.claim {
+        let Some(extract) = item.extract::<VolumeExtract>() else { continue };
+        match &extract.claim {
             Some((claim, _)) => keys.push(claim_key(claim)),
             None => keys.extend(unbound_claim_keys(view, |c| {
-                c.class == row.class && c.volume.is_empty() || c.volume == item.object.metadata.name
+                c.class == extract.class && c.volume.is_empty() || c.volume == item.object.metadata.name
             })),
         }
     }
@@ -106,9 +106,11 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if let Some(volume) = recycle::volume_of(pod) {
         return vec![volume_key(volume)];
     }
-    let unplaced = |item: &Item| item.extract::<PodExtract>().filter(|extract| extract.is_unschedulable).cloned();
-    let was_unplaced = delta.old.as_ref().and_then(unplaced).is_some();
-    let Some(extract) = delta.new.as_ref().and_then(unplaced).filter(|_| !was_unplaced) else { return Vec::new() };
+    let unschedulable = |item: &Item| item.extract::<PodExtract>().filter(|extract| extract.is_unschedulable).cloned();
+    let was_unschedulable = delta.old.as_ref().and_then(unschedulable).is_some();
+    let Some(extract) = delta.new.as_ref().and_then(unschedulable).filter(|_| !was_unschedulable) else {
+        return Vec::new();
+    };
     let namespace = &pod.object.metadata.namespace;
     let is_unbound = |name: &SmolStr| {
         let claim = view.get::<PersistentVolumeClaim>(namespace, name).and_then(Item::extract::<ClaimExtract>);
@@ -117,9 +119,9 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     extract.claims.into_iter().filter(is_unbound).map(|name| Key::new(namespace.clone(), name)).collect()
 }
 
-fn unbound_claim_keys(view: &View, wanted: impl Fn(&ClaimExtract) -> bool) -> Vec<Key> {
+fn unbound_claim_keys(view: &View, predicate: impl Fn(&ClaimExtract) -> bool) -> Vec<Key> {
     let claims = view.of::<PersistentVolumeClaim>().iter();
-    claims.filter(|i| i.extract::<ClaimExtract>().is_some_and(|c| !c.is_bound && wanted(c))).map(Key::of).collect()
+    claims.filter(|i| i.extract::<ClaimExtract>().is_some_and(|c| !c.is_bound && predicate(c))).map(Key::of).collect()
 }
 
 /// Returns a merge patch with the object's revision as precondition.

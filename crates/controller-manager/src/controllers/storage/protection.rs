@@ -76,28 +76,28 @@ fn class_key(name: &SmolStr) -> Option<Key> {
 /// Returns the deleted claims of a pod, which may no longer use them.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let pods = [&delta.old, &delta.new].into_iter().flatten();
-    let claims = pods.filter_map(|p| Some((p, p.extract::<PodExtract>()?))).flat_map(|(pod, row)| {
-        row.claims.iter().map(|claim| Key::new(pod.object.metadata.namespace.clone(), claim.clone()))
+    let claims = pods.filter_map(|p| Some((p, p.extract::<PodExtract>()?))).flat_map(|(pod, extract)| {
+        extract.claims.iter().map(|claim| Key::new(pod.object.metadata.namespace.clone(), claim.clone()))
     });
-    let is_going = |key: &Key| {
+    let is_deleting = |key: &Key| {
         let claim = view.get::<PersistentVolumeClaim>(&key.namespace, &key.name);
         claim.is_some_and(|c| c.object.metadata.deletion_timestamp.is_some())
     };
-    claims.filter(is_going).collect()
+    claims.filter(is_deleting).collect()
 }
 
-fn plan_claim(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(claim) = world.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
+    let Some(claim) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let metadata = &claim.object.metadata;
     // The claim of an ephemeral volume must not wait for a pod that waits for it because of a finalizer.
-    let is_made_for = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
+    let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
     // The node of a pod that has ended may not have unmounted the volume yet.
     let uses = |pod: &Item| {
         let user = pod.extract::<PodExtract>().filter(|e| !e.node.is_empty() && e.claims.contains(&key.name));
-        user.is_some_and(|e| !e.is_shut_down || !is_made_for(pod))
+        user.is_some_and(|e| !e.is_shut_down || !is_owned_by(pod))
     };
-    let pods = world.view.of::<Pod>();
+    let pods = context.view.of::<Pod>();
     if metadata.deletion_timestamp.is_none() || pods.in_namespace(&key.namespace).any(uses) {
         return Ok(plan);
     }
@@ -111,9 +111,9 @@ fn plan_claim(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-fn plan_volume(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan_volume(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(volume) = world.view.get::<PersistentVolume>("", &key.name) else { return Ok(plan) };
+    let Some(volume) = context.view.get::<PersistentVolume>("", &key.name) else { return Ok(plan) };
     let is_used = volume.extract::<VolumeExtract>().is_none_or(|r| r.phase == "Bound");
     if volume.object.metadata.deletion_timestamp.is_some() && !is_used {
         plan.add_action(remove_finalizer::<PersistentVolume>(volume, VOLUME_FINALIZER));
@@ -121,15 +121,15 @@ fn plan_volume(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-fn plan_class(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan_class(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(class) = world.view.get::<VolumeAttributesClass>("", &key.name) else { return Ok(plan) };
-    let of_claim =
+    let Some(class) = context.view.get::<VolumeAttributesClass>("", &key.name) else { return Ok(plan) };
+    let used_by_claim =
         |c: &Item| c.extract::<ClaimExtract>().is_none_or(|c| attributes_classes_of(c).any(|name| *name == key.name));
-    let of_volume = |v: &Item| v.extract::<VolumeExtract>().is_none_or(|v| v.attributes_class == key.name);
+    let used_by_volume = |v: &Item| v.extract::<VolumeExtract>().is_none_or(|v| v.attributes_class == key.name);
     if class.object.metadata.deletion_timestamp.is_some()
-        && !world.view.of::<PersistentVolumeClaim>().iter().any(of_claim)
-        && !world.view.of::<PersistentVolume>().iter().any(of_volume)
+        && !context.view.of::<PersistentVolumeClaim>().iter().any(used_by_claim)
+        && !context.view.of::<PersistentVolume>().iter().any(used_by_volume)
     {
         plan.add_action(remove_finalizer::<VolumeAttributesClass>(class, CLASS_FINALIZER));
     }
@@ -138,7 +138,8 @@ fn plan_class(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 
 /// Removes a finalizer, if the object has it.
 pub(crate) fn remove_finalizer<K: k8s_openapi::Resource>(item: &Item, finalizer: &str) -> Option<Action> {
-    let all = &item.object.metadata.finalizers;
-    let rest: Vec<&str> = all.iter().map(|f| f.as_str()).filter(|f| *f != finalizer).collect();
-    (rest.len() < all.len()).then(|| merge_patch::<K>(item, "", json!({"metadata": {"finalizers": rest}})))
+    let finalizers = &item.object.metadata.finalizers;
+    let remaining: Vec<&str> = finalizers.iter().map(|f| f.as_str()).filter(|f| *f != finalizer).collect();
+    (remaining.len() < finalizers.len())
+        .then(|| merge_patch::<K>(item, "", json!({"metadata": {"finalizers": remaining}})))
 }

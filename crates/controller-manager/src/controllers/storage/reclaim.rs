@@ -34,15 +34,18 @@ pub(super) fn reclaim_requests(node: &Item) -> BTreeMap<String, String> {
         #[serde(default)]
         annotations: BTreeMap<String, String>,
     }
-    let all = node.object.deserialize::<NodeView>().map(|p| p.metadata.annotations).unwrap_or_default();
-    all.into_iter().filter_map(|(key, value)| Some((key.strip_prefix(RECLAIM_PREFIX)?.to_owned(), value))).collect()
+    let annotations = node.object.deserialize::<NodeView>().map(|p| p.metadata.annotations).unwrap_or_default();
+    annotations
+        .into_iter()
+        .filter_map(|(key, value)| Some((key.strip_prefix(RECLAIM_PREFIX)?.to_owned(), value)))
+        .collect()
 }
 
 /// Plans the next step in the removal of a released volume.
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(item) = world.view.get::<PersistentVolume>("", &key.name) else {
-        for node in world.view.of::<Node>().iter().filter(|n| reclaim_requests(n).contains_key(key.name.as_str())) {
+    let Some(item) = context.view.get::<PersistentVolume>("", &key.name) else {
+        for node in context.view.of::<Node>().iter().filter(|n| reclaim_requests(n).contains_key(key.name.as_str())) {
             // The view may lack an existing volume, whose annotation must stay.
             plan.require(Precondition::Absent {
                 object: ObjectRef::typed::<PersistentVolume>("", key.name.clone()),
@@ -52,14 +55,16 @@ pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         }
         return Ok(plan);
     };
-    let Some(row) = item.extract::<VolumeExtract>().filter(|r| r.provisioner == PROVISIONER) else { return Ok(plan) };
-    if row.phase != "Released" || !row.has_delete_policy || item.object.metadata.deletion_timestamp.is_some() {
+    let Some(extract) = item.extract::<VolumeExtract>().filter(|r| r.provisioner == PROVISIONER) else {
+        return Ok(plan);
+    };
+    if extract.phase != "Released" || !extract.has_delete_policy || item.object.metadata.deletion_timestamp.is_some() {
         return Ok(plan);
     }
     let volume: PersistentVolume = decode(item)?;
     let node = volume.metadata.annotations.as_ref().and_then(|a| a.get(NODE_ANNOTATION)).cloned().unwrap_or_default();
     let resource = typed::resource::<PersistentVolume>();
-    let Some(node) = world.view.get::<Node>("", &node) else {
+    let Some(node) = context.view.get::<Node>("", &node) else {
         // The disk does not exist any more either.
         plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node), uid: "".into() });
         plan.add_action(delete(&resource, &item.object, None));
@@ -73,6 +78,6 @@ pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-fn set_reclaim_request(node: &Item, volume: &str, word: Value) -> kybern_reconcile::plan::Action {
-    merge_patch::<Node>(node, "", json!({"metadata": {"annotations": {format!("{RECLAIM_PREFIX}{volume}"): word}}}))
+fn set_reclaim_request(node: &Item, volume: &str, state: Value) -> kybern_reconcile::plan::Action {
+    merge_patch::<Node>(node, "", json!({"metadata": {"annotations": {format!("{RECLAIM_PREFIX}{volume}"): state}}}))
 }

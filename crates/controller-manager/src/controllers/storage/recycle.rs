@@ -42,23 +42,23 @@ pub(super) fn volume_of(pod: &Item) -> Option<&str> {
     metadata.name.strip_prefix(PREFIX).filter(|_| metadata.namespace == NAMESPACE)
 }
 
-/// Plans the next step for a released volume. `claim` is the uid of its former claim.
+/// Plans the next step for a released volume. `claim_uid` is the uid of its former claim.
 pub(super) fn plan(
-    world: &PlanContext<'_>,
+    context: &PlanContext<'_>,
     item: &Item,
-    (row, claim): (&VolumeExtract, &str),
+    (volume, claim_uid): (&VolumeExtract, &str),
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let is_new_failure = row.phase != "Failed";
-    let Some(pod) = world.view.get::<Pod>(NAMESPACE, &format!("{PREFIX}{}", item.object.metadata.name)) else {
-        match recycler_pod(&decode(item)?, row.size, claim) {
+    let is_new_failure = volume.phase != "Failed";
+    let Some(pod) = context.view.get::<Pod>(NAMESPACE, &format!("{PREFIX}{}", item.object.metadata.name)) else {
+        match recycler_pod(&decode(item)?, volume.size, claim_uid) {
             Some(pod) => {
                 // The view may be old. This changes nothing, but fails if the volume has changed.
                 plan.add_action(merge_patch::<PersistentVolume>(item, "", json!({})));
                 plan.add_action(create(&pod, None)?);
             }
             None if is_new_failure => {
-                fail(world, item, FAILED, "No recycler plugin found for the volume!".into(), plan);
+                fail(context, item, FAILED, "No recycler plugin found for the volume!".into(), plan);
             }
             None => {}
         }
@@ -69,7 +69,7 @@ pub(super) fn plan(
     }
     let remove_pod = delete(&typed::resource::<Pod>(), &pod.object, None);
     let annotations = decode::<Pod>(pod)?.metadata.annotations.unwrap_or_default();
-    if annotations.get(CLAIM_ANNOTATION).is_none_or(|of| of != claim) {
+    if annotations.get(CLAIM_ANNOTATION).is_none_or(|uid| uid != claim_uid) {
         plan.add_action(remove_pod);
         return Ok(());
     }
@@ -77,7 +77,7 @@ pub(super) fn plan(
         Some(Phase::Succeeded) => {
             // Without the pod, the files are deleted again if the next step fails.
             plan.add_action(remove_pod);
-            plan.add_action(unbind(item, row));
+            plan.add_action(unbind(item, volume));
             plan.add_event(EventRecord {
                 involved_object: reference::<PersistentVolume>(&item.object),
                 warning: false,
@@ -87,11 +87,11 @@ pub(super) fn plan(
         }
         Some(Phase::Failed) => {
             if is_new_failure {
-                fail(world, item, FAILED, "Recycle failed: pod failed, see its log".into(), plan);
+                fail(context, item, FAILED, "Recycle failed: pod failed, see its log".into(), plan);
             }
-            let age = world.now.as_second().saturating_sub(pod.object.metadata.creation_timestamp).max(0);
+            let age = context.now.as_second().saturating_sub(pod.object.metadata.creation_timestamp).max(0);
             match RETRY_DELAY.checked_sub(Duration::from_secs(age.unsigned_abs())) {
-                Some(left) if !left.is_zero() => plan.requeue_after(left),
+                Some(remaining) if !remaining.is_zero() => plan.requeue_after(remaining),
                 _ => plan.add_action(remove_pod),
             }
         }
@@ -101,7 +101,7 @@ pub(super) fn plan(
 }
 
 /// Returns the pod that deletes the files of a volume. None for other types of volumes.
-fn recycler_pod(volume: &PersistentVolume, size: i64, claim: &str) -> Option<Pod> {
+fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option<Pod> {
     let PersistentVolumeSpec { nfs, host_path, node_affinity, .. } = volume.spec.clone()?;
     if nfs.is_none() && host_path.is_none() {
         return None;
@@ -121,7 +121,7 @@ fn recycler_pod(volume: &PersistentVolume, size: i64, claim: &str) -> Option<Pod
         metadata: ObjectMeta {
             name: Some(format!("{PREFIX}{}", volume.metadata.name.as_deref().unwrap_or_default())),
             namespace: Some(NAMESPACE.into()),
-            annotations: Some([(CLAIM_ANNOTATION.to_owned(), claim.to_owned())].into()),
+            annotations: Some([(CLAIM_ANNOTATION.to_owned(), claim_uid.to_owned())].into()),
             ..ObjectMeta::default()
         },
         spec: Some(PodSpec {

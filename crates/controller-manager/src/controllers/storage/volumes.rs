@@ -12,60 +12,60 @@ use kybern_reconcile::view::PlanContext;
 use serde_json::{Value, json};
 
 /// Updates a volume's phase according to its claim.
-pub(super) fn plan(world: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = world.view.get::<PersistentVolume>("", &key.name) else { return Ok(Plan::none()) };
-    let Some(row) = item.extract::<VolumeExtract>() else { return Ok(Plan::none()) };
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<PersistentVolume>("", &key.name) else { return Ok(Plan::none()) };
+    let Some(extract) = item.extract::<VolumeExtract>() else { return Ok(Plan::none()) };
     let mut plan = Plan::none();
-    if let Some(driver) = migrated_driver(&row.provisioner).filter(|driver| row.migrated_to != **driver) {
+    if let Some(driver) = migrated_driver(&extract.provisioner).filter(|driver| extract.migrated_to != **driver) {
         // The driver's external-provisioner deletes only volumes with this annotation.
         let change = json!({"metadata": {"annotations": {MIGRATED_TO: driver}}});
         plan.add_action(merge_patch::<PersistentVolume>(item, "", change));
         return Ok(plan);
     }
-    let Some((name, uid)) = row.claim.as_ref().filter(|(_, uid)| !uid.is_empty()) else {
+    let Some((name, uid)) = extract.claim.as_ref().filter(|(_, uid)| !uid.is_empty()) else {
         // The volume is available, or reserved for a claim that does not exist yet.
-        set_phase(world, item, row, "Available", &mut plan);
+        set_phase(context, item, extract, "Available", &mut plan);
         return Ok(plan);
     };
-    let claim = world.view.get::<PersistentVolumeClaim>(&name.namespace, &name.name);
+    let claim = context.view.get::<PersistentVolumeClaim>(&name.namespace, &name.name);
     let Some(claim) = claim.filter(|c| c.object.metadata.uid == *uid).and_then(Item::extract::<ClaimExtract>) else {
-        if row.phase != "Released" && row.phase != "Failed" {
+        if extract.phase != "Released" && extract.phase != "Failed" {
             // The view may lack a claim that was created just now. Ask the server.
             let object = ObjectRef::typed::<PersistentVolumeClaim>(name.namespace.clone(), name.name.clone());
             plan.require(Precondition::Absent { object, uid: uid.clone() });
-            set_phase(world, item, row, "Released", &mut plan);
-        } else if row.phase == "Released" && row.has_delete_policy && !has_deleter(row) {
-            let why = format!("error getting deleter volume plugin for volume {:?}", item.object.metadata.name);
-            let message = format!("{why}: no deletable volume plugin matched");
-            fail(world, item, "VolumeFailedDelete", message, &mut plan);
-        } else if row.is_recycled && item.object.metadata.deletion_timestamp.is_none() {
-            recycle::plan(world, item, (row, uid.as_str()), &mut plan)?;
+            set_phase(context, item, extract, "Released", &mut plan);
+        } else if extract.phase == "Released" && extract.has_delete_policy && !has_deleter(extract) {
+            let prefix = format!("error getting deleter volume plugin for volume {:?}", item.object.metadata.name);
+            let message = format!("{prefix}: no deletable volume plugin matched");
+            fail(context, item, "VolumeFailedDelete", message, &mut plan);
+        } else if extract.is_recycled && item.object.metadata.deletion_timestamp.is_none() {
+            recycle::plan(context, item, (extract, uid.as_str()), &mut plan)?;
         }
         return Ok(plan);
     };
     if claim.volume == item.object.metadata.name {
-        set_phase(world, item, row, "Bound", &mut plan);
-    } else if !claim.volume.is_empty() && row.has_delete_policy && !row.provisioner.is_empty() {
+        set_phase(context, item, extract, "Bound", &mut plan);
+    } else if !claim.volume.is_empty() && extract.has_delete_policy && !extract.provisioner.is_empty() {
         // While it was being provisioned, the claim was bound to another volume. Its provisioner deletes it.
-        if row.phase != "Failed" {
-            set_phase(world, item, row, "Released", &mut plan);
+        if extract.phase != "Failed" {
+            set_phase(context, item, extract, "Released", &mut plan);
         }
     } else if !claim.volume.is_empty() {
         // The claim was bound to another volume, so this one is available again.
-        plan.add_action(unbind(item, row));
+        plan.add_action(unbind(item, extract));
     }
     Ok(plan)
 }
 
 /// Returns true if a provisioner deletes the volume. A driver's external-provisioner also deletes those that were
 /// created manually, but only while their phase is Released.
-fn has_deleter(row: &VolumeExtract) -> bool {
-    !row.provisioner.is_empty() || !row.migrated_to.is_empty() || row.csi.is_some()
+fn has_deleter(extract: &VolumeExtract) -> bool {
+    !extract.provisioner.is_empty() || !extract.migrated_to.is_empty() || extract.csi.is_some()
 }
 
 /// Returns the action that makes a volume available again. It stays reserved for a claim that its creator has named.
-pub(super) fn unbind(item: &Item, row: &VolumeExtract) -> Action {
-    let change = if row.is_bound_by_controller {
+pub(super) fn unbind(item: &Item, extract: &VolumeExtract) -> Action {
+    let change = if extract.is_bound_by_controller {
         let annotations = json!({BOUND_BY_CONTROLLER: Value::Null});
         json!({"metadata": {"annotations": annotations}, "spec": {"claimRef": Value::Null}})
     } else {
@@ -75,20 +75,20 @@ pub(super) fn unbind(item: &Item, row: &VolumeExtract) -> Action {
 }
 
 /// Reports that the data of a released volume cannot be deleted.
-pub(super) fn fail(world: &PlanContext<'_>, item: &Item, reason: &'static str, why: String, plan: &mut Plan) {
-    let status = json!({"phase": "Failed", "lastPhaseTransitionTime": world.time(), "message": why});
+pub(super) fn fail(context: &PlanContext<'_>, item: &Item, reason: &'static str, message: String, plan: &mut Plan) {
+    let status = json!({"phase": "Failed", "lastPhaseTransitionTime": context.time(), "message": message});
     plan.add_action(merge_patch::<PersistentVolume>(item, "status", json!({ "status": status })));
     plan.add_event(EventRecord {
         involved_object: reference::<PersistentVolume>(&item.object),
         warning: true,
         reason: reason.into(),
-        message: why,
+        message,
     });
 }
 
-fn set_phase(world: &PlanContext<'_>, item: &Item, row: &VolumeExtract, phase: &str, plan: &mut Plan) {
-    if row.phase != phase {
-        let status = json!({"phase": phase, "lastPhaseTransitionTime": world.time(), "message": Value::Null});
+fn set_phase(context: &PlanContext<'_>, item: &Item, extract: &VolumeExtract, phase: &str, plan: &mut Plan) {
+    if extract.phase != phase {
+        let status = json!({"phase": phase, "lastPhaseTransitionTime": context.time(), "message": Value::Null});
         plan.add_action(merge_patch::<PersistentVolume>(item, "status", json!({ "status": status })));
     }
 }
