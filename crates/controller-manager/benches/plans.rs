@@ -1,11 +1,11 @@
-//! Measures the duration of plans with many objects. Prints a table with one line for each case.
+//! Measures how long controllers take to plan with many objects. Prints a table with one line for each case.
 //!
 //! `cargo bench --package kybern-controller-manager --bench plans`
 
 use kybern_api::environment::SystemClock;
 use kybern_client::store::{Item, Store};
 use kybern_client::{codec, typed};
-use kybern_controller_manager::{definitions, informer_rows};
+use kybern_controller_manager::{definitions, extract_fns};
 use kybern_reconcile::def::{ControllerDef, Key};
 use kybern_reconcile::steady::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-/// Number of pods of the planned workload.
+/// Number of pods in the workload.
 const PODS: usize = 10_000;
 /// Number of nodes on which the pods run.
 const NODES: usize = 1_000;
@@ -25,7 +25,7 @@ const NODES: usize = 1_000;
 const ROUNDS: usize = 50;
 
 fn store<K: k8s_openapi::Resource>(objects: impl Iterator<Item = Value>) -> Source {
-    let extract_fns = informer_rows(&SteadyClock::new(Arc::new(SystemClock::default())));
+    let extract_fns = extract_fns(&SteadyClock::new(Arc::new(SystemClock::default())));
     let resource = typed::resource::<K>();
     let extract = extract_fns.get(&resource);
     let item = |tree: Value| {
@@ -132,7 +132,7 @@ fn daemon_set() -> Vec<Source> {
     ]
 }
 
-/// Returns the sorted durations of a plan, and its number of steps.
+/// Runs a plan `ROUNDS` times. Returns the sorted durations and the number of steps in the plan.
 fn measure(def: &ControllerDef, sources: Vec<Source>) -> (Vec<Duration>, usize) {
     let sources: Arc<[Source]> = sources.into();
     let now = "2030-02-01T00:00:00Z".parse().expect("a time");

@@ -1,5 +1,5 @@
-//! Runs the cases in `cases/*.yaml`: each has objects and a key, and the expected steps of the plan. The controllers
-//! are selected by name.
+//! Runs the test cases in `cases/*.yaml`. Each case has input objects, a key, and the expected steps of the plan. Each
+//! file names the controller that it tests.
 
 use crate::controllers::{Autoscaler, Settings, all};
 use crate::kinds::ServedKinds;
@@ -34,7 +34,7 @@ struct CaseFile {
     /// Group versions of extension API servers whose resources are known.
     #[serde(default)]
     discovered: BTreeSet<String>,
-    /// Objects of every case.
+    /// Objects that exist in every case.
     #[serde(default)]
     world: Vec<Value>,
     cases: Vec<Case>,
@@ -48,7 +48,7 @@ struct Case {
     /// Current time in seconds after 2030-01-01T00:00:00Z. Leases were observed at 0.
     #[serde(default)]
     at: i64,
-    /// Times of earlier plans with the same objects, because a controller may have a memory.
+    /// Times at which to plan first with the same objects, for controllers that keep state between plans.
     #[serde(default)]
     before: Vec<i64>,
     #[serde(default)]
@@ -61,8 +61,8 @@ struct Case {
     /// Objects of the file to omit, by `kind name`.
     #[serde(default)]
     without: Vec<String>,
-    /// Metrics: `resource`, `pods` (thousandths by metric and pod), `object` (by metric), `external` (a list by
-    /// metric).
+    /// Metric values: `resource` and `pods` (milli-units by metric and pod), `object` (by metric), and `external` (a
+    /// list per metric).
     #[serde(default)]
     metrics: Value,
     /// Names of the servers by address.
@@ -71,7 +71,7 @@ struct Case {
     want: Value,
 }
 
-/// The metrics of a case. All others are unavailable.
+/// The metrics that a case defines. Every other metric is unavailable.
 struct RecordedMetrics(Value);
 
 impl RecordedMetrics {
@@ -229,7 +229,7 @@ fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64) -> Value
     }
 }
 
-/// Returns true if `actual` contains `expected`. Lists are compared by element, objects by member.
+/// Returns true if `actual` contains `expected`. Lists are compared element by element; objects may have extra members.
 fn contains(actual: &Value, expected: &Value) -> bool {
     match (actual, expected) {
         (Value::Array(a), Value::Array(e)) => a.len() == e.len() && a.iter().zip(e).all(|(a, e)| contains(a, e)),
@@ -239,7 +239,7 @@ fn contains(actual: &Value, expected: &Value) -> bool {
     }
 }
 
-/// Runs the cases of a file. Adds unexpected results to `failures`.
+/// Runs the cases of a file and returns their number. Adds unexpected results to `failures`.
 fn run_cases(text: &str, name: &str, failures: &mut Vec<String>) -> usize {
     let file: CaseFile = serde_saphyr::from_str(text).unwrap_or_else(|e| panic!("{name}: {e}"));
     let kinds = served_kinds(&file);

@@ -21,7 +21,7 @@ pub(crate) fn claim_objects<'a, K: Kind, O: Kind>(
     claim_matching::<K, O>(view, owner, |object| selector.matches(&*object.metadata))
 }
 
-/// Like [`claim_objects`], with any condition instead of a selector.
+/// Like [`claim_objects`], but takes a predicate instead of a selector.
 pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
     view: &'a View,
     owner: &'a Object,
@@ -98,7 +98,7 @@ pub(crate) fn owner_reference(owner: &OwnerRef) -> OwnerReference {
     }
 }
 
-/// Watches `K`. A change affects the controller of the kind `O` and, while the object has no controller, every `O`
+/// Watches `K`. A change enqueues the object's controller of kind `O` or, if the object has no controller, every `O`
 /// whose selector matches it.
 pub(crate) fn watch_claimed<K: Kind, O: Kind>() -> Watch {
     let owned = Watch::owned::<K, O>();

@@ -69,12 +69,12 @@ const EARLY_FAILURE_SECONDS: i64 = 60;
 pub struct PodExtract {
     /// `status.phase`
     pub phase: Phase,
-    /// True for a pod that failed immediately after its start, because its node rejected or evicted it. Its replacement
-    /// will probably fail too.
+    /// True for a pod that failed immediately after starting, for example because its node rejected or evicted it. Its
+    /// replacement will probably fail too.
     pub failed_early: bool,
     /// True if the Ready condition is True.
     pub ready: bool,
-    /// Time since when the pod is ready, in seconds since the epoch.
+    /// When the pod became ready, in seconds since the epoch.
     pub ready_since: i64,
     /// `spec.nodeName`, or empty.
     pub node: SmolStr,
@@ -96,7 +96,8 @@ pub struct PodExtract {
     pub has_ephemeral_volume: bool,
     /// True if one of its containers is running.
     pub has_running_container: bool,
-    /// True if the pod is being deleted and its node has released it, or need not do so. Only finalizers are left.
+    /// True if the pod is being deleted and its grace period is 0, so that it no longer waits for its node. Only
+    /// finalizers keep it.
     pub is_shut_down: bool,
     /// True if the pod uses ResourceClaims.
     pub has_resource_claims: bool,
@@ -141,8 +142,8 @@ impl JobPodExtract {
     }
 }
 
-/// Returns the time at which the last container finished. If that is unknown, returns the time since when the pod is
-/// not ready, or the time of its deletion.
+/// Returns the time at which the last container finished. If that is unknown, falls back to the time at which the pod
+/// became unready, then to its deletion time, then to its creation time.
 fn finish_time(object: &Object, meta: &MetadataView, status: &PodStatusView) -> i64 {
     let finish_times: Option<Vec<i64>> =
         status.container_statuses.iter().map(ContainerStatusView::finished_at).collect();
@@ -260,7 +261,7 @@ impl ContainerStatusView {
 }
 
 impl PodExtract {
-    /// Returns the extract of a pod. A pod that cannot be read, which is a bug of the store, counts as pending.
+    /// Returns the extract of a pod. A pod that cannot be decoded (a bug in the store) counts as pending.
     pub fn from_object(object: &Object) -> Self {
         let view: PodView = object.deserialize().unwrap_or_default();
         let ready = view.status.conditions.iter().find(|c| c.kind == "Ready");
@@ -312,7 +313,7 @@ pub struct NodeExtract {
     pub ready: bool,
     /// Region and zone, or empty.
     pub zone: SmolStr,
-    /// Time since when the node has a NoExecute taint for its health, in seconds since the epoch.
+    /// When the node got its not-ready or unreachable NoExecute taint, in seconds since the epoch.
     pub no_execute_since: Option<i64>,
     /// True if the node has the out-of-service taint.
     pub out_of_service: bool,
@@ -384,7 +385,7 @@ fn pod_cidrs(spec: &NodeSpecView) -> [Option<IpNet>; 2] {
 }
 
 impl NodeExtract {
-    /// Returns the extract of a node. A node that cannot be read, which is a bug of the store, counts as not ready.
+    /// Returns the extract of a node. A node that cannot be decoded (a bug in the store) counts as not ready.
     pub fn from_object(object: &Object) -> Self {
         let view: NodeView = object.deserialize().unwrap_or_default();
         let label = |key: &str| object.metadata.label(key).unwrap_or_default();
@@ -422,11 +423,11 @@ impl NodeExtract {
 #[derive(Debug, Clone, PartialEq)]
 pub struct SelectorExtract(pub Selector);
 
-/// The steady time at which a Lease was last seen to change here. The age of a heartbeat thus does not depend on the
-/// node's clock.
+/// The monotonic time at which this process last saw a Lease change. The age of a heartbeat therefore does not depend
+/// on the node's clock.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LeaseExtract {
-    /// Steady time of the last observed change.
+    /// Monotonic time of the last observed change.
     pub last_observed_change: Timestamp,
 }
 
@@ -450,9 +451,9 @@ pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
         (typed::resource::<PodDisruptionBudget>(), label_selector),
         (typed::resource::<ReplicationController>(), Arc::clone(&plain_selector)),
         (typed::resource::<Service>(), plain_selector),
-        (typed::resource::<PersistentVolume>(), Arc::new(storage::volume_row) as ExtractFn),
-        (typed::resource::<PersistentVolumeClaim>(), Arc::new(storage::claim_row) as ExtractFn),
-        (typed::resource::<StorageClass>(), Arc::new(storage::class_row) as ExtractFn),
+        (typed::resource::<PersistentVolume>(), Arc::new(storage::volume_extract) as ExtractFn),
+        (typed::resource::<PersistentVolumeClaim>(), Arc::new(storage::claim_extract) as ExtractFn),
+        (typed::resource::<StorageClass>(), Arc::new(storage::class_extract) as ExtractFn),
         (typed::resource::<VolumeAttachment>(), Arc::new(attach_detach::attachment_extract) as ExtractFn),
         (typed::resource::<Ingress>(), Arc::new(ingress::extract) as ExtractFn),
         (

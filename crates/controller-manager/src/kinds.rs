@@ -58,12 +58,12 @@ impl ServedKinds {
         kybern_api::kinds::find(&resource.group, &resource.plural).or_else(|| custom().map(Arc::as_ref))
     }
 
-    /// Returns the definition of a resource if it has the subresource scale.
+    /// Returns the definition of a resource if it has the scale subresource.
     pub(crate) fn scalable(&self, resource: &Resource) -> Option<&KindDef> {
         self.find(resource).filter(|def| is_scalable(def))
     }
 
-    /// Returns every resource with the subresource scale.
+    /// Returns every resource that has the scale subresource.
     pub(crate) fn all_scalable(&self) -> Vec<Resource> {
         self.all().filter(|def| is_scalable(def) && def.support != Support::NotServed).filter_map(resource).collect()
     }

@@ -1,7 +1,7 @@
-//! The controllers of a cluster: pure plans in one table, executed by `kybern-reconcile`.
+//! The controllers of a cluster. Each is a pure plan function, listed in one table and run by `kybern-reconcile`.
 //!
-//! Does not depend on: the store, TLS, keys (the caller provides the signer), the process that it runs in. Every
-//! controller is a client with its own identity and role.
+//! This crate does not depend on the store, TLS, keys (the caller provides the signer) or the process that it runs in.
+//! Every controller is an API client with its own identity and role.
 //!
 //! Entry points: [`run`] (on the leader, until it loses leadership), [`roles`] (the permissions of each controller) and
 //! [`definitions`], all from the same table. Invariants: a plan is a function of the view, the key and the time; a
@@ -25,7 +25,7 @@ mod cases;
 
 pub use controllers::{AUTOSCALER, CLUSTER_DNS, LOAD_BALANCERS};
 use controllers::{Autoscaler, Settings, all, base_definitions, for_all_kinds};
-pub use extracts::extract_fns as informer_rows;
+pub use extracts::extract_fns;
 use kinds::ServedKinds;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::kind::{KindDef, ScalePaths};
@@ -47,14 +47,14 @@ use tokio_util::sync::CancellationToken;
 /// The identity of the shared informers and of the leader lease (user `system:NAME`).
 pub const NAME: &str = "kube-controller-manager";
 
-/// The names and uids for a requested token.
+/// The service account and the Secret for which a token is requested.
 #[derive(Debug, Clone, Copy)]
 pub struct ServiceAccountTokenRequest<'a> {
     /// Namespace of the service account and the Secret.
     pub namespace: &'a str,
-    /// Name and uid of the service account.
+    /// Name and UID of the service account.
     pub service_account: (&'a str, &'a str),
-    /// Name and uid of the Secret that will contain the token.
+    /// Name and UID of the Secret that will contain the token.
     pub secret: (&'a str, &'a str),
 }
 
@@ -89,8 +89,8 @@ pub trait CertificateSigner: Send + Sync {
     fn sign_jws(&self, _id: &str, _secret: &str, _text: &str) -> Option<String> {
         None
     }
-    /// Returns true if a server has this name or address, and the node is on another machine. The node on the machine
-    /// of a server has the server's name.
+    /// Returns true if `host` is the name or address of a server and `node` does not run on that server's machine. A
+    /// node that shares a machine with a server has the server's name.
     fn is_server_elsewhere(&self, _host: &str, _node: &str) -> bool {
         false
     }
@@ -115,7 +115,8 @@ pub struct Config {
     /// Returns the transport of an identity: [`NAME`] itself (user `system:kube-controller-manager`), or a controller
     /// (service account `kube-system/NAME-OF-CONTROLLER`).
     pub transports: TransportFactory,
-    /// Raft term of the leader, which fences every write; 0 for none.
+    /// The leader's Raft term, which is sent with every write so that a former leader's writes are rejected. 0 disables
+    /// this fencing.
     pub term: u64,
     /// Name of this server. Together with the term, it is the lease's holder identity.
     pub server_name: String,
@@ -129,8 +130,8 @@ pub struct Config {
     pub controller_metrics: ControllerMetrics,
 }
 
-/// Delay before the controllers of custom resources are restarted after a change. Custom resources are often created in
-/// large groups.
+/// Delay before the controllers that process custom resources are restarted after a change. CustomResourceDefinitions
+/// are often created many at a time.
 const CUSTOM_KINDS_DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Runs all controllers until `cancel` is cancelled.
@@ -141,7 +142,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let lease =
         lease::acquire(Writer::new(Arc::clone(&shared), NAME, config.term), NAME, holder, Arc::clone(&config.clock));
     let runtime = Runtime {
-        informers: SharedInformerFactory::new(shared, extracts::extract_fns(&steady), cancel.clone()),
+        informers: SharedInformerFactory::new(shared, extract_fns(&steady), cancel.clone()),
         transports: config.transports,
         clock: config.clock,
         ids: config.ids,
@@ -178,8 +179,8 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     while tasks.join_next().await.is_some() {}
 }
 
-/// Runs the controllers that also process custom resources. Restarts them when custom resources are added, changed or
-/// removed, or when more or fewer resources of extension API servers are known.
+/// Runs the controllers that also process custom resources. Restarts them when custom resource kinds are added, changed
+/// or removed, or when the discovered resources of extension API servers change.
 async fn run_for_all_kinds(
     runtime: Runtime,
     autoscaler: Autoscaler,
@@ -226,8 +227,8 @@ fn collections_of(custom: &[Arc<KindDef>]) -> Vec<Resource> {
     custom.iter().map(|def| Resource::new(&def.group, &def.served[0].version, &def.plural)).collect()
 }
 
-/// Returns the collection, kind, scope and scale paths of each custom resource. All but the collection may change when
-/// a definition is updated or replaced.
+/// Returns the resource, kind, scope and scale paths of each custom resource. Everything but the resource may change
+/// when a definition is updated or replaced.
 fn kinds_and_scopes(custom: &[Arc<KindDef>]) -> Vec<(Resource, ControlledKind)> {
     let kinds = custom.iter().map(|def| (def.kind.to_string(), def.namespaced(), def.scale.clone()));
     collections_of(custom).into_iter().zip(kinds).collect()
@@ -256,8 +257,8 @@ pub fn definitions() -> Vec<ControllerDef> {
     all(settings, &Autoscaler::new(Arc::new(metrics::NoMetrics)), &ServedKinds::default())
 }
 
-/// Returns the permissions of each controller. (Those of the shared informers and the lease are the default cluster
-/// role `system:kube-controller-manager`.)
+/// Returns the permissions of each controller. The shared informers and the lease use the default ClusterRole
+/// `system:kube-controller-manager` instead.
 pub fn roles() -> Vec<Role> {
     definitions().iter().map(role).collect()
 }

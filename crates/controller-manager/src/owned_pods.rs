@@ -15,7 +15,7 @@ pub(crate) struct OwnedPod<'a> {
 }
 
 impl<'a> OwnedPod<'a> {
-    /// Returns None for items without an extract, which pods always have.
+    /// Returns None if the item has no pod extract, which never happens for pods.
     pub(crate) fn from_item(item: &'a Item) -> Option<Self> {
         Some(Self { object: &item.object, extract: item.extract()? })
     }
@@ -33,12 +33,12 @@ impl<'a> OwnedPod<'a> {
     pub(crate) fn is_running_and_ready(&self) -> bool {
         self.extract.phase == Phase::Running && self.extract.ready
     }
-    /// Returns the time since when the pod is available, which may be in the future. None if it is not ready.
+    /// Returns when the pod becomes available, which may be in the past or the future. Returns None if it is not ready.
     pub(crate) fn available_time(&self, min_ready: i32) -> Option<Timestamp> {
         let since = Timestamp::from_second(self.extract.ready_since).ok()?;
         self.extract.ready.then(|| later(since, Duration::from_secs(min_ready.max(0).unsigned_abs().into())))
     }
-    /// Returns true if the pod is available. Without a minimum time, every ready pod is available, regardless of the
+    /// Returns true if the pod is available. If `min_ready` is 0, every ready pod is available, regardless of the
     /// node's clock.
     pub(crate) fn is_available(&self, min_ready: i32, now: Timestamp) -> bool {
         self.extract.ready && (min_ready <= 0 || self.available_time(min_ready).is_some_and(|at| at <= now))

@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_api::object::Object;
 use kybern_reconcile::plan::{OutcomeEvents, controller_reference, reference};
 
-/// Maximum length of the prefix in Kubernetes, so that the generated name is valid.
+/// Maximum length of the `generateName` prefix, as in Kubernetes, so that the generated name is valid.
 const MAX_PREFIX: usize = 248;
 
 /// Returns a pod of `owner` (of the kind `K`). The server or the caller sets its name.

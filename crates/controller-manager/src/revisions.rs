@@ -2,7 +2,7 @@
 //!
 //! A revision contains a strategic merge patch that restores its template; `kubectl rollout undo` applies it. Its name
 //! is derived from the template and the owner's collision count, so the same template always has the same revision,
-//! even after a change of the leader.
+//! even after a leader change.
 
 use crate::controller_refs::claim_objects;
 use crate::hash::short_hash;
@@ -82,8 +82,8 @@ pub(crate) struct RevisionHistory<'a> {
 
 /// The state of a history.
 pub(crate) enum HistoryState<'a> {
-    /// The plan must be executed first. It schedules the next plan, because revisions do not trigger plans of their
-    /// owners.
+    /// This plan must be executed first. It requeues the owner, because changes to revisions do not trigger a plan of
+    /// their owner.
     Pending(Plan),
     /// The history is complete.
     Ready(RevisionHistory<'a>),

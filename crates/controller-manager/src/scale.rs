@@ -1,4 +1,4 @@
-//! The scale of a workload, as in its subresource scale.
+//! The scale of a workload, as its scale subresource reports it.
 
 use kybern_api::kind::{KindDef, ScalePaths};
 use kybern_api::meta::selector::Selector;

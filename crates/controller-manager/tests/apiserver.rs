@@ -153,7 +153,7 @@ impl Cluster {
         let informer = self.informer::<K>();
         let reached = tokio::time::timeout(Duration::from_secs(20), informer.wait_until(condition)).await;
         let objects: Vec<Value> = informer.list().iter().filter_map(|i| i.object.tree().ok()).collect();
-        assert!(reached.is_ok(), "{expectation}; there is: {}", json!(objects));
+        assert!(reached.is_ok(), "timed out waiting for: {expectation}; current objects: {}", json!(objects));
     }
     /// Simulates the nodes: all pods are running and ready, and have addresses.
     async fn run_pods(&self, count: usize) {
@@ -206,7 +206,7 @@ async fn a_deployment_and_its_service_converge() {
     c.wait_until::<EndpointSlice>("three endpoints in slices", |s| addresses(s, "/endpoints") == 3).await;
     c.wait_until::<Endpoints>("three addresses", |s| addresses(s, "/subsets/0/addresses") == 3).await;
 
-    // Revisions count committed writes; there must be none.
+    // Every committed write increments the revision, so it must not change.
     let revision = || c.server.store.view().revision();
     tokio::time::sleep(Duration::from_millis(300)).await;
     let before = revision();
@@ -221,7 +221,7 @@ async fn deleting_a_deployment_deletes_all_dependents() {
     let path =
         ObjectPath { resource: &typed::resource::<Deployment>(), namespace: "default", name: "web", subresource: "" };
     c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<ReplicaSet>("no sets", Store::is_empty).await;
+    c.wait_until::<ReplicaSet>("no ReplicaSets", Store::is_empty).await;
     c.wait_until::<Pod>("no pods", |s| s.iter().all(|p| p.object.metadata.deletion_timestamp.is_some())).await;
 }
 
@@ -234,11 +234,11 @@ async fn a_namespace_gets_its_default_objects_and_is_deleted_with_its_contents()
         .create(path, &json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "shop"}}))
         .await
         .expect("create");
-    c.wait_until::<ServiceAccount>("its account", |s| s.get(&NamespacedName::new("shop", "default")).is_some()).await;
+    c.wait_until::<ServiceAccount>("the account", |s| s.get(&NamespacedName::new("shop", "default")).is_some()).await;
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "namespace": "shop", "name": "p"}});
     c.create_in::<Event>("shop", event).await;
     c.writer.delete(ObjectPath { name: "shop", ..path }, &Default::default()).await.expect("delete");
-    c.wait_until::<Namespace>("it is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
+    c.wait_until::<Namespace>("the namespace is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
     let events = c.writer.transport().list(&typed::resource::<Event>(), &Selection::default()).await.expect("a list");
     assert!(events.items.iter().all(|event| event.metadata.namespace != "shop"), "{} events", events.items.len());
 }
@@ -256,12 +256,12 @@ async fn namespace_deletion_waits_for_unavailable_extension_api_servers() {
     let path = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
     c.writer.delete(path, &Default::default()).await.expect("delete");
     let discovery_failed = |s: &Store| value_at(s, "", "shop", "/status/conditions/0/reason") == "DiscoveryFailed";
-    c.wait_until::<Namespace>("it says what it waits for", discovery_failed).await;
-    c.wait_until::<ConfigMap>("what is known has gone", |s| s.in_namespace("shop").next().is_none()).await;
+    c.wait_until::<Namespace>("the discovery failure is reported", discovery_failed).await;
+    c.wait_until::<ConfigMap>("the ConfigMaps are deleted", |s| s.in_namespace("shop").next().is_none()).await;
     let resource = typed::resource::<APIService>();
     let path = ObjectPath { resource: &resource, namespace: "", name: "v1beta1.metrics.k8s.io", subresource: "" };
     c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<Namespace>("it is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
+    c.wait_until::<Namespace>("the namespace is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
 }
 
 #[tokio::test]
@@ -285,9 +285,9 @@ async fn custom_resources_are_established_garbage_collected_and_deleted_with_the
     let uid = &created["metadata"]["uid"];
     let owner = json!([{"apiVersion": "example.com/v1", "kind": "Foo", "name": "a", "uid": uid}]);
     c.create::<ConfigMap>(json!({"metadata": {"name": "owned", "ownerReferences": owner}})).await;
-    c.wait_until::<ConfigMap>("it is there", |s| s.get(&NamespacedName::new("default", "owned")).is_some()).await;
+    c.wait_until::<ConfigMap>("it exists", |s| s.get(&NamespacedName::new("default", "owned")).is_some()).await;
     c.writer.delete(ObjectPath { name: "a", ..path }, &Default::default()).await.expect("delete");
-    c.wait_until::<ConfigMap>("it went with its owner", |s| s.get(&NamespacedName::new("default", "owned")).is_none())
+    c.wait_until::<ConfigMap>("it is garbage collected", |s| s.get(&NamespacedName::new("default", "owned")).is_none())
         .await;
 
     c.writer.create(path, &foo).await.expect("a custom resource");
@@ -299,7 +299,7 @@ async fn custom_resources_are_established_garbage_collected_and_deleted_with_the
     })
     .await;
     let accepted = |s: &Store| has_condition(s, "others.example.com", "Established");
-    c.wait_until::<CustomResourceDefinition>("the other one has its names", accepted).await;
+    c.wait_until::<CustomResourceDefinition>("the second definition is established", accepted).await;
 }
 
 #[tokio::test]
@@ -339,7 +339,7 @@ async fn objects_are_deleted_with_a_definition_that_was_just_established() {
         c.create_global::<CustomResourceDefinition>(definition("foos", "Foo")).await;
         let established = |s: &Store| has_condition(s, "foos.example.com", "Established");
         c.wait_until::<CustomResourceDefinition>("it is established", established).await;
-        c.writer.create(path, &foo).await.expect("no object is left of an earlier definition");
+        c.writer.create(path, &foo).await.expect("the earlier definition's object was deleted");
         c.writer.delete(name, &Default::default()).await.expect("delete");
         let gone = |s: &Store| s.get(&NamespacedName::new("", "foos.example.com")).is_none();
         c.wait_until::<CustomResourceDefinition>("it is gone", gone).await;
@@ -397,7 +397,7 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
     new["spec"]["containers"][0]["image"] = json!("web:2");
     c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"template": new}})).await.expect("patch");
     for pod in ["web-1", "web-0"] {
-        c.wait_until::<Pod>("the next pod is new", |s| image(s, pod) == "web:2").await;
+        c.wait_until::<Pod>("the next pod is updated", |s| image(s, pod) == "web:2").await;
         c.run_pods(2).await;
     }
     let done =
@@ -409,7 +409,7 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
     let first = revisions.iter().filter_map(|i| i.object.tree().ok()).find(|r| r["revision"] == 1).expect("the first");
     c.writer.patch(path, STRATEGIC_MERGE_PATCH, &first["data"]).await.expect("undo");
     for pod in ["web-1", "web-0"] {
-        c.wait_until::<Pod>("the next pod is old again", |s| image(s, pod) == "web:1").await;
+        c.wait_until::<Pod>("the next pod is rolled back", |s| image(s, pod) == "web:1").await;
         c.run_pods(2).await;
     }
     let numbers = |s: &Store| {
@@ -417,14 +417,14 @@ async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
         all.sort_unstable();
         all
     };
-    c.wait_until::<ControllerRevision>("the first is the third now", |s| numbers(s) == [2, 3]).await;
+    c.wait_until::<ControllerRevision>("revision 1 is renumbered to 3", |s| numbers(s) == [2, 3]).await;
 
-    c.wait_until::<StatefulSet>("all is well", |s| status(s, "readyReplicas") == 2 && done(s)).await;
+    c.wait_until::<StatefulSet>("the rollback is complete", |s| status(s, "readyReplicas") == 2 && done(s)).await;
     let scale = ObjectPath { subresource: "scale", ..path };
     c.writer.patch(scale, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
-    c.wait_until::<PersistentVolumeClaim>("the second pod's claim goes with it", |s| s.len() == 1).await;
+    c.wait_until::<PersistentVolumeClaim>("the second pod's claim is deleted", |s| s.len() == 1).await;
     c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<PersistentVolumeClaim>("the other one goes with the set", Store::is_empty).await;
+    c.wait_until::<PersistentVolumeClaim>("the last claim is deleted with the set", Store::is_empty).await;
 }
 
 #[tokio::test]
@@ -457,10 +457,10 @@ async fn daemon_set_runs_a_pod_on_each_node_and_updates_one_at_a_time() {
     c.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     let count_updated = |s: &Store| s.iter().filter(|i| image(s, &i.object.metadata.name) == "web:2").count();
     for count in 1..=2 {
-        c.wait_until::<Pod>("one more is new", |s| s.len() == 2 && count_updated(s) == count).await;
+        c.wait_until::<Pod>("one more pod is updated", |s| s.len() == 2 && count_updated(s) == count).await;
         c.run_pods(2).await;
     }
-    c.wait_until::<DaemonSet>("all are new", |s| {
+    c.wait_until::<DaemonSet>("all pods are updated", |s| {
         status(s, "updatedNumberScheduled") == 2 && status(s, "numberAvailable") == 2
     })
     .await;
@@ -476,8 +476,10 @@ async fn a_replication_controller_scales() {
     let path = ObjectPath { resource: &resource, namespace: "default", name: "web", subresource: "scale" };
     c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
     c.wait_until::<Pod>("one pod", |s| s.len() == 1).await;
-    c.wait_until::<ReplicationController>("it says so", |s| value_at(s, "default", "web", "/status/replicas") == 1)
-        .await;
+    c.wait_until::<ReplicationController>("the status shows 1 replica", |s| {
+        value_at(s, "default", "web", "/status/replicas") == 1
+    })
+    .await;
 }
 
 /// Creates objects for all periodic plans: pods with a Service, a disruption budget, a quota and an autoscaler, a node
@@ -603,21 +605,22 @@ async fn a_volume_is_provisioned_for_a_claim_and_removed_through_the_node() {
     c.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
     let phase =
         |s: &Store| s.iter().next().and_then(|v| v.object.tree().ok()).unwrap_or_default()["status"]["phase"].clone();
-    c.wait_until::<PersistentVolume>("so is the volume", |s| phase(s) == "Bound").await;
+    c.wait_until::<PersistentVolume>("the volume is bound", |s| phase(s) == "Bound").await;
 
     c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<PersistentVolumeClaim>("nobody uses it: the claim goes", Store::is_empty).await;
+    c.wait_until::<PersistentVolumeClaim>("the unused claim is deleted", Store::is_empty).await;
     let reclaim_request = |s: &Store| {
         let all = tree(s, &node)["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
         all.into_iter().find(|(key, _)| key.starts_with("reclaim.kybern.io/"))
     };
-    c.wait_until::<Node>("the node is asked", |s| reclaim_request(s).is_some_and(|(_, state)| state == "delete")).await;
-    let (key, _) = reclaim_request(&c.informer::<Node>().store()).expect("what it is asked");
+    c.wait_until::<Node>("removal is requested", |s| reclaim_request(s).is_some_and(|(_, state)| state == "delete"))
+        .await;
+    let (key, _) = reclaim_request(&c.informer::<Node>().store()).expect("a reclaim annotation");
     let nodes = typed::resource::<Node>();
     let path = ObjectPath { resource: &nodes, namespace: "", name: "n1", subresource: "" };
-    c.writer.patch(path, MERGE_PATCH, &json!({"metadata": {"annotations": {key: "done"}}})).await.expect("the answer");
-    c.wait_until::<PersistentVolume>("the volume goes", Store::is_empty).await;
-    c.wait_until::<Node>("and the word with it", |s| reclaim_request(s).is_none()).await;
+    c.writer.patch(path, MERGE_PATCH, &json!({"metadata": {"annotations": {key: "done"}}})).await.expect("patch");
+    c.wait_until::<PersistentVolume>("the volume is deleted", Store::is_empty).await;
+    c.wait_until::<Node>("the reclaim annotation is removed", |s| reclaim_request(s).is_none()).await;
 }
 
 #[tokio::test]

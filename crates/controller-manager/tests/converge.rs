@@ -28,8 +28,8 @@ impl CertificateSigner for NoSigner {
     }
 }
 
-/// The API of a leader that is killed after a number of writes. The last write is executed, but its response is lost.
-/// Later writes do nothing.
+/// The transport of a leader that is killed after a number of writes. The last write is executed, but its response is
+/// lost. Later writes never complete.
 struct CrashingTransport {
     api: MemoryApi,
     remaining_writes: AtomicUsize,
@@ -205,14 +205,14 @@ async fn a_rollout_and_its_rollback_keep_revisions() {
             d["status"]["conditions"].as_array().and_then(|c| c.iter().find(|c| c["type"] == "Progressing")).cloned();
         assert_eq!(progressing.map(|p| p["reason"].clone()), Some(json!("NewReplicaSetAvailable")));
     }
-    assert_eq!(c.count::<ReplicaSet>(), 2, "the first set was used again");
+    assert_eq!(c.count::<ReplicaSet>(), 2, "the rollback reuses the first ReplicaSet");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_continues_without_duplicates() {
     let mut c = Cluster::start();
     c.deploy().await;
-    // The first controllers are stopped during their work.
+    // Stop the first leader's controllers in the middle of their work.
     tokio::task::yield_now().await;
     c.cancel.cancel();
     c.cancel = CancellationToken::new();
@@ -259,7 +259,7 @@ async fn rollout_survives_a_leader_crash_at_every_write() {
     while roll_out_with_crash_after(writes).await {
         writes += 1;
     }
-    assert!(writes > 15, "a rollout takes more than {writes} writes");
+    assert!(writes > 15, "the rollout took only {writes} writes");
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,18 +91,18 @@ impl Cluster {
         let objects = informer.list().iter().filter_map(|i| i.object.tree().ok()).fold(String::new(), |text, tree| {
             format!("{text}\n{} {} {}", tree["metadata"]["name"], tree["metadata"]["finalizers"], tree["status"])
         });
-        assert!(reached.is_ok(), "{expectation}; there is: {objects}");
+        assert!(reached.is_ok(), "timed out waiting for: {expectation}; current objects: {objects}");
     }
     /// Reports the result of the first running pod twice, like a node that repeats its requests.
     async fn finish_pod(&self, phase: &str) {
         let pods = self.informer::<Pod>().list();
-        let pod = pods.iter().find(|p| is_active(p)).expect("a pod that runs");
+        let pod = pods.iter().find(|p| is_active(p)).expect("an active pod");
         let name = pod.object.metadata.name.as_str();
         for status in [json!({"phase": phase}), json!({"phase": phase, "message": "again"})] {
             self.patch::<Pod>(name, "status", json!({"status": status})).await;
         }
         let name = NamespacedName::of(&pod.object);
-        self.wait_until::<Pod>("the pod's end is seen", |s| !s.get(&name).is_some_and(is_active)).await;
+        self.wait_until::<Pod>("the pod has terminated", |s| !s.get(&name).is_some_and(is_active)).await;
     }
     fn job(&self, name: &str) -> Value {
         let list = self.informer::<Job>().list();
@@ -141,7 +141,7 @@ async fn a_job_counts_every_pod_once_although_its_controller_is_killed_repeatedl
         let controllers = c.controllers();
         // The number of writes before the kill is different in each round.
         let expected = 4.min(COMPLETIONS - round);
-        c.wait_until::<Pod>("its pods", |s| count_active(s) == expected).await;
+        c.wait_until::<Pod>("the active pods", |s| count_active(s) == expected).await;
         c.finish_pod("Succeeded").await;
         for _ in 0..round * 3 {
             tokio::task::yield_now().await;
@@ -168,7 +168,7 @@ async fn an_indexed_job_runs_every_index_and_its_orphans_lose_their_finalizer() 
         {"parallelism": 3, "completions": 5, "completionMode": "Indexed", "template": template()}}))
         .await;
     for remaining in (1..=5).rev() {
-        c.wait_until::<Pod>("its pods", |s| count_active(s) == 3.min(remaining)).await;
+        c.wait_until::<Pod>("the active pods", |s| count_active(s) == 3.min(remaining)).await;
         c.finish_pod("Succeeded").await;
     }
     c.wait_until::<Job>("the job is complete", |s| has_condition(s, "parts", "Complete")).await;
@@ -183,13 +183,12 @@ async fn an_indexed_job_runs_every_index_and_its_orphans_lose_their_finalizer() 
 
     // Delete a Job without its pods while no controller is running.
     c.create::<Job>(json!({"metadata": {"name": "lost"}, "spec": {"template": template()}})).await;
-    c.wait_until::<Pod>("its pod", |s| count_active(s) == 1).await;
+    c.wait_until::<Pod>("the Job's pod", |s| count_active(s) == 1).await;
     drop(controllers);
     let path = ObjectPath { resource: &typed::resource::<Job>(), namespace: "default", name: "lost", subresource: "" };
     c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     let _controllers = c.controllers();
-    c.wait_until::<Pod>("no pod waits to be counted", |s| s.iter().all(|p| p.object.metadata.finalizers.is_empty()))
-        .await;
+    c.wait_until::<Pod>("no pod has a finalizer", |s| s.iter().all(|p| p.object.metadata.finalizers.is_empty())).await;
 }
 
 #[tokio::test]
@@ -198,17 +197,17 @@ async fn cron_job_uses_the_controller_clock_and_runs_once_per_scheduled_time() {
     let controllers = c.controllers();
     let spec = json!({"schedule": "0 * * * *", "jobTemplate": {"spec": {"template": template()}}});
     c.create::<CronJob>(json!({"metadata": {"name": "tick"}, "spec": spec})).await;
-    c.wait_until::<CronJob>("it is there", |s| s.len() == 1).await;
+    c.wait_until::<CronJob>("the CronJob exists", |s| s.len() == 1).await;
     for hours in 1..=3 {
         c.server.clock.advance(Duration::from_secs(3600));
         c.patch::<CronJob>("tick", "", json!({"metadata": {"annotations": {"look": hours.to_string()}}})).await;
-        c.wait_until::<Job>("a job of each hour", |s| s.len() == hours).await;
+        c.wait_until::<Job>("one Job per hour", |s| s.len() == hours).await;
     }
     drop(controllers);
-    // No controller was running at four and five o'clock. Only the last of both runs is made up for.
+    // The controllers are down for the fourth and fifth scheduled times. Only the later run is started afterwards.
     c.server.clock.advance(Duration::from_secs(2 * 3600));
     let _controllers = c.controllers();
-    c.wait_until::<Job>("the job of five o'clock", |s| s.len() == 4).await;
+    c.wait_until::<Job>("the Job for the fifth scheduled time", |s| s.len() == 4).await;
     let cron_job = |s: &Store| s.iter().next().and_then(|i| i.object.tree().ok()).unwrap_or_default();
     c.wait_until::<CronJob>("all are active", |s| cron_job(s)["status"]["active"].as_array().map(Vec::len) == Some(4))
         .await;

@@ -1,4 +1,4 @@
-//! Checks that controllers slow down after errors: all of their writes fail for a minute, and are counted.
+//! Checks that controllers back off after errors. The tests reject their writes and count the attempts per minute.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -177,7 +177,7 @@ impl Cluster {
         };
         tokio::spawn(run(config, self.cancel.clone()));
     }
-    /// Creates the objects in `limits/objects.yaml`, and thereby work for the controllers.
+    /// Creates the objects in `limits/objects.yaml`, which give every controller some work.
     async fn create_objects(&self) {
         let objects: Vec<Value> = serde_saphyr::from_str(include_str!("limits/objects.yaml")).expect("objects");
         for mut object in objects {
@@ -203,8 +203,8 @@ impl Cluster {
         self.shared.api.trees(&typed::resource::<Pod>())
     }
 
-    /// Simulates a node that rejects every pod, with this interval between its checks. Returns the uids of the pods by
-    /// their label `app`.
+    /// Simulates a node that rejects every pod, and checks for new pods every `interval`. Returns the UIDs of the
+    /// rejected pods, grouped by their `app` label.
     fn reject_pods(&self, interval: Duration) -> Arc<Mutex<BTreeMap<String, BTreeSet<String>>>> {
         let (api, writer) = (self.shared.api.clone(), self.writer.clone());
         let pod_uids = Arc::new(Mutex::new(BTreeMap::<String, BTreeSet<String>>::new()));
@@ -260,7 +260,7 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
         // Controllers without write access only report changes.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
         let idle: Vec<&str> = writers.filter(idle).collect();
-        assert!(idle.is_empty(), "these had nothing to do: {idle:?}");
+        assert!(idle.is_empty(), "these controllers attempted no writes: {idle:?}");
         let second = c.count_minute().await;
         let total =
             |counts: &BTreeMap<String, WriteCounts>| counts.values().map(|c| c.writes + c.events).sum::<usize>();
@@ -277,7 +277,7 @@ async fn workloads_slow_down_when_nodes_reject_their_pods() {
     c.create_objects().await;
     c.run();
     let pod_uids = c.reject_pods(Duration::from_millis(10));
-    assert_limits(&c.count_minute().await, "refused pods");
+    assert_limits(&c.count_minute().await, "rejected pods");
     let pod_uids = pod_uids.lock();
     for app in WORKLOADS {
         let count = pod_uids.get(app).map_or(0, BTreeSet::len);

@@ -1,5 +1,5 @@
-//! Simulates rolling updates, and checks after every write that they respect their limits. The seeds determine the
-//! order of all steps and further changes during the updates. `SIM_SEEDS=500` runs more of them.
+//! Simulates rolling updates, and checks after every write that they respect their limits. Each seed determines the
+//! order of all steps and any further changes during the update. Set `SIM_SEEDS=500` to run more seeds.
 
 mod sim;
 
@@ -125,7 +125,7 @@ async fn omitted_zero_values_do_not_count_as_a_new_template() {
     sim.patch::<StatefulSet>("set", patch.clone()).await;
     sim.patch::<DaemonSet>("daemon", patch).await;
     sim.run_until_idle(&|_| {}).await;
-    assert_eq!(uids(&sim.api), before, "the pods stay");
+    assert_eq!(uids(&sim.api), before, "no pod is replaced");
     assert_eq!(sim.api.trees(&typed::resource::<ReplicaSet>()).len(), 1);
 }
 
@@ -154,7 +154,7 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
             assert!(pods.keys().all(|o| (start..start + replicas).contains(o)), "seed {seed}: {:?}", pods.keys());
             let first_unready = (start..start + replicas).find(|o| !pods.get(o).is_some_and(is_available));
             let after = pods.keys().filter(|o| first_unready.is_some_and(|f| **o > f)).count();
-            assert!(parallel || after == 0, "seed {seed}: a pod did not wait for the one before");
+            assert!(parallel || after == 0, "seed {seed}: a pod did not wait for its predecessor");
         };
         sim.run_until_idle(&check_order).await;
         assert_eq!(count_available(&sim.api), replicas, "seed {seed}");
@@ -212,7 +212,10 @@ async fn daemon_sets_update_node_by_node() {
             let available = on_node.values().filter(|pods| pods.iter().any(is_available)).count();
             assert!(available + unavailable >= nodes, "seed {seed}: {available} of {nodes}-{unavailable}");
             let surging = on_node.values().filter(|pods| pods.len() > 1).count();
-            assert!(surging <= surge && on_node.values().all(|pods| pods.len() <= 2), "seed {seed}: {surging} doubled");
+            assert!(
+                surging <= surge && on_node.values().all(|pods| pods.len() <= 2),
+                "seed {seed}: {surging} nodes surge"
+            );
         };
         for image in image_changes(&mut sim.rng) {
             sim.patch::<DaemonSet>("web", new_template(image)).await;

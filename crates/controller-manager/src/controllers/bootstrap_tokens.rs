@@ -15,7 +15,7 @@ pub(super) const NAMESPACE: &str = "kube-system";
 const NAME_PREFIX: &str = "bootstrap-token-";
 const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "token-cleaner",

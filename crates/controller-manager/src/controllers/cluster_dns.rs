@@ -22,7 +22,7 @@ pub const NAME: &str = "cluster-dns-controller";
 const PORTS: [(&str, &str); 2] = [("dns", "UDP"), ("dns-tcp", "TCP")];
 const PORT: i32 = 53;
 
-/// The definition. `services` are the ranges of Service addresses, of which DNS has the tenth address.
+/// Returns the controller's definition. `services` are the Service CIDRs; DNS uses the tenth address of each.
 pub(crate) fn def(services: ClusterCidrs) -> ControllerDef {
     ControllerDef {
         name: NAME,
@@ -95,7 +95,7 @@ fn service(services: ClusterCidrs) -> Service {
     Service { metadata: metadata(), spec: Some(spec), status: None }
 }
 
-/// Returns the nodes as endpoints, each with the first address of its pod ranges, which belongs to the node itself.
+/// Returns the nodes as endpoints. Each node uses the first address of its pod CIDRs, which belongs to the node itself.
 fn node_endpoints(view: &View) -> EndpointSubset {
     let (mut ready, mut not_ready) = (Vec::new(), Vec::new());
     for node in view.of::<Node>().iter() {

@@ -1,5 +1,5 @@
-//! Signs the ConfigMap `kube-public/cluster-info`, if it exists, with every bootstrap token for signing. This allows a
-//! machine with such a token to verify that the ConfigMap belongs to the cluster.
+//! Signs the ConfigMap `kube-public/cluster-info`, if it exists, with every bootstrap token that may be used for
+//! signing. This allows a machine with such a token to verify that the ConfigMap belongs to the cluster.
 
 use super::bootstrap_tokens::{NAMESPACE, expiry, is_token};
 use crate::CertificateSigner;
@@ -14,10 +14,10 @@ use std::sync::Arc;
 const CONFIG_MAP: (&str, &str) = ("kube-public", "cluster-info");
 /// Key of the signed data.
 const KUBECONFIG_KEY: &str = "kubeconfig";
-/// Prefix of the keys with signatures, followed by the token's id.
+/// Prefix of the keys that hold signatures. The token ID follows it.
 const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     let key = || Key::new(CONFIG_MAP.0, CONFIG_MAP.1);
     ControllerDef {

@@ -35,7 +35,7 @@ pub(crate) fn naming_controller() -> ControllerDef {
 fn affected_definitions(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.new.iter().map(Key::of).collect();
     let Some(old) = &delta.old else { return keys };
-    // A definition that cannot be decoded counts as one without names.
+    // A definition that cannot be decoded is treated as having no names.
     let definition = |item: &Item| decode_names(item).unwrap_or_default();
     let accepted = |item: &Item| definition(item)["status"]["acceptedNames"].take();
     if delta.new.as_ref().is_none_or(|new| accepted(new) != accepted(old)) {
@@ -143,8 +143,9 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
     }
     let definition: Value = decode(item)?;
     let matches_name = |resource: &&Resource| metadata.name == format!("{}.{}", resource.plural, resource.group);
-    // This controller learns of new kinds with a delay. For a kind that is still unknown, ask the API server for its
-    // objects; the plan is repeated until the kind is known. A definition that was never established has no objects.
+    // New kinds reach this controller with a delay. For a kind that it does not watch yet, check on the API server that
+    // no objects are left; if there are some, the plan is retried until the kind is watched. A definition that was
+    // never established has no objects.
     if let Some(resource) = resources.iter().find(matches_name).cloned().or_else(|| established_resource(&definition)) {
         let objects = context.view.store(&resource.group, &resource.plural);
         let deletions: Vec<Action> = objects
@@ -192,7 +193,7 @@ fn established_resource(definition: &Value) -> Option<Resource> {
     Some(Resource::new(spec["group"].as_str()?, served["name"].as_str()?, spec["names"]["plural"].as_str()?))
 }
 
-/// Sets the condition with the progress of the deletion, unless it is unchanged.
+/// Sets the Terminating condition, which reports the progress of the deletion. Returns None if it is unchanged.
 fn terminating_condition(
     context: &PlanContext<'_>,
     definition: &Value,

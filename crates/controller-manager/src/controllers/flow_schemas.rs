@@ -1,4 +1,4 @@
-//! Sets the condition Dangling of FlowSchemas, which tells whether their priority level exists.
+//! Sets the Dangling condition of FlowSchemas, which is true if their priority level does not exist.
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, PriorityLevelConfiguration};
 use kybern_client::store::{Delta, Item};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const DANGLING: &str = "Dangling";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "flow-schema-controller",
@@ -25,7 +25,7 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns all FlowSchemas, of which there are few, if a priority level was created or deleted.
+/// Returns all FlowSchemas if a priority level was created or deleted. This is cheap, because there are few.
 fn keys_for_priority_level(delta: &Delta, view: &View) -> Vec<Key> {
     let is_created_or_deleted = delta.old.is_none() || delta.new.is_none();
     let schemas = view.of::<FlowSchema>();

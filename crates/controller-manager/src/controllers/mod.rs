@@ -62,7 +62,7 @@ pub(crate) fn all(settings: Settings, autoscaler: &Autoscaler, kinds: &ServedKin
     all
 }
 
-/// Returns the controllers that also process custom resources. They are restarted when custom resources are added,
+/// Returns the controllers that also process custom resources. They are restarted when custom resource kinds are added,
 /// changed or removed.
 pub(crate) fn for_all_kinds(kinds: &ServedKinds, autoscaler: &Autoscaler) -> Vec<ControllerDef> {
     vec![

@@ -66,8 +66,9 @@ fn plan_service_account(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Er
     Ok(plan)
 }
 
-/// Maintains the ConfigMap with the CAs of the servers' certificates, which are those that the leader has published, or
-/// `ca_pem` before that, and of the nodes' kubelet ports. Programs such as metrics-server verify both with it.
+/// Maintains the ConfigMap `kube-root-ca.crt` in every namespace. It contains the server CAs and the CAs of the nodes'
+/// kubelet ports, so that programs such as metrics-server can verify both. `ca_pem` is used until the leader has
+/// published the server CAs.
 pub(crate) fn root_ca(ca_pem: String) -> ControllerDef {
     ControllerDef {
         name: "root-ca-cert-publisher",
@@ -114,13 +115,13 @@ fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Pl
             let existing: ConfigMap = decode(item)?;
             plan.add_action(patch_object(&existing, &ConfigMap { data, ..existing.clone() }, "")?);
         }
-        // The existing CAs may be newer than those at the start of this leader.
+        // Keep the existing CAs: they may be newer than `ca_pem`, which dates from this leader's start.
         Some(_) => {}
     }
     Ok(plan)
 }
 
-/// Returns the CAs in this ConfigMap of the system namespace, PEM.
+/// Returns the PEM-encoded CAs from a ConfigMap in the system namespace.
 fn published_ca(view: &View, map: &str, key: &str) -> Result<Option<String>, Error> {
     let map = view.find::<ConfigMap>(certificates::NAMESPACE, map)?;
     Ok(map.and_then(|map| map.data).and_then(|mut data| data.remove(key)))
@@ -135,7 +136,7 @@ fn object_meta(namespace: &str, name: &str) -> ObjectMeta {
     ObjectMeta { name: Some(name.into()), namespace: Some(namespace.into()), ..ObjectMeta::default() }
 }
 
-/// Returns the namespace in which the object of this name was deleted.
+/// Returns the key of the object's namespace if an object called `name` was deleted.
 fn keys_for_deleted(delta: &Delta, name: &str) -> Vec<Key> {
     let deleted = delta.old.as_ref().filter(|i| delta.new.is_none() && i.object.metadata.name == name);
     deleted.map(|i| Key::new("", i.object.metadata.namespace.clone())).into_iter().collect()

@@ -1,4 +1,4 @@
-//! Assigns a range of pod addresses to every node.
+//! Assigns a pod CIDR to every node.
 
 use crate::extracts::NodeExtract;
 use ipnet::IpNet;
@@ -12,11 +12,11 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Prefix length of a node's range: 254 addresses.
+/// Prefix length of a node's IPv4 pod CIDR, which gives it 254 addresses.
 const NODE_CIDR_MASK_SIZE: u8 = 24;
 
-/// The definition. `cluster` is the range of all pod addresses. There is a single worker, because two concurrent plans
-/// could choose the same range.
+/// Returns the controller's definition. `cluster` holds the cluster CIDRs. There is a single worker, because two
+/// concurrent plans could choose the same range.
 pub(crate) fn def(cluster: ClusterCidrs) -> ControllerDef {
     ControllerDef {
         name: "node-ipam-controller",
@@ -37,7 +37,7 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     }
 }
 
-/// Returns true if the node has a range, which never changes.
+/// Returns true if the node has a pod CIDR. Once assigned, it never changes.
 fn has_pod_cidrs(item: &Item) -> bool {
     item.extract::<NodeExtract>().is_some_and(|r| r.pod_cidrs.iter().any(Option::is_some))
 }
@@ -66,7 +66,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<P
     spec.pod_cidr = free.first().cloned();
     spec.pod_cidrs = Some(free);
     plan.add_action(patch_object(&node, &updated, "")?);
-    // A node gets its range once, which distinguishes new nodes from existing ones.
+    // A node is assigned its range only once, so this is the moment to report it as registered.
     plan.add_event(EventRecord {
         involved_object: reference::<Node>(&item.object),
         warning: false,
@@ -76,7 +76,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster: ClusterCidrs) -> Result<P
     Ok(plan)
 }
 
-/// Returns the possible ranges of nodes. IPv6 ranges are a /64, as is customary.
+/// Divides a cluster CIDR into node ranges. IPv6 ranges are /64, as is customary.
 fn node_cidrs(cluster: IpNet) -> Box<dyn Iterator<Item = IpNet>> {
     match cluster {
         IpNet::V4(net) => {

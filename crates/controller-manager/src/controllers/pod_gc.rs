@@ -1,4 +1,4 @@
-//! Deletes pods that no kubelet will terminate: those of nodes that do not exist or are out of service, and those that
+//! Deletes pods that no kubelet will terminate: pods on nodes that do not exist or are out of service, and pods that
 //! were deleted before they were scheduled. Also deletes the oldest terminated pods if there are too many.
 
 mod missing_nodes;
@@ -17,17 +17,16 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time for which a node must be missing before its pods are deleted. If it joins again within this time, it keeps
-/// them.
+/// How long a node must be missing before its pods are deleted. A node that rejoins within this time keeps its pods.
 const QUARANTINE_TIME: Duration = Duration::from_secs(40);
 /// Number of terminated pods that are kept.
 const TERMINATED_POD_THRESHOLD: usize = 12_500;
 /// Maximum number of terminated pods that one plan deletes.
 const MAX_DELETIONS_PER_PLAN: usize = 500;
-/// Kind of the key for all terminated pods.
+/// The `kind` of the key that cleans up terminated pods.
 const TERMINATED_KEY_KIND: &str = "ended";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     let missing = Arc::new(MissingNodes::default());
     let nodes = {
@@ -83,7 +82,7 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns the affected pods of a node that was deleted or is out of service now.
+/// Returns the pods to delete when a node is deleted or goes out of service.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let is_out_of_service = |i: &Option<Item>| {
         i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|n| n.out_of_service && !n.ready)
@@ -112,7 +111,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<
             plan.requeue_at(due, context.steady);
             return Ok(plan);
         }
-        // The view may lack a node that has just joined. Ask the server.
+        // The view may not yet contain a node that has just joined, so check with the API server.
         plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node), uid: SmolStr::default() });
     }
     plan.extend(mark_failed(context, item, reason)?);
@@ -123,7 +122,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing: &MissingNodes) -> Result<
     Ok(plan)
 }
 
-/// Deletes the oldest terminated pods beyond the number `limit`.
+/// Deletes the oldest terminated pods if there are more than `limit`.
 fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     let mut plan = Plan::none();
     let is_terminated = |i: &&Item| {
@@ -138,7 +137,7 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     plan
 }
 
-/// Marks a pod as failed if it has not terminated, so that clients that wait for its end see a result.
+/// Marks a pod as failed if it has not terminated, so that clients waiting for it see a terminal phase.
 fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if item.extract::<PodExtract>().is_some_and(|r| r.phase.is_terminal()) {

@@ -19,7 +19,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let collections = kinds.collections();
     let defs = collections.iter().filter_map(|k| Some((k, Arc::new(kinds.find(&k.resource)?.clone()))));

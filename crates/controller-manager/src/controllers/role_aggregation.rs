@@ -10,7 +10,7 @@ use kybern_reconcile::plan::{Plan, patch_object};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use std::sync::Arc;
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "clusterrole-aggregation-controller",
@@ -23,7 +23,7 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns all aggregated roles, of which there are few, because any role may be part of them.
+/// Returns all aggregated roles, because the changed role may be part of any of them. There are only a few.
 fn keys_for_role(_: &Delta, view: &View) -> Vec<Key> {
     let aggregates = |i: &&Item| decode::<ClusterRole>(i).is_ok_and(|r| r.aggregation_rule.is_some());
     view.of::<ClusterRole>().iter().filter(aggregates).map(Key::of).collect()

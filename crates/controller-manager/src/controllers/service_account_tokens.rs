@@ -18,7 +18,7 @@ const SERVICE_ACCOUNT_UID_KEY: &str = "kubernetes.io/service-account.uid";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
 
-/// The definition. The caller provides the signer, because this crate has no keys.
+/// Returns the controller's definition. The caller provides the signer, because this crate has no keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "tokens-controller",
@@ -58,7 +58,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     let account = context.view.get::<ServiceAccount>(&key.namespace, &name).map(|i| i.object.metadata.uid.to_string());
     let expected_uid = annotation(SERVICE_ACCOUNT_UID_KEY);
     let Some(uid) = account.filter(|uid| expected_uid.as_ref().is_none_or(|w| w == uid)) else {
-        // The service account may exist although the view does not show it. Ask the server.
+        // The view may not yet contain the service account, so check with the API server.
         let object = ObjectRef::typed::<ServiceAccount>(key.namespace.clone(), name);
         plan.require(Precondition::Absent { object, uid: expected_uid.unwrap_or_default().into() });
         plan.add_action(delete(&typed::resource::<Secret>(), &item.object, None));

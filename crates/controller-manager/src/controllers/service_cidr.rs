@@ -1,5 +1,5 @@
-//! Sets the condition Ready of ServiceCIDRs. Keeps deleted ones while Services use addresses that no other ServiceCIDR
-//! contains.
+//! Sets the Ready condition of ServiceCIDRs. Blocks the deletion of a ServiceCIDR while Services use addresses that no
+//! other ServiceCIDR contains.
 
 use super::storage::remove_finalizer;
 use ipnet::IpNet;
@@ -15,11 +15,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Addresses and ranges are watched separately. No new addresses are assigned from a deleted range, but events for
-/// earlier ones may arrive with this delay.
+/// How long to wait before a deleted ServiceCIDR is finalized. No new addresses are assigned from it, but IPAddresses
+/// have a separate watch, so events for earlier assignments may arrive late.
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "service-cidrs-controller",
@@ -76,7 +76,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Sets the condition Ready, unless it has this status.
+/// Sets the Ready condition, unless it already has this status.
 fn set_ready_condition(
     plan: &mut Plan,
     context: &PlanContext<'_>,
@@ -88,11 +88,12 @@ fn set_ready_condition(
     if conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == status) {
         return;
     }
-    let condition = json!({"type": "Ready", "status": status, "reason": reason, "message": message, "lastTransitionTime": context.time()});
+    let condition = json!({"type": "Ready", "status": status, "reason": reason, "message": message,
+        "lastTransitionTime": context.time()});
     plan.add_action(patch_status::<ServiceCIDR>(&item.object, json!({"conditions": [condition]})));
 }
 
-/// Returns true if a Service has an address that is in this range, but in no other remaining one.
+/// Returns true if a Service has an address that is in this ServiceCIDR and in no other ServiceCIDR that will remain.
 fn has_addresses(view: &View, item: &Item) -> Result<bool, Error> {
     let own = ranges(item)?;
     let mut others = Vec::new();

@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum age of cached metrics. It is shorter than the interval between two evaluations, so that each has new
-/// metrics.
+/// Maximum age of cached metrics. It is shorter than the interval between two evaluations, so that each evaluation gets
+/// fresh metrics.
 const MAX_AGE: Duration = Duration::from_secs(10);
 /// The window of the metrics API's measurements.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ fn parse_pod_metrics(list: &List) -> Result<Vec<PodMetrics>, String> {
     }
     let pod = |object: &kybern_api::object::Object| {
         let view: PodMetricsView = object.deserialize().map_err(|e| e.to_string())?;
-        let at = time::parse(&view.timestamp).ok_or_else(|| format!("no time: {}", view.timestamp))?;
+        let at = time::parse(&view.timestamp).ok_or_else(|| format!("invalid timestamp: {}", view.timestamp))?;
         Ok(PodMetrics { metadata: object.metadata.clone(), timestamp: at, containers: view.containers })
     };
     let pods: Result<_, String> = list.items.iter().map(pod).collect();

@@ -1,7 +1,7 @@
 //! The sources of metrics for autoscaling.
 //!
-//! Metrics are read from memory, so plans never wait. [`MetricsApi`] fetches them. Without it, [`NoMetrics`] returns
-//! Kubernetes' error messages.
+//! Plans read metrics from memory, so they never wait. [`MetricsApi`] fetches the metrics. [`NoMetrics`] stands in when
+//! there is no source, and returns Kubernetes' error messages.
 
 mod api;
 
@@ -18,7 +18,7 @@ use std::time::Duration;
 pub struct Sample {
     /// Name of the pod.
     pub pod: SmolStr,
-    /// Value in thousandths of the metric's unit.
+    /// The value in milli-units.
     pub value: i64,
     /// Time of the measurement.
     pub timestamp: Timestamp,
@@ -58,7 +58,7 @@ pub trait MetricsClient: Send + Sync + 'static {
     /// # Errors
     /// Returns the reason why there are no metrics.
     fn pods_metric(&self, namespace: &str, pods: &Selector, metric: MetricSelector<'_>) -> Result<Vec<Sample>, String>;
-    /// Returns a metric of one object, in thousandths.
+    /// Returns a metric of one object, in milli-units.
     ///
     /// # Errors
     /// Returns the reason why there is no metric.
@@ -68,14 +68,14 @@ pub trait MetricsClient: Send + Sync + 'static {
         object: &CrossVersionObjectReference,
         metric: MetricSelector<'_>,
     ) -> Result<i64, String>;
-    /// Returns the series of a metric from outside the cluster, in thousandths.
+    /// Returns the series of a metric from outside the cluster, in milli-units.
     ///
     /// # Errors
     /// Returns the reason why there are no metrics.
     fn external_metric(&self, namespace: &str, metric: MetricSelector<'_>) -> Result<Vec<i64>, String>;
 }
 
-/// A source without any metrics.
+/// A source that has no metrics.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoMetrics;
 

@@ -11,7 +11,7 @@ use kybern_client::store::{Item, Store};
 use kybern_client::transport::{MERGE_PATCH, Transport};
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_client::{codec, typed};
-use kybern_controller_manager::{definitions, informer_rows};
+use kybern_controller_manager::{definitions, extract_fns};
 use kybern_reconcile::def::{ControllerDef, Key};
 use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::executor::{Executor, PlanFailure};
@@ -135,7 +135,7 @@ impl Sim {
                 return;
             }
         }
-        panic!("this does not come to rest: {:#?}", self.pods());
+        panic!("the simulation does not converge: {:#?}", self.pods());
     }
 
     /// Runs one controller for all its objects.
@@ -163,7 +163,7 @@ impl Sim {
                     None => {}
                     // The plan's own status update has changed the object's revision. The next plan uses the new one.
                     Some(PlanFailure::Stale(_)) => return,
-                    Some(PlanFailure::Refused(status)) => panic!("refused: {status}"),
+                    Some(PlanFailure::Refused(status)) => panic!("write rejected: {status}"),
                 }
             }
         }
@@ -176,7 +176,7 @@ impl Sim {
     }
 
     fn sources(&self, def: &ControllerDef) -> Arc<[Source]> {
-        let extract_fns = informer_rows(&self.steady);
+        let extract_fns = extract_fns(&self.steady);
         let source = |resource: &kybern_client::transport::Resource| {
             let extract = extract_fns.get(resource);
             let item = |tree: Value| {
@@ -207,7 +207,7 @@ impl Sim {
             return;
         };
         let path = ObjectPath { resource: &resource, namespace: "shop", name, subresource };
-        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("a pod lives");
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch the pod");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of CSI volumes. The tests do what a driver's sidecars and the nodes do.
+//! Tests of CSI volumes. The tests simulate a driver's sidecars and the nodes.
 
 use super::{Cluster, value_at};
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -23,7 +23,8 @@ fn entries(log: &Log) -> Vec<String> {
     log.lock().expect("the log").clone()
 }
 
-/// Answers VolumeAttachments as an external-attacher does: protects them, attaches volumes, and releases deleted ones.
+/// Simulates an external-attacher: adds its finalizer to VolumeAttachments, marks them as attached, and removes the
+/// finalizer from deleted ones.
 async fn attach_volumes(writer: Writer, attachments: Arc<Informer>, log: Log) {
     let resource = typed::resource::<VolumeAttachment>();
     let mut deltas = attachments.subscribe();
@@ -44,7 +45,7 @@ async fn attach_volumes(writer: Writer, attachments: Arc<Informer>, log: Log) {
             continue;
         };
         let path = ObjectPath { resource: &resource, namespace: "", name: &metadata.name, subresource };
-        writer.patch(path, MERGE_PATCH, &change).await.expect("an answer");
+        writer.patch(path, MERGE_PATCH, &change).await.expect("patch");
     }
 }
 
@@ -77,7 +78,7 @@ impl Cluster {
     async fn create_disk(&self) {
         self.create_disk_with_source("csi", json!({"driver": DRIVER, "volumeHandle": "h"})).await;
     }
-    /// The same, with this source of the volume.
+    /// Like `create_disk`, but with the given volume source.
     async fn create_disk_with_source(&self, kind: &str, source: Value) {
         for node in ["n1", "n2"] {
             self.create_global::<Node>(objects::node(node)).await;
@@ -130,7 +131,7 @@ async fn an_exclusive_volume_is_unmounted_and_detached_before_the_next_node_gets
     c.wait_until_attached("n2").await;
     assert_eq!(entries(&log), ["attach n1", "unmount n1", "detach n1", "attach n2"]);
     let is_detached = |s: &Store| value_at(s, "", "n1", "/status/volumesAttached").is_null();
-    c.wait_until::<Node>("the first node does not have it", is_detached).await;
+    c.wait_until::<Node>("the volume is detached from n1", is_detached).await;
 }
 
 #[tokio::test]
@@ -147,7 +148,7 @@ async fn the_volume_of_a_removed_plugin_is_attached_by_its_driver() {
     assert_eq!(attachment["spec"]["attacher"], "ebs.csi.aws.com");
 }
 
-/// The attachment of an earlier leader, whose pod was deleted while there was none.
+/// Simulates an attachment from an earlier leader whose pod was deleted while there was no leader.
 #[tokio::test]
 async fn attachments_that_no_pod_needs_are_removed_after_a_restart() {
     let c = Cluster::start().await;
@@ -207,7 +208,7 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     c.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
     let claim = |s: &Store, pointer: &str| value_at(s, "default", "data", pointer);
     let annotation = "/metadata/annotations/volume.kubernetes.io~1storage-provisioner";
-    c.wait_until::<PersistentVolumeClaim>("a provisioner is asked", |s| claim(s, annotation) == DRIVER).await;
+    c.wait_until::<PersistentVolumeClaim>("provisioning is requested", |s| claim(s, annotation) == DRIVER).await;
     c.wait_for_event("ExternalProvisioning", DRIVER).await;
 
     let uid = claim(&c.informer::<PersistentVolumeClaim>().store(), "/metadata/uid");

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use smol_str::SmolStr;
 use std::sync::Arc;
 
-/// The data of a VolumeAttachment.
+/// The fields of a VolumeAttachment that the controller uses.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct AttachmentExtract {
     pub(super) driver: SmolStr,
@@ -24,7 +24,7 @@ pub(crate) struct AttachmentExtract {
     pub(super) error: Option<AttachError>,
 }
 
-/// The last failure of a driver.
+/// The last attach error that the driver reported.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct AttachError {
@@ -57,7 +57,8 @@ struct StatusView {
     attach_error: Option<AttachError>,
 }
 
-/// Returns the extract of a VolumeAttachment. One that cannot be read, which is a bug of the store, belongs to no node.
+/// Returns the extract of a VolumeAttachment. An object that cannot be decoded (a bug in the store) gets an empty
+/// extract, which matches no node.
 pub(crate) fn attachment_extract(object: &Object) -> Extract {
     let AttachmentView { spec, status } = object.deserialize().unwrap_or_default();
     Arc::new(AttachmentExtract {
@@ -73,12 +74,12 @@ pub(crate) fn attachment_extract(object: &Object) -> Extract {
 pub(super) struct Attachment<'a> {
     pub(super) item: &'a Item,
     pub(super) extract: &'a AttachmentExtract,
-    /// None if neither the PersistentVolume nor the Node's status has the volume any more.
+    /// None if the volume can no longer be found through its PersistentVolume or the Node's status.
     volume: Option<CsiVolume>,
 }
 
 impl<'a> Attachment<'a> {
-    /// Returns the attachments of a node, without those that others have created under their own names.
+    /// Returns the attachments of a node, except those that another client created under a name of its choice.
     pub(super) fn of_node(view: &'a View, name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
         let all = view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
         let on_node = all.filter(|(_, extract)| extract.node == name);
@@ -103,7 +104,7 @@ impl<'a> Attachment<'a> {
     pub(super) fn name(&self) -> &'a SmolStr {
         &self.item.object.metadata.name
     }
-    /// Returns true if the driver has been asked to detach the volume.
+    /// Returns true if the VolumeAttachment is being deleted, which makes the driver detach the volume.
     pub(super) fn is_deleting(&self) -> bool {
         self.item.object.metadata.deletion_timestamp.is_some()
     }

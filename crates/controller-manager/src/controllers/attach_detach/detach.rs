@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use kybern_reconcile::plan::later;
 use std::time::Duration;
 
-/// Time for which a node may unmount a volume. After that, the volume is detached from an unhealthy node.
+/// How long to wait for an unhealthy node to unmount a volume before detaching it anyway.
 const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(6 * 60);
 
 /// The decision about an attached volume that no pod needs.
@@ -13,12 +13,12 @@ const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(6 * 60);
 pub(super) enum DetachDecision {
     /// Detach it.
     Now,
-    /// The node has it mounted. Decide again after a change of the node, or at this steady time.
+    /// The volume is still mounted. Decide again when the Node changes, or at this monotonic time.
     Wait(Option<Timestamp>),
 }
 
-/// Decides about a volume that no pod has needed since the steady time `since`. It must not be written by two nodes, so
-/// a healthy node unmounts it first. A node without a Node object may still be running.
+/// Decides whether to detach a volume that no pod has needed since the monotonic time `since`. Two nodes must never
+/// write to it, so a healthy node has to unmount it first. A node without a Node object may still be running.
 pub(super) fn decide(
     volume: Option<&str>,
     node: Option<&NodeExtract>,

@@ -1,14 +1,15 @@
-//! The controller's memory of each node. A new leader starts without it, like Kubernetes' controller after a restart.
+//! Per-node state that the controller keeps in memory. A new leader starts without it, like Kubernetes' controller
+//! after a restart.
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, HashMap};
 
-/// The memory of one node. The keys are names of VolumeAttachments.
+/// The state of one node. The maps are keyed by VolumeAttachment name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct NodeHistory {
-    /// The steady time since when no pod needs an attached volume.
+    /// For each attached volume that no pod needs, the monotonic time at which this was first observed.
     pub(super) unneeded_since: BTreeMap<SmolStr, Timestamp>,
     /// The last reported problem of a needed volume.
     pub(super) reported: BTreeMap<SmolStr, String>,
@@ -16,16 +17,16 @@ pub(super) struct NodeHistory {
     pub(super) failures: usize,
 }
 
-/// The memory of all nodes with volumes in transition.
+/// The histories of all nodes whose volumes are being attached or detached.
 #[derive(Default)]
 pub(super) struct Histories(Mutex<HashMap<SmolStr, NodeHistory>>);
 
 impl Histories {
-    /// Returns the memory of a node.
+    /// Returns the history of a node.
     pub(super) fn get(&self, node: &str) -> NodeHistory {
         self.0.lock().get(node).cloned().unwrap_or_default()
     }
-    /// Replaces the memory of a node.
+    /// Replaces the history of a node.
     pub(super) fn set(&self, node: &SmolStr, history: NodeHistory) {
         let mut all = self.0.lock();
         if history == NodeHistory::default() {

@@ -1,8 +1,8 @@
 //! Attaches the CSI volumes of pods to their nodes, and detaches them when no pod needs them any more.
 //!
-//! A VolumeAttachment asks the driver's external-attacher to attach a volume, and its deletion asks to detach it. With
-//! `status.volumesAttached` of the Node, this controller allows the node to mount a volume. With `status.volumesInUse`,
-//! the node keeps the volume from being detached.
+//! Creating a VolumeAttachment makes the driver's external-attacher attach a volume, and deleting it detaches the
+//! volume. This controller lists a volume in the Node's `status.volumesAttached` to allow the node to mount it. The
+//! node lists it in `status.volumesInUse` to keep it from being detached.
 
 mod attachment;
 mod detach;
@@ -40,7 +40,7 @@ use std::sync::Arc;
 const FAILED_ATTACH: &str = "FailedAttachVolume";
 const SUCCESSFUL_ATTACH: &str = "SuccessfulAttachVolume";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     let histories = Histories::default();
     ControllerDef {
@@ -80,7 +80,7 @@ fn node_state(node: Option<&Item>) -> Option<(bool, bool, &[SmolStr], &[SmolStr]
     Some((node.ready, node.out_of_service, node.volumes_in_use.as_slice(), node.volumes_attached.as_slice()))
 }
 
-/// Returns the node of a pod that begins or ceases to use volumes.
+/// Returns the node of a pod that starts or stops using volumes.
 fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     let user = |item: &Option<Item>| {
         let pod = item.as_ref()?;
@@ -94,7 +94,7 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     [old, new].into_iter().flatten().map(|(node, _)| node_key(node)).collect()
 }
 
-/// Returns the nodes of a claim's pods if the claim was bound.
+/// Returns the nodes of a claim's pods if the claim's binding has changed.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let binding = |item: &Option<Item>| {
         let claim = item.as_ref()?.extract::<ClaimExtract>()?;
@@ -104,7 +104,7 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     nodes_using(view, &NamespacedName::of(&item.object)).into_iter().map(node_key).collect()
 }
 
-/// Returns the nodes of the pods that use a volume if it was bound.
+/// Returns the nodes of the pods that use a volume if its binding has changed.
 fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
     let claim = |item: &Option<Item>| item.as_ref()?.extract::<VolumeExtract>()?.claim.clone();
     let (old, new) = (claim(&delta.old), claim(&delta.new));
@@ -162,13 +162,13 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
     Ok(plan)
 }
 
-/// A node, the volumes that its pods need, and those that it has.
+/// A node, the volumes that its pods need, and its current attachments.
 struct NodeVolumes<'a> {
     name: &'a SmolStr,
     /// None if there is no Node object.
     item: Option<&'a Item>,
     extract: Option<&'a NodeExtract>,
-    /// By the name of the VolumeAttachment.
+    /// Keyed by VolumeAttachment name.
     needed: BTreeMap<SmolStr, NeededVolume<'a>>,
     attachments: Vec<Attachment<'a>>,
 }
@@ -214,7 +214,7 @@ impl<'a> NodeVolumes<'a> {
             let (name, volume) = (attachment.name(), attachment.unique_name());
             if !self.needed.contains_key(name) {
                 let since = before.unneeded_since.get(name).copied().unwrap_or(context.steady);
-                // Also for volumes that are detached now: if the write fails, the time must not start again.
+                // Record this even if the volume is detached now, so that a failed write does not restart the timer.
                 after.unneeded_since.insert(name.clone(), since);
                 match detach::decide(volume.as_deref(), self.extract, since, context.steady) {
                     DetachDecision::Now => {
@@ -236,12 +236,12 @@ impl<'a> NodeVolumes<'a> {
         plan.batch(detached.into_iter().map(|object| delete(&resource, object, None)).collect());
     }
 
-    /// Updates `status.volumesAttached` before volumes are detached, so that the node does not mount them any more. The
-    /// write fails if the Node has changed: the node may have begun to use a volume.
+    /// Updates `status.volumesAttached` before volumes are detached, so that the node no longer mounts them. The write
+    /// fails if the Node has changed, because the node may have started to use a volume.
     fn update_status(&self, attached: &BTreeMap<String, &SmolStr>, detaches: bool, plan: &mut Plan) {
         let (Some(item), Some(extract)) = (self.item, self.extract) else {
             if detaches {
-                // The view may lack a node that has just joined.
+                // The cache may not yet contain a node that has just joined.
                 let object = ObjectRef::typed::<Node>("", self.name.clone());
                 plan.require(Precondition::Absent { object, uid: SmolStr::default() });
             }
@@ -260,7 +260,7 @@ impl<'a> NodeVolumes<'a> {
         plan.add_action(patch_status::<Node>(&item.object, status));
         for (_, name) in attached.iter().filter(|(volume, _)| !before.contains(volume.as_str())) {
             let Some(volume) = self.needed.get(*name) else { continue };
-            // The space at the end is Kubernetes'.
+            // Kubernetes' message has the trailing space too.
             let message = format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name);
             for pod in &volume.pods {
                 plan.add_event(EventRecord {
@@ -273,8 +273,8 @@ impl<'a> NodeVolumes<'a> {
         }
     }
 
-    /// Returns the actions that attach volumes. After a failure they begin with another one, so that a volume whose
-    /// VolumeAttachment is refused does not block the others.
+    /// Returns the actions that attach volumes. After each failure a different volume goes first, so that a volume
+    /// whose VolumeAttachment is rejected does not block the others.
     fn attach(&self, mut missing: Vec<(&SmolStr, &NeededVolume<'a>)>, failures: usize) -> Result<Vec<Action>, Error> {
         let first = failures.checked_rem(missing.len()).unwrap_or(0);
         missing.rotate_left(first);

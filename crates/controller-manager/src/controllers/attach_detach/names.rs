@@ -1,4 +1,4 @@
-//! The names that Kubernetes gives attached volumes. The nodes' agents derive the same ones.
+//! The names that Kubernetes gives attached volumes. The node agents derive the same names.
 
 use crate::controllers::storage::CsiVolume;
 use sha2::{Digest, Sha256};
@@ -16,7 +16,7 @@ impl CsiVolume {
     pub(super) fn unique_name(&self) -> String {
         format!("{PLUGIN_PREFIX}{}{SEPARATOR}{}", self.driver, self.handle)
     }
-    /// Returns the volume with this name in a Node's status.
+    /// Parses a volume name from a Node's status.
     pub(super) fn from_unique_name(name: &str) -> Option<Self> {
         let (driver, handle) = name.strip_prefix(PLUGIN_PREFIX)?.split_once(SEPARATOR)?;
         Some(Self { driver: driver.into(), handle: handle.into() })

@@ -1,4 +1,4 @@
-//! The volumes that the pods of a node need to be attached.
+//! The volumes that must be attached to a node for its pods.
 
 use crate::controllers::storage::{ClaimExtract, CsiVolume, VolumeExtract};
 use crate::extracts::PodExtract;
@@ -51,7 +51,8 @@ pub(super) fn pods_on<'a>(view: &'a View, node: &str) -> impl Iterator<Item = (&
     pods.filter(move |(item, extract)| extract.node == node && uses_volumes(item, extract))
 }
 
-/// Returns true if a pod has claims and has not ended. A deleted pod has ended when none of its containers is running.
+/// Returns true if a pod has claims and has not terminated. A pod that is being deleted has terminated once none of its
+/// containers is running.
 pub(super) fn uses_volumes(pod: &Item, extract: &PodExtract) -> bool {
     let is_deleting = pod.object.metadata.deletion_timestamp.is_some();
     !extract.claims.is_empty()
@@ -76,7 +77,7 @@ fn bound_volume<'a>(view: &'a View, namespace: &str, claim: &str) -> Option<(&'a
     is_bound.then_some((item, volume))
 }
 
-/// Returns true unless the CSIDriver says that its volumes need not be attached.
+/// Returns true unless the CSIDriver sets `attachRequired` to false.
 pub(super) fn must_be_attached(driver: Option<&Item>) -> Result<bool, Error> {
     let driver: Option<CSIDriver> = driver.map(decode).transpose()?;
     Ok(driver.and_then(|d| d.spec.attach_required) != Some(false))

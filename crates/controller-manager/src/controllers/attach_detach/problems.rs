@@ -1,4 +1,4 @@
-//! The reasons why a needed volume is not attached, with Kubernetes' texts.
+//! The reasons why a needed volume is not attached, with Kubernetes' event messages.
 
 use super::FAILED_ATTACH;
 use super::attachment::{AttachError, Attachment, AttachmentExtract, csi_volume};
@@ -14,7 +14,7 @@ use kybern_reconcile::view::View;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-/// Time in seconds after which an external-attacher that does not answer is reported, and reported again.
+/// Seconds after which an unresponsive external-attacher is reported. The report repeats at the same interval.
 const ATTACH_TIMEOUT: i64 = 120;
 
 /// The attachments of exclusive volumes to other nodes.
@@ -22,7 +22,7 @@ pub(super) type Holders<'a> = HashMap<&'a CsiVolume, Vec<&'a Item>>;
 
 /// A problem with a volume.
 pub(super) struct Problem {
-    /// Stays the same until the events must be recorded again.
+    /// Identifies the problem. The events are recorded again only when it changes.
     pub(super) id: String,
     /// The events for the pods that need the volume.
     pub(super) events: Vec<EventRecord>,
@@ -52,8 +52,9 @@ pub(super) fn holders<'a>(view: &'a View, node: &str) -> Holders<'a> {
     holders
 }
 
-/// Returns the other attachments of an exclusive volume whose nodes may mount it, unless the node of `attachment` may
-/// do so already. There are such attachments if the outcome of a write was unknown when the next one was planned.
+/// Returns the attachments of the same exclusive volume to other nodes that may mount it. Returns nothing if the node
+/// of `attachment` may already mount it. Such conflicts arise if the outcome of one write was still unknown when the
+/// next write was planned.
 pub(super) fn rivals<'a>(view: &'a View, attachment: &Attachment<'_>) -> Vec<&'a Item> {
     let volume = view.get::<PersistentVolume>("", &attachment.extract.volume).and_then(Item::extract::<VolumeExtract>);
     let Some(csi) = volume.filter(|v| !v.is_shared).and_then(|v| v.csi.as_ref()) else { return Vec::new() };
@@ -70,8 +71,8 @@ pub(super) fn rivals<'a>(view: &'a View, attachment: &Attachment<'_>) -> Vec<&'a
     others
 }
 
-/// Reports an exclusive volume that is attached to another node, unless it is being detached there. Reports
-/// nothing without `holders`.
+/// Reports an exclusive volume that is attached to another node, unless it is being detached there. Reports nothing if
+/// `holders` is empty.
 pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, holders: &[&Item]) -> Option<Problem> {
     if holders.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
         return None;
@@ -83,7 +84,7 @@ pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, holders: &[&I
     }))
 }
 
-/// Returns namespace and name of the pods that use the volume of an attachment on its node.
+/// Returns the namespace and name of each pod that uses an attachment's volume on the attachment's node.
 fn users<'a>(view: &'a View, attachment: &Item) -> Vec<(&'a str, &'a str)> {
     let Some(extract) = attachment.extract::<AttachmentExtract>() else { return Vec::new() };
     let volume = view.get::<PersistentVolume>("", &extract.volume).and_then(Item::extract::<VolumeExtract>);
@@ -95,7 +96,7 @@ fn users<'a>(view: &'a View, attachment: &Item) -> Vec<(&'a str, &'a str)> {
     pods.map(|(pod, _)| (pod.object.metadata.namespace.as_str(), pod.object.metadata.name.as_str())).collect()
 }
 
-/// Names the pods of the reader's own namespace, and counts the others.
+/// Returns the cause of a Multi-Attach error. Pods in `namespace` are listed by name; other pods are only counted.
 fn multi_attach_cause(namespace: &str, users: &BTreeSet<(&str, &str)>) -> String {
     let local_pods: Vec<&str> = users.iter().filter(|(other, _)| *other == namespace).map(|(_, name)| *name).collect();
     let others = users.len() - local_pods.len();
@@ -109,8 +110,8 @@ fn multi_attach_cause(namespace: &str, users: &BTreeSet<(&str, &str)>) -> String
     }
 }
 
-/// Reports the driver's error, or that the driver has not answered in time. Plans the next check of a driver that does
-/// not answer.
+/// Reports the driver's error, or a timeout if the driver has not responded. While there is no response, requeues the
+/// key for the next timeout.
 pub(super) fn attach_failure(
     volume: &NeededVolume<'_>,
     attachment: &Attachment<'_>,

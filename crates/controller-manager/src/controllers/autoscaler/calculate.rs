@@ -15,7 +15,7 @@ const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
 /// A pod that became unready within this time after its start counts as never ready.
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
-/// By how much a ratio may differ from 1 without scaling.
+/// How far the usage ratio may deviate from 1 without causing scaling.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tolerance {
     pub(super) up: f64,
@@ -35,22 +35,22 @@ pub(super) struct MetricResult {
     pub(super) replicas: i32,
     /// Utilization in percent of the requests, for utilization targets.
     pub(super) utilization: Option<i32>,
-    /// Average value per pod, in thousandths.
+    /// Average value per pod, in milli-units.
     pub(super) average: i64,
 }
 
 /// A target for the usage of pods.
 pub(super) enum UsageTarget {
-    /// Average value per pod, in thousandths.
+    /// Average value per pod, in milli-units.
     Average(i64),
-    /// Percentage of the pods' requests, which are in thousandths by pod.
+    /// Target percentage of the requests, and each pod's request in milli-units.
     Utilization(i32, BTreeMap<SmolStr, i64>),
 }
 
 type PodUsage = BTreeMap<SmolStr, i64>;
 
 impl UsageTarget {
-    /// Returns the ratio of usage and target, the utilization in percent, and the average value.
+    /// Returns the ratio of usage to target, the utilization in percent, and the average value.
     fn ratio(&self, usage: &PodUsage) -> Result<(f64, Option<i32>, i64), String> {
         match self {
             Self::Average(target) => {
@@ -117,7 +117,7 @@ pub(super) fn replicas_for_pods(
             to_replicas((usage_ratio * ready).ceil())
         }));
     }
-    // Pods without metrics reduce every change.
+    // For pods without metrics, assume the usage that dampens the change.
     for pod in &groups.missing {
         let assumed_usage = if usage_ratio < 1.0 { target.assumed_usage(pod) } else { 0 };
         if usage_ratio != 1.0 {
@@ -140,7 +140,7 @@ pub(super) fn replicas_for_pods(
     Ok(result(if backwards { current } else { size }))
 }
 
-/// Returns the number of replicas for a metric of the whole target.
+/// Returns the number of replicas for a metric that is not measured per pod.
 pub(super) fn replicas_for_ratio(current: i32, ready: i32, ratio: f64, tolerance: Tolerance) -> i32 {
     match current {
         0 => to_replicas(ratio.ceil()),

@@ -1,10 +1,10 @@
-//! The recommendations for a target and its previous changes.
+//! Recent recommendations and scaling events of an autoscaler.
 
 use jiff::Timestamp;
 use kybern_reconcile::plan::later;
 use std::time::Duration;
 
-/// Maximum age of entries: that of the longest possible window and period.
+/// Maximum age of entries. It covers the longest possible stabilization window and policy period.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
 /// The history of one autoscaler.
@@ -13,7 +13,7 @@ pub(super) struct ScalingHistory {
     recommendations: Vec<(Timestamp, i32)>,
     /// Changes of the target's size, negative when it was scaled down.
     changes: Vec<(Timestamp, i32)>,
-    /// The last requested change, until it is observed: from, to.
+    /// The old and new size of the last requested change, until the change is observed.
     expected: Option<(i32, i32)>,
 }
 

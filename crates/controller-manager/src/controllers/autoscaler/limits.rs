@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use std::time::Duration;
 
-/// A target is only scaled down to the highest recommendation of this time, in seconds.
+/// A target is never scaled below the highest recommendation within this window, in seconds.
 const DOWNSCALE_STABILIZATION_WINDOW: i32 = 300;
 
 /// The limits in an autoscaler's spec.
@@ -83,7 +83,7 @@ fn stabilize(now: Timestamp, proposed: i32, history: &ScalingHistory) -> Limited
 }
 
 fn limit_replicas(current: i32, desired: i32, bounds: &Bounds<'_>) -> LimitedReplicas {
-    // At most double the size at once, but always allow four replicas.
+    // At most double the size in one step, but always allow four replicas.
     let rate_limit = current.saturating_mul(2).max(4);
     let (max, reason) =
         if bounds.max_replicas > rate_limit { (rate_limit, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
@@ -141,7 +141,7 @@ fn limit_with_behavior(
     LimitedReplicas::new(desired, WITHIN_RANGE)
 }
 
-/// Returns the limit of the policies for one direction.
+/// Returns the furthest replica count that the scaling policies allow in one direction.
 fn scale_limit(
     now: Timestamp,
     current: i32,
@@ -188,8 +188,8 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// Runs the steps of one autoscaler. Each step has the seconds since the last one, the recommendation and the
-    /// expected size.
+    /// Runs the steps of one autoscaler. Each step consists of the seconds since the previous step, the recommendation
+    /// and the expected size.
     fn run(behavior: Value, (min, max): (i32, i32), mut current: i32, steps: &[(i64, i32, i32)]) {
         let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior).expect("a behavior");
         let bounds = Bounds { min_replicas: min, max_replicas: max, behavior: behavior.as_ref() };

@@ -2,8 +2,8 @@
 //!
 //! `target` finds the scaled object; `proposal` gets a recommendation for each metric from `calculate`; `limits`
 //! applies windows, policies and bounds, using the `history` of recommendations and changes; `status` collects the
-//! conditions. All of these are pure. Only the history outlives a plan, in memory: a new leader starts with an empty
-//! one, like Kubernetes' controller after a restart.
+//! conditions. All of these are pure. Only the history outlives a plan. It is kept in memory, so a new leader starts
+//! with an empty history, like Kubernetes' controller after a restart.
 
 mod calculate;
 mod history;
@@ -37,7 +37,7 @@ const SYNC_PERIOD: Duration = Duration::from_secs(15);
 /// Delay before a retry while metrics are being fetched.
 const METRICS_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The state that outlives the controller, which is restarted when custom resources change.
+/// The state that survives restarts of the controller, which happen when the served custom resources change.
 #[derive(Clone)]
 pub(crate) struct Autoscaler {
     metrics: Arc<dyn MetricsClient>,
@@ -49,7 +49,7 @@ impl Autoscaler {
         Self { metrics, histories: Arc::default() }
     }
 
-    /// The definition.
+    /// Returns the controller's definition.
     pub(crate) fn def(&self, kinds: &ServedKinds) -> ControllerDef {
         let mut watches = vec![Watch::primary::<HorizontalPodAutoscaler>(), Watch::read_only::<Pod>()];
         let scalable = kinds.all_scalable().into_iter();

@@ -20,10 +20,10 @@ use kybern_reconcile::view::{PlanContext, decode};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 
-/// Default tolerance for the ratio of usage and target.
+/// Default tolerance for the ratio of usage to target.
 const TOLERANCE: f64 = 0.1;
 
-/// The dependencies of a recommendation.
+/// The inputs for computing a recommendation.
 pub(super) struct MetricContext<'a> {
     pub(super) kinds: &'a ServedKinds,
     pub(super) context: &'a PlanContext<'a>,
@@ -50,7 +50,7 @@ struct MetricError {
     reason: &'static str,
     /// Text for the condition and the event.
     message: String,
-    /// Prefix of `message` in the message that summarizes all failures.
+    /// Prefix of `message` in the event that summarizes all failures.
     prefix: String,
 }
 
@@ -297,7 +297,8 @@ fn compute_external_metric(
     Ok(MetricProposal { size, name, status: MetricStatus { external, ..status } })
 }
 
-/// Returns the number of replicas for a metric of the whole target, which has a target value in total or per pod.
+/// Returns the number of replicas for an object or external metric, whose target is either a total or a per-pod
+/// average.
 fn compute_total(
     input: &MetricContext<'_>,
     pods: &[&Item],
@@ -338,7 +339,7 @@ fn decode_pods(pods: &[&Item]) -> Result<Vec<Pod>, String> {
     pods.iter().map(|p| decode(p).map_err(|e| e.to_string())).collect()
 }
 
-/// Returns the requests of every pod, or of one of its containers, in thousandths.
+/// Returns each pod's request for `resource` in milli-units, counting only `container_name` if it is set.
 fn pod_requests(pods: &[Pod], resource: &str, container_name: Option<&str>) -> Result<BTreeMap<SmolStr, i64>, String> {
     let mut requests = BTreeMap::new();
     for pod in pods {

@@ -9,7 +9,7 @@ use kybern_reconcile::view::PlanContext;
 pub(super) struct StatusBuilder<'a> {
     context: &'a PlanContext<'a>,
     pub(super) status: HorizontalPodAutoscalerStatus,
-    /// Events: true for warnings, reason, message.
+    /// Events as (is a warning, reason, message).
     pub(super) events: Vec<(bool, &'static str, String)>,
 }
 

@@ -8,7 +8,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
 use std::cmp::Reverse;
 
-/// Annotation of a Job with its scheduled time.
+/// Annotation that holds a Job's scheduled time.
 pub(super) const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// Returns the name of the Job for a scheduled time. It is the same for every attempt, so that the Job is created only

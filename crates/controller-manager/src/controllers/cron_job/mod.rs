@@ -22,7 +22,7 @@ use times::{DueTime, ScheduleError, Times};
 /// Delay after a scheduled time, which ensures that the time has passed.
 const MARGIN: SignedDuration = SignedDuration::from_millis(100);
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "cronjob-controller",
@@ -110,7 +110,7 @@ impl<'a> CronJobSync<'a> {
     fn sync_job(&mut self, child: &ChildJob<'_>) {
         let scheduled = child.scheduled_time(&self.owner.metadata.name);
         if let Some(at) = scheduled.filter(|at| self.last_schedule().is_none_or(|last| last < *at)) {
-            // The Job for this time was created, regardless of its result.
+            // A Job exists for this time, so the time counts as scheduled whatever the Job's result.
             self.status.last_schedule_time = Some(Time(at));
         }
         match (self.is_active(child), child.finished_condition()) {

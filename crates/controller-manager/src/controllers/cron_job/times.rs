@@ -1,4 +1,4 @@
-//! Calculates the times of a CronJob: the last missed one and the next one.
+//! Calculates the most recent and the next scheduled time of a CronJob.
 
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -8,12 +8,12 @@ use kybern_api::cron::{self, Schedule};
 /// Number of missed times above which a warning is recorded, because the clock may be wrong.
 const MANY_MISSED_TIMES: i64 = 100;
 
-/// The schedule of a CronJob and its start.
+/// The schedule of a CronJob, and the time from which it is evaluated.
 pub(super) struct Times {
     schedule: Schedule,
     zone: TimeZone,
     zone_name: String,
-    /// Time of the creation or, later, of the last run.
+    /// The last scheduled time, or the creation time if the CronJob has not run yet.
     earliest_time: Timestamp,
     /// Maximum delay of a Job's start.
     deadline: Option<SignedDuration>,

@@ -1,4 +1,4 @@
-//! Approves the requests of nodes for their own certificates.
+//! Approves the CertificateSigningRequests that nodes create for their own certificates.
 
 use super::request::{CertificateRequest, usages_are};
 use super::serving::{Owner, find_owner, frees_address};
@@ -17,7 +17,8 @@ use std::sync::Arc;
 
 const BOOTSTRAP_GROUP: &str = "system:bootstrappers";
 
-/// The definition. `services` are the addresses of Services. `signer` knows the addresses of the servers.
+/// Returns the controller's definition. `services` are the Service CIDRs. `signer` is also used to check the addresses
+/// of the servers.
 pub(crate) fn def(services: ClusterCidrs, signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "csr-approving-controller",
@@ -51,7 +52,7 @@ fn requests_after_node_change(delta: &Delta, view: &View) -> Vec<Key> {
 enum Approval {
     /// Approved, with this message.
     Approved(&'static str),
-    /// Left to an administrator, who is told why in an event with this reason and message.
+    /// Left to an administrator. A warning event with this reason and message explains why.
     ManualWithWarning(&'static str, String),
     /// Left to an administrator.
     Manual,
@@ -108,8 +109,8 @@ fn review_request(
         }
         return Ok(match (is_own_request, in_group(BOOTSTRAP_GROUP)) {
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
-            // Otherwise, the owner of a join token could take over any node and read the Secrets of its pods, after
-            // waiting until the node is not ready.
+            // If this were approved, the holder of a join token could wait until any node is not ready, take it over,
+            // and read the Secrets of its pods.
             (false, true) if view.get::<Node>("", node).is_some() => {
                 let message = format!(
                     "Node {node} already exists, and a join token cannot replace it: \

@@ -11,12 +11,12 @@ use kybern_reconcile::view::{PlanContext, decode};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time after the decision until a decided request is deleted.
+/// How long a request is kept after it was issued, denied or failed.
 const APPROVED_EXPIRATION: Duration = Duration::from_secs(3600);
-/// Time after the creation until a pending request is deleted.
+/// How long a pending request is kept after its creation.
 const PENDING_EXPIRATION: Duration = Duration::from_secs(24 * 3600);
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "csr-cleaner",

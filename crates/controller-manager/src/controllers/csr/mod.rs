@@ -1,7 +1,7 @@
 //! Certificate signing requests: approval for nodes, signing after the approval, and cleanup.
 //!
-//! `request` parses the requests, and `serving` finds the owners of the names in them; `approve`, `sign` and `cleaner`
-//! are three controllers.
+//! `request` parses the requests, and `serving` checks who owns the names in them. `approve`, `sign` and `cleaner` are
+//! the three controllers.
 
 mod approve;
 mod cleaner;
@@ -16,11 +16,11 @@ pub(crate) use sign::def as signer;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use kybern_reconcile::view::PlanContext;
 
-/// Client certificates of nodes.
+/// Signer of the client certificates of nodes.
 const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// Serving certificates of nodes.
+/// Signer of the serving certificates of nodes.
 const NODE_SERVING: &str = "kubernetes.io/kubelet-serving";
-/// Client certificates of other users, which an administrator approves.
+/// Signer of the client certificates of other users, which an administrator approves.
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
 fn has_condition(csr: &CertificateSigningRequest, condition: &str) -> bool {

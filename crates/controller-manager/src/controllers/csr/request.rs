@@ -7,14 +7,14 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
-/// The contents of a request whose signature proves the possession of its key.
+/// The contents of a request whose signature has been verified, which proves that the requester holds the private key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CertificateRequest {
     pub(super) common_name: String,
     pub(super) organizations: Vec<String>,
     pub(super) dns_names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
-    /// True for e-mail addresses, URIs or other names, which nodes never have.
+    /// True if the request contains e-mail addresses, URIs or other alternative names, which nodes never have.
     pub(super) other_names: bool,
 }
 
@@ -52,7 +52,7 @@ impl CertificateRequest {
         }
     }
 
-    /// Returns the node's name if the subject is that of a node.
+    /// Returns the node's name if the subject identifies a node.
     pub(super) fn node_name(&self) -> Option<&str> {
         let name = self.common_name.strip_prefix("system:node:").filter(|n| !n.is_empty())?;
         (self.organizations == ["system:nodes"]).then_some(name)
@@ -67,7 +67,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// Returns true if the usages are exactly those of the purpose. Key encipherment is optional, for RSA keys.
+/// Returns true if the usages are exactly "digital signature" and `purpose`, plus optionally "key encipherment" (for
+/// RSA keys).
 pub(super) fn usages_are(spec: &CertificateSigningRequestSpec, purpose: &str) -> bool {
     let usages: Vec<&str> = spec.usages.iter().flatten().map(String::as_str).collect();
     let has = |u: &str| usages.contains(&u);

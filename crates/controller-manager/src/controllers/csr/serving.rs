@@ -1,7 +1,7 @@
-//! Finds out to whom the names and addresses in a node's serving certificate belong.
+//! Determines who owns the names and addresses that a node requests for its serving certificate.
 //!
-//! Pods trust the CA of these certificates for the API server too. So a node must not get a name or an address with
-//! which they connect to another machine.
+//! Pods trust the same CA when they connect to the API server. A node must therefore never get a certificate for a name
+//! or address that pods use to reach another machine.
 
 use super::request::CertificateRequest;
 use crate::CertificateSigner;
@@ -20,7 +20,7 @@ use std::net::IpAddr;
 pub(super) enum Owner {
     /// The requesting node.
     Node,
-    /// Possibly another machine, for this reason.
+    /// Possibly another machine. The message explains why.
     Ambiguous(String),
     /// Not the requesting node, but for example a Service.
     Other,
@@ -38,7 +38,7 @@ pub(super) fn find_owner(
     let joined_at = object.metadata.creation_timestamp.map(|time| time.0);
     let node_addresses: Vec<String> =
         object.status.and_then(|s| s.addresses).unwrap_or_default().into_iter().map(|a| a.address).collect();
-    // Clients take an IPv4 address in the form of an IPv6 address for the same.
+    // Clients treat an IPv4-mapped IPv6 address as the IPv4 address itself.
     let addresses: Vec<String> = request.addresses.iter().map(|ip| ip.to_canonical().to_string()).collect();
     let is_own_name =
         |name: &String| name == node || node_addresses.contains(name) && view.get::<Node>("", name).is_none();
@@ -65,7 +65,7 @@ pub(super) fn find_owner(
     Ok(Owner::Node)
 }
 
-/// Returns the name of another node that has an address.
+/// Returns the name of another node that has the address `host`, unless that node is gone.
 fn find_other_node(view: &View, node: &str, host: &str, joined_at: Option<Timestamp>) -> Result<Option<String>, Error> {
     for (other, extract) in other_nodes(view, node) {
         if extract.internal_addresses.iter().any(|address| address == host) && !is_gone_since(other, joined_at)? {
@@ -80,25 +80,26 @@ fn other_nodes<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = (&'a I
     others.filter_map(|other| Some((other, other.extract::<NodeExtract>()?)))
 }
 
-/// Returns true if a node has sent no heartbeat since another one joined: that one has its address now. A node that
-/// joined earlier could otherwise wait until this one is restarted, and take its address.
+/// Returns true if `node` has sent no heartbeat since the requesting node joined at `joined_at`, so that its address
+/// has passed to the new node. The join time matters: otherwise an older node could wait until `node` restarts and take
+/// its address.
 fn is_gone_since(node: &Item, joined_at: Option<Timestamp>) -> Result<bool, Error> {
     let conditions = decode::<Node>(node)?.status.and_then(|status| status.conditions).unwrap_or_default();
     let lost = conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
-    // The last heartbeat was the grace period earlier.
+    // The condition turns Unknown one grace period after the last heartbeat.
     let lost_at = lost.and_then(|condition| condition.last_transition_time);
     Ok(lost_at
         .zip(joined_at)
         .is_some_and(|(lost_at, joined_at)| lost_at.0 <= later(joined_at, NODE_MONITOR_GRACE_PERIOD)))
 }
 
-/// Returns true if another node may get an address after this change, because a node that had it too was lost, or has
-/// another address now.
+/// Returns true if this change may free an address that the node shares with another node, because the node was lost or
+/// its addresses changed.
 pub(super) fn frees_address(old: &Item, new: &Item, view: &View) -> bool {
     let (Some(before), Some(after)) = (old.extract::<NodeExtract>(), new.extract::<NodeExtract>()) else {
         return false;
     };
-    // The taints tell whether a node that is not ready was lost.
+    // The taints distinguish an unreachable node from one that is merely not ready.
     let has_changed = (before.ready, &before.taints, &before.internal_addresses)
         != (after.ready, &after.taints, &after.internal_addresses);
     let (shared, mut others) = (&before.internal_addresses, other_nodes(view, &old.object.metadata.name));

@@ -12,7 +12,7 @@ use kybern_reconcile::plan::{Plan, patch_object};
 use kybern_reconcile::view::PlanContext;
 use std::sync::Arc;
 
-/// The definition. The caller provides the signer, because this crate has no keys.
+/// Returns the controller's definition. The caller provides the signer, because this crate has no keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "certificate-controller",

@@ -18,14 +18,14 @@ use std::time::Duration;
 const BURST_REPLICAS: usize = 250;
 /// Maximum delay before a failed pod is replaced.
 const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
-/// Lifetime of a pod after which its failure starts a new series.
+/// If a pod fails after running for longer than this, the count of consecutive failures is reset.
 const FAILURE_RESET_SECONDS: i64 = 2 * 15 * 60;
 
 /// The changes for one node.
 #[derive(Default)]
 struct NodeChanges<'a> {
     create: bool,
-    /// Number of consecutive failures before the pod to create.
+    /// Number of consecutive failures on the node, to be recorded on the new pod.
     failures: u32,
     delete: Vec<OwnedPod<'a>>,
     events: Vec<EventRecord>,
@@ -59,8 +59,8 @@ impl<'a> DaemonSetSync<'a> {
         Ok(plan)
     }
 
-    /// Returns all actions for a node whose pod has failed. They must stay together, because the failed pod has the
-    /// number of previous failures.
+    /// Returns all actions for a node whose pod has failed. They must run together, because the failure count is stored
+    /// on the pod that is deleted.
     fn replacement(&self, node: &NodePods<'a>, changes: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
         let mut actions: Vec<Action> = changes.events.into_iter().map(Action::Event).collect();
         actions.extend(changes.delete.iter().map(|m| self.delete(m)));
@@ -78,8 +78,8 @@ impl<'a> DaemonSetSync<'a> {
     fn plan_node(&self, node: &NodePods<'a>) -> Result<NodeChanges<'a>, Error> {
         let mut changes = NodeChanges::default();
         if !node.exists {
-            // Delete pods that wait for a node that does not exist any more. The pod garbage collector deletes those
-            // that were bound to it.
+            // Delete unscheduled pods whose node no longer exists. The pod garbage collector deletes the pods that were
+            // bound to it.
             changes.delete =
                 node.pods.iter().copied().filter(|m| m.extract.node.is_empty() && !m.is_deleting()).collect();
         } else if node.should_run && node.pods.is_empty() {
@@ -157,9 +157,9 @@ impl<'a> DaemonSetSync<'a> {
         }
     }
 
-    /// Returns the pods to delete. With a surge, a node may have two pods: an old ready one, and a new one that is not
-    /// available yet. Of several old pods (after several changes of the template), an available one is kept, or else
-    /// the first of `running`.
+    /// Returns the pods to delete. During a surge, a node may have two pods: an old one that is ready and a new one
+    /// that is not available yet. If repeated template changes have left several old pods, an available one is kept, or
+    /// else the first in `running`.
     fn surplus_pods(&self, running: &[OwnedPod<'a>]) -> Vec<OwnedPod<'a>> {
         let (new, mut old): (Vec<OwnedPod<'a>>, Vec<OwnedPod<'a>>) = running.iter().partition(|m| self.is_updated(m));
         old.sort_by_key(|m| !self.is_available(m));
@@ -173,7 +173,7 @@ impl<'a> DaemonSetSync<'a> {
     }
 }
 
-/// Returns the minimum age of a pod at its replacement, for a number of previous failures.
+/// Returns how old a failed pod must be before it is replaced, given the number of previous failures.
 fn backoff(failures: u32) -> Duration {
     match failures {
         0 => Duration::ZERO,

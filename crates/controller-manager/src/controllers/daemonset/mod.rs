@@ -1,8 +1,8 @@
 //! Runs one pod on each node that matches its template (DaemonSet).
 //!
-//! `nodes` determines which nodes need a pod; `pod` creates the pod of a node, which the scheduler binds by its
-//! affinity; `manage` creates and deletes pods; `update` replaces pods of older templates; `status` reports. The
-//! history of templates is in [`crate::revisions`].
+//! `nodes` determines which nodes need a pod; `pod` builds the pod for a node, with an affinity that makes the
+//! scheduler bind it there; `manage` creates and deletes pods; `update` replaces pods of older templates; `status`
+//! calculates the status. The history of templates is in [`crate::revisions`].
 
 mod manage;
 mod nodes;
@@ -31,7 +31,7 @@ use std::sync::Arc;
 /// The label with the hash of the pod's revision.
 const HASH_LABEL: &str = "controller-revision-hash";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "daemon-set-controller",
@@ -54,8 +54,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Ignores new revisions with an owner: the controller has created them itself, and the next change of the DaemonSet
-/// triggers the next plan.
+/// Watches ControllerRevisions, but ignores new ones that have an owner: the controller created them itself, and the
+/// next change of the DaemonSet triggers the next plan.
 fn watch_revisions() -> Watch {
     let claimed = watch_claimed::<ControllerRevision, DaemonSet>();
     Watch::mapped::<ControllerRevision>(move |delta, view| {
@@ -183,7 +183,7 @@ impl<'a> DaemonSetSync<'a> {
         let surge = self.rolling_update().and_then(|r| r.max_surge.as_ref());
         surge.map_or(0, |v| scaled_value(v, self.desired_number_scheduled(), Rounding::Up))
     }
-    /// Returns the number of nodes that may be without an available pod. 1 if both limits are 0.
+    /// Returns the number of nodes that may be without an available pod, or 1 if both limits are 0.
     fn max_unavailable(&self) -> i32 {
         let limit = self.rolling_update().and_then(|r| r.max_unavailable.as_ref());
         let limit = limit.map_or(1, |v| scaled_value(v, self.desired_number_scheduled(), Rounding::Up));
@@ -194,7 +194,7 @@ impl<'a> DaemonSetSync<'a> {
         delete(&typed::resource::<Pod>(), pod.object, Some(events))
     }
 
-    /// Merges several revisions of the current template, which may have been adopted, and relabels their pods.
+    /// Merges duplicate revisions of the current template, which adoption can produce, and relabels their pods.
     fn dedup_revisions(&self) -> Plan {
         let mut plan = Plan::none();
         for revision in self.history.duplicates() {

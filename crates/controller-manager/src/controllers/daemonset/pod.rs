@@ -29,10 +29,10 @@ const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
 const NETWORK_UNAVAILABLE: (&str, &str) = ("node.kubernetes.io/network-unavailable", NO_SCHEDULE);
 
 /// Annotation with the number of consecutive failures on the node before this pod. It is stored on the pod so that the
-/// backoff survives a change of the leader.
+/// backoff survives a leader change.
 const FAILURES_ANNOTATION: &str = "kybern.io/failed-before";
 
-/// The template's spec with the tolerations of its pods, for matching nodes.
+/// The template's spec plus the tolerations that every daemon pod gets. Used to match nodes.
 pub(super) struct SchedulingSpec {
     pub(super) spec: PodSpec,
 }
@@ -80,7 +80,8 @@ fn add_tolerations(spec: &mut PodSpec) {
     }
 }
 
-/// Requires this node by affinity. Replaces the template's required node affinity, which was checked before.
+/// Pins the pod to `node` with a node affinity. This replaces the template's required node affinity, which has already
+/// been checked.
 fn require_node(spec: &mut PodSpec, node: &str) {
     let name = NodeSelectorRequirement {
         key: "metadata.name".into(),

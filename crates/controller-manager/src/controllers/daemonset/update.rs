@@ -6,7 +6,7 @@ use crate::owned_pods::OwnedPod;
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::Plan;
 
-/// The pods of a node that are not being deleted: at most one of the current template, and one older one.
+/// The pods on a node that are not being deleted: at most one with the current template and one with an older template.
 struct PodPair<'p, 'a> {
     new: Option<&'p OwnedPod<'a>>,
     old: Option<&'p OwnedPod<'a>>,
@@ -18,14 +18,14 @@ impl<'a> DaemonSetSync<'a> {
         if self.max_surge() == 0 { Ok(self.roll_by_deleting()) } else { self.roll_by_surging() }
     }
 
-    /// Returns None if a node has more pods.
+    /// Returns None if the node has more than one new or more than one old pod.
     fn pod_pair<'p>(&self, node: &'p NodePods<'a>) -> Option<PodPair<'p, 'a>> {
         let active = node.pods.iter().filter(|m| !m.is_deleting());
         let (new, old): (Vec<_>, Vec<_>) = active.partition(|m| self.is_updated(m));
         (new.len() <= 1 && old.len() <= 1).then(|| PodPair { new: new.first().copied(), old: old.first().copied() })
     }
 
-    /// Returns the nodes that should have a pod, and those that have one.
+    /// Returns the nodes that should have a pod or already have one.
     fn relevant_nodes(&self) -> impl Iterator<Item = &NodePods<'a>> {
         self.node_pods.iter().filter(|s| s.should_run || !s.pods.is_empty())
     }

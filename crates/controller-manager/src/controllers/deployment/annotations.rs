@@ -3,13 +3,13 @@
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use std::collections::BTreeMap;
 
-/// Revision of a ReplicaSet. The Deployment has that of its newest one.
+/// Revision of a ReplicaSet. On the Deployment, it holds the revision of the newest ReplicaSet.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Earlier revisions of a ReplicaSet after rollbacks, separated by commas.
 pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// The Deployment's number of replicas when the ReplicaSet was last scaled.
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
-/// That number plus the maximum surge at that time.
+/// The Deployment's number of replicas plus the maximum surge when the ReplicaSet was last scaled.
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 /// The label that distinguishes the pods of the ReplicaSets.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
@@ -38,8 +38,8 @@ pub(super) fn set_replicas_annotations(set: &mut ReplicaSet, desired: i32, max: 
     annotations.insert(MAX_REPLICAS.into(), max.to_string());
 }
 
-/// Updates the annotations of the new ReplicaSet: those copied from the Deployment, its revision, and its revision
-/// history.
+/// Updates the annotations of the new ReplicaSet: copies the Deployment's annotations, and sets the revision and the
+/// revision history.
 pub(super) fn set_new_set_annotations(set: &mut ReplicaSet, deployment: &Deployment, revision: i64) {
     let annotations = set.metadata.annotations.get_or_insert_with(BTreeMap::new);
     for (key, value) in

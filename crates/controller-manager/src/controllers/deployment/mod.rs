@@ -1,8 +1,8 @@
 //! Moves a Deployment's pods from one template to the next by scaling its ReplicaSets.
 //!
 //! `sets` distinguishes the new ReplicaSet from the old ones; `revision` creates the new one and maintains the
-//! annotations for `kubectl rollout`; `rollout` and `proportion` calculate the sizes; `status` reports; `annotations`
-//! has the names of the annotations. Rollbacks are done by kubectl, which restores an old template.
+//! annotations for `kubectl rollout`; `rollout` and `proportion` calculate the sizes; `status` calculates the status;
+//! `annotations` has the names of the annotations. Rollbacks are done by kubectl, which restores an old template.
 
 mod annotations;
 mod proportion;
@@ -22,7 +22,7 @@ use kybern_reconcile::view::{PlanContext, decode};
 use sets::{DecodedSet, Sets};
 use std::sync::Arc;
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "deployment-controller",
@@ -43,7 +43,7 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// A Recreate rollout may be waiting for the deletion of a pod.
+/// Returns the Deployment of a deleted pod, because a Recreate rollout may be waiting for the deletion.
 fn keys_for_pod(delta: &kybern_client::store::Delta, view: &kybern_reconcile::view::View) -> Vec<Key> {
     let (Some(old), None) = (&delta.old, &delta.new) else { return Vec::new() };
     let metadata = &old.object.metadata;
@@ -97,7 +97,7 @@ impl Rollout<'_> {
         }
         let mut plan = self.update_new_set()?;
         if !plan.is_empty() {
-            // The sizes follow when the view shows the updated ReplicaSet.
+            // Scaling happens in a later plan, once the view contains the updated ReplicaSet.
             plan.extend(self.update_status(&status::Progress::Found)?);
             plan.extend(self.update_revision());
             return Ok(plan);
@@ -112,7 +112,7 @@ impl Rollout<'_> {
         Ok(plan)
     }
 
-    /// Paused or resized: keep the proportions and start no new rollout.
+    /// Plans a paused or resized Deployment: keeps the proportions of its ReplicaSets and starts no new rollout.
     fn sync_sizes(&self) -> Result<Plan, Error> {
         let mut plan = self.update_new_set()?;
         if plan.is_empty() {

@@ -23,7 +23,7 @@ impl Rollout<'_> {
         self.scale_sets(self.proportional_sizes(active).into_iter())
     }
 
-    /// Returns true if the new ReplicaSet alone has all available pods.
+    /// Returns true if the new ReplicaSet has the desired size and all its pods are available.
     fn is_saturated(&self) -> bool {
         let desired = self.desired();
         self.sets.new.as_ref().is_some_and(|new| {
@@ -61,7 +61,8 @@ impl Rollout<'_> {
         sizes
     }
 
-    /// Returns the change with which a ReplicaSet keeps its share of the total, rounded to the nearest integer.
+    /// Returns by how many replicas a ReplicaSet must change to keep its share of the total, rounded to the nearest
+    /// integer.
     fn replica_change(&self, set: &DecodedSet<'_>) -> i32 {
         if self.desired() == 0 {
             return -set.replicas();

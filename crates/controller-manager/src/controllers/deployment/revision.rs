@@ -57,8 +57,9 @@ impl Rollout<'_> {
         self.patch_revision(new.revision().max(self.sets.max_old_revision() + 1))
     }
 
-    /// This is the last write and has no precondition, because the previous status update has changed the Deployment's
-    /// resourceVersion. It patches the status subresource, since it is not a change of the spec.
+    /// Sets the Deployment's revision annotation. This is the last write of a plan and has no precondition, because the
+    /// preceding status update has changed the resourceVersion. It goes through the status subresource, so that it does
+    /// not count as a spec change.
     fn patch_revision(&self, revision: i64) -> Plan {
         let mut plan = Plan::none();
         if annotations::revision(self.deployment.metadata.annotations.as_ref()) != revision {

@@ -23,7 +23,7 @@ impl Rollout<'_> {
     pub(super) fn max_replicas(&self) -> i32 {
         self.desired().saturating_add(self.max_surge())
     }
-    /// Returns the maximum number of unavailable pods. Percentages are rounded down. 1 if both limits are 0.
+    /// Returns the maximum number of unavailable pods, or 1 if both limits are 0. Percentages are rounded down.
     pub(super) fn max_unavailable(&self) -> i32 {
         self.surge_and_unavailable().map_or(0, |(_, unavailable)| unavailable.min(self.desired()))
     }

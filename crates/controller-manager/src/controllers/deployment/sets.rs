@@ -35,8 +35,8 @@ impl<'a> DecodedSet<'a> {
     pub(super) fn available(&self) -> i32 {
         self.object.status.as_ref().and_then(|s| s.available_replicas).unwrap_or(0)
     }
-    /// Returns the number of available pods that remain after scaling to the desired size. The reported number may be
-    /// from before a scale-down.
+    /// Returns the number of available pods that remain after scaling to the desired size. The status may not reflect a
+    /// recent scale-down yet.
     pub(super) fn retained_available_replicas(&self) -> i32 {
         self.available().min(self.replicas())
     }
@@ -47,7 +47,7 @@ impl<'a> DecodedSet<'a> {
     pub(super) fn annotation_number(&self, key: &str) -> Option<i32> {
         self.object.metadata.annotations.as_ref()?.get(key)?.parse().ok()
     }
-    /// Returns true if the ReplicaSet has no pods and has observed that it should have none.
+    /// Returns true if the ReplicaSet has no pods and its controller has observed the scale-down to zero.
     pub(super) fn is_scaled_to_zero(&self) -> bool {
         let observed = self.object.status.as_ref().and_then(|s| s.observed_generation).unwrap_or(0);
         self.replicas() == 0 && self.current_replicas() == 0 && observed >= self.item.object.metadata.generation
@@ -80,7 +80,7 @@ impl<'a> Sets<'a> {
     pub(super) fn all(&self) -> impl Iterator<Item = &DecodedSet<'a>> {
         self.old.iter().chain(&self.new)
     }
-    /// Sums a number over all ReplicaSets. Saturates, because users set the numbers.
+    /// Sums a count over all ReplicaSets. The sum saturates, because the counts are user input.
     pub(super) fn sum(&self, count: fn(&DecodedSet<'a>) -> i32) -> i32 {
         self.all().map(count).fold(0, i32::saturating_add)
     }
@@ -94,7 +94,7 @@ impl<'a> Sets<'a> {
     }
 }
 
-/// Returns true if two templates are equal except for the hash label. Both have the same defaults.
+/// Returns true if two templates are equal except for the hash label. Both must already be defaulted.
 pub(super) fn same_template(a: Option<&PodTemplateSpec>, b: Option<&PodTemplateSpec>) -> bool {
     let (Some(a), Some(b)) = (a, b) else { return false };
     a.spec == b.spec && metadata_without_hash(a) == metadata_without_hash(b)

@@ -221,8 +221,8 @@ impl Rollout<'_> {
         }
     }
 
-    /// Sets a condition. Keeps the times if status and reason are unchanged, except for progress, from which the
-    /// deadline is calculated.
+    /// Sets a condition. If its status and reason are unchanged, the old condition is kept with its timestamps. The
+    /// exception is `ReplicaSetUpdated`, whose update time restarts the progress deadline.
     fn set_condition(&self, conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
         match conditions.iter_mut().find(|c| c.type_ == new.type_) {
             None => conditions.push(new),

@@ -71,7 +71,7 @@ impl OwnerScale {
                 Some(owner) if replicas_by_uid.contains_key(&owner.uid) => {}
                 Some(owner) => {
                     let (uid, replicas) = owner_scale(kinds, view, &pod.object.metadata, owner)?;
-                    // Two ReplicaSets of one Deployment have the same scale: that of the Deployment.
+                    // ReplicaSets of the same Deployment all yield the Deployment's scale, which must count only once.
                     replicas_by_uid
                         .insert(owner.uid.clone(), if replicas_by_uid.contains_key(&uid) { 0 } else { replicas });
                     replicas_by_uid.entry(uid).or_insert(0);
@@ -83,8 +83,8 @@ impl OwnerScale {
     }
 }
 
-/// Returns the scale of the pod's controller, or of that controller's own controller if it is scalable and of a
-/// built-in kind, together with the uid.
+/// Returns the UID and the scale of the pod's controller. If that controller is itself controlled by a scalable object
+/// of a built-in kind, such as a Deployment, returns that object's UID and scale instead.
 fn owner_scale(kinds: &ServedKinds, view: &View, pod: &ObjectMeta, owner: &OwnerRef) -> Result<(SmolStr, i32), String> {
     let missing = || format!("found no controllers for pod {:?}", pod.name.as_str());
     let resource = kinds.by_owner(&owner.api_version, &owner.kind).ok_or_else(missing)?.resource;

@@ -22,12 +22,12 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time after which a pod whose eviction was allowed counts again if it was not deleted.
+/// If a pod has not been deleted this long after its eviction was allowed, the budget counts it again.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Kind of keys that refer to a pod. All others refer to a budget.
+/// The `kind` of keys that refer to a pod. All other keys refer to a budget.
 const POD_KEY_KIND: &str = "pod";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let mut watches = vec![Watch::primary::<PodDisruptionBudget>(), Watch::mapped::<Pod>(keys_for_pod)];
     let scalable = kinds.all_scalable().into_iter();
@@ -73,7 +73,7 @@ fn has_same_budget_state(old: &Item, new: &Item) -> bool {
         && budget_state(old) == budget_state(new)
 }
 
-/// Returns all budgets in the namespace, because a scale change does not tell which pods are affected.
+/// Returns all budgets in the namespace, because a scale change does not identify the affected pods.
 fn keys_for_scale(delta: &Delta, view: &View) -> Vec<Key> {
     let generation =
         |i: &Option<Item>| i.as_ref().map(|i| (i.object.metadata.generation, i.object.metadata.uid.clone()));

@@ -42,7 +42,7 @@ impl Backend {
     }
 }
 
-/// Returns the pods that the Service selects, sorted by name, without those that have no address or have terminated.
+/// Returns the pods that the Service selects, sorted by name. Skips pods that have no address or have terminated.
 pub(super) fn backends(view: &View, item: &Item, service: &Service) -> Result<Vec<Backend>, Error> {
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Vec::new()) };
     let ports = service.spec.as_ref().and_then(|s| s.ports.clone()).unwrap_or_default();

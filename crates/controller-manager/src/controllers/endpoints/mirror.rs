@@ -77,7 +77,7 @@ fn mirrored_slices<'a>(view: &'a View, key: &'a Key) -> impl Iterator<Item = &'a
     })
 }
 
-/// Returns the Endpoints if they must be mirrored: those of a Service without a selector.
+/// Returns the Endpoints if they must be mirrored, which requires a Service without a selector.
 fn endpoints_to_mirror<'a>(view: &'a View, key: &Key) -> Result<Option<(&'a Item, Endpoints)>, Error> {
     let found = view.get::<Endpoints>(&key.namespace, &key.name);
     let Some(item) = found.filter(|i| {

@@ -125,7 +125,7 @@ fn publishes_not_ready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses).unwrap_or(false)
 }
 
-/// Returns the Service's labels, and the label of headless Services.
+/// Returns the Service's labels, plus the headless label if the Service is headless.
 fn service_labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS_LABEL);

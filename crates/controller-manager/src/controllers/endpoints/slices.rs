@@ -1,4 +1,4 @@
-//! The EndpointSlices of a Service: at most 100 endpoints each, with as few changes as possible.
+//! Maintains the EndpointSlices of a Service with as few writes as possible. Each slice has at most 100 endpoints.
 
 use super::backend::{Backend, Port, backends};
 use super::{is_managed, publishes_not_ready, service_labels};
@@ -22,7 +22,7 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Maximum number of endpoints in a slice.
 const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 
-/// The common properties of a slice's endpoints: IP family (true for IPv6) and ports.
+/// The properties that all endpoints of a slice share: the IP family (true for IPv6) and the ports.
 pub(super) type SliceGroup = (bool, Vec<Port>);
 
 /// An existing slice and its new endpoints.
@@ -122,7 +122,7 @@ impl<'a> SliceWriter<'a> {
         }
         let has_endpoints = !rest.is_empty() || slices.iter().any(|k| !k.endpoints.is_empty());
         for (i, existing) in slices.into_iter().enumerate() {
-            // Delete empty slices, except for the last one.
+            // Delete empty slices, but keep one if the group has no endpoints at all.
             let superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);
             plan.add_action(if superfluous { Some(delete_slice(existing.item)) } else { self.update(existing)? });
         }

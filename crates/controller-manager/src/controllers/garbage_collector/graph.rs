@@ -12,12 +12,12 @@ use smol_str::SmolStr;
 
 /// The state of the owner in an owner reference.
 pub(super) enum OwnerState {
-    /// The owner exists, or its kind is unknown. Dependents of unknown kinds must not be deleted.
+    /// The owner exists, or its kind is unknown. An object whose owner has an unknown kind must not be deleted.
     Solid,
     /// The owner is being deleted in the foreground and waits for this dependent.
     WaitingForDependents,
-    /// The owner is not in the view. The server is asked before anything is deleted. `in_other_namespace` is true if
-    /// the owner exists in another namespace, where it cannot own this object.
+    /// The owner is not in the view. Its absence is confirmed with the API server before anything is deleted.
+    /// `in_other_namespace` is true if the owner exists in another namespace, where it cannot own this object.
     Absent { object: ObjectRef, in_other_namespace: bool },
     /// A cluster-scoped object refers to a namespaced owner, whose state cannot be determined.
     Unresolvable,
@@ -34,7 +34,7 @@ pub(super) fn waits_for_dependents(metadata: &ObjectMeta) -> bool {
     metadata.deletion_timestamp.is_some() && metadata.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER)
 }
 
-/// Returns all objects with this uid among their owner references.
+/// Returns all objects that have an owner reference with this UID.
 pub(super) fn dependents<'a>(view: &'a View, uid: &'a str) -> impl Iterator<Item = (&'a Resource, &'a Item)> {
     view.all().flat_map(move |(resource, store)| store.owned(uid).map(move |item| (resource, item)))
 }

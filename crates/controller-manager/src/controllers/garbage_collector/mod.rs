@@ -1,7 +1,7 @@
 //! Garbage collection by owner references, for every served kind.
 //!
-//! The ownership graph is the informers' index by owner uid; there is no other state. A key refers to an object of any
-//! kind. `graph` reads the ownership, `plan` makes the decisions.
+//! The ownership graph is the informers' index by owner UID; there is no other state. A key refers to an object of any
+//! kind. `graph` reads the ownership, and `plan` makes the decisions.
 
 mod graph;
 mod plan;
@@ -18,7 +18,7 @@ const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 /// Finalizer that keeps an object until its dependents no longer refer to it.
 const ORPHAN_FINALIZER: &str = "orphan";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let watch = |k: &Collection| {
         let (resource, kinds) = (k.resource.clone(), kinds.clone());

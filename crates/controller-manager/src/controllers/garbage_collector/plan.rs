@@ -38,7 +38,7 @@ fn find_object<'a>(view: &'a View, key: &Key) -> Option<(Resource, &'a Item)> {
     Some((resource, item))
 }
 
-/// Plans an object with owners. It is kept while one of them exists.
+/// Plans an object that has owners. The object is kept as long as one of them exists.
 fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item: &Item) -> Plan {
     let metadata = &item.object.metadata;
     let mut plan = Plan::none();
@@ -80,7 +80,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
     if has_cycle && metadata.owner_references.iter().any(|o| o.block_owner_deletion) {
         let unblock = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };
         let unblocked: Vec<Value> = metadata.owner_references.iter().map(|o| json!(unblock(o))).collect();
-        // The deletion follows when the view shows the change.
+        // The object is deleted in a later plan, once the view contains this change.
         plan.add_action(patch(resource, &item.object, json!({"ownerReferences": unblocked})));
         return plan;
     }

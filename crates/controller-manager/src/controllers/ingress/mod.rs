@@ -1,7 +1,7 @@
 //! Updates the status of the Ingresses of Kybern's own classes, and reports their problems as events.
 //!
-//! The proxies on the nodes use the same rules ([`kybern_api::ingress_addresses`]). This controller writes their common
-//! results once, regardless of the number of nodes.
+//! The Ingress proxies on the nodes apply the same rules ([`kybern_api::ingress_addresses`]). This controller writes
+//! the results, so that they are written once and not by every node.
 
 mod problems;
 
@@ -21,10 +21,11 @@ use smol_str::SmolStr;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Kind of the key for all addresses. Other keys refer to an Ingress whose problems are reported.
+/// The `kind` of the key that updates the addresses of all Ingresses. Every other key refers to one Ingress, whose
+/// problems are reported.
 const ADDRESSES_KEY_KIND: &str = "addresses";
 
-/// An Ingress as the proxies read it, or None if it cannot be read.
+/// An Ingress in the form that the proxies use, or None if it cannot be parsed.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct IngressExtract(Option<ingress_api::Ingress>);
 
@@ -42,14 +43,14 @@ pub(crate) fn class_of(item: &Item) -> Option<&SmolStr> {
     parsed_ingress(item).map(|ingress| &ingress.class)
 }
 
-/// Returns Kybern's classes that an Ingress uses. The proxies on their nodes are listening.
+/// Returns Kybern's classes that at least one Ingress uses. The proxies listen on the nodes of these classes.
 pub(crate) fn classes_in_use(view: &View) -> Vec<ServedClass> {
     let mut all = classes(view);
     all.retain(|class| view.of::<Ingress>().iter().filter_map(class_of).any(|name| *name == class.name));
     all
 }
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "ingress-controller",
@@ -75,7 +76,7 @@ fn addresses_key() -> Key {
     Key { kind: ADDRESSES_KEY_KIND.into(), ..Key::default() }
 }
 
-/// Returns the key for the addresses, the Ingress itself, and all Ingresses with the same hosts.
+/// Returns the key for the addresses, the Ingress itself, and all Ingresses that share a host with it.
 fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys = vec![addresses_key()];
     let parsed = |item: &Option<Item>| item.as_ref().and_then(parsed_ingress).cloned();

@@ -1,4 +1,4 @@
-//! Finds the problems of an Ingress: reasons and messages of its events.
+//! Finds the problems of an Ingress, and returns them as event reasons and messages.
 
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kybern_api::ingress::{Backend, HostOwnership, Ingress, Port, Settings, compare_age};
@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 
 type Problem = (&'static str, String);
 
-/// Returns true if both have a common host, both have rules without a host, or both have only a default backend.
+/// Returns true if the Ingresses share a host, both have rules without a host, or both have only a default backend.
 pub(super) fn share_host(a: &Ingress, b: &Ingress) -> bool {
     let has_hostless_rule = |i: &Ingress| i.rules.iter().any(|r| r.host.is_empty());
     let has_only_default = |i: &Ingress| i.rules.is_empty() && i.default.is_some();
@@ -18,7 +18,7 @@ pub(super) fn share_host(a: &Ingress, b: &Ingress) -> bool {
         || a.hosts().any(|host| b.hosts().any(|other| host == other))
 }
 
-/// Returns all problems. `served_ingresses` are all served Ingresses, which may include this one.
+/// Returns all problems of an Ingress. `served_ingresses` may include `ingress` itself.
 pub(super) fn find_problems<'a>(
     ingress: &Ingress,
     served_ingresses: impl Iterator<Item = &'a Ingress>,
@@ -80,7 +80,7 @@ fn check_certificate(name: &str, ingress: &Ingress, view: &View) -> Result<Optio
     Ok(error.map(|message| ("InvalidCertificate", format!("secret {name:?} has no valid certificate: {message}"))))
 }
 
-/// Returns the reason why a Secret has no valid certificate.
+/// Checks that a Secret has a valid certificate and the matching key. The error describes the problem.
 fn validate_certificate(secret: &Secret) -> Result<(), String> {
     let value = |key: &str| {
         let found = secret.data.as_ref().and_then(|d| d.get(key)).ok_or_else(|| format!("it has no {key}"))?;

@@ -6,12 +6,12 @@ use super::pods::TrackedPod;
 use super::spec::JobSpecView;
 use jiff::{SignedDuration, Timestamp};
 
-/// Backoff after the first failure, in seconds; doubles.
+/// Backoff after the first failure, in seconds. It doubles with each further failure.
 const MIN_BACKOFF_SECONDS: i64 = 10;
 /// Maximum backoff in seconds.
 const MAX_BACKOFF_SECONDS: i64 = 600;
 
-/// Returns the end of the backoff for a number of failures and the time of the last one.
+/// Returns when the backoff ends, given the number of failures and the time of the last failure in Unix seconds.
 fn ready_at(failures: i32, last: i64) -> Option<Timestamp> {
     if failures <= 0 {
         return None;

@@ -21,7 +21,7 @@ pub(super) enum FailureAction {
     FailJob(String),
 }
 
-/// The actions for failed pods that are not fully counted yet, by uid.
+/// The actions for failed pods that are not fully counted yet, keyed by pod UID.
 #[derive(Default)]
 pub(super) struct FailureActions<'a>(HashMap<&'a str, FailureAction>);
 
@@ -67,7 +67,7 @@ fn match_rules(rules: &[PodFailurePolicyRule], pod: &k8s_openapi::api::core::v1:
     FailureAction::Count
 }
 
-/// Returns the part of the pod that matches a rule, for the Job's message.
+/// If the pod matches a rule, returns a description of the match for the Job's failure message.
 fn match_description(rule: &PodFailurePolicyRule, status: &PodStatus, pod: &str) -> Option<String> {
     if let Some(codes) = &rule.on_exit_codes {
         let lists = [&status.container_statuses, &status.init_container_statuses];

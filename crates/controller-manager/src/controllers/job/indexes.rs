@@ -10,11 +10,11 @@ use std::collections::HashMap;
 /// The state of a Job's indexes.
 #[derive(Default)]
 pub(super) struct IndexState<'a> {
-    /// Succeeded according to the Job's status.
+    /// Indexes that have succeeded according to the Job's status.
     pub(super) counted: Indexes,
-    /// Succeeded, including pods that are not in the status yet.
+    /// Indexes that have succeeded, including pods that are not in the status yet.
     pub(super) succeeded: Indexes,
-    /// Failed permanently. None if failures are not counted per index.
+    /// Indexes that have failed permanently. None if failures are not counted per index.
     pub(super) failed: Option<Indexes>,
     /// The last failed pod of each index that can be retried. It keeps its finalizer until its replacement exists,
     /// because its annotation contains the index's number of failures.
@@ -22,7 +22,7 @@ pub(super) struct IndexState<'a> {
 }
 
 impl<'a> IndexState<'a> {
-    pub(super) fn of(
+    pub(super) fn new(
         spec: JobSpecView<'_>,
         status: &JobStatus,
         pods: &[TrackedPod<'a>],
@@ -66,7 +66,7 @@ impl<'a> IndexState<'a> {
     }
 }
 
-/// Returns the last failed pod of each index that is neither finished nor has an active pod.
+/// Returns the last failed pod of each index that is not finished and has no active pod.
 fn retryable_pods<'a>(
     spec: JobSpecView<'_>,
     pods: &[TrackedPod<'a>],

@@ -27,7 +27,7 @@ use spec::JobSpecView;
 use std::sync::Arc;
 use sync::JobSync;
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "job-controller",
@@ -44,14 +44,15 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the Job itself and, if it was deleted or has finished, its pods that are not counted yet.
+/// Returns the Job itself and its pods that still have the tracking finalizer. If the Job was deleted or has finished,
+/// these pods must be released.
 fn keys_for_job(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(job) = delta.latest() else { return Vec::new() };
     let pods = view.of::<Pod>().owned(&job.object.metadata.uid).filter_map(orphan::orphan_key);
     std::iter::once(Key::of(job)).chain(pods).collect()
 }
 
-/// Returns the Job of a pod, or the pod itself if no Job will count it.
+/// Maps a pod to its Job, or to the pod itself if no Job will count it.
 fn keys_for_pod() -> impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static {
     let claimed = watch_claimed::<Pod, Job>();
     move |delta, view| {
@@ -78,7 +79,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     let (owned, mut claims) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
     if !claims.is_empty() {
-        // Adopt pods first. They are counted when the view shows their owner.
+        // Adopt pods first. They are counted once the view contains their new owner reference.
         set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut claims);
         return Ok(claims);
     }

@@ -12,7 +12,7 @@ use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{ObjectRef, Plan, Precondition};
 use kybern_reconcile::view::{PlanContext, View, decode};
 
-/// Kind of keys that refer to a pod instead of a Job.
+/// The `kind` of keys that refer to a pod instead of a Job.
 const POD_KEY_KIND: &str = "pod";
 
 /// Returns true if the key refers to a pod.
@@ -46,7 +46,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     };
     if is_orphan(pod, context.view) {
         if let Some(owner) = pod.object.metadata.controller() {
-            // The view may lack a Job that was created just now. Ask the server.
+            // The view may not yet contain a Job that was just created, so check with the API server.
             let object = ObjectRef::typed::<Job>(key.namespace.clone(), owner.name.clone());
             plan.require(Precondition::Absent { object, uid: owner.uid.clone() });
         }

@@ -6,8 +6,8 @@ use k8s_openapi::api::batch::v1::{JobCondition, JobStatus, SuccessPolicy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kybern_api::indexes::Indexes;
 
-/// The outcome of a Job. It is first announced by an interim condition. The terminal condition follows when all pods
-/// are counted and deleted.
+/// The outcome of a Job. An interim condition reports it first. The terminal condition follows once all pods have
+/// terminated and are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct JobOutcome {
     pub(super) is_success: bool,
@@ -26,15 +26,15 @@ impl JobOutcome {
     pub(super) fn completed() -> Self {
         Self::success("CompletionsReached", "Reached expected number of succeeded pods")
     }
-    /// Returns the condition that announces the outcome.
+    /// Returns the type of the interim condition.
     pub(super) fn interim_condition(&self) -> &'static str {
         if self.is_success { "SuccessCriteriaMet" } else { "FailureTarget" }
     }
-    /// Returns the final condition.
+    /// Returns the type of the terminal condition.
     pub(super) fn terminal_condition(&self) -> &'static str {
         if self.is_success { "Complete" } else { "Failed" }
     }
-    /// Returns the outcome that the status has already announced.
+    /// Returns the outcome from an interim condition in the status, if there is one.
     pub(super) fn from_status(status: &JobStatus) -> Option<Self> {
         let found = |kind| condition(status, kind).filter(|c| c.status == "True");
         let read = |c: &JobCondition, is_success| Self {
@@ -85,7 +85,7 @@ pub(super) fn set_condition(
     }
 }
 
-/// Determines the outcome, as far as it does not depend on the creation or deletion of pods.
+/// Determines the outcomes that do not depend on which pods this plan creates or deletes.
 pub(super) fn determine_outcome(sync: &JobSync<'_>) -> Option<JobOutcome> {
     JobOutcome::from_status(&sync.status)
         .or_else(|| {

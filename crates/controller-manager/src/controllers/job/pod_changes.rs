@@ -21,7 +21,7 @@ const MAX_CHANGES_PER_PLAN: usize = 500;
 #[derive(Default)]
 pub(super) struct PodChanges {
     create: Vec<Action>,
-    /// Removals of the finalizers of pods that are deleted without being counted.
+    /// Actions that remove the finalizers of pods that are deleted without being counted.
     remove_finalizers: Vec<Action>,
     delete: Vec<Action>,
     ready_deleted: i32,
@@ -48,13 +48,14 @@ impl PodChanges {
     }
 }
 
-/// Deletes all active pods of a finished Job. They are counted, and tracking removes their finalizers.
+/// Deletes all active pods of a Job whose outcome is decided. These pods are still counted, so `tracking` removes their
+/// finalizers.
 pub(super) fn delete_active_pods(sync: &JobSync<'_>) -> PodChanges {
     let active: Vec<TrackedPod<'_>> = active_pods(sync).collect();
     PodChanges { remove_finalizers: Vec::new(), ..delete_pods(sync, &active) }
 }
 
-/// Creates missing pods or deletes surplus ones, but never both at once.
+/// Creates missing pods or deletes surplus ones, but never both in one plan.
 pub(super) fn manage_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
     let running: Vec<TrackedPod<'_>> = active_pods(sync).collect();
     let desired = if sync.spec.is_suspended() { 0 } else { desired_active(sync, to_i32(running.len())) };

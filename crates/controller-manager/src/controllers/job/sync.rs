@@ -29,7 +29,7 @@ pub(super) struct JobSync<'a> {
     pub(super) status: JobStatus,
     /// Number of succeeded pods (or indexes), including those that are not in the status yet.
     pub(super) succeeded: i32,
-    /// Number of failed pods, including those that are not in the status yet, without ignored ones.
+    /// Number of failed pods, including those that are not in the status yet. Ignored failures do not count.
     pub(super) failed: i32,
 }
 
@@ -47,7 +47,7 @@ impl<'a> JobSync<'a> {
             status.start_time = Some(context.time());
         }
         let failure_actions = FailureActions::evaluate(spec, &pods)?;
-        let indexes = IndexState::of(spec, &status, &pods, &failure_actions);
+        let indexes = IndexState::new(spec, &status, &pods, &failure_actions);
         let (succeeded, failed) = count_finished_pods(spec, &status, &pods, &failure_actions, &indexes);
         let now = context.now;
         Ok(Self { now, owner, job, spec, pods, failure_actions, indexes, status, succeeded, failed })
@@ -57,7 +57,7 @@ impl<'a> JobSync<'a> {
         count(&self.pods, |p| p.member.is_active())
     }
 
-    /// Plans the changes. The status is updated first, so that it always includes the other changes.
+    /// Plans the changes. The status is written first, and already accounts for the pod changes that follow.
     pub(super) fn plan(mut self, has_failed_before: bool) -> Result<Plan, Error> {
         let mut job_outcome = outcome::determine_outcome(&self);
         let mut events = Vec::new();

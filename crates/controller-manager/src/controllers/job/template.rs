@@ -61,7 +61,8 @@ fn add_index_env(container: &mut Container) {
     env.push(EnvVar { name: COMPLETION_INDEX_ENV.to_owned(), value_from: Some(source), ..EnvVar::default() });
 }
 
-/// Returns the counted and the ignored failures of an index, including that of the replaced pod.
+/// Returns the numbers of counted and ignored failures of an index, including the failure of the pod that is being
+/// replaced.
 fn previous_failures(sync: &JobSync<'_>, index: u32) -> (i32, i32) {
     let Some(replaced) = sync.indexes.retryable.get(&index) else { return (0, 0) };
     let (counted, ignored) = replaced.job.index_failures;

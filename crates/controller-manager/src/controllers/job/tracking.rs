@@ -1,9 +1,11 @@
 //! Counts each finished pod exactly once, even if writes fail or are repeated.
 //!
-//! This takes three steps, each in a separate plan that starts from the stored state: the pod's uid is added to
-//! `status.uncountedTerminatedPods`; the pod's finalizer is removed; when the view shows the pod without its finalizer,
-//! one write removes the uid and increments the counter. (For the successes of an Indexed Job, the index itself is
-//! recorded, so they need no uid.)
+//! This takes three steps, and each starts from the stored state:
+//! 1. The pod's UID is added to `status.uncountedTerminatedPods`.
+//! 2. The pod's finalizer is removed.
+//! 3. Once the view contains the pod without its finalizer, one write removes the UID and increments the counter.
+//!
+//! Succeeded pods of an Indexed Job need no UID, because the index itself is recorded.
 
 use super::outcome::JobOutcome;
 use super::pods::{TRACKING_FINALIZER, TrackedPod};
@@ -21,7 +23,7 @@ use std::collections::HashSet;
 /// Maximum number of uncounted pods, which limits the size of the status.
 const MAX_UNCOUNTED_PODS: usize = 500;
 
-/// The uids in the status that are not counted yet.
+/// The pod UIDs in `status.uncountedTerminatedPods`.
 #[derive(Default)]
 pub(super) struct UncountedPods<'a> {
     pub(super) succeeded: HashSet<&'a str>,
@@ -45,8 +47,8 @@ pub(super) fn is_everything_counted(sync: &JobSync<'_>) -> bool {
     uncounted.succeeded.is_empty() && uncounted.failed.is_empty() && !sync.pods.iter().any(TrackedPod::is_tracked)
 }
 
-/// Updates the counters and lists in the status. Returns the removals of the finalizers of all pods that are then in
-/// the status.
+/// Updates the counters and lists in the status. Returns the actions that remove the finalizers of the pods that the
+/// new status accounts for.
 pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOutcome>) -> Vec<Action> {
     let mut status = std::mem::take(&mut sync.status);
     count_pods_without_finalizer(&mut status, &sync.pods);
@@ -71,7 +73,7 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
     released
 }
 
-/// Increments the counters by the number of listed pods that have no finalizer or do not exist any more.
+/// Increments the counters by the number of listed pods that have lost their finalizer or no longer exist.
 fn count_pods_without_finalizer(status: &mut JobStatus, pods: &[TrackedPod<'_>]) {
     let tracked: HashSet<&str> = pods.iter().filter(|p| p.is_tracked()).map(TrackedPod::uid).collect();
     let Some(uncounted) = &mut status.uncounted_terminated_pods else { return };
@@ -95,7 +97,7 @@ fn can_remove_finalizer(sync: &JobSync<'_>, pod: &TrackedPod<'_>, outcome: Optio
     pod.has_failed(&sync.spec) && !sync.indexes.retains_pod(pod, sync.spec)
 }
 
-/// New entries for the status.
+/// The new contents of `status.uncountedTerminatedPods`, and the newly succeeded indexes.
 struct NewlyUncounted {
     succeeded: Vec<String>,
     failed: Vec<String>,

@@ -10,7 +10,7 @@ use kybern_reconcile::plan::{Action, ObjectRef, Plan};
 use kybern_reconcile::view::{PlanContext, decode};
 use std::sync::Arc;
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "ttl-after-finished-controller",

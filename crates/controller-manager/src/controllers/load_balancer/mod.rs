@@ -1,5 +1,5 @@
-//! Assigns addresses to Services of type LoadBalancer: from address pools if any are configured, otherwise those of the
-//! nodes.
+//! Assigns addresses to Services of type LoadBalancer: from address pools if any are configured, otherwise the nodes'
+//! own addresses.
 
 mod nodes;
 mod pools;
@@ -23,13 +23,13 @@ use std::sync::Arc;
 /// Name of the controller.
 pub const NAME: &str = "service-controller";
 
-/// Kind of the key for the ConfigMap with the pools. Other keys refer to Services.
+/// The `kind` of the key for the ConfigMap with the pools. Other keys refer to Services.
 const CONFIG_KEY_KIND: &str = "config";
 
 /// The addresses of a Service, or the reason why it has none.
 type AddressResult = Result<Vec<IpAddr>, String>;
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: NAME,
@@ -60,7 +60,7 @@ fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns all load balancers if a node's addresses have changed, or its labels, which select the nodes that serve
+/// Returns all load balancers if a node's addresses or labels have changed. The labels determine which nodes serve
 /// Ingresses.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let addresses = |i: &Item| decode::<Node>(i).ok().and_then(|n| nodes::load_balancer_addresses(&n));
@@ -68,8 +68,8 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     if node_state(&delta.old) == node_state(&delta.new) { Vec::new() } else { managed_service_keys(view) }
 }
 
-/// Returns all load balancers if the class of an Ingress has changed: the first Ingress of a class occupies ports of
-/// the nodes, and the last one releases them.
+/// Returns all load balancers if an Ingress was created, deleted or moved to another class. The first Ingress of a
+/// class occupies ports on the nodes, and deleting the last one releases them.
 fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
     let class = |i: &Option<Item>| i.as_ref().and_then(ingress_proxy::class_of).cloned();
     if class(&delta.old) == class(&delta.new) { Vec::new() } else { managed_service_keys(view) }
@@ -167,7 +167,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Returns the Service's new conditions if the one for announcing the addresses must be added or removed.
+/// Returns the Service's new conditions if `ANNOUNCED_CONDITION` must be added or removed.
 fn conditions(service: &Service, announced: bool, context: &PlanContext<'_>) -> Option<Vec<Condition>> {
     let existing = service.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     let is_announced_condition = |c: &Condition| c.type_ == ANNOUNCED_CONDITION;

@@ -1,5 +1,6 @@
-//! Assigns the nodes' own addresses: those of all ready nodes or, with externalTrafficPolicy Local, of the nodes with
-//! an endpoint. Each port of the nodes belongs to one Service, unless the nodes need it themselves.
+//! Assigns the nodes' own addresses to a Service. All ready nodes are used or, with externalTrafficPolicy Local, only
+//! the nodes that have an endpoint. Each port on the nodes can be used by one Service, unless the nodes need it
+//! themselves.
 
 use super::{
     AddressResult, has_ip_family, has_local_traffic_policy, ingress_addresses, is_managed, pools, reserved_ports,
@@ -18,8 +19,8 @@ use std::net::IpAddr;
 /// Label of nodes that load balancers must not use.
 const EXCLUDE_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// Returns the sorted addresses of the nodes that serve a Service. Excludes nodes on which the Ingress proxy uses its
-/// port.
+/// Returns the sorted addresses of the nodes that serve a Service. Excludes nodes on which the Ingress proxy uses one
+/// of the Service's ports.
 pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Pools) -> Result<AddressResult, Error> {
     if let Some(port) = reserved_ports::reserved_port(view, service)? {
         return Ok(Err(format!("port {port} is reserved for the nodes")));
@@ -48,8 +49,8 @@ pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Poo
     Ok(Ok(node_addresses.into_iter().filter(|ip| has_ip_family(service, *ip)).collect()))
 }
 
-/// Returns the Service that already has one of these ports, and the port. Services with addresses take precedence, then
-/// older ones.
+/// If another Service owns one of this Service's ports, returns the port and that Service. Services with addresses take
+/// precedence, then older ones.
 fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Result<Option<(String, String)>, Error> {
     let rank = |i: &Item, s: &Service| {
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);
@@ -71,8 +72,8 @@ fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Res
     Ok(None)
 }
 
-/// Returns the addresses that a node offers to load balancers: its external addresses, if it has any. None if the node
-/// must not be used.
+/// Returns the addresses that load balancers may use on a node: its external addresses or, if it has none, its internal
+/// addresses. Returns None if the node must not be used.
 pub(super) fn load_balancer_addresses(node: &Node) -> Option<BTreeSet<IpAddr>> {
     let status = node.status.as_ref()?;
     let ready = status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True");

@@ -14,10 +14,10 @@ use kybern_reconcile::view::{View, decode};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Annotations of a Service with the name of its pool; the last two are those of MetalLB.
+/// Service annotations that name a pool. The last two are MetalLB's.
 const POOL_ANNOTATIONS: [&str; 3] =
     ["kybern.io/load-balancer-pool", "metallb.io/address-pool", "metallb.universe.tf/address-pool"];
-/// Annotations of a Service with its requested addresses, including those of MetalLB and kube-vip.
+/// Service annotations that request addresses, including MetalLB's and kube-vip's.
 const ADDRESS_ANNOTATIONS: [&str; 4] = [
     "kybern.io/load-balancer-ips",
     "metallb.io/loadBalancerIPs",
@@ -149,7 +149,7 @@ fn choose_addresses(
     let Some(ranges) = pools.ranges(name) else {
         return Err(format!("there is no pool {} in {map}", name.unwrap_or_default()));
     };
-    // While the ConfigMap has errors, Services keep their addresses, which an invalid line may contain.
+    // While the ConfigMap has errors, Services keep their addresses, because the address may be on an invalid line.
     let usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !problems.is_empty();
     let claimed = other_services.iter().flat_map(|r| r.assigned.iter().chain(&r.requested));
     let taken: BTreeSet<IpAddr> = claimed.chain(nodes).copied().collect();

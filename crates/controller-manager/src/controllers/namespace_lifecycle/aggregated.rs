@@ -23,7 +23,7 @@ pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
     deleted.map(Key::of).collect()
 }
 
-/// Returns the `GROUP/VERSION` that an extension API server serves, and true if the server is available.
+/// Returns the `GROUP/VERSION` that an extension API server serves, and whether the server is available.
 fn extension_version(item: &Item) -> Option<(String, bool)> {
     let APIService { spec: Some(spec), status, .. } = item.object.deserialize().ok()? else { return None };
     spec.service.as_ref()?;

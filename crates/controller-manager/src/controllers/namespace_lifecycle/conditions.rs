@@ -7,7 +7,7 @@ use kybern_reconcile::plan::{Action, patch_object};
 use kybern_reconcile::view::PlanContext;
 use std::collections::BTreeMap;
 
-/// Condition types, with the reason and the message if there is no problem.
+/// Each condition type, with the reason and message that it has when there is no problem.
 const DEFAULT_CONDITIONS: [(&str, &str, &str); 5] = [
     (DISCOVERY_FAILURE, "ResourcesDiscovered", "All resources successfully discovered"),
     ("NamespaceDeletionGroupVersionParsingFailure", "ParsedGroupVersions", "All legacy kube types successfully parsed"),
@@ -20,8 +20,8 @@ const CONTENT_FAILURE: &str = "NamespaceDeletionContentFailure";
 const CONTENT_REMAINING: &str = "NamespaceContentRemaining";
 const FINALIZERS_REMAINING: &str = "NamespaceFinalizersRemaining";
 
-/// Updates the conditions. Returns None if nothing remains, because the namespace is then about to be deleted.
-/// `discovery_failure` tells which resources are unknown.
+/// Updates the conditions. Returns None if there are no problems, because the namespace is then about to be deleted.
+/// `discovery_failure` is the message about API groups that could not be discovered.
 pub(super) fn update_conditions(
     context: &PlanContext<'_>,
     namespace: &Namespace,

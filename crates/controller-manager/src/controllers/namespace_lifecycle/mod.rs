@@ -41,8 +41,8 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     }
 }
 
-/// Returns the terminating namespace of an object that was deleted, which may have been the last one, or that has
-/// remaining finalizers, which the conditions report.
+/// Returns the object's namespace if it is terminating and the object was deleted or is being deleted. The object may
+/// have been the last one, or the conditions may need to report its finalizers.
 fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     let state = |i: &Option<Item>| {
         i.as_ref().map(|i| (i.object.metadata.deletion_timestamp.is_some(), i.object.metadata.finalizers.clone()))
@@ -58,8 +58,8 @@ fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     is_terminating.then(|| Key::new("", namespace.clone())).into_iter().collect()
 }
 
-/// Plans the next step of a namespace's deletion. `remote` are the resources of extension API servers, `expiring` those
-/// that are not watched, such as events.
+/// Plans the next step of a namespace's deletion. `remote` lists the resources of extension API servers, and `expiring`
+/// the resources that are not watched, such as events.
 fn plan(
     context: &PlanContext<'_>,
     key: &Key,

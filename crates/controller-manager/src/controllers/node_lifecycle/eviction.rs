@@ -1,4 +1,4 @@
-//! The pods of unhealthy nodes: marks them as not ready, and deletes those that no longer tolerate the node's taints.
+//! Marks the pods of unhealthy nodes as not ready, and deletes the pods that no longer tolerate their node's taints.
 
 use crate::extracts::PodExtract;
 use jiff::Timestamp;
@@ -43,7 +43,8 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node: &str) -> Resu
     Ok(plan)
 }
 
-/// Deletes the pods whose toleration of the taints has expired, and schedules a plan for the next ones.
+/// Deletes the pods that do not tolerate the taints or whose toleration has expired. Requeues the node for the next
+/// expiry.
 pub(super) fn evict_pods(context: &PlanContext<'_>, node: &str, taints: Vec<Taint>) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if taints.is_empty() {
@@ -74,12 +75,12 @@ fn eviction_time(
     for taint in taints {
         let matching: Vec<&Toleration> = tolerations.iter().filter(|t| tolerates(t, taint)).collect();
         let added = taint.time_added.as_ref().map_or(now, |t| t.0);
-        // The toleration time of a pod that was scheduled later starts at its arrival.
+        // If the pod was scheduled after the taint was added, its toleration period starts when it was scheduled.
         let since = scheduled_at.map_or(added, |a| a.max(added));
         let at = if matching.is_empty() {
             Some(since.min(now))
         } else {
-            // The shortest of several limits applies. A toleration without a limit has no effect on it.
+            // The shortest `tolerationSeconds` applies. Tolerations without a limit do not extend it.
             let limit = matching.iter().filter_map(|t| t.toleration_seconds).min();
             limit.map(|s| later(since, Duration::from_secs(s.max(0).unsigned_abs())))
         };

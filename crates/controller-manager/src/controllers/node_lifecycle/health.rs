@@ -21,8 +21,8 @@ pub(super) enum ReadyCondition {
 /// Conditions that a node reports. All become Unknown when it stops responding.
 const NODE_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// Returns the steady time until which the node counts as alive. Without a Lease, the grace period starts at the node's
-/// creation.
+/// Returns the monotonic time until which the node counts as alive. Without a Lease, the grace period starts at the
+/// node's creation.
 pub(super) fn heartbeat_deadline(context: &PlanContext<'_>, node: &Node) -> Option<Timestamp> {
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let last_heartbeat = match context.view.get::<Lease>(LEASE_NAMESPACE, name).and_then(Item::extract::<LeaseExtract>)

@@ -1,8 +1,8 @@
 //! Detects failed nodes, and updates their conditions, taints and pods.
 //!
 //! `health` determines the state of a node; `zones` limits evictions if many nodes of a zone are unhealthy; `taints`
-//! sets the corresponding taints; `eviction` evicts pods. The age of a heartbeat is the steady time since it was
-//! observed here, so that neither a node's clock nor a change of this machine's clock makes a node look dead.
+//! sets the corresponding taints; `eviction` evicts pods. The age of a heartbeat is the monotonic time since this
+//! controller observed it, so that neither a node's clock nor a jump of the local clock makes a node look dead.
 
 mod eviction;
 mod health;
@@ -25,7 +25,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Time since the last renewal of its Lease after which a node counts as unresponsive.
 pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "node-controller",
@@ -58,8 +58,8 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns a Lease's node, unless the Lease was renewed and the node is ready. Renewals are the most frequent events in
-/// an idle cluster, and a ready node has a scheduled plan for its deadline.
+/// Returns a Lease's node, unless the Lease was only renewed and the node is ready. Renewals are the most frequent
+/// events in an idle cluster, and a ready node is already requeued for its heartbeat deadline.
 fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(lease) = delta.latest().filter(|i| i.object.metadata.namespace == LEASE_NAMESPACE) else {
         return Vec::new();
@@ -115,7 +115,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if let Some(at) = taints::update_taints(context, &updated, &mut tainted) {
         plan.requeue_at(at, context.now);
     }
-    // The status update above changes the revision. The taints then follow in the next plan.
+    // A status update changes the resourceVersion, so in that case the taints are written by the next plan.
     if node == updated {
         plan.add_action(patch_object(&node, &tainted, "")?);
     }

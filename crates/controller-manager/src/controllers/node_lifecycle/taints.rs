@@ -19,8 +19,8 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Updates the taints of `node` according to the conditions of `updated`. Keeps other taints. If the NoExecute taint
-/// must wait, returns the time at which it can be set.
+/// Updates the taints of `node` according to the conditions of `updated`, and keeps unrelated taints. If the NoExecute
+/// taint is delayed by the eviction rate limit, returns the time at which it can be set.
 pub(super) fn update_taints(context: &PlanContext<'_>, updated: &Node, node: &mut Node) -> Option<Timestamp> {
     let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
     let ready = health::ready_condition(updated);

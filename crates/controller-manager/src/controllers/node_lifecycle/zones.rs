@@ -1,9 +1,9 @@
 //! Limits the rate at which the pods of unhealthy nodes are evicted.
 //!
-//! In each zone, nodes are evicted one after the other, and more slowly if most nodes of a zone are unhealthy, because
-//! the cause is then more likely the connection to the zone. If no node responds at all, there are no evictions, and
-//! existing NoExecute taints are removed. The previous evictions are visible in the nodes' taints, so a new leader
-//! continues at the same rate.
+//! In each zone, nodes are evicted one at a time. The rate is lower if most nodes of the zone are unhealthy, because
+//! the cause is then more likely a network problem. If no node in the cluster is ready, nothing is evicted and existing
+//! NoExecute taints are removed. Previous evictions are recorded in the nodes' taints, so a new leader continues at the
+//! same rate.
 
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
@@ -15,13 +15,13 @@ use std::time::Duration;
 
 /// Interval between the evictions of two nodes in a zone.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval in a large zone in which most nodes are unhealthy.
+/// The eviction interval in a large zone in which most nodes are unhealthy.
 const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
 /// A zone with more nodes than this is large.
 const LARGE_ZONE_THRESHOLD: usize = 50;
-/// Minimum number of unhealthy nodes, exceeded in a mostly unhealthy zone.
+/// A zone only counts as mostly unhealthy if it has more unhealthy nodes than this.
 const MIN_UNHEALTHY_NODES: usize = 2;
-/// Minimum percentage of unhealthy nodes in a mostly unhealthy zone.
+/// A zone only counts as mostly unhealthy if at least this percentage of its nodes is unhealthy.
 const UNHEALTHY_ZONE_PERCENT: usize = 55;
 
 /// The time at which a node's pods can be evicted.
@@ -66,7 +66,7 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     if let Some(next) = last.map(|last| later(last, interval)).filter(|next| *next > context.now) {
         return EvictionTime::At(next);
     }
-    // Nodes are selected by name, so that two nodes are never evicted at the same time.
+    // Nodes are evicted in the order of their names, so that two nodes are never evicted at the same time.
     let awaits_eviction = |(item, extract): &&(&Item, &NodeExtract)| {
         !extract.ready && extract.no_execute_since.is_none() && item.object.metadata.deletion_timestamp.is_none()
     };

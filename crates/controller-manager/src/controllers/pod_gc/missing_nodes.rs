@@ -7,16 +7,16 @@ use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Time after which entries are removed. The pods of the node are deleted by then.
+/// Age at which an entry is removed. By then the node's pods have been deleted.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// The steady time since when each node has been missing. Only this state outlives a plan, in memory: a new leader
-/// starts again, like Kubernetes' controller after a restart.
+/// The monotonic time at which each node was first seen missing. This is the only state that outlives a plan. It is
+/// kept in memory, so a new leader starts afresh, like Kubernetes' controller after a restart.
 #[derive(Default)]
 pub(super) struct MissingNodes(Mutex<HashMap<SmolStr, Timestamp>>);
 
 impl MissingNodes {
-    /// Returns the time at which a missing node was first seen missing.
+    /// Returns the time at which the node was first seen missing. The first call records `now`.
     pub(super) fn missing_since(&self, node: &SmolStr, now: Timestamp) -> Timestamp {
         let mut entries = self.0.lock();
         entries.retain(|_, since| later(*since, MAX_AGE) > now);

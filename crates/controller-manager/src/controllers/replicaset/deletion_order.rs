@@ -28,7 +28,7 @@ pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMa
 
 /// Returns the first `count` pods in the order of deletion: unassigned, not running, not ready, with a low deletion
 /// cost, on nodes with many related pods, recently ready, often restarted, young. Ages are compared by their logarithm,
-/// and ties are broken by the uid, so that scaling down does not always delete the pods that were created last.
+/// and ties are broken by UID, so that scaling down does not always delete the pods that were created last.
 pub(super) fn pods_to_delete<'a>(
     pods: &[OwnedPod<'a>],
     count: usize,
@@ -45,7 +45,7 @@ pub(super) fn pods_to_delete<'a>(
         )
     };
     let mut ranked: Vec<_> = pods.iter().map(|m| (rank(m), *m)).collect();
-    // Only the selected pods must be sorted.
+    // Only the selected pods need to be sorted.
     if count > 0 && count < ranked.len() {
         ranked.select_nth_unstable_by(count - 1, |a, b| a.0.cmp(&b.0));
         ranked.truncate(count);

@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 /// Maximum number of pods that one plan creates or deletes.
 const BURST_REPLICAS: usize = 500;
-/// Number of kept pods that failed immediately after their start. A larger ReplicaSet keeps as many as it has replicas,
-/// because [`count_early_failures`] counts them.
+/// How many pods that failed immediately after starting are retained. A larger ReplicaSet retains as many as it has
+/// replicas, because [`count_early_failures`] counts them.
 const RETAINED_EARLY_FAILURES: usize = 10;
 
 /// The controller of ReplicaSets.
@@ -103,7 +103,7 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Creates missing pods or deletes surplus ones. Gets all pods, and the active ones among them.
+/// Creates missing pods or deletes surplus ones. `all` holds every owned pod, and `active` only the active pods.
 fn manage_replicas<K: Kind>(
     context: &PlanContext<'_>,
     owner: &Object,
@@ -137,8 +137,8 @@ fn manage_replicas<K: Kind>(
     Ok(())
 }
 
-/// Deletes the oldest pods that failed immediately after their start, except for the latest `limit`. The pod garbage
-/// collector would keep thousands of them.
+/// Deletes the pods that failed immediately after starting, except for the newest `limit`. The pod garbage collector
+/// would keep thousands of them.
 fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
     let mut failed: Vec<_> = all.iter().filter(|m| m.extract.failed_early && !m.is_deleting()).collect();
     failed.sort_by_key(|m| Reverse((m.object.metadata.creation_timestamp, m.object.metadata.name.clone())));
@@ -146,7 +146,7 @@ fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
     failed.into_iter().skip(limit).take(BURST_REPLICAS).map(|m| delete(&resource, m.object, None)).collect()
 }
 
-/// Returns the number of pods that failed immediately after their start, since the last one that ran.
+/// Returns the number of pods that failed immediately after starting and were created since the last pod that did run.
 fn count_early_failures(all: &[OwnedPod<'_>]) -> usize {
     let ran = |m: &&OwnedPod<'_>| m.extract.phase != Phase::Pending && !m.extract.failed_early;
     let last = all.iter().filter(ran).map(|m| m.object.metadata.creation_timestamp).max();

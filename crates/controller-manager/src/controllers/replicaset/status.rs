@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Returns the status. Gets all pods, and the active ones among them.
+/// Returns the status. `all` holds every owned pod, and `active` only the active pods.
 pub(super) fn calculate_status<K: Kind>(
     context: &PlanContext<'_>,
     owner: &Object,
@@ -61,7 +61,8 @@ fn failure_reason(actual_vs_desired: Ordering) -> Option<&'static str> {
     }
 }
 
-/// Keeps the first failure until an attempt succeeds. Later messages only differ in the names of the rejected pods.
+/// Returns the conditions with an updated ReplicaFailure. The first failure is kept until an attempt succeeds, because
+/// later messages only differ in the names of the rejected pods.
 fn replica_failure_conditions(
     context: &PlanContext<'_>,
     old: Option<Vec<ReplicaSetCondition>>,

@@ -42,8 +42,8 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     Ok(plan)
 }
 
-/// Returns true if a consumer may still use the claim. If its pod is unknown, the plan requires that it does not
-/// exist on the server either.
+/// Returns true if a consumer may still use the claim. If its pod is not in the view, adds the precondition that the
+/// pod does not exist on the API server either.
 fn is_using(
     context: &PlanContext<'_>,
     namespace: &str,

@@ -1,5 +1,5 @@
-//! Manages the ResourceClaims of pods: creates them from templates, reserves them for pods that the scheduler has
-//! not placed, and releases them when their pods have ended.
+//! Manages the ResourceClaims of pods: creates them from templates, reserves them for pods that bypassed the scheduler,
+//! and releases them when their pods have terminated.
 
 mod claims;
 mod pods;
@@ -12,7 +12,7 @@ use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::view::View;
 use std::sync::Arc;
 
-/// The kind of keys that refer to a pod instead of a claim.
+/// The `kind` of keys that refer to a pod instead of a claim.
 const POD_KEY_KIND: &str = "pod";
 
 /// Returns the definition of the controller.
@@ -49,7 +49,7 @@ fn is_done(pod: &Item) -> bool {
     })
 }
 
-/// Returns the pod's key while it may need claims, and the keys of its claims afterwards.
+/// Returns the pod's key while it may need claims. Once it is done or deleted, returns the keys of its claims.
 fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
     // The claim for extended resources is only in the pod's status.
@@ -83,7 +83,7 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns the pods that may wait for a new template.
+/// Returns the pods that may be waiting for a newly created template.
 fn keys_for_template(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(template) = delta.new.as_ref().filter(|_| delta.old.is_none()) else { return Vec::new() };
     let namespace = &template.object.metadata.namespace;

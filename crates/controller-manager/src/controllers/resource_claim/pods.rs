@@ -17,13 +17,13 @@ use serde_json::{Value, json};
 /// The annotation with the name of the pod's claim for which a ResourceClaim was created.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 const FAILED_CREATION: &str = "FailedResourceClaimCreation";
-/// Maximum length of a name before the random suffix: a label's 63 characters without a hyphen and five
-/// characters.
+/// Maximum length of a name before the random suffix: the 63 characters of a DNS label, minus a hyphen and the five
+/// random characters.
 const NAME_BASE_MAX: usize = 57;
 /// Maximum number of pods that can use a claim at the same time.
 const CONSUMERS_MAX: usize = 256;
 
-/// The entry of a pod's status for a claim of its spec.
+/// What a pod's `status.resourceClaimStatuses` records for one claim in its spec.
 enum PodClaimStatus<'a> {
     Nothing,
     NotNeeded,

@@ -23,9 +23,9 @@ pub(super) struct ClaimManager<'a> {
 
 /// The state of the claims that a new pod needs.
 pub(super) enum ClaimReadiness {
-    /// The pod can be created after these claims.
+    /// The pod can be created after these actions have created its missing claims.
     Create(Vec<Action>),
-    /// The pod cannot be created yet, for this reason: a claim is being deleted.
+    /// The pod cannot be created yet, because one of its claims is being deleted. Holds the message for the event.
     Blocked(String),
 }
 
@@ -43,7 +43,7 @@ impl<'a> ClaimManager<'a> {
         self.context.view.get::<PersistentVolumeClaim>(&self.owner.metadata.namespace, name)
     }
 
-    /// Returns the claims to create before the pod of an ordinal.
+    /// Determines which claims must be created before the pod with this ordinal.
     pub(super) fn prepare_claims(&self, ordinal: i64) -> Result<ClaimReadiness, Error> {
         let mut missing = Vec::new();
         for (name, template) in self.claim_names(ordinal) {
@@ -118,7 +118,7 @@ impl<'a> ClaimManager<'a> {
         let is_set_or_pod =
             |o: &&OwnerRef| refers_to(o, StatefulSet::KIND, &set.name) || refers_to(o, Pod::KIND, &pod.metadata.name);
         let others: Vec<&OwnerRef> = current_owners.iter().filter(|o| !is_set_or_pod(o)).collect();
-        // Another controller of the claim determines its lifetime.
+        // If the claim has another controller, that controller determines its lifetime.
         let can_own = !others.iter().any(|o| o.controller);
         let owned_by_pod = can_own && self.deletes_when_scaled() && !in_range;
         let owned_by_set = can_own && self.deletes_when_deleted() && !owned_by_pod;

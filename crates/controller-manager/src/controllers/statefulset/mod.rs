@@ -1,8 +1,8 @@
 //! Runs pods with stable names and storage, one for each ordinal (StatefulSet).
 //!
 //! `identity` derives names, labels and volumes from ordinals; `claims` manages the claims; `scaling` creates and
-//! deletes pods; `rolling_update` replaces outdated pods; `status` reports. The history of templates is in
-//! [`crate::revisions`].
+//! deletes pods; `rolling_update` replaces outdated pods; `status` calculates the status. The history of templates is
+//! in [`crate::revisions`].
 
 mod claims;
 mod identity;
@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "statefulset-controller",
@@ -54,8 +54,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the controller of a pod, the StatefulSets that could adopt it, and the one that its name belongs to, because
-/// another pod with that name prevents the creation of its own.
+/// Watches pods. A change enqueues the pod's controller, the StatefulSets that could adopt it, and the StatefulSet that
+/// its name suggests, because a foreign pod with that name blocks the creation of the StatefulSet's pod.
 fn pod_watch() -> Watch {
     let claimed = watch_claimed::<Pod, StatefulSet>();
     Watch::mapped::<Pod>(move |delta, view| {
@@ -69,7 +69,7 @@ fn pod_watch() -> Watch {
     })
 }
 
-/// Returns the StatefulSets whose pods may wait for a claim of this name.
+/// Returns the StatefulSets whose pods may be waiting for a claim with this name.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(metadata) = delta.latest().map(|i| &i.object.metadata) else { return Vec::new() };
     let Some((prefix, _)) = identity::parse_pod_name(&metadata.name) else { return Vec::new() };
@@ -177,7 +177,7 @@ impl<'a> StatefulSetSync<'a> {
     fn ordinal_range(&self) -> RangeInclusive<i64> {
         self.start_ordinal()..=self.start_ordinal() + i64::from(self.replicas()) - 1
     }
-    /// Returns the pods in this range, the lowest ordinal first.
+    /// Returns the pods in the ordinal range, lowest ordinal first.
     fn pods_in_range(&self) -> impl DoubleEndedIterator<Item = (i64, &OwnedPod<'a>)> {
         let range = self.ordinal_range();
         self.pods.iter().map(|(o, m)| (*o, m)).filter(move |(o, _)| range.contains(o))

@@ -13,7 +13,8 @@ impl StatefulSetSync<'_> {
             return plan;
         }
         let (old, budget) = (self.outdated_pods(), self.allowed_disruptions());
-        // Unavailable pods do not count, because a broken template would otherwise prevent its own replacement.
+        // Unavailable pods do not use up the budget, because a broken template would otherwise block its own
+        // replacement.
         let (down, up): (Vec<_>, Vec<_>) = old.into_iter().partition(|(_, m)| self.is_unavailable(m));
         let pods_to_delete = down.into_iter().chain(up.into_iter().take(budget));
         plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());

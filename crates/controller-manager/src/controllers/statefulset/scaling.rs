@@ -1,8 +1,9 @@
 //! Creates and deletes the pods of a StatefulSet.
 //!
-//! With the policy OrderedReady, a pod is only created when all previous ones are available, and the last pod is
-//! deleted first when all remaining ones are available. The plan ends at the first pod that must be waited for. With
-//! the policy Parallel, pods do not wait. Loops iterate over existing pods, not over all possible ordinals.
+//! With the policy OrderedReady, a pod is only created once all lower ordinals are available. When scaling down, the
+//! highest ordinal is deleted first, once all pods that remain are available. The plan stops at the first pod that it
+//! has to wait for. With the policy Parallel, pods do not wait for each other. Loops iterate over existing pods, not
+//! over all possible ordinals.
 
 use super::claims::ClaimReadiness;
 use super::{RevisionTemplate, StatefulSetSync, identity};
@@ -45,7 +46,7 @@ impl<'a> StatefulSetSync<'a> {
             }
         }
         plan.extend(self.update_claim_owners());
-        // All remaining pods are available, so the first unavailable one is the lowest of those to delete.
+        // All pods in the range are available, so the first unavailable pod must be a condemned one.
         let first_unavailable = self.condemned().rev().find(|(_, m)| self.is_unavailable(m)).map(|(o, _)| o);
         if let Some((ordinal, pod)) = self.condemned().next() {
             let must_wait = self.is_unavailable(pod) && first_unavailable != Some(ordinal);
@@ -79,7 +80,7 @@ impl<'a> StatefulSetSync<'a> {
             // A terminated pod is deleted regardless of its result, and then replaced.
             if !pod.is_deleting() {
                 let delete = self.delete_pod(ordinal, pod);
-                // A pod with a different template may succeed, so it is not delayed.
+                // If the template has changed, the replacement may succeed, so it is not delayed.
                 if pod.extract.failed_early && pod.label(identity::REVISION_LABEL) == self.revision_for(ordinal).name {
                     plan.replace(Spacing::ByKey, vec![vec![delete]]);
                 } else {
@@ -136,7 +137,7 @@ impl<'a> StatefulSetSync<'a> {
         if ordinal < self.start_ordinal() + current_count { &self.current_revision } else { &self.update_revision }
     }
 
-    /// Returns the pods outside the range, the highest ordinal first.
+    /// Returns the pods outside the ordinal range, which must be deleted, highest ordinal first.
     fn condemned(&self) -> impl DoubleEndedIterator<Item = (i64, &OwnedPod<'a>)> {
         let range = self.ordinal_range();
         self.pods.iter().rev().map(|(o, m)| (*o, m)).filter(move |(o, _)| !range.contains(o))

@@ -17,10 +17,10 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 
-/// Annotations with the provisioner that must create the claim's volume.
+/// Annotations that name the provisioner that must create the claim's volume.
 const PROVISIONER_ANNOTATIONS: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-/// Annotation of a volume with the size of its file system, while only the device has been expanded.
+/// Annotation of a volume that holds the size of its file system while only the device has been expanded.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// Binds a claim, or reports why it cannot be bound.
@@ -94,7 +94,7 @@ impl<'a> ClaimSync<'a> {
         }
     }
 
-    /// Returns the event for a claim that needs a pod with a node.
+    /// Returns the event reason and message for a claim that waits for a pod to be scheduled.
     fn missing_consumer(&self) -> (&'static str, String) {
         let metadata = &self.item.object.metadata;
         let is_unscheduled_consumer = |pod: &&Item| {
@@ -110,7 +110,7 @@ impl<'a> ClaimSync<'a> {
         }
     }
 
-    /// Tells an external provisioner to create a volume for the claim.
+    /// Annotates the claim so that an external provisioner creates a volume for it.
     fn request_volume(&self, provisioner: &str) -> Result<Plan, Error> {
         let mut plan = self.set_phase("Pending")?;
         let claim: PersistentVolumeClaim = decode(self.item)?;
@@ -128,8 +128,8 @@ impl<'a> ClaimSync<'a> {
         Ok(plan)
     }
 
-    /// Returns the default StorageClass for a claim without a class, which was created when there was no default class.
-    /// Selects the newest of several ones, as admission does.
+    /// Returns the default StorageClass for a claim that has no class because there was no default when it was created.
+    /// If there are several defaults, selects the newest, as admission does.
     fn default_class(&self) -> Option<&'a Item> {
         let classes = self.view.of::<StorageClass>().iter().filter(|_| !self.extract.names_class);
         let defaults = classes.filter(|i| i.extract::<StorageClassExtract>().is_some_and(|c| c.is_default));
@@ -137,7 +137,8 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Returns the smallest available volume that matches the claim. A volume that is reserved for the claim takes
-    /// precedence. It is the only option if the scheduler chooses the volume, because others may be on another node.
+    /// precedence. With `delays_binding`, only a reserved volume matches: the scheduler chooses the volume, because
+    /// others may be on the wrong node.
     fn find_best_match(&self, delays_binding: bool) -> Option<(&'a Item, &'a VolumeExtract)> {
         let name = NamespacedName::of(&self.item.object);
         let volumes =
@@ -161,8 +162,8 @@ impl<'a> ClaimSync<'a> {
         uid.is_empty() || uid == self.item.object.metadata.uid
     }
 
-    /// Returns the reason why a volume does not match the claim. The selector is ignored for a volume that the claim or
-    /// the volume names, and a volume that is reserved for the claim may have another class.
+    /// Returns the reason why a volume does not match the claim. The selector is ignored if one of the two refers to
+    /// the other by name (`is_named`). A volume that is reserved for the claim may have a different class.
     fn mismatch(&self, item: &Item, volume: &VolumeExtract, is_named: bool) -> Option<&'static str> {
         let claim = self.extract;
         match () {
@@ -181,7 +182,7 @@ impl<'a> ClaimSync<'a> {
         }
     }
 
-    /// Binds a claim that names its volume to that volume only.
+    /// Binds a claim that has `spec.volumeName` to that volume.
     fn bind_named_volume(&self) -> Result<Plan, Error> {
         let Some((volume, extract)) = self.volume() else { return self.set_phase("Pending") };
         let name = NamespacedName::of(&self.item.object);
@@ -201,8 +202,8 @@ impl<'a> ClaimSync<'a> {
         }
     }
 
-    /// Sets the references of volume and claim to each other. The volume comes first, because its reference is
-    /// authoritative, and because its phase protects it from deletion when the claim can be used.
+    /// Makes the volume and the claim refer to each other. The volume is written first: its reference is authoritative,
+    /// and its Bound phase must protect it from deletion by the time the claim can be used.
     fn bind(&self, item: &Item, volume: &VolumeExtract) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         let metadata = &self.item.object.metadata;
@@ -228,7 +229,8 @@ impl<'a> ClaimSync<'a> {
         Ok(plan)
     }
 
-    /// Returns the change of a volume's phase. The volume may have a new revision by then.
+    /// Returns the patch that sets a volume's phase to Bound. It has no resourceVersion precondition, because an
+    /// earlier step of the plan may have changed the volume.
     fn mark_volume_bound(&self, item: &Item) -> Action {
         let status = json!({"phase": "Bound", "lastPhaseTransitionTime": self.time, "message": Value::Null});
         Action::Patch {
@@ -267,8 +269,9 @@ impl<'a> ClaimSync<'a> {
         }
     }
 
-    /// Sets size and attributes class only when the claim becomes bound. Afterwards, whoever expands or modifies the
-    /// volume updates them, and the file system may be smaller than its device for a while.
+    /// Updates the claim's status. The capacity and the attributes class are only set when the claim becomes bound.
+    /// After that, the component that expands or modifies the volume updates them, and the file system may be smaller
+    /// than its device for a while.
     fn update_status(&self, volume: &Item) -> Result<Plan, Error> {
         let (claim, volume): (PersistentVolumeClaim, PersistentVolume) = (decode(self.item)?, decode(volume)?);
         let mut spec = volume.spec.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Creates the claims of ephemeral volumes from the pod's spec. They are named after the pod and the volume, and owned
-//! by the pod, with which they are garbage collected.
+//! Creates the claims for a pod's ephemeral volumes. Each claim is named after the pod and the volume. The pod owns it,
+//! so it is garbage collected with the pod.
 
 use crate::extracts::PodExtract;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const FAILED_BINDING: &str = "FailedBinding";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "ephemeral-volume-controller",
@@ -37,8 +37,8 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     delta.new.as_ref().filter(is_new).filter(|p| has_ephemeral_volumes(p)).map(Key::of).into_iter().collect()
 }
 
-/// Returns the pods that use a deleted claim: its own pod needs a new one, and another claim with the same name may
-/// have blocked the creation.
+/// Returns the pods that use a deleted claim. Either the pod owned it and needs a new one, or it was a foreign claim
+/// whose name blocked the creation.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(claim) = delta.old.as_ref().filter(|_| delta.new.is_none()) else { return Vec::new() };
     let name = &claim.object.metadata.name;

@@ -12,10 +12,10 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use serde_json::json;
 use std::sync::Arc;
 
-/// Annotation of a claim with the driver that expands its volume. Needed for the volumes of removed plugins.
+/// Annotation of a claim that names the driver that expands its volume. Needed for volumes of removed in-tree plugins.
 const RESIZER: &str = "volume.kubernetes.io/storage-resizer";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "expand-controller",
@@ -37,7 +37,7 @@ fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
     }
 }
 
-/// Returns the data of a claim that requests more than its volume has.
+/// Returns the extract of a bound claim if it requests more than its current capacity.
 fn claim_to_expand(item: &Item) -> Option<&ClaimExtract> {
     item.extract::<ClaimExtract>().filter(|claim| claim.is_bound && claim.capacity > 0 && claim.size > claim.capacity)
 }

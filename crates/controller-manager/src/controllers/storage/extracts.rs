@@ -32,7 +32,7 @@ pub(crate) struct CsiVolume {
     pub(crate) handle: SmolStr,
 }
 
-/// The data of a PersistentVolume.
+/// The fields of a PersistentVolume that the controllers use.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct VolumeExtract {
     pub(super) class: SmolStr,
@@ -40,7 +40,7 @@ pub(crate) struct VolumeExtract {
     pub(super) access_modes: Vec<SmolStr>,
     pub(super) is_block: bool,
     pub(super) size: i64,
-    /// The bound claim and its uid, which is empty if any claim with this name may use the volume.
+    /// The bound claim and its UID. The UID is empty if any claim with this name may use the volume.
     pub(crate) claim: Option<(NamespacedName, SmolStr)>,
     pub(super) phase: SmolStr,
     pub(super) has_delete_policy: bool,
@@ -49,20 +49,20 @@ pub(crate) struct VolumeExtract {
     pub(super) is_bound_by_controller: bool,
     pub(super) provisioner: SmolStr,
     pub(super) migrated_to: SmolStr,
-    /// Also set for volumes of removed plugins, which a driver handles now.
+    /// Also set for volumes of removed in-tree plugins that have been migrated to a CSI driver.
     pub(crate) csi: Option<CsiVolume>,
     /// True if the volume can be attached to several nodes at the same time.
     pub(crate) is_shared: bool,
 }
 
-/// The data of a PersistentVolumeClaim.
+/// The fields of a PersistentVolumeClaim that the controllers use.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ClaimExtract {
     pub(super) class: SmolStr,
-    /// False if the claim has no class. A claim that explicitly requests no class has the class "".
+    /// False if the claim does not specify a class. True if it explicitly specifies the empty class "".
     pub(super) names_class: bool,
     pub(super) attributes_class: SmolStr,
-    /// The classes that the volume has or is to get, in addition to the one in the spec.
+    /// The current and the target VolumeAttributesClass in the claim's status.
     pub(super) current_attributes_classes: Vec<SmolStr>,
     pub(super) access_modes: Vec<SmolStr>,
     pub(super) is_block: bool,
@@ -77,7 +77,7 @@ pub(crate) struct ClaimExtract {
     pub(super) data_source: Option<(SmolStr, SmolStr)>,
 }
 
-/// The data of a StorageClass.
+/// The fields of a StorageClass that the controllers use.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct StorageClassExtract {
     pub(super) is_default: bool,
@@ -100,8 +100,8 @@ fn annotation(meta: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
     meta.annotations.as_ref()?.get(key).map(SmolStr::from)
 }
 
-/// Returns an empty extract for an object that cannot be read, which is a bug of the store. The controllers ignore such
-/// objects.
+/// Wraps a parsed object as an extract. An object that cannot be decoded (a bug in the store) gets an empty extract, so
+/// the controllers ignore it.
 fn to_extract<T: Send + Sync + 'static>(object: &Object, parsed: Result<T, serde_json::Error>) -> Extract {
     match parsed {
         Ok(extract) => Arc::new(extract),
@@ -121,7 +121,7 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
     let spec = volume.spec.clone().unwrap_or_default();
     let class = annotation(&volume.metadata, BETA_STORAGE_CLASS).or(spec.storage_class_name.map(SmolStr::from));
     let text = |t: Option<String>| SmolStr::from(t.unwrap_or_default());
-    // A volume that cannot be translated has no driver. The node reports the reason to its pod.
+    // A volume that cannot be translated to CSI has no driver. The node reports the reason on the pod that uses it.
     let translated = csi_migration::translate(volume).unwrap_or_default();
     let effective_spec = translated.as_ref().unwrap_or(volume).spec.as_ref();
     let csi = effective_spec.and_then(|spec| spec.csi.as_ref());

@@ -2,14 +2,14 @@
 
 use kybern_api::csi_migration::migrated_driver;
 
-/// Provisioners without such a driver, the last release that had them, and the driver that needs a StorageClass of its
-/// own.
+/// Removed provisioners without CSI migration: the name, the last release that had it, and the replacement driver,
+/// which needs a new StorageClass.
 const REPLACED: [(&str, &str, &str); 3] = [
     ("kubernetes.io/quobyte", "v1.24", "csi.quobyte.com"),
     ("kubernetes.io/rbd", "v1.30", "rbd.csi.ceph.com"),
     ("kubernetes.io/scaleio", "v1.21", "csi-vxflexos.dellemc.com"),
 ];
-/// The plugins whose volumes a driver handles, without [`IN_TREE_PREFIX`].
+/// The plugins whose volumes are migrated to a CSI driver, without [`IN_TREE_PREFIX`].
 const MIGRATED: [&str; 7] =
     ["aws-ebs", "azure-disk", "azure-file", "cinder", "gce-pd", "portworx-volume", "vsphere-volume"];
 /// Prefix of the provisioners that Kubernetes itself provided.

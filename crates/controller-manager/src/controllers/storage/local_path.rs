@@ -1,7 +1,7 @@
 //! Provisions volumes on the disks of nodes, for the node that the scheduler has selected.
 //!
-//! A node has an annotation with the directory of its volumes. It creates the directory of a volume at the first use by
-//! a pod. For the removal of volumes, see [`super::reclaim`].
+//! Each node has an annotation with the directory that holds its volumes. The node creates a volume's subdirectory when
+//! a pod first uses the volume. For the removal of volumes, see [`super::reclaim`].
 
 use super::extracts::{ClaimExtract, PROVISIONED_BY, SELECTED_NODE, StorageClassExtract, VolumeExtract};
 use super::reclaim::{self, NODE_ANNOTATION};
@@ -28,7 +28,7 @@ pub(super) const PROVISIONER: &str = "kybern.io/local-path";
 const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
-/// The definition.
+/// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "local-path-provisioner",
@@ -54,7 +54,7 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the claims that wait for a node, and the volumes whose removal it reports.
+/// Returns the unbound claims for which this node was selected, and the volumes in the node's reclaim annotations.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(node) = delta.latest() else { return Vec::new() };
     let is_waiting = |i: &&Item| {
@@ -107,7 +107,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
                 message,
             });
             if !extract.selected_node.is_empty() && context.view.get::<Node>("", &extract.selected_node).is_none() {
-                // The node does not exist any more. Let the scheduler select another one.
+                // The node no longer exists. Let the scheduler select another one.
                 let change = json!({"metadata": {"annotations": {SELECTED_NODE: Value::Null}}});
                 plan.add_action(merge_patch::<PersistentVolumeClaim>(item, "", change));
             }
@@ -116,7 +116,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Returns true if a volume is to have the content of another claim or of a snapshot.
+/// Returns true if the data source is another claim or a snapshot.
 fn is_copy((group, kind): &(SmolStr, SmolStr)) -> bool {
     matches!((group.as_str(), kind.as_str()), ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", _))
 }

@@ -13,10 +13,7 @@ mod volumes;
 
 pub(crate) use ephemeral::def as ephemeral;
 pub(crate) use expansion::def as expansion;
-pub(crate) use extracts::{
-    ClaimExtract, CsiVolume, VolumeExtract, claim_extract as claim_row, class_extract as class_row,
-    volume_extract as volume_row,
-};
+pub(crate) use extracts::{ClaimExtract, CsiVolume, VolumeExtract, claim_extract, class_extract, volume_extract};
 pub(crate) use local_path::def as local_path;
 pub(crate) use protection::{
     attributes_classes as protect_attributes_classes, claim_protection as protect_claims, remove_finalizer,
@@ -36,7 +33,7 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
-/// Kind of keys that refer to a volume instead of a claim.
+/// The `kind` of keys that refer to a volume instead of a claim.
 const VOLUME_KEY_KIND: &str = "volume";
 
 /// Binds claims to volumes.

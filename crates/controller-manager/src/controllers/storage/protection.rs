@@ -64,7 +64,7 @@ pub(crate) fn attributes_classes() -> ControllerDef {
     }
 }
 
-/// Returns the classes that a claim requests, and those that its volume has or is to get.
+/// Returns the class that a claim requests, and the current and target classes in its status.
 fn attributes_classes_of(claim: &ClaimExtract) -> impl Iterator<Item = &SmolStr> {
     std::iter::once(&claim.attributes_class).chain(&claim.current_attributes_classes)
 }
@@ -73,7 +73,7 @@ fn class_key(name: &SmolStr) -> Option<Key> {
     (!name.is_empty()).then(|| Key::new("", name.clone()))
 }
 
-/// Returns the deleted claims of a pod, which may no longer use them.
+/// Returns the pod's claims that are being deleted, because the pod may have stopped using them.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let pods = [&delta.old, &delta.new].into_iter().flatten();
     let claims = pods.filter_map(|p| Some((p, p.extract::<PodExtract>()?))).flat_map(|(pod, extract)| {
@@ -90,9 +90,10 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(claim) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let metadata = &claim.object.metadata;
-    // The claim of an ephemeral volume must not wait for a pod that waits for it because of a finalizer.
+    // A pod that has shut down does not protect the claim of its own ephemeral volume. The pod may have a finalizer
+    // that waits for the claim's deletion, which would deadlock.
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
-    // The node of a pod that has ended may not have unmounted the volume yet.
+    // Terminated pods count too, because their node may not have unmounted the volume yet.
     let uses = |pod: &Item| {
         let user = pod.extract::<PodExtract>().filter(|e| !e.node.is_empty() && e.claims.contains(&key.name));
         user.is_some_and(|e| !e.is_shut_down || !is_owned_by(pod))
@@ -103,7 +104,7 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     }
     let Some(removal) = remove_finalizer::<PersistentVolumeClaim>(claim, CLAIM_FINALIZER) else { return Ok(plan) };
     if pods.revision() < claim.object.revision {
-        // The view may lack a pod that got its node just before the claim was deleted.
+        // The view may not yet contain a pod that was scheduled just before the claim was deleted.
         let (resource, namespace) = (typed::resource::<Pod>(), key.namespace.clone());
         plan.require(Precondition::Unchanged { resource, namespace, revision: pods.revision() });
     }

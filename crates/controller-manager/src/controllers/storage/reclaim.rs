@@ -20,10 +20,11 @@ use std::collections::BTreeMap;
 
 /// Annotation of a volume with the node that has its files.
 pub(super) const NODE_ANNOTATION: &str = "kybern.io/node";
-/// Prefix of the Node's annotations, followed by a volume's name.
+/// Prefix of the reclaim annotations on a Node. The volume's name follows it.
 const RECLAIM_PREFIX: &str = "reclaim.kybern.io/";
 
-/// Returns the volumes that a node must remove, and the state of each removal. A Node that cannot be read has none.
+/// Returns the volumes that a node must remove, and the state of each removal. The map is empty if the Node cannot be
+/// decoded.
 pub(super) fn reclaim_requests(node: &Item) -> BTreeMap<String, String> {
     #[derive(serde::Deserialize)]
     struct NodeView {
@@ -46,7 +47,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<PersistentVolume>("", &key.name) else {
         for node in context.view.of::<Node>().iter().filter(|n| reclaim_requests(n).contains_key(key.name.as_str())) {
-            // The view may lack an existing volume, whose annotation must stay.
+            // The volume may exist although it is not in the view yet. Its annotation must then stay.
             plan.require(Precondition::Absent {
                 object: ObjectRef::typed::<PersistentVolume>("", key.name.clone()),
                 uid: "".into(),
@@ -65,7 +66,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let node = volume.metadata.annotations.as_ref().and_then(|a| a.get(NODE_ANNOTATION)).cloned().unwrap_or_default();
     let resource = typed::resource::<PersistentVolume>();
     let Some(node) = context.view.get::<Node>("", &node) else {
-        // The disk does not exist any more either.
+        // The node is gone, and its disk with it.
         plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node), uid: "".into() });
         plan.add_action(delete(&resource, &item.object, None));
         return Ok(plan);

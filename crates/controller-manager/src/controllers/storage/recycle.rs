@@ -17,21 +17,21 @@ use kybern_reconcile::view::{PlanContext, decode};
 use serde_json::json;
 use std::time::Duration;
 
-/// Namespace of the pods that delete files.
+/// Namespace of the recycler pods.
 const NAMESPACE: &str = "default";
-/// Prefix of the pods' names. The name of the volume follows.
+/// Prefix of a recycler pod's name. The volume's name follows it.
 const PREFIX: &str = "recycler-for-";
-/// Annotation of a pod with the uid of the claim whose files it deletes.
+/// Annotation of a recycler pod with the UID of the claim whose files it deletes.
 const CLAIM_ANNOTATION: &str = "kybern.io/recycled-claim";
-/// Image of the pods, the same as in Kubernetes.
+/// Image of the recycler pods, the same as in Kubernetes.
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
-/// Shell command of the pods, the same as in Kubernetes.
+/// Shell command of the recycler pods, the same as in Kubernetes.
 const COMMAND: &str = "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
-/// Minimum time limit of a pod in seconds.
+/// Minimum timeout of a recycler pod, in seconds.
 const MIN_TIMEOUT: i64 = 300;
-/// Time limit of a pod in seconds for each gibibyte of its volume.
+/// Timeout of a recycler pod per GiB of its volume, in seconds.
 const TIMEOUT_PER_GIB: i64 = 30;
-/// Time after the start of a failed pod until the next attempt.
+/// Delay before a failed recycler pod is retried, measured from its creation.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 const FAILED: &str = "VolumeFailedRecycle";
@@ -42,7 +42,7 @@ pub(super) fn volume_of(pod: &Item) -> Option<&str> {
     metadata.name.strip_prefix(PREFIX).filter(|_| metadata.namespace == NAMESPACE)
 }
 
-/// Plans the next step for a released volume. `claim_uid` is the uid of its former claim.
+/// Plans the next step for a released volume. `claim_uid` identifies its former claim.
 pub(super) fn plan(
     context: &PlanContext<'_>,
     item: &Item,
@@ -53,7 +53,7 @@ pub(super) fn plan(
     let Some(pod) = context.view.get::<Pod>(NAMESPACE, &format!("{PREFIX}{}", item.object.metadata.name)) else {
         match recycler_pod(&decode(item)?, volume.size, claim_uid) {
             Some(pod) => {
-                // The view may be old. This changes nothing, but fails if the volume has changed.
+                // The view may be stale. This empty patch fails if the volume has changed.
                 plan.add_action(merge_patch::<PersistentVolume>(item, "", json!({})));
                 plan.add_action(create(&pod, None)?);
             }
@@ -75,7 +75,7 @@ pub(super) fn plan(
     }
     match pod.extract::<PodExtract>().map(|extract| extract.phase) {
         Some(Phase::Succeeded) => {
-            // Without the pod, the files are deleted again if the next step fails.
+            // Delete the pod first. If unbinding then fails, a new pod recycles the volume again.
             plan.add_action(remove_pod);
             plan.add_action(unbind(item, volume));
             plan.add_event(EventRecord {
@@ -100,7 +100,7 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// Returns the pod that deletes the files of a volume. None for other types of volumes.
+/// Returns the pod that deletes the files of a volume, or None unless it is an NFS or hostPath volume.
 fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option<Pod> {
     let PersistentVolumeSpec { nfs, host_path, node_affinity, .. } = volume.spec.clone()?;
     if nfs.is_none() && host_path.is_none() {

@@ -1,4 +1,4 @@
-//! The phase of PersistentVolumes, and their release when the claim is deleted.
+//! Maintains the phase of PersistentVolumes, and releases them when their claim is deleted.
 
 use super::extracts::{BOUND_BY_CONTROLLER, ClaimExtract, MIGRATED_TO, VolumeExtract};
 use super::{merge_patch, recycle};
@@ -30,7 +30,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let claim = context.view.get::<PersistentVolumeClaim>(&name.namespace, &name.name);
     let Some(claim) = claim.filter(|c| c.object.metadata.uid == *uid).and_then(Item::extract::<ClaimExtract>) else {
         if extract.phase != "Released" && extract.phase != "Failed" {
-            // The view may lack a claim that was created just now. Ask the server.
+            // The view may not yet contain a claim that was just created, so check with the API server.
             let object = ObjectRef::typed::<PersistentVolumeClaim>(name.namespace.clone(), name.name.clone());
             plan.require(Precondition::Absent { object, uid: uid.clone() });
             set_phase(context, item, extract, "Released", &mut plan);
@@ -46,7 +46,8 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     if claim.volume == item.object.metadata.name {
         set_phase(context, item, extract, "Bound", &mut plan);
     } else if !claim.volume.is_empty() && extract.has_delete_policy && !extract.provisioner.is_empty() {
-        // While it was being provisioned, the claim was bound to another volume. Its provisioner deletes it.
+        // The claim was bound to another volume while this one was being provisioned. Release it, so that its
+        // provisioner deletes it.
         if extract.phase != "Failed" {
             set_phase(context, item, extract, "Released", &mut plan);
         }
@@ -57,13 +58,14 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     Ok(plan)
 }
 
-/// Returns true if a provisioner deletes the volume. A driver's external-provisioner also deletes those that were
-/// created manually, but only while their phase is Released.
+/// Returns true if a provisioner will delete the volume. A driver's external-provisioner also deletes manually created
+/// volumes, but only while their phase is Released.
 fn has_deleter(extract: &VolumeExtract) -> bool {
     !extract.provisioner.is_empty() || !extract.migrated_to.is_empty() || extract.csi.is_some()
 }
 
-/// Returns the action that makes a volume available again. It stays reserved for a claim that its creator has named.
+/// Returns the action that makes a volume available again. If a user pre-bound it, it stays reserved for a claim of
+/// that name.
 pub(super) fn unbind(item: &Item, extract: &VolumeExtract) -> Action {
     let change = if extract.is_bound_by_controller {
         let annotations = json!({BOUND_BY_CONTROLLER: Value::Null});
@@ -74,7 +76,7 @@ pub(super) fn unbind(item: &Item, extract: &VolumeExtract) -> Action {
     merge_patch::<PersistentVolume>(item, "", change)
 }
 
-/// Reports that the data of a released volume cannot be deleted.
+/// Sets the phase of a released volume to Failed and records an event, because its data cannot be deleted.
 pub(super) fn fail(context: &PlanContext<'_>, item: &Item, reason: &'static str, message: String, plan: &mut Plan) {
     let status = json!({"phase": "Failed", "lastPhaseTransitionTime": context.time(), "message": message});
     plan.add_action(merge_patch::<PersistentVolume>(item, "status", json!({ "status": status })));
