@@ -137,7 +137,7 @@ impl Api {
     pub(crate) async fn check_again(&self, client: &ClientCertificates, needed: Permissions) -> Result<(), Status> {
         match self.check_client(client, needed).await {
             Err(status) if status.code() == Code::Unavailable => Ok(()),
-            checked => checked,
+            result => result,
         }
     }
 }
@@ -159,8 +159,8 @@ impl Keyspace {
     /// `PermissionDenied` for writes of Kubernetes' objects.
     pub(crate) fn permissions_to_run(&self, txn: &TxnRequest) -> Result<Permissions, Status> {
         let read = |key: &Bytes, end: &Bytes| self.permissions_to_read(&KeyRange::new(key, end));
-        let compared = |compare: &Compare| read(&compare.key, &compare.range_end);
-        let mut needed: Permissions = txn.compare.iter().flat_map(compared).collect();
+        let compare_permissions = |compare: &Compare| read(&compare.key, &compare.range_end);
+        let mut needed: Permissions = txn.compare.iter().flat_map(compare_permissions).collect();
         for operation in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
             needed.extend(match operation {
                 Operation::Range(range) => read(&range.key, &range.range_end),
@@ -175,12 +175,12 @@ impl Keyspace {
     }
 }
 
-/// Returns the permissions for writing a range, and for reading the old values if `reads` is true.
-fn permissions_to_write(range: &KeyRange, reads: bool) -> Result<Permissions, Status> {
+/// Returns the permissions for writing a range, and for reading the old values if `prev_kv` is true.
+fn permissions_to_write(range: &KeyRange, prev_kv: bool) -> Result<Permissions, Status> {
     if range.has_objects() {
         let reason = "keys under /registry/ are Kubernetes' objects; change them through the Kubernetes API";
         return Err(error::PERMISSION_DENIED.because(reason));
     }
-    let read = reads.then_some(Permission::ReadKeys);
+    let read = prev_kv.then_some(Permission::ReadKeys);
     Ok(std::iter::once(Permission::WriteKeys).chain(read).collect())
 }

@@ -77,18 +77,18 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    pub(crate) fn new(parts: Dependencies, stop: CancellationToken) -> Self {
+    pub(crate) fn new(dependencies: Dependencies, stop: CancellationToken) -> Self {
         Self {
-            store: parts.store,
-            cluster: parts.cluster,
-            access: parts.access,
-            ids: parts.ids,
-            keyspace: Keyspace::new(&parts.objects.resources()),
+            store: dependencies.store,
+            cluster: dependencies.cluster,
+            access: dependencies.access,
+            ids: dependencies.ids,
+            keyspace: Keyspace::new(&dependencies.objects.resources()),
             deadlines: Deadlines::default(),
-            progress_interval: parts.progress_interval,
+            progress_interval: dependencies.progress_interval,
             snapshot_permit: Arc::new(Semaphore::new(1)),
             stop,
-            objects: parts.objects,
+            objects: dependencies.objects,
             long_requests: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)),
         }
     }
@@ -114,7 +114,7 @@ impl Api {
     /// `Unavailable` without a quorum.
     pub(crate) async fn read_barrier(&self) -> Result<(), Status> {
         match tokio::time::timeout(REQUEST_TIMEOUT, self.store.read_barrier()).await {
-            Ok(reached) => reached.map(drop).map_err(from_store),
+            Ok(result) => result.map(drop).map_err(from_store),
             Err(_) => Err(error::TIMEOUT.into()),
         }
     }
@@ -157,8 +157,8 @@ impl Api {
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         let api = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&api));
-        done.await.unwrap_or_else(|error| Err(Status::internal(format!("the request has failed: {error}"))))
+        let task = tokio::task::spawn_blocking(move || work(&api));
+        task.await.unwrap_or_else(|error| Err(Status::internal(format!("the request has failed: {error}"))))
     }
 
     /// Returns the value of an entry as clients see it.

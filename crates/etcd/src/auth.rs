@@ -14,13 +14,13 @@ const AUTH_REVISION: u64 = 1;
 
 impl Handler {
     /// Refuses a request.
-    async fn refuse<T, R>(&self, request: Request<T>, error: EtcdError) -> Reply<R> {
+    async fn reject<T, R>(&self, request: Request<T>, error: EtcdError) -> Reply<R> {
         self.0.check(&request, Permission::ReadCluster).await?;
         Err(error.into())
     }
 
     /// Refuses to create a user or role.
-    async fn refuse_creation<T, R>(&self, request: Request<T>) -> Reply<R> {
+    async fn reject_creation<T, R>(&self, request: Request<T>) -> Reply<R> {
         self.0.check(&request, Permission::ReadCluster).await?;
         let reason = "users have certificates of the cluster, and ClusterRoles grant permissions";
         Err(error::PERMISSION_DENIED.because(reason))
@@ -36,7 +36,7 @@ impl wire::auth_server::Auth for Handler {
     }
 
     async fn auth_enable(&self, request: Request<wire::AuthEnableRequest>) -> Reply<wire::AuthEnableResponse> {
-        self.refuse(request, error::ROOT_USER_NOT_EXIST).await
+        self.reject(request, error::ROOT_USER_NOT_EXIST).await
     }
 
     async fn auth_disable(&self, request: Request<wire::AuthDisableRequest>) -> Reply<wire::AuthDisableResponse> {
@@ -45,15 +45,15 @@ impl wire::auth_server::Auth for Handler {
     }
 
     async fn authenticate(&self, request: Request<wire::AuthenticateRequest>) -> Reply<wire::AuthenticateResponse> {
-        self.refuse(request, error::AUTH_NOT_ENABLED).await
+        self.reject(request, error::AUTH_NOT_ENABLED).await
     }
 
     async fn user_add(&self, request: Request<wire::AuthUserAddRequest>) -> Reply<wire::AuthUserAddResponse> {
-        self.refuse_creation(request).await
+        self.reject_creation(request).await
     }
 
     async fn user_get(&self, request: Request<wire::AuthUserGetRequest>) -> Reply<wire::AuthUserGetResponse> {
-        self.refuse(request, error::USER_NOT_FOUND).await
+        self.reject(request, error::USER_NOT_FOUND).await
     }
 
     async fn user_list(&self, request: Request<wire::AuthUserListRequest>) -> Reply<wire::AuthUserListResponse> {
@@ -63,36 +63,36 @@ impl wire::auth_server::Auth for Handler {
     }
 
     async fn user_delete(&self, request: Request<wire::AuthUserDeleteRequest>) -> Reply<wire::AuthUserDeleteResponse> {
-        self.refuse(request, error::USER_NOT_FOUND).await
+        self.reject(request, error::USER_NOT_FOUND).await
     }
 
     async fn user_change_password(
         &self,
         request: Request<wire::AuthUserChangePasswordRequest>,
     ) -> Reply<wire::AuthUserChangePasswordResponse> {
-        self.refuse(request, error::USER_NOT_FOUND).await
+        self.reject(request, error::USER_NOT_FOUND).await
     }
 
     async fn user_grant_role(
         &self,
         request: Request<wire::AuthUserGrantRoleRequest>,
     ) -> Reply<wire::AuthUserGrantRoleResponse> {
-        self.refuse(request, error::USER_NOT_FOUND).await
+        self.reject(request, error::USER_NOT_FOUND).await
     }
 
     async fn user_revoke_role(
         &self,
         request: Request<wire::AuthUserRevokeRoleRequest>,
     ) -> Reply<wire::AuthUserRevokeRoleResponse> {
-        self.refuse(request, error::USER_NOT_FOUND).await
+        self.reject(request, error::USER_NOT_FOUND).await
     }
 
     async fn role_add(&self, request: Request<wire::AuthRoleAddRequest>) -> Reply<wire::AuthRoleAddResponse> {
-        self.refuse_creation(request).await
+        self.reject_creation(request).await
     }
 
     async fn role_get(&self, request: Request<wire::AuthRoleGetRequest>) -> Reply<wire::AuthRoleGetResponse> {
-        self.refuse(request, error::ROLE_NOT_FOUND).await
+        self.reject(request, error::ROLE_NOT_FOUND).await
     }
 
     async fn role_list(&self, request: Request<wire::AuthRoleListRequest>) -> Reply<wire::AuthRoleListResponse> {
@@ -102,7 +102,7 @@ impl wire::auth_server::Auth for Handler {
     }
 
     async fn role_delete(&self, request: Request<wire::AuthRoleDeleteRequest>) -> Reply<wire::AuthRoleDeleteResponse> {
-        self.refuse(request, error::ROLE_NOT_FOUND).await
+        self.reject(request, error::ROLE_NOT_FOUND).await
     }
 
     async fn role_grant_permission(
@@ -111,13 +111,13 @@ impl wire::auth_server::Auth for Handler {
     ) -> Reply<wire::AuthRoleGrantPermissionResponse> {
         let has_permission = request.get_ref().perm.is_some();
         let error = if has_permission { error::ROLE_NOT_FOUND } else { error::PERMISSION_NOT_GIVEN };
-        self.refuse(request, error).await
+        self.reject(request, error).await
     }
 
     async fn role_revoke_permission(
         &self,
         request: Request<wire::AuthRoleRevokePermissionRequest>,
     ) -> Reply<wire::AuthRoleRevokePermissionResponse> {
-        self.refuse(request, error::ROLE_NOT_FOUND).await
+        self.reject(request, error::ROLE_NOT_FOUND).await
     }
 }

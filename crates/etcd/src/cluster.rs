@@ -77,7 +77,7 @@ impl From<Member> for wire::Member {
 
 impl Handler {
     /// Refuses a change of the members.
-    async fn refuse_change<T, R>(&self, request: Request<T>) -> Reply<R> {
+    async fn reject_membership_change<T, R>(&self, request: Request<T>) -> Reply<R> {
         self.0.check(&request, Permission::ReadCluster).await?;
         let reason = "servers join with `kybern server --server` and leave with `kybern server remove`";
         Err(error::PERMISSION_DENIED.because(reason))
@@ -97,18 +97,18 @@ impl wire::cluster_server::Cluster for Handler {
     }
 
     async fn member_add(&self, request: Request<wire::MemberAddRequest>) -> Reply<wire::MemberAddResponse> {
-        self.refuse_change(request).await
+        self.reject_membership_change(request).await
     }
 
     async fn member_remove(&self, request: Request<wire::MemberRemoveRequest>) -> Reply<wire::MemberRemoveResponse> {
-        self.refuse_change(request).await
+        self.reject_membership_change(request).await
     }
 
     async fn member_update(&self, request: Request<wire::MemberUpdateRequest>) -> Reply<wire::MemberUpdateResponse> {
-        self.refuse_change(request).await
+        self.reject_membership_change(request).await
     }
 
     async fn member_promote(&self, request: Request<wire::MemberPromoteRequest>) -> Reply<wire::MemberPromoteResponse> {
-        self.refuse_change(request).await
+        self.reject_membership_change(request).await
     }
 }

@@ -69,7 +69,7 @@ impl From<EtcdError> for Status {
 
 /// Returns the error that etcd reports for an error of the store.
 pub(crate) fn from_store(error: StoreError) -> Status {
-    let known = match error {
+    let etcd_error = match error {
         StoreError::Compacted(_) => COMPACTED,
         StoreError::Future(_) => FUTURE_REVISION,
         StoreError::NoLeader(_) => NO_LEADER,
@@ -80,5 +80,5 @@ pub(crate) fn from_store(error: StoreError) -> Status {
         StoreError::Stopped => STOPPED,
     };
     tracing::debug!(%error, "the store refused a request of the etcd API");
-    known.into()
+    etcd_error.into()
 }

@@ -222,8 +222,8 @@ impl Keyspace {
         if stored.starts_with(KEYS) {
             return Some(stored.slice(KEYS.len()..));
         }
-        let following = self.renamed.partition_point(|(prefix, _)| prefix <= stored);
-        let nearest = following.checked_sub(1).and_then(|index| self.renamed.get(index));
+        let next_index = self.renamed.partition_point(|(prefix, _)| prefix <= stored);
+        let nearest = next_index.checked_sub(1).and_then(|index| self.renamed.get(index));
         match nearest.filter(|(prefix, _)| stored.starts_with(prefix)) {
             Some((prefix, etcd)) => Some(join(etcd, &stored[prefix.len()..])),
             None => stored.starts_with(OBJECTS).then(|| stored.clone()),
@@ -234,8 +234,8 @@ impl Keyspace {
     fn parts(&self, range: &KeyRange) -> impl Iterator<Item = (&Section, Bytes, Bytes)> {
         let is_before = |section: &Section| !section.keys.end.is_empty() && section.keys.end <= range.start;
         let first = self.sections.partition_point(is_before);
-        let reached = move |section: &&Section| range.end.is_empty() || section.keys.start < range.end;
-        self.sections[first..].iter().take_while(reached).filter_map(move |section| {
+        let starts_before_end = move |section: &&Section| range.end.is_empty() || section.keys.start < range.end;
+        self.sections[first..].iter().take_while(starts_before_end).filter_map(move |section| {
             let (start, end) = section.to_store(&range.intersect(&section.keys)?);
             Some((section, start, end))
         })
@@ -245,9 +245,9 @@ impl Keyspace {
     pub(crate) fn watch_prefix(&self, range: &KeyRange) -> Bytes {
         let mut prefix: Option<Bytes> = None;
         for bound in self.parts(range).flat_map(|(_, start, end)| [start, end]) {
-            let known = prefix.get_or_insert_with(|| bound.clone());
-            let common = known.iter().zip(&bound).take_while(|(a, b)| a == b).count();
-            known.truncate(common);
+            let candidate = prefix.get_or_insert_with(|| bound.clone());
+            let common = candidate.iter().zip(&bound).take_while(|(a, b)| a == b).count();
+            candidate.truncate(common);
         }
         prefix.unwrap_or_else(|| Bytes::from_static(KEYS))
     }
@@ -305,24 +305,24 @@ fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
         stored_prefix: Bytes::from_static(stored_prefix),
     };
     // The clients' prefixes with those that replace them. The store's own prefixes are hidden from clients.
-    let mut special: Vec<(&Bytes, Option<&Bytes>)> =
+    let mut prefixes: Vec<(&Bytes, Option<&Bytes>)> =
         renamed.iter().flat_map(|(stored, etcd)| [(etcd, Some(stored)), (stored, None)]).collect();
-    special.sort();
+    prefixes.sort();
     let KeyRange { start, end } = KeyRange::objects();
     let mut all = vec![unchanged(Bytes::new(), start.clone(), KEYS)];
-    let mut at = start;
-    for (prefix, stored) in special {
-        if at < *prefix {
-            all.push(unchanged(at, prefix.clone(), b""));
+    let mut cursor = start;
+    for (prefix, stored) in prefixes {
+        if cursor < *prefix {
+            all.push(unchanged(cursor, prefix.clone(), b""));
         }
         let keys = KeyRange::with_prefix(prefix);
-        at = keys.end.clone();
+        cursor = keys.end.clone();
         if let Some(stored) = stored {
             all.push(Section { keys, prefix: prefix.clone(), stored_prefix: stored.clone() });
         }
     }
-    if at < end {
-        all.push(unchanged(at, end.clone(), b""));
+    if cursor < end {
+        all.push(unchanged(cursor, end.clone(), b""));
     }
     all.push(unchanged(end, Bytes::new(), KEYS));
     all
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_cover_all_sections_in_the_clients_order() {
+    fn ranges_cover_all_sections_in_client_key_order() {
         let keyspace = keyspace();
         let starts = |range: &KeyRange| -> Vec<Bytes> { keyspace.parts(range).map(|(_, start, _)| start).collect() };
         assert_eq!(starts(&range(b"/registry/pods/", b"/registry/pods0")), ["/registry/core/pods/"]);
@@ -383,16 +383,16 @@ mod tests {
         assert_eq!(starts(&range(b"a", b"b")), ["etcd/keys/a"]);
         assert!(starts(&range(b"b", b"a")).is_empty());
         let everything = range(b"\0", b"\0");
-        let mut at = Bytes::new();
+        let mut previous_end = Bytes::new();
         for section in &keyspace.sections {
-            assert!(section.keys.start >= at && !section.keys.is_empty(), "{section:?}");
-            at = section.keys.end.clone();
+            assert!(section.keys.start >= previous_end && !section.keys.is_empty(), "{section:?}");
+            previous_end = section.keys.end.clone();
         }
         assert_eq!(starts(&everything).len(), keyspace.sections.len());
     }
 
     #[test]
-    fn a_watch_prefix_has_all_keys_of_the_range() {
+    fn watch_prefix_covers_all_keys_of_the_range() {
         let keyspace = keyspace();
         for (range, prefix) in [
             (range(b"/registry/pods/", b"/registry/pods0"), "/registry/core/pods"),
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_leases_survive_their_keys() {
+    fn lease_ids_round_trip_through_keys() {
         for id in [1, i64::MAX, -1, i64::MIN] {
             assert_eq!(lease_id(&lease(id)), Some(id));
         }

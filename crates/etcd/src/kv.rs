@@ -10,26 +10,32 @@ use bytes::Bytes;
 use kybern_raftstore::model::{Guard, Op, Txn, TxnOutcome};
 use kybern_wire::etcd as wire;
 use kybern_wire::etcd::request_op::Request as Operation;
-use kybern_wire::etcd::response_op::Response as Answer;
+use kybern_wire::etcd::response_op::Response as OperationResponse;
 use tonic::{Request, Response, Status};
 
 impl Handler {
     /// Runs a single operation as a transaction, and returns its answer with a complete header.
-    async fn run_single<T>(&self, request: Request<T>, operation: fn(T) -> Operation) -> Result<Answer, Status> {
+    async fn run_single<T>(
+        &self,
+        request: Request<T>,
+        operation: fn(T) -> Operation,
+    ) -> Result<OperationResponse, Status> {
         let user = self.0.user(&request)?;
         let operation = wire::RequestOp { request: Some(operation(request.into_inner())) };
         let txn = wire::TxnRequest { success: vec![operation], ..wire::TxnRequest::default() };
         let wire::TxnResponse { header, responses, .. } = self.0.run(&user, txn).await?;
-        let answer = responses.into_iter().next().and_then(|response| response.response);
-        match answer.ok_or_else(unexpected_answer)? {
-            Answer::Put(put) => Ok(Answer::Put(wire::PutResponse { header, ..put })),
-            Answer::DeleteRange(delete) => Ok(Answer::DeleteRange(wire::DeleteRangeResponse { header, ..delete })),
+        let first_response = responses.into_iter().next().and_then(|response| response.response);
+        match first_response.ok_or_else(unexpected_response)? {
+            OperationResponse::Put(put) => Ok(OperationResponse::Put(wire::PutResponse { header, ..put })),
+            OperationResponse::DeleteRange(delete) => {
+                Ok(OperationResponse::DeleteRange(wire::DeleteRangeResponse { header, ..delete }))
+            }
             other => Ok(other),
         }
     }
 }
 
-fn unexpected_answer() -> Status {
+fn unexpected_response() -> Status {
     Status::internal("the transaction has returned another answer")
 }
 
@@ -53,15 +59,15 @@ impl wire::kv_server::Kv for Handler {
 
     async fn put(&self, request: Request<wire::PutRequest>) -> Reply<wire::PutResponse> {
         match self.run_single(request, Operation::Put).await? {
-            Answer::Put(response) => Ok(Response::new(response)),
-            _ => Err(unexpected_answer()),
+            OperationResponse::Put(response) => Ok(Response::new(response)),
+            _ => Err(unexpected_response()),
         }
     }
 
     async fn delete_range(&self, request: Request<wire::DeleteRangeRequest>) -> Reply<wire::DeleteRangeResponse> {
         match self.run_single(request, Operation::DeleteRange).await? {
-            Answer::DeleteRange(response) => Ok(Response::new(response)),
-            _ => Err(unexpected_answer()),
+            OperationResponse::DeleteRange(response) => Ok(Response::new(response)),
+            _ => Err(unexpected_response()),
         }
     }
 

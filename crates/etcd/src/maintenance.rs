@@ -24,12 +24,12 @@ const HASH_PAGE: usize = 1_000;
 
 impl Api {
     /// Returns the alarms that match the type of a request: members with a full disk or damaged data.
-    fn alarms(&self, wanted: AlarmType) -> Vec<wire::AlarmMember> {
+    fn alarms(&self, alarm_type: AlarmType) -> Vec<wire::AlarmMember> {
         let mut alarms = Vec::new();
         for member in self.cluster.members() {
             let states = [(AlarmType::Nospace, member.is_disk_full), (AlarmType::Corrupt, member.is_damaged)];
             for (alarm, is_raised) in states {
-                if is_raised && (wanted == AlarmType::None || wanted == alarm) {
+                if is_raised && (alarm_type == AlarmType::None || alarm_type == alarm) {
                     alarms.push(wire::AlarmMember { member_id: member.id, alarm: alarm.into() });
                 }
             }
@@ -99,7 +99,7 @@ impl wire::maintenance_server::Maintenance for Handler {
         let no_leader = leader.is_none().then(|| error::NO_LEADER.to_string());
         let alarms = api.alarms(AlarmType::None).into_iter();
         let alarms = alarms.map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));
-        let own = api.cluster.members().into_iter().find(|member| member.id == api.cluster.member_id());
+        let this_member = api.cluster.members().into_iter().find(|member| member.id == api.cluster.member_id());
         let size = status.disk_bytes.cast_signed();
         Ok(Response::new(wire::StatusResponse {
             header: Some(header),
@@ -111,7 +111,7 @@ impl wire::maintenance_server::Maintenance for Handler {
             raft_applied_index: status.applied_index,
             errors: no_leader.into_iter().chain(alarms).collect(),
             db_size_in_use: size,
-            is_learner: own.is_some_and(|member| member.is_learner),
+            is_learner: this_member.is_some_and(|member| member.is_learner),
         }))
     }
 

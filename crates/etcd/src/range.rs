@@ -45,9 +45,9 @@ impl Api {
         }
         let limit = usize::try_from(request.limit).unwrap_or_default();
         // One more shows whether the limit cuts the result.
-        let wanted = if limit == 0 || needs_all_keys(request) { 0 } else { limit + 1 };
+        let fetch_limit = if limit == 0 || needs_all_keys(request) { 0 } else { limit + 1 };
         let Selection { mut entries, count } = if changes.is_empty() {
-            self.keyspace.select(view, &range, wanted)
+            self.keyspace.select(view, &range, fetch_limit)
         } else {
             self.keyspace.select_changed(view, changes, &range)
         };
@@ -55,7 +55,7 @@ impl Api {
         if request.count_only {
             return Ok(wire::RangeResponse { count, ..wire::RangeResponse::default() });
         }
-        entries.retain(|entry| has_wanted_revisions(request, &entry.kv));
+        entries.retain(|entry| matches_revision_filters(request, &entry.kv));
         self.sort(request, &mut entries)?;
         let more = limit > 0 && entries.len() > limit;
         if more {
@@ -69,8 +69,8 @@ impl Api {
     /// Sorts keys that are in the order of their names.
     fn sort(&self, request: &wire::RangeRequest, entries: &mut Vec<Entry>) -> Result<(), Status> {
         let (order, target) = (request.sort_order(), request.sort_target());
-        let ordered = |ordering: Ordering| if order == SortOrder::Descend { ordering.reverse() } else { ordering };
-        let number: fn(&KeyValue) -> u64 = match target {
+        let apply_order = |ordering: Ordering| if order == SortOrder::Descend { ordering.reverse() } else { ordering };
+        let sort_key: fn(&KeyValue) -> u64 = match target {
             SortTarget::Key if order == SortOrder::Descend => {
                 entries.reverse();
                 return Ok(());
@@ -79,7 +79,7 @@ impl Api {
             SortTarget::Value => {
                 let values = entries.iter().map(|entry| self.value(entry)).collect::<Result<Vec<Bytes>, Status>>()?;
                 let mut pairs: Vec<(Bytes, Entry)> = values.into_iter().zip(std::mem::take(entries)).collect();
-                pairs.sort_by(|(a, _), (b, _)| ordered(a.cmp(b)));
+                pairs.sort_by(|(a, _), (b, _)| apply_order(a.cmp(b)));
                 entries.extend(pairs.into_iter().map(|(_, entry)| entry));
                 return Ok(());
             }
@@ -87,7 +87,7 @@ impl Api {
             SortTarget::Create => |kv| kv.create_revision,
             SortTarget::Mod => |kv| kv.mod_revision,
         };
-        entries.sort_by(|a, b| ordered(number(&a.kv).cmp(&number(&b.kv))));
+        entries.sort_by(|a, b| apply_order(sort_key(&a.kv).cmp(&sort_key(&b.kv))));
         Ok(())
     }
 }
@@ -99,7 +99,7 @@ fn needs_all_keys(request: &wire::RangeRequest) -> bool {
     request.sort_order() != SortOrder::None || bounds != [0; 4]
 }
 
-fn has_wanted_revisions(request: &wire::RangeRequest, kv: &KeyValue) -> bool {
+fn matches_revision_filters(request: &wire::RangeRequest, kv: &KeyValue) -> bool {
     let is_within = |revision: u64, min: i64, max: i64| {
         let revision = revision.cast_signed();
         (min == 0 || revision >= min) && (max == 0 || revision <= max)

@@ -44,7 +44,7 @@ pub(crate) struct Handler(pub(crate) Arc<Api>);
 /// # Errors
 /// If a connection cannot be set up, which is a defect.
 pub async fn serve<C>(
-    parts: Dependencies,
+    dependencies: Dependencies,
     connections: impl Stream<Item = std::io::Result<C>> + Send,
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error>
@@ -53,11 +53,11 @@ where
 {
     let stop = stop.child_token();
     // Also ends the other tasks if the server fails.
-    let _ended = stop.clone().drop_guard();
-    let api = Arc::new(Api::new(parts, stop.clone()));
+    let _stop_guard = stop.clone().drop_guard();
+    let api = Arc::new(Api::new(dependencies, stop.clone()));
     let handler = Handler(api.clone());
     tokio::spawn(async move { expiry::run(&api).await });
-    let serving = tonic::transport::Server::builder()
+    let server = tonic::transport::Server::builder()
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
@@ -70,12 +70,12 @@ where
         .add_service(MaintenanceServer::new(handler.clone()))
         .add_service(AuthServer::new(handler))
         .serve_with_incoming_shutdown(connections, stop.cancelled());
-    let drained = async {
+    let drain_timeout = async {
         stop.cancelled().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
-        served = serving => served,
-        () = drained => Ok(()),
+        result = server => result,
+        () = drain_timeout => Ok(()),
     }
 }

@@ -17,20 +17,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 /// Size of the pieces in which the file is sent.
-const PIECE: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 
 /// Number of pieces that wait for a slow client.
-const QUEUE: usize = 4;
+const QUEUE_LENGTH: usize = 4;
 
-type Answer = Result<wire::SnapshotResponse, Status>;
+type ChunkResult = Result<wire::SnapshotResponse, Status>;
 
 /// Creates a snapshot of this member's current state and sends it. Holds the permit as long.
-pub(crate) fn stream(api: Arc<Api>, permit: OwnedSemaphorePermit) -> BoxStream<'static, Answer> {
-    let (sender, receiver) = mpsc::channel(QUEUE);
+pub(crate) fn stream(api: Arc<Api>, permit: OwnedSemaphorePermit) -> BoxStream<'static, ChunkResult> {
+    let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        let sent = write(&api).and_then(|file| send(file, &sender));
-        if let Err(status) = sent {
+        let result = write(&api).and_then(|file| send(file, &sender));
+        if let Err(status) = result {
             tracing::warn!(error = status.message(), "cannot create a snapshot in etcd's format");
             // This only fails if the client is gone.
             let _ = sender.blocking_send(Err(status));
@@ -39,42 +39,43 @@ pub(crate) fn stream(api: Arc<Api>, permit: OwnedSemaphorePermit) -> BoxStream<'
     ReceiverStream::new(receiver).boxed()
 }
 
-fn failed(error: impl std::fmt::Display) -> Status {
+fn snapshot_error(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("cannot create the snapshot: {error}"))
 }
 
 /// Writes a temporary file with the latest versions of all keys.
 fn write(api: &Api) -> Result<File, Status> {
     let view = api.store.view();
-    let mut snapshot = SnapshotWriter::new(api.cluster.temporary_file().map_err(failed)?).map_err(failed)?;
+    let mut snapshot =
+        SnapshotWriter::new(api.cluster.temporary_file().map_err(snapshot_error)?).map_err(snapshot_error)?;
     let mut entries = api.keyspace.select(&*view, &KeyRange::all(), 0).entries;
     entries.sort_by_key(|entry| entry.kv.mod_revision);
     for entry in &entries {
         let wire::KeyValue { key, create_revision, mod_revision, version, value, lease } = api.to_wire(entry)?;
         let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
-        snapshot.put(&kv).map_err(failed)?;
+        snapshot.put(&kv).map_err(snapshot_error)?;
     }
     for lease in view.range(LEASES, &prefix_end(LEASES), 0).0 {
         if let (Some(id), Some(ttl)) = (lease_id(&lease.key), granted_ttl(&lease)) {
             snapshot.put_lease(id, ttl);
         }
     }
-    snapshot.finish(view.revision().cast_signed()).map_err(failed)
+    snapshot.finish(view.revision().cast_signed()).map_err(snapshot_error)
 }
 
 /// Sends a file from its beginning. Stops if the client is gone.
-fn send(mut file: File, pieces: &mpsc::Sender<Answer>) -> Result<(), Status> {
-    let mut remaining_bytes = file.seek(SeekFrom::End(0)).map_err(failed)?;
-    file.seek(SeekFrom::Start(0)).map_err(failed)?;
+fn send(mut file: File, sender: &mpsc::Sender<ChunkResult>) -> Result<(), Status> {
+    let mut remaining_bytes = file.seek(SeekFrom::End(0)).map_err(snapshot_error)?;
+    file.seek(SeekFrom::Start(0)).map_err(snapshot_error)?;
     while remaining_bytes > 0 {
-        let mut piece = Vec::with_capacity(PIECE);
-        let length = Read::take(&mut file, PIECE as u64).read_to_end(&mut piece).map_err(failed)?;
+        let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+        let length = Read::take(&mut file, CHUNK_SIZE as u64).read_to_end(&mut chunk).map_err(snapshot_error)?;
         if length == 0 {
-            return Err(failed("the file has become shorter"));
+            return Err(snapshot_error("the file has become shorter"));
         }
         remaining_bytes = remaining_bytes.saturating_sub(length as u64);
-        let response = wire::SnapshotResponse { header: None, remaining_bytes, blob: Bytes::from(piece) };
-        if pieces.blocking_send(Ok(response)).is_err() {
+        let response = wire::SnapshotResponse { header: None, remaining_bytes, blob: Bytes::from(chunk) };
+        if sender.blocking_send(Ok(response)).is_err() {
             break;
         }
     }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Maximum number of inputs that are added to the corpus.
 const CORPUS_MAX: usize = 4_000;
 /// Time limit for one input. It allows for unoptimised code on a busy machine.
-const SLOW: Duration = Duration::from_secs(5);
+const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// Maximum growth of the process's memory, in bytes.
 const GROWTH_MAX: u64 = 512 << 20;
 
@@ -25,34 +25,34 @@ pub struct Run<I> {
     /// The source of all random choices.
     pub random: Random,
     seeds: Vec<I>,
-    kept: Vec<I>,
+    discovered: Vec<I>,
     shapes: BTreeSet<String>,
     executions: u64,
-    least: u64,
-    until: Instant,
-    memory: u64,
+    min_executions: u64,
+    deadline: Instant,
+    initial_memory: u64,
 }
 
 impl<I: Clone> Run<I> {
-    /// Creates a run that tries at least `least` inputs and lasts at least `KYBERN_FUZZ_SECONDS`.
-    pub fn new(least: u64, seeds: Vec<I>) -> Self {
+    /// Creates a run that tries at least `min_executions` inputs and lasts at least `KYBERN_FUZZ_SECONDS`.
+    pub fn new(min_executions: u64, seeds: Vec<I>) -> Self {
         let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
         let seconds = number("KYBERN_FUZZ_SECONDS").unwrap_or(0);
         Self {
             random: Random::new(number("KYBERN_FUZZ_SEED").unwrap_or(1)),
             seeds,
-            kept: Vec::new(),
+            discovered: Vec::new(),
             shapes: BTreeSet::new(),
             executions: 0,
-            least,
-            until: now() + Duration::from_secs(seconds),
-            memory: resident(),
+            min_executions,
+            deadline: now() + Duration::from_secs(seconds),
+            initial_memory: resident_memory(),
         }
     }
 
     /// Returns true if another input should be tried, and counts it.
     pub fn should_continue(&mut self) -> bool {
-        let more = self.executions < self.least || now() < self.until;
+        let more = self.executions < self.min_executions || now() < self.deadline;
         self.executions += u64::from(more);
         more
     }
@@ -62,34 +62,34 @@ impl<I: Clone> Run<I> {
     /// # Panics
     /// If there are no seeds.
     pub fn pick(&mut self) -> I {
-        let from = if self.kept.is_empty() || self.random.one_in(3) { &self.seeds } else { &self.kept };
-        self.random.of(from).clone()
+        let pool = if self.discovered.is_empty() || self.random.one_in(3) { &self.seeds } else { &self.discovered };
+        self.random.of(pool).clone()
     }
 
     /// Adds an input to the corpus if its result has a new shape. The corpus is limited because some results repeat
     /// their input, which would fill the memory in a long run.
-    pub fn learn(&mut self, input: I, answer: &str) {
-        if self.kept.len() < CORPUS_MAX && self.shapes.insert(shape(answer)) {
-            self.kept.push(input);
+    pub fn learn(&mut self, input: I, result: &str) {
+        if self.discovered.len() < CORPUS_MAX && self.shapes.insert(shape(result)) {
+            self.discovered.push(input);
         }
     }
 
     /// Prints the statistics of the run.
     ///
     /// # Panics
-    /// If the process has grown too much, or there were fewer than `least_shapes` different results.
-    pub fn report(&self, what: &str, least_shapes: usize) {
-        let grown = resident().saturating_sub(self.memory);
+    /// If the process has grown too much, or there were fewer than `min_shapes` different results.
+    pub fn report(&self, what: &str, min_shapes: usize) {
+        let growth = resident_memory().saturating_sub(self.initial_memory);
         println!(
             "fuzz {what}: {} executions, corpus of {} ({} seeds, {} kept), {} MiB more memory",
             self.executions,
-            self.seeds.len() + self.kept.len(),
+            self.seeds.len() + self.discovered.len(),
             self.seeds.len(),
-            self.kept.len(),
-            grown >> 20
+            self.discovered.len(),
+            growth >> 20
         );
-        assert!(grown < GROWTH_MAX, "grew by {grown} bytes");
-        assert!(self.shapes.len() >= least_shapes, "nothing was reached: {:?}", self.shapes);
+        assert!(growth < GROWTH_MAX, "grew by {growth} bytes");
+        assert!(self.shapes.len() >= min_shapes, "nothing was reached: {:?}", self.shapes);
     }
 }
 
@@ -112,8 +112,8 @@ impl<R> Sample<R> {
 }
 
 /// Returns the error message of a decoder, or "read" if it succeeded.
-pub fn told<T, E: std::fmt::Display>(read: Result<T, E>) -> String {
-    read.map_or_else(|e| e.to_string(), |_| "read".into())
+pub fn told<T, E: std::fmt::Display>(result: Result<T, E>) -> String {
+    result.map_or_else(|e| e.to_string(), |_| "read".into())
 }
 
 /// A guard for one execution. Reports the input if the execution panics or takes too long.
@@ -121,23 +121,23 @@ pub fn told<T, E: std::fmt::Display>(read: Result<T, E>) -> String {
 pub struct Watched<'a> {
     what: &'a str,
     input: &'a [u8],
-    began: Instant,
+    started_at: Instant,
 }
 
 impl<'a> Watched<'a> {
     /// Starts an execution, which ends when the guard is dropped.
     pub fn new(what: &'a str, input: &'a [u8]) -> Self {
-        Self { what, input, began: now() }
+        Self { what, input, started_at: now() }
     }
 }
 
 impl Drop for Watched<'_> {
     fn drop(&mut self) {
-        let slow = self.began.elapsed() > SLOW;
+        let slow = self.started_at.elapsed() > TIME_LIMIT;
         if std::thread::panicking() || slow {
             eprintln!("{}: {}\n{}", self.what, String::from_utf8_lossy(self.input), hex::encode(self.input));
         }
-        assert!(!slow || std::thread::panicking(), "{} took {:?}", self.what, self.began.elapsed());
+        assert!(!slow || std::thread::panicking(), "{} took {:?}", self.what, self.started_at.elapsed());
     }
 }
 
@@ -147,10 +147,10 @@ fn now() -> Instant {
 }
 
 /// Normalises a result: replaces digits with 0 and removes quoted text.
-fn shape(answer: &str) -> String {
+fn shape(result: &str) -> String {
     let mut out = String::new();
     let mut quoted = false;
-    for c in answer.chars().take(400) {
+    for c in result.chars().take(400) {
         match c {
             '"' => quoted = !quoted,
             _ if quoted => {}
@@ -163,7 +163,7 @@ fn shape(answer: &str) -> String {
 }
 
 /// Returns the resident memory of this process in bytes.
-fn resident() -> u64 {
+fn resident_memory() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     pages.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok()).unwrap_or_default() * 4096
 }
@@ -177,21 +177,21 @@ mod tests {
         let mut run = Run::new(200, vec!["a=1".to_owned()]);
         while run.should_continue() {
             let input = mutate::text(&run.pick(), &mut run.random);
-            let answer =
+            let result =
                 input.split_once('=').map_or("no sign", |(key, _)| if key.is_empty() { "no key" } else { "fine" });
-            run.learn(input, answer);
+            run.learn(input, result);
         }
-        assert_eq!((run.executions, run.kept.len()), (200, run.shapes.len()));
+        assert_eq!((run.executions, run.discovered.len()), (200, run.shapes.len()));
         run.report("the test", 2);
         assert_eq!(shape("line 12 of \"x y\" is 3"), "line 00 of  is 0");
     }
 
     #[test]
-    fn what_a_run_remembers_is_bounded() {
+    fn corpus_size_is_bounded() {
         let mut run = Run::new(0, Vec::new());
-        for answer in ('\u{4e00}'..).take(2 * CORPUS_MAX) {
-            run.learn(answer, &answer.to_string());
+        for result in ('\u{4e00}'..).take(2 * CORPUS_MAX) {
+            run.learn(result, &result.to_string());
         }
-        assert_eq!((run.kept.len(), run.shapes.len()), (CORPUS_MAX, CORPUS_MAX));
+        assert_eq!((run.discovered.len(), run.shapes.len()), (CORPUS_MAX, CORPUS_MAX));
     }
 }

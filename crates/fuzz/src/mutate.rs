@@ -111,22 +111,22 @@ fn value(random: &mut Random) -> Value {
         5 => json!([]),
         6 => json!({}),
         7 => "x".repeat(1 << random.below(14)).into(),
-        8 => deep(random.below(120)),
+        8 => nested_value(random.below(120)),
         9 => Value::Array(vec![Value::from(*random.of(TEXTS)); random.below(40)]),
         _ => Value::from(*random.of(TEXTS)),
     }
 }
 
-fn deep(levels: usize) -> Value {
+fn nested_value(levels: usize) -> Value {
     (0..levels).fold(json!(1), |inner, level| if level % 2 == 0 { json!([inner]) } else { json!({"a": inner}) })
 }
 
 /// Breaks a tree in one to four places.
 pub fn tree(tree: &mut Value, other: &Value, random: &mut Random) {
     for _ in 0..=random.below(4) {
-        let place = random.below(count(tree));
-        if let Some(node) = nth(tree, &mut { place }) {
-            node_at(node, other, random);
+        let index = random.below(count(tree));
+        if let Some(node) = nth(tree, &mut { index }) {
+            mutate_node(node, other, random);
         }
     }
 }
@@ -152,33 +152,33 @@ fn nth<'t>(tree: &'t mut Value, n: &mut usize) -> Option<&'t mut Value> {
     }
 }
 
-fn node_at(node: &mut Value, other: &Value, random: &mut Random) {
-    let foreign = |random: &mut Random| {
+fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
+    let subtree_of_other = |random: &mut Random| {
         let mut other = other.clone();
-        let place = random.below(count(&other));
-        nth(&mut other, &mut { place }).map(Value::take).unwrap_or_default()
+        let index = random.below(count(&other));
+        nth(&mut other, &mut { index }).map(Value::take).unwrap_or_default()
     };
     match (random.below(4), node) {
         (0, node) => *node = value(random),
-        (1, node) => *node = foreign(random),
-        (_, Value::Object(map)) => members(map, foreign(random), random),
+        (1, node) => *node = subtree_of_other(random),
+        (_, Value::Object(map)) => mutate_object(map, subtree_of_other(random), random),
         (_, Value::Array(items)) => match random.below(4) {
             0 => items.clear(),
             1 if items.len() < 500 => items.extend(items.clone()),
-            2 => items.push(foreign(random)),
+            2 => items.push(subtree_of_other(random)),
             _ => items.reverse(),
         },
         (_, Value::String(text)) => *text = self::text(text, random),
         (_, node @ Value::Number(_)) => {
             let n = node.as_i64().unwrap_or_default();
-            let near = [n.wrapping_add(1), n.wrapping_neg(), n.wrapping_mul(1000), i64::MAX - n.max(0), 0];
-            *node = (*random.of(&near)).into();
+            let related_numbers = [n.wrapping_add(1), n.wrapping_neg(), n.wrapping_mul(1000), i64::MAX - n.max(0), 0];
+            *node = (*random.of(&related_numbers)).into();
         }
         (_, node) => *node = value(random),
     }
 }
 
-fn members(map: &mut Map<String, Value>, foreign: Value, random: &mut Random) {
+fn mutate_object(map: &mut Map<String, Value>, replacement: Value, random: &mut Random) {
     let key = map.keys().nth(random.below(map.len())).cloned();
     match (random.below(5), key) {
         (0, Some(key)) => drop(map.remove(&key)),
@@ -187,8 +187,8 @@ fn members(map: &mut Map<String, Value>, foreign: Value, random: &mut Random) {
             let inner = map.remove(&key).unwrap_or_default();
             map.insert(text(&key, random), inner);
         }
-        (2, Some(key)) => drop(map.insert(key, foreign)),
-        (3, _) => drop(map.insert((*random.of(TEXTS)).to_owned(), foreign)),
+        (2, Some(key)) => drop(map.insert(key, replacement)),
+        (3, _) => drop(map.insert((*random.of(TEXTS)).to_owned(), replacement)),
         _ => drop(map.insert((*random.of(FIELDS)).to_owned(), value(random))),
     }
 }

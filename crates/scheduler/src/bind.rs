@@ -60,7 +60,7 @@ impl Binder {
         Self { writer, recorders: Arc::new(recorders), clock, informers, pods: typed::resource::<Pod>() }
     }
 
-    fn at<'a>(&'a self, pod: &'a PodInfo, subresource: &'a str) -> ObjectPath<'a> {
+    fn pod_path<'a>(&'a self, pod: &'a PodInfo, subresource: &'a str) -> ObjectPath<'a> {
         ObjectPath { resource: &self.pods, namespace: &pod.name.namespace, name: &pod.name.name, subresource }
     }
 
@@ -75,7 +75,7 @@ impl Binder {
         volumes: &VolumePlan,
         bind_timeout: BindTimeout,
     ) -> Result<(), Status> {
-        let done = match self.pre_bind(node, volumes, bind_timeout).await {
+        let result = match self.pre_bind(node, volumes, bind_timeout).await {
             Ok(()) => self
                 .bind_pod(pod, node)
                 .await
@@ -84,7 +84,7 @@ impl Binder {
                 Err(("running PreBind plugin \"VolumeBinding\": binding volumes", needed_object_error(status)))
             }
         };
-        match done {
+        match result {
             Ok(()) => {
                 let message = format!("Successfully assigned {}/{} to {node}", pod.name.namespace, pod.name.name);
                 self.record_event(pod, false, "Scheduled", message);
@@ -115,7 +115,7 @@ impl Binder {
             },
         };
         let body = typed::to_value(&binding).map_err(|e| Status::internal(e.to_string()))?;
-        match self.writer.create(self.at(pod, "binding"), &body).await {
+        match self.writer.create(self.pod_path(pod, "binding"), &body).await {
             Ok(_) => Ok(()),
             Err(status) if status.reason == Reason::Timeout => self.confirm_bound(pod, node, status).await,
             Err(status) => Err(status),
@@ -123,10 +123,10 @@ impl Binder {
     }
 
     /// Returns `Ok` if the pod is bound as decided although the response was lost.
-    async fn confirm_bound(&self, pod: &PodInfo, node: &SmolStr, lost: Status) -> Result<(), Status> {
+    async fn confirm_bound(&self, pod: &PodInfo, node: &SmolStr, timeout_error: Status) -> Result<(), Status> {
         let found = self.writer.transport().get(&self.pods, &pod.name.namespace, &pod.name.name).await?;
         let bound = PodInfo::read(&found).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
-        if bound { Ok(()) } else { Err(lost) }
+        if bound { Ok(()) } else { Err(timeout_error) }
     }
 
     /// Binds volumes to claims, requests the provisioning of others, and waits until all claims are bound.
@@ -148,27 +148,27 @@ impl Binder {
     /// provisioner may have created one elsewhere.
     async fn wait_for_volumes(&self, node: &SmolStr, plan: &VolumePlan) -> Result<(), Status> {
         let VolumeInformers { claims, volumes, nodes } = &self.informers;
-        let waits = |store: &Store| matches!(are_bound(plan, node, store), Ok(false));
+        let is_pending = |store: &Store| matches!(are_bound(plan, node, store), Ok(false));
         let key = NamespacedName::new("", node.clone());
         tokio::select! {
             biased;
-            () = claims.wait_until(|store| !waits(store)) => {}
+            () = claims.wait_until(|store| !is_pending(store)) => {}
             () = nodes.wait_until(|store| store.get(&key).is_none()) => {}
         }
-        let Some(place) = nodes.get(&key) else {
+        let Some(node_info) = nodes.get(&key) else {
             return Err(binding_error(format!("failed to get node {node:?}: node {node:?} not found")));
         };
         are_bound(plan, node, &claims.store())?;
         // The scheduler has read an earlier state of the node.
-        let Ok(place) = NodeInfo::read(&place.object) else { return Ok(()) };
+        let Ok(node_info) = NodeInfo::read(&node_info.object) else { return Ok(()) };
         for claim in plan.claims() {
             let bound = claims.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
             let Some(name) = bound.map(|bound| NamespacedName::new("", bound.volume.clone())) else { continue };
             volumes.wait_until(|store| store.get(&name).is_some()).await;
             let volume = volumes.get(&name).and_then(|item| Volume::read(&item.object).ok());
-            if volume.is_some_and(|volume| !volume.reaches(&place)) {
-                let what = format!("pv {:?} node affinity doesn't match node {node:?}", name.name);
-                return Err(binding_error(format!("{what}: no matching NodeSelectorTerms")));
+            if volume.is_some_and(|volume| !volume.reaches(&node_info)) {
+                let message = format!("pv {:?} node affinity doesn't match node {node:?}", name.name);
+                return Err(binding_error(format!("{message}: no matching NodeSelectorTerms")));
             }
         }
         Ok(())
@@ -186,16 +186,16 @@ impl Binder {
         }
         let patch = json!({"metadata": metadata, "spec": {"claimRef": reference}});
         let resource = typed::resource::<PersistentVolume>();
-        let at = ObjectPath { resource: &resource, namespace: "", name: &volume.name, subresource: "" };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.map(|_| ())
+        let path = ObjectPath { resource: &resource, namespace: "", name: &volume.name, subresource: "" };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.map(|_| ())
     }
 
     async fn select_node(&self, claim: &Claim, node: &SmolStr) -> Result<(), Status> {
         let metadata = json!({"resourceVersion": claim.revision.to_string(), "annotations": {SELECTED_NODE: node}});
         let resource = typed::resource::<PersistentVolumeClaim>();
         let (namespace, name) = (&claim.name.namespace, &claim.name.name);
-        let at = ObjectPath { resource: &resource, namespace, name, subresource: "" };
-        self.writer.patch(at, MERGE_PATCH, &json!({ "metadata": metadata })).await.map(|_| ())
+        let path = ObjectPath { resource: &resource, namespace, name, subresource: "" };
+        self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await.map(|_| ())
     }
 
     /// Reports why a pod has no node, and its nominated node (None: unchanged). Skips the parts that the pod's status
@@ -223,7 +223,7 @@ impl Binder {
             return;
         }
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
-        if let Err(status) = self.writer.patch(self.at(pod, "status"), STRATEGIC_MERGE_PATCH, &patch).await {
+        if let Err(status) = self.writer.patch(self.pod_path(pod, "status"), STRATEGIC_MERGE_PATCH, &patch).await {
             tracing::debug!(pod = %pod.name.name, error = %status, "cannot update the pod's status");
         }
     }
@@ -244,13 +244,14 @@ impl Binder {
         let message = format!("{}: preempting to accommodate a higher priority pod", pod.scheduler);
         let condition = self.condition(victim, ("DisruptionTarget", "True"), "PreemptionByScheduler", &message);
         let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
-        let told = self.writer.patch(self.at(victim, "status"), STRATEGIC_MERGE_PATCH, &patch).await.map(|_| ());
+        let patch_result =
+            self.writer.patch(self.pod_path(victim, "status"), STRATEGIC_MERGE_PATCH, &patch).await.map(|_| ());
         let options = DeleteOptions { uid: Some(victim.uid.to_string()), ..DeleteOptions::default() };
-        let gone = match told {
-            Ok(()) => self.writer.delete(self.at(victim, ""), &options).await.map(|_| ()),
+        let delete_result = match patch_result {
+            Ok(()) => self.writer.delete(self.pod_path(victim, ""), &options).await.map(|_| ()),
             Err(status) => Err(status),
         };
-        match gone {
+        match delete_result {
             Ok(()) => {
                 let message = format!("Preempted by pod {} on node {node}", pod.uid);
                 self.record_event_as(&pod.scheduler, victim, false, "Preempted", message);
@@ -266,7 +267,7 @@ impl Binder {
     }
 
     fn record_event_as(&self, scheduler: &str, pod: &PodInfo, warning: bool, reason: &str, message: String) {
-        let about = ObjectReference {
+        let reference = ObjectReference {
             api_version: Some(<Pod as k8s_openapi::Resource>::API_VERSION.into()),
             kind: Some(<Pod as k8s_openapi::Resource>::KIND.into()),
             name: Some(pod.name.name.to_string()),
@@ -275,7 +276,12 @@ impl Binder {
             ..ObjectReference::default()
         };
         if let Some(recorder) = self.recorders.get(scheduler) {
-            recorder.record(EventRecord { involved_object: about, warning, reason: reason.to_owned().into(), message });
+            recorder.record(EventRecord {
+                involved_object: reference,
+                warning,
+                reason: reason.to_owned().into(),
+                message,
+            });
         }
     }
 }
@@ -300,21 +306,21 @@ fn binding_error(message: String) -> Status {
 /// Fails if a claim cannot be bound any more: it no longer exists, or its provisioner has returned it for rescheduling,
 /// as happens when the node is removed.
 fn are_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<bool, Status> {
-    let look = |claim: &Claim| {
+    let read_claim = |claim: &Claim| {
         let found = store.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
         found.ok_or_else(|| binding_error(crate::volume::not_found(&claim.name.name)))
     };
-    let mut all = true;
+    let mut all_bound = true;
     for (_, claim) in &plan.bind {
-        all &= look(claim)?.bound;
+        all_bound &= read_claim(claim)?.bound;
     }
     for claim in &plan.provision {
-        let now = look(claim)?;
+        let current = read_claim(claim)?;
         // The change that follows the planned revision is the one that sets the selected node.
-        if !now.bound && now.revision > claim.revision && now.selected_node != *node {
+        if !current.bound && current.revision > claim.revision && current.selected_node != *node {
             return Err(binding_error(format!("provisioning failed for PVC {:?}", claim.name.name)));
         }
-        all &= now.bound;
+        all_bound &= current.bound;
     }
-    Ok(all)
+    Ok(all_bound)
 }

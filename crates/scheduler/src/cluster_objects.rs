@@ -260,8 +260,8 @@ impl ClusterObjects {
                 ClusterEvent::CsiNode
             }
             StorageKind::CsiDriver => {
-                let tracks = new.map(crate::volume::tracks_capacity).transpose()?;
-                set(&mut storage.tracked, name.name.clone(), tracks);
+                let tracks_capacity = new.map(crate::volume::tracks_capacity).transpose()?;
+                set(&mut storage.tracked, name.name.clone(), tracks_capacity);
                 ClusterEvent::Storage
             }
             StorageKind::CsiStorageCapacity => {

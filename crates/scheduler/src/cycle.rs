@@ -44,11 +44,11 @@ pub(crate) enum Nomination {
 struct FeasibleNodes {
     candidates: Vec<usize>,
     reasons: Histogram,
-    by: UnschedulablePlugins,
+    rejected_by: UnschedulablePlugins,
     /// Rejected nodes on which preemption might help.
     potential: Vec<usize>,
     /// Number of slots examined.
-    seen: usize,
+    examined: usize,
 }
 
 /// Decides on a node for a pod.
@@ -62,74 +62,76 @@ pub(crate) fn decide(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot, 
         });
     }
     snapshot.refresh(pod, &profile.topologies);
-    let (decision, seen) = evaluate(pod, profile, snapshot, draw);
-    snapshot.rotation = (snapshot.rotation + seen) % snapshot.slots();
+    let (decision, examined) = evaluate(pod, profile, snapshot, draw);
+    snapshot.rotation = (snapshot.rotation + examined) % snapshot.slots();
     decision
 }
 
 /// Returns the decision and the number of slots that were examined.
 fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, draw: Draw<'_>) -> (Decision, usize) {
-    let checks = match PreparedFilters::new(profile, pod, snapshot) {
-        Ok(checks) => checks,
-        Err((at, why)) => return (rejected_by_pre_filter(pod, profile, snapshot, at, &why), 0),
+    let filters = match PreparedFilters::new(profile, pod, snapshot) {
+        Ok(filters) => filters,
+        Err((filter_index, reason)) => {
+            return (rejected_by_pre_filter(pod, profile, snapshot, filter_index, &reason), 0);
+        }
     };
-    let pass = find_feasible_nodes(pod, profile, snapshot, &checks);
-    if pass.candidates.is_empty() {
-        return (unschedulable(pod, profile, snapshot, &checks, &pass, draw), pass.seen);
+    let result = find_feasible_nodes(pod, profile, snapshot, &filters);
+    if result.candidates.is_empty() {
+        return (unschedulable(pod, profile, snapshot, &filters, &result, draw), result.examined);
     }
-    let best = select_host(pod, profile, snapshot, &pass.candidates, draw);
-    (Decision::Place(snapshot.node(best).map(|n| n.name.clone()).unwrap_or_default()), pass.seen)
+    let best = select_host(pod, profile, snapshot, &result.candidates, draw);
+    (Decision::Place(snapshot.node(best).map(|n| n.name.clone()).unwrap_or_default()), result.examined)
 }
 
 fn find_feasible_nodes(
     pod: &PodInfo,
     profile: &Profile,
     snapshot: &Snapshot,
-    checks: &PreparedFilters<'_>,
+    filters: &PreparedFilters<'_>,
 ) -> FeasibleNodes {
-    let mut pass = FeasibleNodes::default();
+    let mut result = FeasibleNodes::default();
     let nominated = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated);
     if let Some(slot) = snapshot.slot(nominated) {
-        let mut alone = FeasibleNodes::default();
-        alone.test(slot, checks, &mut FilterStatus::default());
-        if !alone.candidates.is_empty() {
-            return alone;
+        let mut nominated_only = FeasibleNodes::default();
+        nominated_only.test(slot, filters, &mut FilterStatus::default());
+        if !nominated_only.candidates.is_empty() {
+            return nominated_only;
         }
     }
     let mut refusal = FilterStatus::default();
-    if let Some((names, by)) = &checks.node_names {
-        let named: Vec<usize> = names.iter().filter_map(|n| snapshot.slot(n)).collect();
-        let rest = snapshot.len() - named.len();
-        named.into_iter().for_each(|slot| pass.test(slot, checks, &mut refusal));
-        if rest > 0 {
-            let name = profile.filters[*by].name();
-            pass.reasons.add(&format!("node(s) didn't satisfy plugin(s) [{name}]").into(), rest);
-            pass.by.add(*by);
+    if let Some((names, filter_index)) = &filters.node_names {
+        let named_slots: Vec<usize> = names.iter().filter_map(|n| snapshot.slot(n)).collect();
+        let excluded = snapshot.len() - named_slots.len();
+        named_slots.into_iter().for_each(|slot| result.test(slot, filters, &mut refusal));
+        if excluded > 0 {
+            let name = profile.filters[*filter_index].name();
+            result.reasons.add(&format!("node(s) didn't satisfy plugin(s) [{name}]").into(), excluded);
+            result.rejected_by.add(*filter_index);
         }
-        return pass;
+        return result;
     }
-    let (slots, enough) = (snapshot.slots(), profile.feasible_nodes_to_find(snapshot.len()));
+    let (slots, nodes_to_find) = (snapshot.slots(), profile.feasible_nodes_to_find(snapshot.len()));
     let first = snapshot.rotation.min(slots);
     for slot in (first..slots).chain(0..first) {
-        pass.seen += 1;
+        result.examined += 1;
         if !snapshot.is_used(slot) {
             continue;
         }
-        pass.test(slot, checks, &mut refusal);
-        if pass.candidates.len() >= enough {
+        result.test(slot, filters, &mut refusal);
+        if result.candidates.len() >= nodes_to_find {
             break;
         }
     }
-    pass
+    result
 }
 
 impl FeasibleNodes {
-    fn test(&mut self, slot: usize, checks: &PreparedFilters<'_>, refusal: &mut FilterStatus) {
+    fn test(&mut self, slot: usize, filters: &PreparedFilters<'_>, refusal: &mut FilterStatus) {
         refusal.clear();
-        match checks.run_with_nominated_pods(slot, &mut WhatIf::default(), refusal) {
+        match filters.run_with_nominated_pods(slot, &mut WhatIf::default(), refusal) {
             None => self.candidates.push(slot),
             Some(filter) => {
-                self.by.add(filter);
+                self.rejected_by.add(filter);
                 refusal.reasons.iter().for_each(|r| self.reasons.add(r, 1));
                 if !refusal.unresolvable {
                     self.potential.push(slot);
@@ -139,11 +141,17 @@ impl FeasibleNodes {
     }
 }
 
-fn rejected_by_pre_filter(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, at: usize, why: &str) -> Decision {
-    let mut by = UnschedulablePlugins::default();
-    by.add(at);
+fn rejected_by_pre_filter(
+    pod: &PodInfo,
+    profile: &Profile,
+    snapshot: &Snapshot,
+    filter_index: usize,
+    reason: &str,
+) -> Decision {
+    let mut rejected_by = UnschedulablePlugins::default();
+    rejected_by.add(filter_index);
     let nodes = snapshot.len();
-    let mut message = format!("0/{nodes} nodes are available: {why}.");
+    let mut message = format!("0/{nodes} nodes are available: {reason}.");
     let mut nomination = Nomination::Clear;
     if profile.preemption.is_some() {
         let mut reasons = Histogram::default();
@@ -156,30 +164,30 @@ fn rejected_by_pre_filter(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot,
         };
         message.push_str(&text);
     }
-    Decision::Unschedulable(FitError { message, plugins: by, nomination })
+    Decision::Unschedulable(FitError { message, plugins: rejected_by, nomination })
 }
 
 fn unschedulable(
     pod: &PodInfo,
     profile: &Profile,
     snapshot: &Snapshot,
-    checks: &PreparedFilters<'_>,
-    pass: &FeasibleNodes,
+    filters: &PreparedFilters<'_>,
+    result: &FeasibleNodes,
     draw: Draw<'_>,
 ) -> Decision {
-    let mut message = pass.reasons.message(snapshot.len());
-    let outcome = profile.preemption.map(|a| preempt::search(pod, a, snapshot, checks, &pass.potential, draw));
+    let mut message = result.reasons.message(snapshot.len());
+    let outcome = profile.preemption.map(|a| preempt::search(pod, a, snapshot, filters, &result.potential, draw));
     let mut nomination = Nomination::Keep;
     match outcome {
         None => {}
         Some(PreemptionOutcome::Victims(node, victims)) => nomination = Nomination::Node(node, victims),
-        Some(PreemptionOutcome::NotHelpful(why)) => {
+        Some(PreemptionOutcome::NotHelpful(reason)) => {
             nomination = Nomination::Clear;
-            message = format!("{message} {why}");
+            message = format!("{message} {reason}");
         }
-        Some(PreemptionOutcome::NotEligible(why)) => message = format!("{message} {why}"),
+        Some(PreemptionOutcome::NotEligible(reason)) => message = format!("{message} {reason}"),
     }
-    Decision::Unschedulable(FitError { message, plugins: pass.by, nomination })
+    Decision::Unschedulable(FitError { message, plugins: result.rejected_by, nomination })
 }
 
 /// Returns the candidate with the highest weighted score. Ties are broken at random.
@@ -215,7 +223,7 @@ pub(crate) fn total_scores(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot
 pub(crate) fn feasible(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot) -> Vec<usize> {
     snapshot.refresh(pod, &profile.topologies);
     match PreparedFilters::new(profile, pod, snapshot) {
-        Ok(checks) => find_feasible_nodes(pod, profile, snapshot, &checks).candidates,
+        Ok(filters) => find_feasible_nodes(pod, profile, snapshot, &filters).candidates,
         Err(_) => Vec::new(),
     }
 }

@@ -30,12 +30,12 @@ struct Case {
     victims: Option<(String, Vec<String>)>,
 }
 
-fn profile(given: &Value) -> Profile {
-    if given.is_null() {
+fn profile(config_profile: &Value) -> Profile {
+    if config_profile.is_null() {
         return Profile::new(&ProfileSettings::defaults("default-scheduler"));
     }
     let config = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
-        "profiles": [given]});
+        "profiles": [config_profile]});
     Profile::new(&Settings::read(&config).expect("a profile").profiles[0])
 }
 
@@ -68,17 +68,17 @@ fn check(case: &Case) {
         snapshot.rotation = 0;
         match decide(&pod, &profile, &mut snapshot, &mut |below| n % below) {
             Decision::Place(node) => _ = chosen.insert(node.to_string()),
-            Decision::Unschedulable(refused) => return check_refusal(case, &refused),
+            Decision::Unschedulable(fit_error) => return check_fit_error(case, &fit_error),
         }
     }
     assert_eq!(chosen, case.chosen, "{}", case.name);
     assert_eq!((&case.refused, &case.victims), (&None, &None), "{}", case.name);
 }
 
-fn check_refusal(case: &Case, refused: &FitError) {
-    assert_eq!(Some(&refused.message), case.refused.as_ref(), "{}", case.name);
-    assert_ne!(refused.plugins, UnschedulablePlugins::default(), "{}: nothing would wake it", case.name);
-    let victims = match &refused.nomination {
+fn check_fit_error(case: &Case, fit_error: &FitError) {
+    assert_eq!(Some(&fit_error.message), case.refused.as_ref(), "{}", case.name);
+    assert_ne!(fit_error.plugins, UnschedulablePlugins::default(), "{}: nothing would wake it", case.name);
+    let victims = match &fit_error.nomination {
         Nomination::Node(node, victims) => {
             let mut names: Vec<String> = victims.iter().map(|v| v.name.name.to_string()).collect();
             names.sort();
@@ -105,13 +105,13 @@ fn cases() {
 }
 
 #[test]
-fn an_empty_cluster_says_so() {
+fn empty_cluster_reports_no_nodes_available() {
     let pod = testing::pod(&json!({"metadata": {"name": "p"}, "spec": {}}));
-    let Decision::Unschedulable(refused) = decide(&pod, &profile(&Value::Null), &mut Snapshot::default(), &mut |_| 0)
+    let Decision::Unschedulable(fit_error) = decide(&pod, &profile(&Value::Null), &mut Snapshot::default(), &mut |_| 0)
     else {
         panic!("placed nowhere")
     };
-    assert_eq!(refused.message, "no nodes available to schedule pods");
+    assert_eq!(fit_error.message, "no nodes available to schedule pods");
 }
 
 #[test]

@@ -31,7 +31,7 @@ const BURST: usize = 64;
 /// The result of a task that carries out a decision.
 enum TaskResult {
     /// The binding has ended. `failed` is None if the pod has its node, otherwise whether to retry.
-    Bound { uid: SmolStr, plan: BindPlan, written: Vec<u64>, failed: Option<bool>, attempt: Attempt },
+    Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, failed: Option<bool>, attempt: Attempt },
     /// The pod's status has been updated.
     Reported,
     /// These victims are being deleted. If the task failed, some victims are missing.
@@ -90,8 +90,8 @@ impl Scheduler {
     pub(crate) async fn run(mut self, mut feeds: Feeds) {
         loop {
             // Process all pending events before the next decision.
-            while let Ok((topic, delta)) = feeds.others.try_recv() {
-                self.handle_other(topic, &delta);
+            while let Ok((kind, delta)) = feeds.others.try_recv() {
+                self.handle_other(kind, &delta);
             }
             while let Ok(delta) = feeds.nodes.try_recv() {
                 self.handle_node(&delta);
@@ -99,19 +99,19 @@ impl Scheduler {
             while let Ok(delta) = feeds.pods.try_recv() {
                 self.handle_pod(&delta);
             }
-            while let Some(Ok(done)) = self.tasks.try_join_next() {
-                self.handle_result(done);
+            while let Some(Ok(result)) = self.tasks.try_join_next() {
+                self.handle_result(result);
             }
-            if self.decide_some() {
+            if self.decide_burst() {
                 tokio::task::yield_now().await;
                 continue;
             }
             let wake = self.queue.next_wake();
             tokio::select! {
-                Some((topic, delta)) = feeds.others.recv() => self.handle_other(topic, &delta),
+                Some((kind, delta)) = feeds.others.recv() => self.handle_other(kind, &delta),
                 Some(delta) = feeds.nodes.recv() => self.handle_node(&delta),
                 Some(delta) = feeds.pods.recv() => self.handle_pod(&delta),
-                Some(Ok(done)) = self.tasks.join_next() => self.handle_result(done),
+                Some(Ok(result)) = self.tasks.join_next() => self.handle_result(result),
                 () = sleep_until(wake), if wake.is_some() => {}
                 else => return,
             }
@@ -119,7 +119,7 @@ impl Scheduler {
     }
 
     /// Decides up to a burst of pods. Returns true if more may be waiting.
-    fn decide_some(&mut self) -> bool {
+    fn decide_burst(&mut self) -> bool {
         for _ in 0..BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
             self.decide(pod);
@@ -131,7 +131,7 @@ impl Scheduler {
         let Some(profile) = self.profiles.get(&pod.scheduler) else { return };
         let random = &mut self.random;
         let attempt = self.queue.attempt(&pod, Instant::now());
-        let decision = decide(&pod, profile, &mut self.snapshot, &mut |below| draw(random, below));
+        let decision = decide(&pod, profile, &mut self.snapshot, &mut |bound| draw(random, bound));
         self.metrics.record_decision(attempt.begun);
         match decision {
             Decision::Place(node) => {
@@ -143,10 +143,10 @@ impl Scheduler {
                 self.handle_event(&ClusterEvent::AssignedPodAdded(&pod));
                 self.spawn_bind(pod, node, plan, attempt);
             }
-            Decision::Unschedulable(refused) => {
-                tracing::debug!(pod = %pod.name.name, message = refused.message, "the pod is unschedulable");
+            Decision::Unschedulable(fit_error) => {
+                tracing::debug!(pod = %pod.name.name, message = fit_error.message, "the pod is unschedulable");
                 self.metrics.record_attempt(&attempt, "unschedulable");
-                self.refuse(pod, refused);
+                self.handle_unschedulable(pod, fit_error);
             }
         }
     }
@@ -166,33 +166,33 @@ impl Scheduler {
         plan
     }
 
-    fn refuse(&mut self, pod: Arc<PodInfo>, refused: FitError) {
+    fn handle_unschedulable(&mut self, pod: Arc<PodInfo>, fit_error: FitError) {
         let now = Instant::now();
-        let FitError { message, plugins: by, nomination } = refused;
-        self.free_stranded_claim(&pod, by);
+        let FitError { message, plugins: rejected_by, nomination } = fit_error;
+        self.free_stranded_claim(&pod, rejected_by);
         match nomination {
             Nomination::Node(node, victims) => {
                 self.nominate(&pod, &node);
-                self.queue.begin_preemption(&pod.uid, by, now);
+                self.queue.begin_preemption(&pod.uid, rejected_by, now);
                 self.spawn_evict(Arc::clone(&pod), node.clone(), victims);
-                self.spawn_refuse(pod, message, Some(node));
+                self.spawn_report_unschedulable(pod, message, Some(node));
             }
             Nomination::Clear => {
                 self.snapshot.nominations.remove(&pod.uid);
-                self.queue.add_unschedulable(&pod.uid, by, now);
-                self.spawn_refuse(pod, message, Some(SmolStr::default()));
+                self.queue.add_unschedulable(&pod.uid, rejected_by, now);
+                self.spawn_report_unschedulable(pod, message, Some(SmolStr::default()));
             }
             Nomination::Keep => {
-                self.queue.add_unschedulable(&pod.uid, by, now);
-                self.spawn_refuse(pod, message, None);
+                self.queue.add_unschedulable(&pod.uid, rejected_by, now);
+                self.spawn_report_unschedulable(pod, message, None);
             }
         }
     }
 
     /// Deallocates a claim that only this pod uses and whose devices keep it from the nodes where it fits.
-    fn free_stranded_claim(&mut self, pod: &PodInfo, by: UnschedulablePlugins) {
+    fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
         let profile = self.profiles.get(&pod.scheduler);
-        if !profile.is_some_and(|profile| profile.is_refused_by(by, dynamic_resources::NAME)) {
+        if !profile.is_some_and(|profile| profile.is_refused_by(rejected_by, dynamic_resources::NAME)) {
             return;
         }
         let Some(claim) = self.snapshot.objects.devices.stranded_claim(pod) else { return };
@@ -207,14 +207,14 @@ impl Scheduler {
     /// Nominates a node for a pod that waits for its victims. Pods of lower priority that were nominated for the node
     /// are scheduled again.
     fn nominate(&mut self, pod: &Arc<PodInfo>, node: &SmolStr) {
-        let lesser = self.snapshot.nominations.on(node).iter().filter(|p| p.priority < pod.priority);
-        let lesser: Vec<Arc<PodInfo>> = lesser.cloned().collect();
-        for loser in lesser {
-            self.snapshot.nominations.remove(&loser.uid);
-            self.queue.requeue(&loser.uid, Instant::now());
+        let lower_priority = self.snapshot.nominations.on(node).iter().filter(|p| p.priority < pod.priority);
+        let lower_priority: Vec<Arc<PodInfo>> = lower_priority.cloned().collect();
+        for displaced in lower_priority {
+            self.snapshot.nominations.remove(&displaced.uid);
+            self.queue.requeue(&displaced.uid, Instant::now());
             let binder = self.binder.clone();
             self.tasks.spawn(async move {
-                binder.clear_nomination(&loser).await;
+                binder.clear_nomination(&displaced).await;
                 TaskResult::Reported
             });
         }
@@ -227,7 +227,7 @@ impl Scheduler {
         self.tasks.spawn(async move {
             // Binding volumes takes long and must not block other writes. The semaphore is never closed.
             let _permit = if plan.volumes.is_empty() { writes.acquire_owned().await.ok() } else { None };
-            let (written, allocated) = binder.allocate_claims(&pod, &plan.claims).await;
+            let (claim_revisions, allocated) = binder.allocate_claims(&pod, &plan.claims).await;
             let bound = match allocated {
                 Ok(()) => binder.bind(&pod, &node, &plan.volumes, bind_timeout).await,
                 Err(status) => Err(status),
@@ -236,11 +236,11 @@ impl Scheduler {
                 tracing::debug!(pod = %pod.name.name, %node, error = %status, "cannot bind the pod");
                 status.reason != Reason::NotFound
             });
-            TaskResult::Bound { uid: pod.uid.clone(), plan, written, failed, attempt }
+            TaskResult::Bound { uid: pod.uid.clone(), plan, claim_revisions, failed, attempt }
         });
     }
 
-    fn spawn_refuse(&mut self, pod: Arc<PodInfo>, message: String, nominated: Option<SmolStr>) {
+    fn spawn_report_unschedulable(&mut self, pod: Arc<PodInfo>, message: String, nominated: Option<SmolStr>) {
         let renominated = nominated.as_ref().is_some_and(|n| *n != pod.nominated);
         if !self.queue.should_report(&pod.uid, &message, Instant::now()) && !renominated {
             return;
@@ -257,18 +257,18 @@ impl Scheduler {
         let (binder, writes) = (self.binder.clone(), Arc::clone(&self.writes));
         self.tasks.spawn(async move {
             let _permit = writes.acquire_owned().await;
-            let mut told = Vec::new();
+            let mut deleted = Vec::new();
             let mut failed = false;
             for victim in victims {
                 match binder.delete_victim(&victim, &pod, &node).await {
-                    Ok(()) => told.push(victim.uid.clone()),
+                    Ok(()) => deleted.push(victim.uid.clone()),
                     Err(status) => {
                         tracing::debug!(pod = %victim.name.name, error = %status, "cannot delete the preemption victim");
                         failed = true;
                     }
                 }
             }
-            TaskResult::Evicted { uid: pod.uid.clone(), victims: told, failed }
+            TaskResult::Evicted { uid: pod.uid.clone(), victims: deleted, failed }
         });
     }
 
@@ -276,9 +276,9 @@ impl Scheduler {
         self.queue.handle_event(event, &self.profiles, Instant::now());
     }
 
-    fn handle_result(&mut self, done: TaskResult) {
+    fn handle_result(&mut self, result: TaskResult) {
         let now = Instant::now();
-        match done {
+        match result {
             TaskResult::Reported => {}
             TaskResult::Evicted { uid, victims, failed } => {
                 victims.iter().for_each(|v| self.snapshot.mark_preempted(v));
@@ -287,13 +287,13 @@ impl Scheduler {
                 }
                 self.queue.finish_preemption(&uid, !failed, now);
             }
-            TaskResult::Bound { uid, plan, written, failed, attempt } => {
+            TaskResult::Bound { uid, plan, claim_revisions, failed, attempt } => {
                 self.metrics.record_attempt(&attempt, if failed.is_none() { "scheduled" } else { "error" });
                 self.snapshot.objects.storage.forget(&plan.volumes);
-                self.snapshot.objects.devices.finish(&plan.claims, &written);
-                let Some(again) = failed else { return };
+                self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);
+                let Some(should_retry) = failed else { return };
                 let freed = self.snapshot.forget(&uid);
-                if again {
+                if should_retry {
                     self.queue.retry(&uid, now);
                 } else {
                     self.queue.remove(&uid);
@@ -308,19 +308,19 @@ impl Scheduler {
         }
     }
 
-    fn handle_other(&mut self, topic: WatchedKind, delta: &Delta) {
+    fn handle_other(&mut self, kind: WatchedKind, delta: &Delta) {
         let (queue, profiles, now) = (&mut self.queue, &self.profiles, Instant::now());
         let mut relabelled = false;
-        let applied = self.snapshot.objects.apply(topic, delta, &mut |event| {
+        let result = self.snapshot.objects.apply(kind, delta, &mut |event| {
             relabelled |= matches!(event, ClusterEvent::Namespace);
             queue.handle_event(event, profiles, now);
         });
         if relabelled {
             self.snapshot.namespaces_changed();
         }
-        if let Err(e) = applied {
+        if let Err(e) = result {
             let name = delta.latest().map(|i| i.object.metadata.key());
-            tracing::warn!(?topic, ?name, error = %e, "cannot read the object");
+            tracing::warn!(?kind, ?name, error = %e, "cannot read the object");
         }
     }
 
@@ -380,8 +380,8 @@ impl Scheduler {
         if self.snapshot.placed_on(&pod.uid).is_some() {
             return;
         }
-        let known = self.snapshot.nominations.node_of(&pod.uid).is_some();
-        if !known && !pod.nominated.is_empty() && self.queue.is_new(&pod.uid) {
+        let has_nomination = self.snapshot.nominations.node_of(&pod.uid).is_some();
+        if !has_nomination && !pod.nominated.is_empty() && self.queue.is_new(&pod.uid) {
             // The pod was nominated by a previous scheduler.
             self.snapshot.nominations.put(Arc::clone(&pod), pod.nominated.clone());
         }
@@ -403,11 +403,11 @@ async fn sleep_until(at: Option<Instant>) {
     }
 }
 
-/// Returns a pseudorandom number below `below` (xorshift64*), which is good enough to break ties.
-pub(crate) fn draw(state: &mut u64, below: usize) -> usize {
+/// Returns a pseudorandom number below `bound` (xorshift64*), which is good enough to break ties.
+pub(crate) fn draw(state: &mut u64, bound: usize) -> usize {
     *state ^= *state >> 12;
     *state ^= *state << 25;
     *state ^= *state >> 27;
     let number = state.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33;
-    usize::try_from(number).unwrap_or(0) % below.max(1)
+    usize::try_from(number).unwrap_or(0) % bound.max(1)
 }

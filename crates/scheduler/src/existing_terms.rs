@@ -37,27 +37,27 @@ impl ExistingTerm {
         usize::try_from(domain).ok().and_then(|d| self.domains.get(d)).copied().unwrap_or(0)
     }
     fn add(&mut self, slot: usize, weight: i64, topology: Option<&Topology>) {
-        let here = self.by_slot.entry(slot).or_insert(0);
-        *here += weight;
-        if *here == 0 {
+        let slot_weight = self.by_slot.entry(slot).or_insert(0);
+        *slot_weight += weight;
+        if *slot_weight == 0 {
             self.by_slot.remove(&slot);
         }
         let Some(topology) = topology else { return };
         if self.domains.is_empty() {
-            return self.sum_up(topology);
+            return self.recompute_domains(topology);
         }
         self.domains.resize(topology.len(), 0);
-        count(&mut self.domains, topology.of(slot), weight);
+        add_to_domain(&mut self.domains, topology.of(slot), weight);
     }
-    fn sum_up(&mut self, topology: &Topology) {
+    fn recompute_domains(&mut self, topology: &Topology) {
         self.domains = vec![0; topology.len()];
         for (slot, weight) in &self.by_slot {
-            count(&mut self.domains, topology.of(*slot), *weight);
+            add_to_domain(&mut self.domains, topology.of(*slot), *weight);
         }
     }
 }
 
-fn count(domains: &mut [i64], domain: u32, weight: i64) {
+fn add_to_domain(domains: &mut [i64], domain: u32, weight: i64) {
     if domain == NO_DOMAIN {
         return;
     }
@@ -68,12 +68,12 @@ fn count(domains: &mut [i64], domain: u32, weight: i64) {
 
 /// Returns the terms of a pod with their kind and weight.
 pub(crate) fn terms_of(pod: &PodInfo) -> impl Iterator<Item = (TermKind, i64, &Term)> {
-    let company = &pod.affinity;
-    let refuses = company.required_anti_affinity.iter().map(|t| (TermKind::RequiredAntiAffinity, 1, t));
-    let requires = company.required_affinity.iter().map(|t| (TermKind::RequiredAffinity, 1, t));
-    let likes = company.preferred_affinity.iter().map(|(w, t)| (TermKind::Preferred, *w, t));
-    let dislikes = company.preferred_anti_affinity.iter().map(|(w, t)| (TermKind::Preferred, -w, t));
-    refuses.chain(requires).chain(likes).chain(dislikes)
+    let affinity = &pod.affinity;
+    let required_anti = affinity.required_anti_affinity.iter().map(|t| (TermKind::RequiredAntiAffinity, 1, t));
+    let required = affinity.required_affinity.iter().map(|t| (TermKind::RequiredAffinity, 1, t));
+    let preferred = affinity.preferred_affinity.iter().map(|(w, t)| (TermKind::Preferred, *w, t));
+    let preferred_anti = affinity.preferred_anti_affinity.iter().map(|(w, t)| (TermKind::Preferred, -w, t));
+    required_anti.chain(required).chain(preferred).chain(preferred_anti)
 }
 
 fn key_of(stance: TermKind, weight: i64, term: &Term) -> Arc<str> {
@@ -106,16 +106,16 @@ impl ExistingTerms {
             if !self.by_key.contains_key(&key) {
                 self.index.insert(&term.selector, Arc::clone(&key));
             }
-            let held = self.by_key.entry(Arc::clone(&key)).or_insert_with(|| ExistingTerm {
+            let existing = self.by_key.entry(Arc::clone(&key)).or_insert_with(|| ExistingTerm {
                 term: term.clone(),
                 stance,
                 by_slot: HashMap::new(),
                 pods: 0,
                 domains: Vec::new(),
             });
-            held.pods = if sign > 0 { held.pods + 1 } else { held.pods.saturating_sub(1) };
-            held.add(slot, sign * weight, topology(&term.topology));
-            if held.pods == 0 {
+            existing.pods = if sign > 0 { existing.pods + 1 } else { existing.pods.saturating_sub(1) };
+            existing.add(slot, sign * weight, topology(&term.topology));
+            if existing.pods == 0 {
                 self.by_key.remove(&key);
                 self.index.remove(&term.selector, &key);
             }
@@ -123,16 +123,16 @@ impl ExistingTerms {
     }
     /// Recomputes the weights after nodes have changed.
     pub(crate) fn recount<'t>(&mut self, topology: impl Fn(&str) -> Option<&'t Topology>) {
-        for held in self.by_key.values_mut() {
-            match topology(&held.term.topology) {
-                Some(topology) => held.sum_up(topology),
-                None => held.domains.clear(),
+        for existing in self.by_key.values_mut() {
+            match topology(&existing.term.topology) {
+                Some(topology) => existing.recompute_domains(topology),
+                None => existing.domains.clear(),
             }
         }
     }
     /// Returns the topology keys of all terms.
     pub(crate) fn topologies(&self) -> impl Iterator<Item = &smol_str::SmolStr> {
-        self.by_key.values().map(|h| &h.term.topology)
+        self.by_key.values().map(|existing| &existing.term.topology)
     }
     /// Returns the terms that select a pod.
     pub(crate) fn matching<'a>(
@@ -140,7 +140,7 @@ impl ExistingTerms {
         pod: &'a PodInfo,
         namespace: Option<&'a LabelList>,
     ) -> impl Iterator<Item = &'a ExistingTerm> {
-        let speaks = move |h: &&ExistingTerm| h.term.selector.matches(pod, namespace);
-        self.index.candidates(&pod.labels).filter_map(|key| self.by_key.get(key)).filter(speaks)
+        let selects_pod = move |existing: &&ExistingTerm| existing.term.selector.matches(pod, namespace);
+        self.index.candidates(&pod.labels).filter_map(|key| self.by_key.get(key)).filter(selects_pod)
     }
 }

@@ -21,12 +21,12 @@ impl Histogram {
     }
     /// Returns a message such as `0/5 nodes are available: 2 node(s) were unschedulable, 3 Insufficient cpu.`
     pub(crate) fn message(&self, nodes: usize) -> String {
-        let counted = self.0.iter().filter(|(_, n)| *n > 0).map(|(reason, n)| format!("{n} {reason}"));
-        let mut counted: Vec<String> = counted.collect();
-        counted.sort();
-        match counted.is_empty() {
+        let parts = self.0.iter().filter(|(_, n)| *n > 0).map(|(reason, n)| format!("{n} {reason}"));
+        let mut parts: Vec<String> = parts.collect();
+        parts.sort();
+        match parts.is_empty() {
             true => format!("0/{nodes} nodes are available:"),
-            false => format!("0/{nodes} nodes are available: {}.", counted.join(", ")),
+            false => format!("0/{nodes} nodes are available: {}.", parts.join(", ")),
         }
     }
 }
@@ -43,19 +43,19 @@ pub(crate) struct PreparedFilters<'a> {
 impl<'a> PreparedFilters<'a> {
     /// Prepares the filters. If a filter rejects all nodes, returns its index and its reason.
     pub(crate) fn new(profile: &'a Profile, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Self, (usize, String)> {
-        let mut checks = Self { pod, snapshot, tests: Vec::new(), node_names: None };
-        for (at, filter) in profile.filters.iter().enumerate() {
+        let mut prepared = Self { pod, snapshot, tests: Vec::new(), node_names: None };
+        for (index, filter) in profile.filters.iter().enumerate() {
             match filter.pre_filter(pod, snapshot) {
                 PreFilterResult::Skip => {}
-                PreFilterResult::Test(test) => checks.tests.push((at, test)),
+                PreFilterResult::Test(test) => prepared.tests.push((index, test)),
                 PreFilterResult::Narrow(names, test) => {
-                    checks.tests.push((at, test));
-                    checks.node_names = Some((names, at));
+                    prepared.tests.push((index, test));
+                    prepared.node_names = Some((names, index));
                 }
-                PreFilterResult::Refuse(why) => return Err((at, why)),
+                PreFilterResult::Refuse(reason) => return Err((index, reason)),
             }
         }
-        Ok(checks)
+        Ok(prepared)
     }
     /// Tests a node with its nominated pods and without them, because the pod must not depend on either. Returns the
     /// index of the filter that rejected the node.
@@ -72,23 +72,23 @@ impl<'a> PreparedFilters<'a> {
             && let Some(node) = self.snapshot.node(slot)
         {
             let snapshot: &'a Snapshot = self.snapshot;
-            let ahead = snapshot.nominations.ahead_of(self.pod, &node.name);
-            ahead.for_each(|p| what_if.add(p));
+            let nominated_pods = snapshot.nominations.ahead_of(self.pod, &node.name);
+            nominated_pods.for_each(|p| what_if.add(p));
             if !what_if.added().is_empty() {
-                let refused = self.first_refusal(slot, what_if, refusal);
+                let rejected_by = self.first_rejecting_filter(slot, what_if, refusal);
                 what_if.remove_added();
-                if refused.is_some() {
-                    return refused;
+                if rejected_by.is_some() {
+                    return rejected_by;
                 }
             }
         }
-        self.first_refusal(slot, what_if, refusal)
+        self.first_rejecting_filter(slot, what_if, refusal)
     }
     /// Returns the index of the first filter that rejects the node.
-    fn first_refusal(&self, slot: usize, what_if: &WhatIf<'_>, refusal: &mut FilterStatus) -> Option<usize> {
-        self.tests.iter().find_map(|(at, test)| {
+    fn first_rejecting_filter(&self, slot: usize, what_if: &WhatIf<'_>, refusal: &mut FilterStatus) -> Option<usize> {
+        self.tests.iter().find_map(|(index, test)| {
             test(slot, what_if, refusal);
-            (!refusal.is_empty()).then_some(*at)
+            (!refusal.is_empty()).then_some(*index)
         })
     }
 }

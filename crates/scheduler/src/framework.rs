@@ -57,7 +57,7 @@ impl<'a> WhatIf<'a> {
     }
     /// Reverts [`WhatIf::remove`] for a pod.
     pub(crate) fn reprieve(&mut self, pod: &PodInfo) {
-        if let Some(at) = self.removed.iter().position(|g| g.uid == pod.uid) {
+        if let Some(at) = self.removed.iter().position(|removed| removed.uid == pod.uid) {
             let pod = self.removed.swap_remove(at);
             self.count(pod, 1);
         }
@@ -83,7 +83,7 @@ impl<'a> WhatIf<'a> {
     }
     /// Returns true if a pod is removed.
     pub(crate) fn is_removed(&self, pod: &PodInfo) -> bool {
-        self.removed.iter().any(|g| g.uid == pod.uid)
+        self.removed.iter().any(|removed| removed.uid == pod.uid)
     }
     /// Returns the added pods.
     pub(crate) fn added(&self) -> &[&'a PodInfo] {
@@ -173,9 +173,9 @@ impl Normalize {
     /// Converts raw scores to 0..=100.
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a rating of 0 to 100")]
     pub(crate) fn apply(self, scores: &mut [i64]) {
-        let rated = || scores.iter().copied().filter(|s| *s != IGNORED);
-        let (max, min) = (rated().max().unwrap_or(0), rated().min().unwrap_or(0));
-        let each: &dyn Fn(i64) -> i64 = &match self {
+        let scored = || scores.iter().copied().filter(|s| *s != IGNORED);
+        let (max, min) = (scored().max().unwrap_or(0), scored().min().unwrap_or(0));
+        let convert: &dyn Fn(i64) -> i64 = &match self {
             Self::AsIs => return,
             Self::HighestBest if max == 0 => return,
             _ => |s: i64| match self {
@@ -189,6 +189,6 @@ impl Normalize {
                 Self::MinMax => (100.0 * ((s - min) as f64 / (max - min) as f64)) as i64,
             },
         };
-        scores.iter_mut().for_each(|s| *s = if *s == IGNORED { 0 } else { each(*s) });
+        scores.iter_mut().for_each(|s| *s = if *s == IGNORED { 0 } else { convert(*s) });
     }
 }

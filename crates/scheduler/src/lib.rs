@@ -116,35 +116,34 @@ pub async fn run(config: Config, cancel: CancellationToken) {
 /// Waits until all informers have synced, and subscribes to them.
 async fn feeds(informers: &SharedInformerFactory, cancel: &CancellationToken) -> Feeds {
     let (nodes, pods) = (informers.all(&typed::resource::<Node>()), informers.all(&typed::resource::<Pod>()));
-    let others: Vec<_> =
-        watched_kinds().into_iter().map(|(topic, resource)| (topic, informers.all(&resource))).collect();
+    let others: Vec<_> = watched_kinds().into_iter().map(|(kind, resource)| (kind, informers.all(&resource))).collect();
     let (sender, receiver) = mpsc::unbounded_channel();
     for (_, informer) in &others {
         informer.wait_for_sync().await;
     }
     nodes.wait_for_sync().await;
     pods.wait_for_sync().await;
-    for (topic, informer) in others {
+    for (kind, informer) in others {
         let mut deltas = informer.subscribe();
         let sender = sender.clone();
         // Queue the existing objects before the first decision.
         while let Ok(delta) = deltas.try_recv() {
             // The receiver still exists.
-            _ = sender.send((topic, delta));
+            _ = sender.send((kind, delta));
         }
-        tokio::spawn(cancel.clone().run_until_cancelled_owned(forward(topic, deltas, sender)));
+        tokio::spawn(cancel.clone().run_until_cancelled_owned(forward(kind, deltas, sender)));
     }
     Feeds { nodes: nodes.subscribe(), pods: pods.subscribe(), others: receiver }
 }
 
 /// Forwards the changes of one kind. Ends with the scheduler.
 async fn forward(
-    topic: WatchedKind,
+    kind: WatchedKind,
     mut deltas: mpsc::UnboundedReceiver<kybern_client::store::Delta>,
     sender: mpsc::UnboundedSender<(WatchedKind, kybern_client::store::Delta)>,
 ) {
     while let Some(delta) = deltas.recv().await {
-        if sender.send((topic, delta)).is_err() {
+        if sender.send((kind, delta)).is_err() {
             return;
         }
     }

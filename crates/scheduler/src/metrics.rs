@@ -94,7 +94,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn only_pods_with_a_node_count_their_waiting_time() {
+    async fn waiting_time_is_recorded_only_for_scheduled_pods() {
         let metrics = SchedulerMetrics::default();
         let mut registry = Registry::default();
         metrics.register(&mut registry);
@@ -103,14 +103,14 @@ mod tests {
         let attempt = Attempt { profile: "packer".into(), begun: Instant::now(), waits_since, number: 2 };
         metrics.record_attempt(&attempt, "unschedulable");
         metrics.record_attempt(&attempt, "scheduled");
-        let mut shown = String::new();
-        text::encode(&mut shown, &registry).expect("text");
+        let mut output = String::new();
+        text::encode(&mut output, &registry).expect("text");
         for line in [
             "scheduler_scheduling_attempt_duration_seconds_count{profile=\"packer\",result=\"unschedulable\"} 1",
             "scheduler_scheduling_attempt_duration_seconds_count{profile=\"packer\",result=\"scheduled\"} 1",
             "scheduler_pod_scheduling_sli_duration_seconds_sum{attempts=\"2\"} 3.0",
         ] {
-            assert!(shown.contains(line), "{line} is missing in {shown}");
+            assert!(output.contains(line), "{line} is missing in {output}");
         }
     }
 }

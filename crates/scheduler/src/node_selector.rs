@@ -32,11 +32,11 @@ impl RequiredNodeAffinity {
         let mut all = HashSet::new();
         for term in &self.required.as_ref()?.node_selector_terms {
             let fields = term.match_fields.as_deref().unwrap_or_default();
-            let named = |r: &&NodeSelectorRequirement| r.key == "metadata.name" && r.operator == "In";
+            let is_name_requirement = |r: &&NodeSelectorRequirement| r.key == "metadata.name" && r.operator == "In";
             let values = |r: &NodeSelectorRequirement| -> HashSet<SmolStr> {
                 r.values.iter().flatten().map(SmolStr::from).collect()
             };
-            all.extend(fields.iter().filter(named).map(values).reduce(|a, b| &a & &b)?);
+            all.extend(fields.iter().filter(is_name_requirement).map(values).reduce(|a, b| &a & &b)?);
         }
         Some(all)
     }

@@ -94,28 +94,29 @@ impl PodInfo {
     /// Reads a pod.
     pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
         let PodView { spec, status } = object.deserialize()?;
-        let head = &object.metadata;
-        let (claims, disks) = volumes(&spec, head);
+        let metadata = &object.metadata;
+        let (claims, disks) = volumes(&spec, metadata);
         let required_features = required_features(&spec);
         let resource_claims = resource_claims(&spec, &status);
         let has_extended_claim = status.extended_resource_claim_status.is_some();
         let extended_requests = if has_extended_claim { Vec::new() } else { requests::extended_requests(&spec) };
-        let (requests, weight) = (requests::requests(&spec, &status), requests::non_zero_requests(&spec, &status));
-        let complaint = condition(&status.conditions, "PodScheduled", "False").map(|c| c.message.clone());
+        let (requests, non_zero_requests) =
+            (requests::requests(&spec, &status), requests::non_zero_requests(&spec, &status));
+        let unschedulable_message = condition(&status.conditions, "PodScheduled", "False").map(|c| c.message.clone());
         let preempted = condition(&status.conditions, "DisruptionTarget", "True")
             .is_some_and(|c| c.reason == "PreemptionByScheduler");
         let (ports, images) = (requests::ports(&spec), images(&spec));
-        let spread_constraints = spread_constraints(&spec, head);
+        let spread_constraints = spread_constraints(&spec, metadata);
         let Affinity { node_affinity, pod_affinity, pod_anti_affinity } = spec.affinity;
         let node_affinity = node_affinity.unwrap_or_default();
         Ok(Self {
             name: NamespacedName::of(object),
-            uid: head.uid.clone(),
-            generation: head.generation,
-            labels: head.labels.clone(),
-            controller: head.controller().cloned(),
+            uid: metadata.uid.clone(),
+            generation: metadata.generation,
+            labels: metadata.labels.clone(),
+            controller: metadata.controller().cloned(),
             requests,
-            non_zero_requests: weight,
+            non_zero_requests,
             ports,
             priority: spec.priority,
             preempts: spec.preemption_policy != "Never",
@@ -129,7 +130,7 @@ impl PodInfo {
             preferred_node_affinity: node_affinity
                 .preferred_during_scheduling_ignored_during_execution
                 .unwrap_or_default(),
-            affinity: terms::affinity_terms(pod_affinity, pod_anti_affinity, &head.namespace),
+            affinity: terms::affinity_terms(pod_affinity, pod_anti_affinity, &metadata.namespace),
             spread_constraints,
             tolerations: spec.tolerations,
             images,
@@ -141,11 +142,11 @@ impl PodInfo {
             resource_claims,
             extended_requests,
             ended: matches!(status.phase.as_str(), "Succeeded" | "Failed"),
-            deleting: head.deletion_timestamp.is_some(),
+            deleting: metadata.deletion_timestamp.is_some(),
             preempted,
             started: status.start_time.unwrap_or_default(),
             nominated: status.nominated_node_name,
-            unschedulable_message: complaint,
+            unschedulable_message,
         })
     }
     /// Returns true if the pod needs a scheduling decision.
@@ -158,12 +159,13 @@ impl PodInfo {
     }
     /// Drops the constraints of an assigned pod, which only its requests and affinity terms outlive.
     pub(crate) fn without_constraints(self) -> Self {
-        let (tolerations, images, liked, spread) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (tolerations, images, preferred_node_affinity, spread_constraints) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         Self {
             tolerations,
             images,
-            preferred_node_affinity: liked,
-            spread_constraints: spread,
+            preferred_node_affinity,
+            spread_constraints,
             required_node_affinity: None,
             unschedulable_message: None,
             ..self
@@ -177,12 +179,12 @@ impl PodInfo {
 
 /// Returns the images of a pod's containers, with their tags.
 fn images(spec: &Spec) -> Vec<SmolStr> {
-    spec.init_containers.iter().chain(&spec.containers).map(|c| tagged(&c.image)).collect()
+    spec.init_containers.iter().chain(&spec.containers).map(|c| with_default_tag(&c.image)).collect()
 }
 
-fn spread_constraints(spec: &Spec, head: &ObjectMeta) -> Vec<SpreadConstraint> {
+fn spread_constraints(spec: &Spec, metadata: &ObjectMeta) -> Vec<SpreadConstraint> {
     let constraints = spec.topology_spread_constraints.iter();
-    constraints.map(|c| terms::spread_constraint(c, &head.namespace, &head.labels)).collect()
+    constraints.map(|c| terms::spread_constraint(c, &metadata.namespace, &metadata.labels)).collect()
 }
 
 fn condition<'a>(conditions: &'a [spec::Condition], kind: &str, status: &str) -> Option<&'a spec::Condition> {
@@ -198,14 +200,14 @@ fn required_features(spec: &Spec) -> Vec<&'static str> {
 }
 
 /// Returns the claims and disks of a pod. The claim of an ephemeral volume is named after the pod and the volume.
-fn volumes(spec: &Spec, head: &ObjectMeta) -> (Vec<ClaimRef>, Vec<Disk>) {
+fn volumes(spec: &Spec, metadata: &ObjectMeta) -> (Vec<ClaimRef>, Vec<Disk>) {
     let claim = |v: &PodVolume| {
         let (name, ephemeral) = match (&v.persistent_volume_claim, &v.ephemeral) {
             (Some(claim), _) => (claim.claim_name.clone(), false),
-            (None, Some(_)) => (SmolStr::from(format!("{}-{}", head.name, v.name)), true),
+            (None, Some(_)) => (SmolStr::from(format!("{}-{}", metadata.name, v.name)), true),
             (None, None) => return None,
         };
-        Some(ClaimRef { name: NamespacedName::new(head.namespace.clone(), name), ephemeral })
+        Some(ClaimRef { name: NamespacedName::new(metadata.namespace.clone(), name), ephemeral })
     };
     let disks = |v: &PodVolume| {
         [
@@ -227,8 +229,9 @@ fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> 
         if let Some(name) = &claim.resource_claim_name {
             return Some(ResourceClaimRef { name: name.clone(), made_for_pod: false });
         }
-        let made = status.resource_claim_statuses.iter().find(|made| made.name == claim.name);
-        let name = made.map_or_else(|| Some(SmolStr::default()), |made| made.resource_claim_name.clone())?;
+        let claim_status = status.resource_claim_statuses.iter().find(|claim_status| claim_status.name == claim.name);
+        let name = claim_status
+            .map_or_else(|| Some(SmolStr::default()), |claim_status| claim_status.resource_claim_name.clone())?;
         Some(ResourceClaimRef { name, made_for_pod: true })
     };
     let extended = status.extended_resource_claim_status.iter().filter_map(|claim| claim.resource_claim_name.clone());
@@ -237,6 +240,6 @@ fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> 
 }
 
 /// Adds the tag `latest` to an image without a tag.
-fn tagged(image: &SmolStr) -> SmolStr {
+fn with_default_tag(image: &SmolStr) -> SmolStr {
     if image.rfind(':') > image.rfind('/') { image.clone() } else { format!("{image}:latest").into() }
 }

@@ -20,15 +20,15 @@ pub(crate) struct LabelIndex {
 
 impl LabelIndex {
     /// Adds the key of a selector.
-    pub(crate) fn insert(&mut self, who: &PodSelector, key: Arc<str>) {
-        match who.index_label() {
+    pub(crate) fn insert(&mut self, selector: &PodSelector, key: Arc<str>) {
+        match selector.index_label() {
             Some((label, value)) => self.by_label.entry(label).or_default().entry(value).or_default().push(key),
             None => self.others.push(key),
         }
     }
     /// Removes the key of a selector.
-    pub(crate) fn remove(&mut self, who: &PodSelector, key: &str) {
-        let list = match who.index_label() {
+    pub(crate) fn remove(&mut self, selector: &PodSelector, key: &str) {
+        let list = match selector.index_label() {
             Some((label, value)) => self.by_label.get_mut(&label).and_then(|m| m.get_mut(&value)),
             None => Some(&mut self.others),
         };
@@ -54,7 +54,7 @@ pub(crate) struct DomainCounts {
     /// Number of domains (with nodes) for each count.
     levels: BTreeMap<i64, u32>,
     total: i64,
-    known: i64,
+    domain_count: i64,
 }
 
 impl DomainCounts {
@@ -64,26 +64,26 @@ impl DomainCounts {
         let mut domains =
             Self { counts: vec![0; topology.len()], nodes: vec![0; topology.len()], domain, ..Self::default() };
         for (slot, count) in by_slot.iter().enumerate() {
-            if let Some(at) = domains.at(slot) {
-                domains.counts[at] += count;
-                domains.nodes[at] += 1;
+            if let Some(index) = domains.domain_index(slot) {
+                domains.counts[index] += count;
+                domains.nodes[index] += 1;
                 domains.total += count;
             }
         }
         for (count, _) in domains.counts.iter().zip(&domains.nodes).filter(|(_, nodes)| **nodes > 0) {
             *domains.levels.entry(*count).or_insert(0) += 1;
-            domains.known += 1;
+            domains.domain_count += 1;
         }
         domains
     }
-    fn at(&self, slot: usize) -> Option<usize> {
+    fn domain_index(&self, slot: usize) -> Option<usize> {
         let domain = *self.domain.get(slot)?;
         if domain == NO_DOMAIN { None } else { usize::try_from(domain).ok() }
     }
     fn add(&mut self, slot: usize, change: i64) {
-        let Some(at) = self.at(slot) else { return };
-        let old = self.counts[at];
-        self.counts[at] += change;
+        let Some(index) = self.domain_index(slot) else { return };
+        let old = self.counts[index];
+        self.counts[index] += change;
         self.total += change;
         if let Some(n) = self.levels.get_mut(&old) {
             *n -= 1;
@@ -95,7 +95,7 @@ impl DomainCounts {
     }
     /// Returns true if the node in a slot is eligible.
     pub(crate) fn includes(&self, slot: usize) -> bool {
-        self.at(slot).is_some()
+        self.domain_index(slot).is_some()
     }
     /// Returns the count of a domain.
     pub(crate) fn count(&self, domain: u32) -> i64 {
@@ -107,14 +107,14 @@ impl DomainCounts {
     }
     /// Returns the number of domains that have eligible nodes.
     pub(crate) fn domain_count(&self) -> i64 {
-        self.known
+        self.domain_count
     }
     /// Returns the lowest count of all domains after a hypothetical `change` to the domain of the slot's node.
     pub(crate) fn lowest(&self, slot: usize, change: i64) -> i64 {
         let mut levels = self.levels.iter();
         let Some((lowest, n)) = levels.next() else { return 0 };
-        let Some(at) = self.at(slot).filter(|_| change != 0) else { return *lowest };
-        let (old, new) = (self.counts[at], self.counts[at] + change);
+        let Some(index) = self.domain_index(slot).filter(|_| change != 0) else { return *lowest };
+        let (old, new) = (self.counts[index], self.counts[index] + change);
         let rest = if old == *lowest && *n == 1 { levels.next().map_or(new, |(next, _)| *next) } else { *lowest };
         rest.min(new)
     }
@@ -123,10 +123,10 @@ impl DomainCounts {
 /// The number of matching pods on each node.
 #[derive(Debug)]
 struct PodCount {
-    who: PodSelector,
+    selector: PodSelector,
     by_slot: Arc<Vec<i64>>,
     domains: HashMap<(SmolStr, Arc<str>), Arc<DomainCounts>>,
-    used: u64,
+    last_used: u64,
 }
 
 /// The cached counts of all selectors.
@@ -146,7 +146,7 @@ impl PodCountCache {
     /// Counts a pod that came to a slot (`change` 1) or left it (-1).
     pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace: Option<&LabelList>, slot: usize, change: i64) {
         for key in self.index.candidates(&pod.labels) {
-            let Some(tally) = self.by_key.get_mut(key).filter(|t| t.who.matches(pod, namespace)) else { continue };
+            let Some(tally) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace)) else { continue };
             let by_slot = Arc::make_mut(&mut tally.by_slot);
             if by_slot.len() <= slot {
                 by_slot.resize(slot + 1, 0);
@@ -155,57 +155,57 @@ impl PodCountCache {
             tally.domains.values_mut().for_each(|d| Arc::make_mut(d).add(slot, change));
         }
     }
-    /// Returns the number of pods that `who` selects, by slot. `count` computes the numbers if they are not cached.
-    pub(crate) fn by_slot(&mut self, who: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> Arc<Vec<i64>> {
-        Arc::clone(&self.tally(who, count).by_slot)
+    /// Returns the number of pods that `selector` selects, by slot. `count` computes the numbers if they are not cached.
+    pub(crate) fn by_slot(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> Arc<Vec<i64>> {
+        Arc::clone(&self.tally(selector, count).by_slot)
     }
     /// Returns the same counts per domain of a topology. `eligible` selects the nodes that count, and `group`
     /// identifies that selection.
     pub(crate) fn domains(
         &mut self,
-        who: &PodSelector,
+        selector: &PodSelector,
         (key, topology): (&SmolStr, &Topology),
         group: &Arc<str>,
         count: impl FnOnce() -> Vec<i64>,
         eligible: impl Fn(usize) -> bool,
     ) -> Arc<DomainCounts> {
-        let tally = self.tally(who, count);
+        let tally = self.tally(selector, count);
         let by_slot = &tally.by_slot;
-        let made = tally
+        let counts = tally
             .domains
             .entry((key.clone(), Arc::clone(group)))
             .or_insert_with(|| Arc::new(DomainCounts::new(by_slot, topology, eligible)));
-        Arc::clone(made)
+        Arc::clone(counts)
     }
-    fn tally(&mut self, who: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> &mut PodCount {
+    fn tally(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> &mut PodCount {
         self.clock += 1;
-        if !self.by_key.contains_key(&who.key) {
+        if !self.by_key.contains_key(&selector.key) {
             self.evict();
-            self.index.insert(who, Arc::clone(&who.key));
+            self.index.insert(selector, Arc::clone(&selector.key));
         }
-        let tally = self.by_key.entry(Arc::clone(&who.key)).or_insert_with(|| PodCount {
-            who: who.clone(),
+        let tally = self.by_key.entry(Arc::clone(&selector.key)).or_insert_with(|| PodCount {
+            selector: selector.clone(),
             by_slot: Arc::new(count()),
             domains: HashMap::new(),
-            used: 0,
+            last_used: 0,
         });
-        tally.used = self.clock;
+        tally.last_used = self.clock;
         tally
     }
     fn evict(&mut self) {
         if self.by_key.len() < MAX_COUNTS {
             return;
         }
-        let mut used: Vec<u64> = self.by_key.values().map(|t| t.used).collect();
-        used.sort_unstable();
-        let limit = used[used.len() / 2];
+        let mut last_used: Vec<u64> = self.by_key.values().map(|t| t.last_used).collect();
+        last_used.sort_unstable();
+        let limit = last_used[last_used.len() / 2];
         let index = &mut self.index;
         self.by_key.retain(|key, tally| {
-            let stays = tally.used > limit;
-            if !stays {
-                index.remove(&tally.who, key);
+            let keep = tally.last_used > limit;
+            if !keep {
+                index.remove(&tally.selector, key);
             }
-            stays
+            keep
         });
     }
 }
@@ -215,14 +215,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_count_follows_what_would_change() {
+    fn lowest_count_reflects_a_hypothetical_change() {
         let mut domains = DomainCounts {
             domain: vec![0, 1, 2, NO_DOMAIN],
             counts: vec![3, 1, 2],
             nodes: vec![1, 1, 1],
             levels: BTreeMap::from([(3, 1), (1, 1), (2, 1)]),
             total: 6,
-            known: 3,
+            domain_count: 3,
         };
         assert_eq!(domains.lowest(0, 0), 1);
         assert_eq!(domains.lowest(0, -3), 0);

@@ -38,7 +38,7 @@ pub(crate) fn search(
     pod: &PodInfo,
     args: PreemptionArgs,
     snapshot: &Snapshot,
-    checks: &PreparedFilters<'_>,
+    filters: &PreparedFilters<'_>,
     potential: &[usize],
     draw: Draw<'_>,
 ) -> PreemptionOutcome {
@@ -50,15 +50,15 @@ pub(crate) fn search(
         return PreemptionOutcome::NotEligible(text.into());
     }
     let mut reasons = Histogram::default();
-    let found = find_candidates(pod, args, snapshot, checks, potential, draw, &mut reasons);
+    let found = find_candidates(pod, args, snapshot, filters, potential, draw, &mut reasons);
     match found.into_iter().reduce(|best, next| if rank(&next) < rank(&best) { next } else { best }) {
         Some(best) => {
             let node = snapshot.node(best.slot).map(|n| n.name.clone()).unwrap_or_default();
             PreemptionOutcome::Victims(node, best.victims)
         }
         None => {
-            let rest = snapshot.len() - potential.len();
-            reasons.add(&"Preemption is not helpful for scheduling".into(), rest);
+            let unresolvable_nodes = snapshot.len() - potential.len();
+            reasons.add(&"Preemption is not helpful for scheduling".into(), unresolvable_nodes);
             PreemptionOutcome::NotHelpful(format!("preemption: {}", reasons.message(snapshot.len())))
         }
     }
@@ -76,26 +76,26 @@ fn find_candidates(
     pod: &PodInfo,
     args: PreemptionArgs,
     snapshot: &Snapshot,
-    checks: &PreparedFilters<'_>,
+    filters: &PreparedFilters<'_>,
     potential: &[usize],
     draw: Draw<'_>,
     reasons: &mut Histogram,
 ) -> Vec<Candidate> {
-    let enough = (potential.len() * args.percentage / 100).max(args.absolute);
+    let candidates_to_find = (potential.len() * args.percentage / 100).max(args.absolute);
     let offset = if potential.is_empty() { 0 } else { draw(potential.len()) };
     let mut found: Vec<Candidate> = Vec::new();
-    let mut harmless = false;
+    let mut has_non_violating = false;
     let mut refusal = FilterStatus::default();
     for slot in potential.iter().cycle().skip(offset).take(potential.len()) {
         refusal.clear();
-        match select_victims(*slot, pod, snapshot, checks, &mut refusal) {
+        match select_victims(*slot, pod, snapshot, filters, &mut refusal) {
             Some(candidate) => {
-                harmless |= candidate.violations == 0;
+                has_non_violating |= candidate.violations == 0;
                 found.push(candidate);
             }
             None => refusal.reasons.iter().for_each(|r| reasons.add(r, 1)),
         }
-        if harmless && found.len() >= enough {
+        if has_non_violating && found.len() >= candidates_to_find {
             break;
         }
     }
@@ -108,29 +108,30 @@ fn select_victims(
     slot: usize,
     pod: &PodInfo,
     snapshot: &Snapshot,
-    checks: &PreparedFilters<'_>,
+    filters: &PreparedFilters<'_>,
     refusal: &mut FilterStatus,
 ) -> Option<Candidate> {
-    let mut lesser: Vec<&Arc<PodInfo>> = snapshot.pods(slot).iter().filter(|p| p.priority < pod.priority).collect();
-    if lesser.is_empty() {
+    let mut lower_priority: Vec<&Arc<PodInfo>> =
+        snapshot.pods(slot).iter().filter(|p| p.priority < pod.priority).collect();
+    if lower_priority.is_empty() {
         refusal.reject_unresolvable("No preemption victims found for incoming pod");
         return None;
     }
     let mut what_if = WhatIf::default();
-    lesser.iter().for_each(|p| what_if.remove(p));
-    checks.run_with_nominated_pods(slot, &mut what_if, refusal);
+    lower_priority.iter().for_each(|p| what_if.remove(p));
+    filters.run_with_nominated_pods(slot, &mut what_if, refusal);
     if !refusal.is_empty() {
         return None;
     }
-    lesser.sort_by(|a, b| importance(a).cmp(&importance(b)));
-    let (violating, harmless) = split_by_budget(&lesser, snapshot);
+    lower_priority.sort_by(|a, b| importance(a).cmp(&importance(b)));
+    let (violating, non_violating) = split_by_budget(&lower_priority, snapshot);
     let mut victims: Vec<Arc<PodInfo>> = Vec::new();
     let mut violations = 0;
-    for (protected, list) in [(true, violating), (false, harmless)] {
+    for (protected, list) in [(true, violating), (false, non_violating)] {
         for candidate in list {
             what_if.reprieve(candidate);
             refusal.clear();
-            checks.run_with_nominated_pods(slot, &mut what_if, refusal);
+            filters.run_with_nominated_pods(slot, &mut what_if, refusal);
             if !refusal.is_empty() {
                 what_if.remove(candidate);
                 victims.push(Arc::clone(candidate));
@@ -156,20 +157,20 @@ fn split_by_budget<'a>(
     if !snapshot.objects.has_budgets() {
         return (Vec::new(), pods.to_vec());
     }
-    let mut left: Vec<(*const Budget, i64)> = Vec::new();
-    let mut breaks = |pod: &PodInfo| {
-        let mut broken = false;
+    let mut remaining: Vec<(*const Budget, i64)> = Vec::new();
+    let mut violates_budget = |pod: &PodInfo| {
+        let mut is_violated = false;
         for budget in snapshot.objects.budgets(&pod.name.namespace).filter(|b| b.protects(pod)) {
-            let at = left.iter().position(|(b, _)| std::ptr::eq(*b, budget)).unwrap_or_else(|| {
-                left.push((budget, budget.allowed));
-                left.len() - 1
+            let index = remaining.iter().position(|(b, _)| std::ptr::eq(*b, budget)).unwrap_or_else(|| {
+                remaining.push((budget, budget.allowed));
+                remaining.len() - 1
             });
-            left[at].1 -= 1;
-            broken |= left[at].1 < 0;
+            remaining[index].1 -= 1;
+            is_violated |= remaining[index].1 < 0;
         }
-        broken
+        is_violated
     };
-    pods.iter().copied().partition(|p| breaks(p))
+    pods.iter().copied().partition(|p| violates_budget(p))
 }
 
 /// Sorts the best candidate first: fewest budget violations, lowest priority of the most important victim, lowest sum

@@ -108,33 +108,33 @@ impl Profile {
         }
         let percentage = match self.percentage {
             0 => 50_usize.saturating_sub(nodes / 125).max(5),
-            given => given,
+            configured => configured,
         };
         (nodes * percentage / 100).max(MIN_FEASIBLE_NODES)
     }
     /// Returns true if the filter is among those that rejected a pod.
-    pub(crate) fn is_refused_by(&self, refusers: UnschedulablePlugins, name: &str) -> bool {
-        self.filters.iter().enumerate().any(|(i, filter)| refusers.has(i) && filter.name() == name)
+    pub(crate) fn is_refused_by(&self, rejected_by: UnschedulablePlugins, name: &str) -> bool {
+        self.filters.iter().enumerate().any(|(i, filter)| rejected_by.has(i) && filter.name() == name)
     }
 
     /// Returns true if an event may make a pod schedulable that these filters rejected.
     pub(crate) fn is_schedulable_after(
         &self,
-        refusers: UnschedulablePlugins,
+        rejected_by: UnschedulablePlugins,
         pod: &PodInfo,
         event: &ClusterEvent<'_>,
     ) -> bool {
-        let mut asked = self.filters.iter().enumerate().filter(|(i, _)| refusers.has(*i)).map(|(_, f)| f);
-        self.concerns(refusers, event.kind())
-            && (refusers == UnschedulablePlugins::NO_NODES
-                || asked.any(|f| f.events().intersects(event.kind()) && f.is_schedulable_after(pod, event)))
+        let mut filters = self.filters.iter().enumerate().filter(|(i, _)| rejected_by.has(*i)).map(|(_, f)| f);
+        self.concerns(rejected_by, event.kind())
+            && (rejected_by == UnschedulablePlugins::NO_NODES
+                || filters.any(|f| f.events().intersects(event.kind()) && f.is_schedulable_after(pod, event)))
     }
     /// Returns true if this kind of event is relevant for pods that these filters rejected.
-    pub(crate) fn concerns(&self, refusers: UnschedulablePlugins, kind: EventKinds) -> bool {
-        if refusers == UnschedulablePlugins::NO_NODES {
+    pub(crate) fn concerns(&self, rejected_by: UnschedulablePlugins, kind: EventKinds) -> bool {
+        if rejected_by == UnschedulablePlugins::NO_NODES {
             return kind.intersects(EventKinds::NODE_ADDED);
         }
-        self.filters.iter().enumerate().any(|(i, f)| refusers.has(i) && f.events().intersects(kind))
+        self.filters.iter().enumerate().any(|(i, f)| rejected_by.has(i) && f.events().intersects(kind))
     }
 }
 

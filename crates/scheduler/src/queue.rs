@@ -87,8 +87,8 @@ pub(crate) struct Queue {
     backoff: Backoff,
     entries: HashMap<SmolStr, QueuedPodInfo>,
     active: BTreeSet<(Position, SmolStr)>,
-    timed: BTreeSet<(Instant, SmolStr)>,
-    woken: BTreeSet<(Instant, SmolStr)>,
+    by_deadline: BTreeSet<(Instant, SmolStr)>,
+    may_skip_backoff: BTreeSet<(Instant, SmolStr)>,
     unschedulable: HashMap<Group, HashSet<SmolStr>>,
     /// The PersistentVolumeClaims of the queued pods, each with a pod's uid.
     by_claim: BTreeSet<(NamespacedName, SmolStr)>,
@@ -112,24 +112,24 @@ impl Queue {
             entry.pod = pod;
             return;
         }
-        let since = self.entries.get(&uid).map_or_else(
+        let arrival = self.entries.get(&uid).map_or_else(
             || {
                 self.arrivals += 1;
                 self.arrivals
             },
             |e| e.arrival,
         );
-        let before = self.entries.get(&uid).filter(|entry| entry.state != QueueState::Gated);
-        let waits_since = before.map_or(now, |entry| entry.waits_since);
+        let previous = self.entries.get(&uid).filter(|entry| entry.state != QueueState::Gated);
+        let waits_since = previous.map_or(now, |entry| entry.waits_since);
         self.remove(&uid);
         self.by_claim.extend(pod.claims.iter().map(|claim| (claim.name.clone(), uid.clone())));
-        let target = if pod.gated { QueueState::Gated } else { QueueState::Active((Reverse(pod.priority), since)) };
+        let state = if pod.gated { QueueState::Gated } else { QueueState::Active((Reverse(pod.priority), arrival)) };
         let entry = QueuedPodInfo {
             pod,
-            state: target,
+            state,
             attempts: 0,
             eager_attempts: EAGER_ATTEMPTS,
-            arrival: since,
+            arrival,
             waits_since,
             not_before: now,
             reported: None,
@@ -157,7 +157,7 @@ impl Queue {
         self.flush_backoff(now);
         let uid = match self.active.pop_first() {
             Some((_, uid)) => uid,
-            None => self.woken.first().map(|(_, uid)| uid.clone())?,
+            None => self.may_skip_backoff.first().map(|(_, uid)| uid.clone())?,
         };
         self.set_state(&uid, QueueState::InFlight);
         let entry = self.entries.get_mut(&uid)?;
@@ -173,23 +173,23 @@ impl Queue {
     }
 
     /// Marks a pod as unschedulable until a relevant event occurs.
-    pub(crate) fn add_unschedulable(&mut self, uid: &str, by: UnschedulablePlugins, now: Instant) {
+    pub(crate) fn add_unschedulable(&mut self, uid: &str, plugins: UnschedulablePlugins, now: Instant) {
         if self.start_backoff(uid, now).is_some() {
-            self.set_state(uid, QueueState::Unschedulable(by, now + MAX_UNSCHEDULABLE_DURATION));
+            self.set_state(uid, QueueState::Unschedulable(plugins, now + MAX_UNSCHEDULABLE_DURATION));
         }
     }
 
     /// Marks a pod whose victims are being deleted. It is not scheduled again before [`Queue::finish_preemption`].
-    pub(crate) fn begin_preemption(&mut self, uid: &str, by: UnschedulablePlugins, now: Instant) {
-        self.add_unschedulable(uid, by, now);
-        self.set_state(uid, QueueState::Preempting(by, false));
+    pub(crate) fn begin_preemption(&mut self, uid: &str, plugins: UnschedulablePlugins, now: Instant) {
+        self.add_unschedulable(uid, plugins, now);
+        self.set_state(uid, QueueState::Preempting(plugins, false));
     }
 
-    /// Ends a preemption. `told` is true if all victims have been deleted.
-    pub(crate) fn finish_preemption(&mut self, uid: &str, told: bool, now: Instant) {
-        let Some(QueueState::Preempting(by, helped)) = self.entries.get(uid).map(|e| e.state) else { return };
-        match (told, helped) {
-            (true, false) => self.set_state(uid, QueueState::Unschedulable(by, now + MAX_UNSCHEDULABLE_DURATION)),
+    /// Ends a preemption. `all_deleted` is true if all victims have been deleted.
+    pub(crate) fn finish_preemption(&mut self, uid: &str, all_deleted: bool, now: Instant) {
+        let Some(QueueState::Preempting(plugins, saw_event)) = self.entries.get(uid).map(|e| e.state) else { return };
+        match (all_deleted, saw_event) {
+            (true, false) => self.set_state(uid, QueueState::Unschedulable(plugins, now + MAX_UNSCHEDULABLE_DURATION)),
             (true, true) => self.requeue(uid, now),
             (false, _) => self.retry(uid, now),
         }
@@ -200,11 +200,11 @@ impl Queue {
     pub(crate) fn should_report(&mut self, uid: &str, message: &str, now: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(uid) else { return false };
         let stale = |(text, at): &(String, Instant)| text != message || now >= *at + MAX_UNSCHEDULABLE_DURATION;
-        let news = entry.reported.as_ref().is_none_or(stale);
-        if news {
+        let is_due = entry.reported.as_ref().is_none_or(stale);
+        if is_due {
             entry.reported = Some((message.to_owned(), now));
         }
-        news
+        is_due
     }
 
     /// Retries a pod after a backoff because its decision could not be carried out.
@@ -229,20 +229,20 @@ impl Queue {
         if let ClusterEvent::Claim(claim) = event {
             self.renew_eager_attempts(claim);
         }
-        let mut helped: Vec<SmolStr> = Vec::new();
-        for ((scheduler, by), uids) in &self.unschedulable {
+        let mut affected_uids: Vec<SmolStr> = Vec::new();
+        for ((scheduler, plugins), uids) in &self.unschedulable {
             let Some(profile) = profiles.get(scheduler) else { continue };
-            if !profile.concerns(*by, event.kind()) {
+            if !profile.concerns(*plugins, event.kind()) {
                 continue;
             }
-            let helps = |uid: &&SmolStr| {
-                self.entries.get(*uid).is_some_and(|e| profile.is_schedulable_after(*by, &e.pod, event))
+            let may_become_schedulable = |uid: &&SmolStr| {
+                self.entries.get(*uid).is_some_and(|e| profile.is_schedulable_after(*plugins, &e.pod, event))
             };
-            helped.extend(uids.iter().filter(helps).cloned());
+            affected_uids.extend(uids.iter().filter(may_become_schedulable).cloned());
         }
-        for uid in helped {
+        for uid in affected_uids {
             match self.entries.get_mut(&uid).map(|e| &mut e.state) {
-                Some(QueueState::Preempting(_, helped)) => *helped = true,
+                Some(QueueState::Preempting(_, affected_uids)) => *affected_uids = true,
                 _ => self.requeue(&uid, now),
             }
         }
@@ -258,7 +258,7 @@ impl Queue {
             let Some(entry) = self.entries.get_mut(&uid) else { continue };
             entry.eager_attempts = entry.attempts.saturating_add(EAGER_ATTEMPTS);
             if let QueueState::Backoff(at) = entry.state {
-                self.woken.insert((at, uid));
+                self.may_skip_backoff.insert((at, uid));
             }
         }
     }
@@ -270,32 +270,32 @@ impl Queue {
             return;
         }
         let position = (Reverse(entry.pod.priority), entry.arrival);
-        let place =
+        let state =
             if entry.not_before <= now { QueueState::Active(position) } else { QueueState::Backoff(entry.not_before) };
-        self.set_state(uid, place);
+        self.set_state(uid, state);
     }
 
     /// Returns the next time at which a backoff or a wait ends.
     pub(crate) fn next_wake(&self) -> Option<Instant> {
-        self.timed.first().map(|(at, _)| *at)
+        self.by_deadline.first().map(|(at, _)| *at)
     }
 
     fn flush_backoff(&mut self, now: Instant) {
-        while let Some((at, uid)) = self.timed.first().cloned() {
+        while let Some((at, uid)) = self.by_deadline.first().cloned() {
             if at > now {
                 return;
             }
             match self.entries.get(&uid).map(|e| (Reverse(e.pod.priority), e.arrival)) {
                 Some(position) => self.set_state(&uid, QueueState::Active(position)),
-                None => _ = self.timed.pop_first(),
+                None => _ = self.by_deadline.pop_first(),
             }
         }
     }
 
-    fn set_state(&mut self, uid: &str, place: QueueState) {
+    fn set_state(&mut self, uid: &str, state: QueueState) {
         if let Some((uid, mut entry)) = self.entries.remove_entry(uid) {
             self.remove_from_indexes(&uid, &entry);
-            entry.state = place;
+            entry.state = state;
             self.insert(uid, entry);
         }
     }
@@ -303,17 +303,19 @@ impl Queue {
     fn insert(&mut self, uid: SmolStr, entry: QueuedPodInfo) {
         match entry.state {
             QueueState::Active(position) => _ = self.active.insert((position, uid.clone())),
-            QueueState::ErrorBackoff(at) | QueueState::Unschedulable(_, at) => _ = self.timed.insert((at, uid.clone())),
+            QueueState::ErrorBackoff(at) | QueueState::Unschedulable(_, at) => {
+                _ = self.by_deadline.insert((at, uid.clone()))
+            }
             QueueState::Backoff(at) => {
-                self.timed.insert((at, uid.clone()));
+                self.by_deadline.insert((at, uid.clone()));
                 if entry.attempts <= entry.eager_attempts {
-                    self.woken.insert((at, uid.clone()));
+                    self.may_skip_backoff.insert((at, uid.clone()));
                 }
             }
             QueueState::Preempting(..) | QueueState::Gated | QueueState::InFlight => {}
         }
-        if let QueueState::Unschedulable(by, _) | QueueState::Preempting(by, _) = entry.state {
-            self.unschedulable.entry((entry.pod.scheduler.clone(), by)).or_default().insert(uid.clone());
+        if let QueueState::Unschedulable(plugins, _) | QueueState::Preempting(plugins, _) = entry.state {
+            self.unschedulable.entry((entry.pod.scheduler.clone(), plugins)).or_default().insert(uid.clone());
         }
         self.entries.insert(uid, entry);
     }
@@ -323,16 +325,16 @@ impl Queue {
         match entry.state {
             QueueState::Active(position) => _ = self.active.remove(&(position, uid.clone())),
             QueueState::ErrorBackoff(at) | QueueState::Unschedulable(_, at) => {
-                _ = self.timed.remove(&(at, uid.clone()))
+                _ = self.by_deadline.remove(&(at, uid.clone()))
             }
             QueueState::Backoff(at) => {
-                self.timed.remove(&(at, uid.clone()));
-                self.woken.remove(&(at, uid.clone()));
+                self.by_deadline.remove(&(at, uid.clone()));
+                self.may_skip_backoff.remove(&(at, uid.clone()));
             }
             QueueState::Preempting(..) | QueueState::Gated | QueueState::InFlight => {}
         }
-        if let QueueState::Unschedulable(by, _) | QueueState::Preempting(by, _) = entry.state {
-            let group = (entry.pod.scheduler.clone(), by);
+        if let QueueState::Unschedulable(plugins, _) | QueueState::Preempting(plugins, _) = entry.state {
+            let group = (entry.pod.scheduler.clone(), plugins);
             if let Some(uids) = self.unschedulable.get_mut(&group) {
                 uids.remove(&uid);
                 if uids.is_empty() {
@@ -345,13 +347,13 @@ impl Queue {
 
 /// Returns true if both states have the same spec, so that the scheduler's own status updates do not requeue the pod.
 fn is_unchanged(a: &PodInfo, b: &PodInfo) -> bool {
-    let bare = |pod: &PodInfo| PodInfo {
+    let without_own_status = |pod: &PodInfo| PodInfo {
         unschedulable_message: None,
         nominated: SmolStr::default(),
         generation: 0,
         ..pod.clone()
     };
-    bare(a) == bare(b)
+    without_own_status(a) == without_own_status(b)
 }
 
 #[cfg(test)]
@@ -369,18 +371,18 @@ mod tests {
         testing::pod(&json!({"metadata": {"name": name, "uid": name}, "spec": spec}))
     }
     fn profiles() -> Profiles {
-        let usual = ProfileSettings::defaults("default-scheduler");
-        Profiles::from([(usual.name.clone(), Profile::new(&usual))])
+        let settings = ProfileSettings::defaults("default-scheduler");
+        Profiles::from([(settings.name.clone(), Profile::new(&settings))])
     }
     /// Returns the plugins of a pod that was rejected for insufficient resources.
-    fn full(profiles: &Profiles) -> UnschedulablePlugins {
+    fn no_resources(profiles: &Profiles) -> UnschedulablePlugins {
         rejected_by(profiles, "NodeResourcesFit")
     }
     fn rejected_by(profiles: &Profiles, filter: &str) -> UnschedulablePlugins {
         let filters = &profiles["default-scheduler"].filters;
-        let mut by = UnschedulablePlugins::default();
-        by.add(filters.iter().position(|f| f.name() == filter).expect("the filter"));
-        by
+        let mut plugins = UnschedulablePlugins::default();
+        plugins.add(filters.iter().position(|f| f.name() == filter).expect("the filter"));
+        plugins
     }
     fn node(cpu: i64, label: &str) -> NodeInfo {
         let allocatable = Amounts::from([("cpu".into(), cpu), ("pods".into(), 10)]);
@@ -392,7 +394,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn priority_then_arrival() {
+    async fn pods_are_ordered_by_priority_then_arrival() {
         let (mut q, now) = (Queue::default(), Instant::now());
         for (name, priority) in [("a", 0), ("b", 5), ("c", 0)] {
             q.add(pod(name, priority), now);
@@ -406,7 +408,7 @@ mod tests {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 0), now);
         assert!(pop(&mut q, now).is_some());
-        q.add_unschedulable("a", full(&profiles), now);
+        q.add_unschedulable("a", no_resources(&profiles), now);
         let (small, relabelled, large) = (node(500, "x"), node(500, "y"), node(2000, "y"));
         q.handle_event(&ClusterEvent::NodeChanged(&small, &relabelled), &profiles, now);
         q.handle_event(&ClusterEvent::NodeAdded(&small), &profiles, now);
@@ -421,7 +423,7 @@ mod tests {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 9), now);
         pop(&mut q, now);
-        q.add_unschedulable("a", full(&profiles), now);
+        q.add_unschedulable("a", no_resources(&profiles), now);
         q.add(pod("b", 0), now);
         q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
         assert_eq!(q.next_wake(), Some(now + SECOND));
@@ -430,13 +432,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_attempts_wait_for_their_backoff_and_are_not_reported_again() {
+    async fn repeated_attempts_wait_for_their_backoff_and_are_not_reported_again() {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 0), now);
         for attempt in 1..=EAGER_ATTEMPTS + 1 {
             assert_eq!(pop(&mut q, now).as_deref(), Some("a"), "attempt {attempt}");
             assert_eq!(q.should_report("a", "full", now), attempt == 1);
-            q.add_unschedulable("a", full(&profiles), now);
+            q.add_unschedulable("a", no_resources(&profiles), now);
             q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
         }
         assert_eq!(pop(&mut q, now), None);
@@ -463,7 +465,7 @@ mod tests {
             q.handle_event(&ClusterEvent::Claim(&NamespacedName::new("d", "mine")), &profiles, now);
         }
         q.remove("a");
-        assert!(q.by_claim.is_empty() && q.woken.is_empty());
+        assert!(q.by_claim.is_empty() && q.may_skip_backoff.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -471,7 +473,7 @@ mod tests {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 0), now);
         pop(&mut q, now);
-        q.begin_preemption("a", full(&profiles), now);
+        q.begin_preemption("a", no_resources(&profiles), now);
         q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now + SECOND);
         assert_eq!(pop(&mut q, now + SECOND), None);
         q.finish_preemption("a", true, now + SECOND);
@@ -483,7 +485,7 @@ mod tests {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 0), now);
         pop(&mut q, now);
-        q.add_unschedulable("a", full(&profiles), now);
+        q.add_unschedulable("a", no_resources(&profiles), now);
         q.add(Arc::new(PodInfo { unschedulable_message: Some("0/1".into()), ..PodInfo::clone(&pod("a", 0)) }), now);
         assert_eq!(pop(&mut q, now), None);
         q.add(Arc::new(PodInfo { gated: true, ..PodInfo::clone(&pod("a", 0)) }), now);

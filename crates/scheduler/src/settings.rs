@@ -15,7 +15,7 @@ use std::time::Duration;
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 /// Upper limit of all durations in seconds, which prevents an overflow.
-const LONGEST_BACKOFF: u64 = 24 * 3600;
+const MAX_SECONDS: u64 = 24 * 3600;
 /// The extension points of a profile. Only filters, scores and preemption can be replaced; plugins of other extension
 /// points are validated, but have no effect.
 const EXTENSION_POINTS: [&str; 13] = [
@@ -53,8 +53,8 @@ impl Default for Settings {
 pub struct InvalidSettings(pub Vec<Cause>);
 
 fn list(causes: &[Cause]) -> String {
-    let each: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
-    each.join("; ")
+    let messages: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
+    messages.join("; ")
 }
 
 impl Settings {
@@ -65,8 +65,8 @@ impl Settings {
     pub fn read(config: &Value) -> Result<Self, InvalidSettings> {
         let mut out = Causes::new();
         let root = Field::root(config);
-        for (field, wanted) in [("apiVersion", API_VERSION), ("kind", KIND)] {
-            root.field(field).one_of(&[wanted], &mut out);
+        for (field, expected) in [("apiVersion", API_VERSION), ("kind", KIND)] {
+            root.field(field).one_of(&[expected], &mut out);
         }
         shape::check(&root, &shape::CONFIGURATION, &mut out);
         root.field("percentageOfNodesToScore").in_range(0..=100, &mut out);
@@ -92,28 +92,28 @@ impl Settings {
 }
 
 fn backoff(root: &Field<'_, '_>, out: &mut Causes) -> Backoff {
-    let usual = Backoff::default();
-    let mut seconds = |name: &str, usual: Duration| {
+    let default = Backoff::default();
+    let mut seconds = |name: &str, default: Duration| {
         let field = root.field(name);
         match field.int() {
-            None => usual,
-            Some(n) if n > 0 => Duration::from_secs(n.unsigned_abs().min(LONGEST_BACKOFF)),
+            None => default,
+            Some(n) if n > 0 => Duration::from_secs(n.unsigned_abs().min(MAX_SECONDS)),
             Some(_) => {
                 field.invalid("must be greater than 0", out);
-                usual
+                default
             }
         }
     };
-    let first = seconds("podInitialBackoffSeconds", usual.initial);
-    let longest = seconds("podMaxBackoffSeconds", usual.max);
-    if longest < first {
+    let initial = seconds("podInitialBackoffSeconds", default.initial);
+    let max = seconds("podMaxBackoffSeconds", default.max);
+    if max < initial {
         root.field("podMaxBackoffSeconds").invalid("must be greater than or equal to podInitialBackoffSeconds", out);
     }
-    Backoff { initial: first, max: longest }
+    Backoff { initial, max }
 }
 
-fn percentage(field: &Field<'_, '_>, usual: usize) -> usize {
-    field.field("percentageOfNodesToScore").int().and_then(|n| n.try_into().ok()).unwrap_or(usual)
+fn percentage(field: &Field<'_, '_>, default: usize) -> usize {
+    field.field("percentageOfNodesToScore").int().and_then(|n| n.try_into().ok()).unwrap_or(default)
 }
 
 fn profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -> ProfileSettings {
@@ -125,15 +125,16 @@ fn profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -> Pro
     for point in EXTENSION_POINTS {
         check_plugins(&plugins.field(point), out);
     }
-    let multi = PluginSet::of(&plugins.field("multiPoint"));
-    let filters = PluginSet::of(&plugins.field("filter"));
-    let scores = PluginSet::of(&plugins.field("score"));
+    let multi = PluginSet::read(&plugins.field("multiPoint"));
+    let filters = PluginSet::read(&plugins.field("filter"));
+    let scores = PluginSet::read(&plugins.field("score"));
     settings.filters =
         select_plugins(&multi, &filters, |p| p.filter.is_some()).into_iter().map(|(p, _)| p.name).collect();
     settings.scores =
         select_plugins(&multi, &scores, |p| p.score.is_some()).into_iter().map(|(p, w)| (p.name, w)).collect();
-    let after = PluginSet::of(&plugins.field("postFilter"));
-    settings.preempts = select_plugins(&multi, &after, |p| p.name == "DefaultPreemption").into_iter().next().is_some();
+    let post_filters = PluginSet::read(&plugins.field("postFilter"));
+    settings.preempts =
+        select_plugins(&multi, &post_filters, |p| p.name == "DefaultPreemption").into_iter().next().is_some();
     args::read(&field.field("pluginConfig"), &mut settings, out);
     settings
 }
@@ -146,7 +147,7 @@ struct PluginSet<'v> {
 }
 
 impl<'v> PluginSet<'v> {
-    fn of(point: &Field<'_, 'v>) -> Self {
+    fn read(point: &Field<'_, 'v>) -> Self {
         let enabled = point.field("enabled");
         let disabled = point.field("disabled");
         Self {
@@ -167,17 +168,17 @@ impl<'v> PluginSet<'v> {
 fn select_plugins(
     multi: &PluginSet<'_>,
     point: &PluginSet<'_>,
-    fits: impl Fn(&Plugin) -> bool,
+    applies: impl Fn(&Plugin) -> bool,
 ) -> Vec<(&'static Plugin, i64)> {
-    let find = |name: &str| PLUGINS.iter().find(|p| p.name == name).filter(|p| fits(p));
+    let find = |name: &str| PLUGINS.iter().find(|p| p.name == name).filter(|p| applies(p));
     let mut chosen: Vec<(&'static Plugin, i64)> = Vec::new();
     for (name, _) in &point.enabled {
         chosen.extend(find(name).map(|p| (p, point.weight(name).unwrap_or(1))));
     }
-    let usual = PLUGINS.iter().filter(|p| fits(p) && !multi.disables(p.name));
-    let usual = usual.map(|p| (p, multi.weight(p.name).unwrap_or(p.weight)));
+    let defaults = PLUGINS.iter().filter(|p| applies(p) && !multi.disables(p.name));
+    let defaults = defaults.map(|p| (p, multi.weight(p.name).unwrap_or(p.weight)));
     let added = multi.enabled.iter().filter_map(|(name, _)| Some((find(name)?, multi.weight(name)?)));
-    for (plugin, weight) in usual.chain(added) {
+    for (plugin, weight) in defaults.chain(added) {
         if !point.disables(plugin.name) && !chosen.iter().any(|(p, _)| p.name == plugin.name) {
             chosen.push((plugin, weight));
         }
@@ -186,11 +187,11 @@ fn select_plugins(
 }
 
 fn check_plugins(point: &Field<'_, '_>, out: &mut Causes) {
-    let known = |name: &str| PLUGINS.iter().any(|p| p.name == name);
+    let is_known = |name: &str| PLUGINS.iter().any(|p| p.name == name);
     let enabled = point.field("enabled");
     for plugin in enabled.items() {
         let name = plugin.field("name");
-        if name.require(out) && !known(name.text()) {
+        if name.require(out) && !is_known(name.text()) {
             name.not_found(out);
         }
         plugin.field("weight").not_negative(out);
@@ -198,7 +199,7 @@ fn check_plugins(point: &Field<'_, '_>, out: &mut Causes) {
     let disabled = point.field("disabled");
     for plugin in disabled.items() {
         let name = plugin.field("name");
-        if name.require(out) && name.text() != "*" && !known(name.text()) {
+        if name.require(out) && name.text() != "*" && !is_known(name.text()) {
             name.not_found(out);
         }
     }

@@ -8,7 +8,7 @@ fn config(profile: Value) -> Value {
 fn profile(value: Value) -> ProfileSettings {
     Settings::read(&config(value)).expect("a good configuration").profiles.remove(0)
 }
-fn refusals(value: &Value) -> Vec<String> {
+fn validation_errors(value: &Value) -> Vec<String> {
     let invalid = Settings::read(value).expect_err("a bad configuration");
     invalid.0.iter().map(|c| format!("{}: {}", c.field, c.message)).collect()
 }
@@ -40,7 +40,7 @@ fn plugins_are_disabled_and_weighted_for_one_or_all_extension_points() {
 }
 
 #[test]
-fn arguments_reach_their_plugins() {
+fn arguments_are_passed_to_their_plugins() {
     let p = profile(json!({"pluginConfig": [
         {"name": "NodeResourcesFit", "args": {"scoringStrategy": {
             "type": "RequestedToCapacityRatio",
@@ -74,7 +74,7 @@ fn errors_have_their_field_paths() {
         }, {}],
         "extenders": [{"urlPrefix": "http://x"}],
     });
-    let all = refusals(&bad);
+    let all = validation_errors(&bad);
     for (field, text) in [
         ("apiVersion", "Unsupported value"),
         ("podMaxBackoffSeconds", "must be greater than 0"),

@@ -85,9 +85,9 @@ impl Simulation {
     }
     /// Assigns a pod to a node, and devices to its claims.
     pub fn place(&mut self, pod: &SimulatedPod, node: &str) {
-        let place = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot));
-        if let Some(place) = place.filter(|_| pod.0.needs_devices()) {
-            let plan = self.snapshot.objects.devices.plan(&pod.0, place);
+        let node_info = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot));
+        if let Some(node_info) = node_info.filter(|_| pod.0.needs_devices()) {
+            let plan = self.snapshot.objects.devices.plan(&pod.0, node_info);
             self.snapshot.objects.devices.assume(&plan);
         }
         self.snapshot.add_pod(Arc::clone(&pod.0), &SmolStr::new(node), false);
@@ -101,9 +101,9 @@ impl Simulation {
         let random = &mut self.random;
         match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |below| draw(random, below)) {
             Decision::Place(node) => ScheduleResult::Place(node.to_string()),
-            Decision::Unschedulable(refused) => match refused.nomination {
+            Decision::Unschedulable(fit_error) => match fit_error.nomination {
                 Nomination::Node(node, victims) => ScheduleResult::Preempt(node.to_string(), victims.len()),
-                Nomination::Keep | Nomination::Clear => ScheduleResult::Unschedulable(refused.message),
+                Nomination::Keep | Nomination::Clear => ScheduleResult::Unschedulable(fit_error.message),
             },
         }
     }

@@ -50,7 +50,7 @@ pub(crate) struct NodeFlagCounts {
 
 /// A pod that counts on a node.
 #[derive(Debug, Clone)]
-struct Placed {
+struct PlacedPod {
     node: SmolStr,
     pod: Arc<PodInfo>,
     /// Scheduled here, but not yet seen as bound.
@@ -85,9 +85,9 @@ pub(crate) struct Snapshot {
     free: Vec<usize>,
     columns: HashMap<SmolStr, Column>,
     /// Millicores and bytes by slot, with default requests for containers without requests.
-    weights: Vec<(i64, i64)>,
+    non_zero_requested: Vec<(i64, i64)>,
     pods: Vec<Vec<Arc<PodInfo>>>,
-    placed: HashMap<SmolStr, Placed>,
+    placed: HashMap<SmolStr, PlacedPod>,
     /// Pods whose node does not exist yet or any more.
     orphaned: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
     /// Number of nodes that have an image.
@@ -137,9 +137,9 @@ impl Snapshot {
     }
     /// Returns the millicores and bytes in use on a node, with default requests for containers without requests.
     pub(crate) fn non_zero_requested(&self, slot: usize) -> (i64, i64) {
-        let whole = |n: i64| if n < 0 { i64::MAX } else { n };
-        let (cpu, memory) = self.weights[slot];
-        (whole(cpu), whole(memory))
+        let max_if_overflowed = |n: i64| if n < 0 { i64::MAX } else { n };
+        let (cpu, memory) = self.non_zero_requested[slot];
+        (max_if_overflowed(cpu), max_if_overflowed(memory))
     }
     /// Returns the pods of a node.
     pub(crate) fn pods(&self, slot: usize) -> &[Arc<PodInfo>] {
@@ -165,30 +165,30 @@ impl Snapshot {
     pub(crate) fn existing_terms_for<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = &'a ExistingTerm> {
         self.existing_terms.matching(pod, self.objects.namespace(&pod.name.namespace))
     }
-    /// Returns true if `who` selects a pod.
-    pub(crate) fn matches(&self, who: &PodSelector, pod: &PodInfo) -> bool {
-        who.matches(pod, self.objects.namespace(&pod.name.namespace))
+    /// Returns true if `selector` selects a pod.
+    pub(crate) fn matches(&self, selector: &PodSelector, pod: &PodInfo) -> bool {
+        selector.matches(pod, self.objects.namespace(&pod.name.namespace))
     }
-    /// Returns the number of pods that `who` selects in each domain of a topology, over the nodes that `eligible`
+    /// Returns the number of pods that `selector` selects in each domain of a topology, over the nodes that `eligible`
     /// selects. `group` identifies that selection. Returns None if [`Snapshot::refresh`] has not prepared the topology.
     pub(crate) fn domains(
         &self,
-        who: &PodSelector,
+        selector: &PodSelector,
         key: &SmolStr,
         group: &Arc<str>,
         eligible: impl Fn(&NodeInfo) -> bool,
     ) -> Option<Arc<DomainCounts>> {
         let topology = self.topologies.get(key)?;
         let fits = |slot: usize| self.node(slot).is_some_and(&eligible);
-        Some(self.pod_counts.borrow_mut().domains(who, (key, topology), group, || self.count_pods(who), fits))
+        Some(self.pod_counts.borrow_mut().domains(selector, (key, topology), group, || self.count_pods(selector), fits))
     }
-    /// Returns the number of pods that `who` selects, by slot.
-    pub(crate) fn by_slot(&self, who: &PodSelector) -> Arc<Vec<i64>> {
-        self.pod_counts.borrow_mut().by_slot(who, || self.count_pods(who))
+    /// Returns the number of pods that `selector` selects, by slot.
+    pub(crate) fn by_slot(&self, selector: &PodSelector) -> Arc<Vec<i64>> {
+        self.pod_counts.borrow_mut().by_slot(selector, || self.count_pods(selector))
     }
-    fn count_pods(&self, who: &PodSelector) -> Vec<i64> {
-        let on = |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(who, p)).count();
-        self.pods.iter().map(|pods| i64::try_from(on(pods)).unwrap_or(i64::MAX)).collect()
+    fn count_pods(&self, selector: &PodSelector) -> Vec<i64> {
+        let count_matching = |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(selector, p)).count();
+        self.pods.iter().map(|pods| i64::try_from(count_matching(pods)).unwrap_or(i64::MAX)).collect()
     }
 
     /// Prepares the data for decisions about a pod: its topologies, and weights that node changes have outdated.
@@ -196,11 +196,11 @@ impl Snapshot {
         if pod.needs_devices() {
             self.objects.devices.refresh();
         }
-        let of_terms = terms_of(pod).map(|(_, _, t)| &t.topology);
-        let of_spread = pod.spread_constraints.iter().map(|s| &s.topology).chain(defaults);
+        let term_keys = terms_of(pod).map(|(_, _, t)| &t.topology);
+        let spread_keys = pod.spread_constraints.iter().map(|s| &s.topology).chain(defaults);
         let nodes = &self.nodes;
         let all = || nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
-        for key in of_terms.chain(of_spread) {
+        for key in term_keys.chain(spread_keys) {
             self.topologies.ensure(key, all());
         }
         if std::mem::take(&mut self.stale) {
@@ -215,7 +215,7 @@ impl Snapshot {
     /// Adds or replaces a node. Returns its previous state.
     pub(crate) fn set_node(&mut self, info: NodeInfo) -> Option<NodeInfo> {
         let name = info.name.clone();
-        let (slot, fresh) = match self.slots.get(&name) {
+        let (slot, is_new) = match self.slots.get(&name) {
             Some(slot) => (*slot, false),
             None => (self.take_slot(&name), true),
         };
@@ -225,24 +225,21 @@ impl Snapshot {
         for (resource, amount) in &info.allocatable {
             self.column_mut(resource).allocatable[slot] = *amount;
         }
-        let (strict, mild) =
+        let (no_schedule, prefer_no_schedule) =
             (info.no_schedule_taints().next().is_some(), info.prefer_no_schedule_taints().next().is_some());
-        self.set_flags(
-            slot,
-            NodeFlags { unschedulable: info.unschedulable, no_schedule: strict, prefer_no_schedule: mild },
-        );
+        self.set_flags(slot, NodeFlags { unschedulable: info.unschedulable, no_schedule, prefer_no_schedule });
         for image in info.images.keys() {
             *self.images.entry(image.clone()).or_insert(0) += 1;
         }
-        let stands = self.nodes[slot].as_ref().is_some_and(|old| old.has_same_labels_and_taints(&info));
+        let is_topology_unchanged = self.nodes[slot].as_ref().is_some_and(|old| old.has_same_labels_and_taints(&info));
         let old = self.nodes[slot].replace(info);
         if let Some(old) = &old {
             self.forget_images(old);
         }
-        if !stands {
+        if !is_topology_unchanged {
             self.invalidate_topology(slot);
         }
-        if fresh {
+        if is_new {
             for pod in self.orphaned.remove(&name).unwrap_or_default() {
                 self.count(slot, &pod, 1);
             }
@@ -278,8 +275,8 @@ impl Snapshot {
     /// Counts a pod on a node. `assumed` is true for a decision that is not yet seen as bound.
     pub(crate) fn add_pod(&mut self, pod: Arc<PodInfo>, node: &SmolStr, assumed: bool) -> Placement {
         self.nominations.remove(&pod.uid);
-        let fresh = Placed { node: node.clone(), pod: Arc::clone(&pod), assumed };
-        let Some(old) = self.placed.insert(pod.uid.clone(), fresh) else {
+        let placed = PlacedPod { node: node.clone(), pod: Arc::clone(&pod), assumed };
+        let Some(old) = self.placed.insert(pod.uid.clone(), placed) else {
             self.add_to_node(node, &pod);
             return Placement::New;
         };
@@ -289,12 +286,12 @@ impl Snapshot {
             return Placement::New;
         }
         if has_same_counts(&old.pod, &pod) {
-            let here = match self.slot(node) {
+            let node_pods = match self.slot(node) {
                 Some(slot) => Some(&mut self.pods[slot]),
                 None => self.orphaned.get_mut(node),
             };
-            if let Some(held) = here.and_then(|pods| pods.iter_mut().find(|p| p.uid == pod.uid)) {
-                *held = pod;
+            if let Some(existing) = node_pods.and_then(|pods| pods.iter_mut().find(|p| p.uid == pod.uid)) {
+                *existing = pod;
             }
             return Placement::Same;
         }
@@ -315,8 +312,8 @@ impl Snapshot {
     /// Marks a placed pod as preempted, before the corresponding event arrives.
     pub(crate) fn mark_preempted(&mut self, uid: &str) {
         let Some(placed) = self.placed.get(uid).cloned() else { return };
-        let doomed = PodInfo { deleting: true, preempted: true, ..PodInfo::clone(&placed.pod) };
-        self.add_pod(Arc::new(doomed), &placed.node, placed.assumed);
+        let victim = PodInfo { deleting: true, preempted: true, ..PodInfo::clone(&placed.pod) };
+        self.add_pod(Arc::new(victim), &placed.node, placed.assumed);
     }
 
     /// Invalidates everything that depends on a slot's labels and taints.
@@ -328,11 +325,11 @@ impl Snapshot {
     }
     fn set_flags(&mut self, slot: usize, new: NodeFlags) {
         let old = std::mem::replace(&mut self.flags[slot], new);
-        let moved = |count: usize, old: bool, new: bool| count + usize::from(new) - usize::from(old);
+        let adjust = |count: usize, old: bool, new: bool| count + usize::from(new) - usize::from(old);
         self.flag_counts = NodeFlagCounts {
-            unschedulable: moved(self.flag_counts.unschedulable, old.unschedulable, new.unschedulable),
-            no_schedule: moved(self.flag_counts.no_schedule, old.no_schedule, new.no_schedule),
-            prefer_no_schedule: moved(
+            unschedulable: adjust(self.flag_counts.unschedulable, old.unschedulable, new.unschedulable),
+            no_schedule: adjust(self.flag_counts.no_schedule, old.no_schedule, new.no_schedule),
+            prefer_no_schedule: adjust(
                 self.flag_counts.prefer_no_schedule,
                 old.prefer_no_schedule,
                 new.prefer_no_schedule,
@@ -352,7 +349,7 @@ impl Snapshot {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.nodes.push(None);
             self.flags.push(NodeFlags::default());
-            self.weights.push((0, 0));
+            self.non_zero_requested.push((0, 0));
             self.pods.push(Vec::new());
             for column in self.columns.values_mut() {
                 column.allocatable.push(0);
@@ -376,7 +373,7 @@ impl Snapshot {
             None => self.orphaned.entry(node.clone()).or_default().push(Arc::clone(pod)),
         }
     }
-    fn remove_from_node(&mut self, placed: &Placed) {
+    fn remove_from_node(&mut self, placed: &PlacedPod) {
         if let Some(slot) = self.slot(&placed.node) {
             return self.count(slot, &placed.pod, -1);
         }
@@ -394,10 +391,10 @@ impl Snapshot {
             *used = used.wrapping_add(sign * amount);
         }
         // Overflow must not panic. The sum is right again when the pod is removed.
-        let weight = &mut self.weights[slot];
-        *weight = (
-            weight.0.wrapping_add(sign * pod.non_zero_requests.0),
-            weight.1.wrapping_add(sign * pod.non_zero_requests.1),
+        let requested = &mut self.non_zero_requested[slot];
+        *requested = (
+            requested.0.wrapping_add(sign * pod.non_zero_requests.0),
+            requested.1.wrapping_add(sign * pod.non_zero_requests.1),
         );
         if sign > 0 {
             self.pods[slot].push(Arc::clone(pod));
@@ -456,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_count_from_assumption_to_removal_and_once() {
+    fn pod_is_counted_once_from_assumption_to_removal() {
         let mut s = Snapshot::default();
         s.set_node(node("a", 1000));
         assert!(matches!(s.add_pod(pod("u", "300m"), &"a".into(), true), Placement::New));

@@ -5,7 +5,7 @@ use crate::node_selector::term_matches;
 use crate::pod::{ClaimRef, PodInfo};
 use k8s_openapi::api::core::v1::{NodeSelector, PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kybern_api::csi_migration;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::selector::{Labels, Selector};
@@ -22,8 +22,8 @@ const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// The provisioner of classes whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-fn bytes(amounts: Option<&BTreeMap<String, Text>>) -> i64 {
-    let quantity = |text: &Text| text.0.parse().map_or(0, Quantity::value);
+fn storage_bytes(amounts: Option<&BTreeMap<String, ApiQuantity>>) -> i64 {
+    let quantity = |text: &ApiQuantity| text.0.parse().map_or(0, Quantity::value);
     amounts.and_then(|a| a.get("storage")).map_or(0, quantity)
 }
 
@@ -83,7 +83,7 @@ impl Claim {
             attributes_class: attributes_class(spec.volume_attributes_class_name),
             modes,
             block: is_block(spec.volume_mode.as_deref()),
-            size: bytes(spec.resources.and_then(|r| r.requests).as_ref()),
+            size: storage_bytes(spec.resources.and_then(|r| r.requests).as_ref()),
             selector: selector.map(|v| Selector::from_object(Some(&v)).unwrap_or(Selector::Nothing)),
             owner: object.metadata.controller().map(|o| o.uid.clone()).unwrap_or_default(),
         }))
@@ -130,7 +130,7 @@ impl Volume {
             class: class.or(spec.storage_class_name).unwrap_or_default().into(),
             modes: spec.access_modes.unwrap_or_default(),
             block: is_block(spec.volume_mode.as_deref()),
-            size: bytes(spec.capacity.as_ref()),
+            size: storage_bytes(spec.capacity.as_ref()),
             affinity: spec.node_affinity.and_then(|a| a.required),
             claim,
             available: volume.status.and_then(|s| s.phase).as_deref() == Some("Available"),
@@ -147,17 +147,17 @@ impl Volume {
     }
     /// Returns true if the volume could be bound to an unbound claim.
     fn fits_claim(&self, claim: &Claim) -> bool {
-        let modes = claim.modes.iter().all(|m| self.modes.contains(m));
-        let alike = self.block == claim.block && self.attributes_class == claim.attributes_class;
-        let fits = self.size >= claim.size && alike && modes;
-        let chosen = match &self.claim {
+        let has_modes = claim.modes.iter().all(|m| self.modes.contains(m));
+        let is_compatible = self.block == claim.block && self.attributes_class == claim.attributes_class;
+        let fits = self.size >= claim.size && is_compatible && has_modes;
+        let is_eligible = match &self.claim {
             Some(_) => self.is_for(claim),
             None => {
                 let selected = claim.selector.as_ref().is_none_or(|s| s.matches(self.labels.as_slice()));
                 self.available && self.class == claim.class && selected
             }
         };
-        fits && chosen && !self.deleting
+        fits && is_eligible && !self.deleting
     }
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn tracks_capacity(object: &Object) -> Result<bool, serde_json::Error
 pub(crate) struct Capacity {
     class: SmolStr,
     nodes: Option<Selector>,
-    largest: i64,
+    max_volume_size: i64,
 }
 
 impl Capacity {
@@ -221,11 +221,11 @@ impl Capacity {
     pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
         let capacity: CSIStorageCapacity = object.deserialize()?;
         let nodes = capacity.node_topology.map(serde_json::to_value).transpose()?;
-        let largest = capacity.maximum_volume_size.or(capacity.capacity);
+        let max_volume_size = capacity.maximum_volume_size.or(capacity.capacity);
         Ok(Self {
             class: capacity.storage_class_name.into(),
             nodes: nodes.map(|v| Selector::from_object(Some(&v)).unwrap_or(Selector::Nothing)),
-            largest: largest.map_or(0, |text| text.0.parse().map_or(0, Quantity::value)),
+            max_volume_size: max_volume_size.map_or(0, |text| text.0.parse().map_or(0, Quantity::value)),
         })
     }
 }
@@ -324,25 +324,25 @@ impl StorageObjects {
 
     /// Returns the pod's claims, or the reason why no node fits now.
     pub(crate) fn claims_of(&self, pod: &PodInfo) -> Result<PodClaims, String> {
-        let mut sorted = PodClaims::default();
-        let mut immediate = false;
-        for wanted in &pod.claims {
-            let claim = self.usable(wanted, pod)?;
-            let waits = self.classes.get(&claim.class).is_some_and(|c| c.wait_for_first_consumer);
+        let mut claims = PodClaims::default();
+        let mut has_unbound_immediate = false;
+        for claim_ref in &pod.claims {
+            let claim = self.usable_claim(claim_ref, pod)?;
+            let waits_for_consumer = self.classes.get(&claim.class).is_some_and(|c| c.wait_for_first_consumer);
             if claim.bound {
-                sorted.bound.push(Arc::clone(claim));
-            } else if waits && claim.volume.is_empty() {
-                sorted.unbound.push(Arc::clone(claim));
+                claims.bound.push(Arc::clone(claim));
+            } else if waits_for_consumer && claim.volume.is_empty() {
+                claims.unbound.push(Arc::clone(claim));
             } else {
-                immediate = true;
+                has_unbound_immediate = true;
             }
         }
-        if immediate { Err("pod has unbound immediate PersistentVolumeClaims".into()) } else { Ok(sorted) }
+        if has_unbound_immediate { Err("pod has unbound immediate PersistentVolumeClaims".into()) } else { Ok(claims) }
     }
-    fn usable(&self, wanted: &ClaimRef, pod: &PodInfo) -> Result<&Arc<Claim>, String> {
-        let name = &wanted.name.name;
-        let Some(claim) = self.claims.get(&wanted.name) else {
-            return Err(if wanted.ephemeral {
+    fn usable_claim(&self, claim_ref: &ClaimRef, pod: &PodInfo) -> Result<&Arc<Claim>, String> {
+        let name = &claim_ref.name.name;
+        let Some(claim) = self.claims.get(&claim_ref.name) else {
+            return Err(if claim_ref.ephemeral {
                 format!("waiting for ephemeral volume controller to create the persistentvolumeclaim \"{name}\"")
             } else {
                 not_found(name)
@@ -357,49 +357,51 @@ impl StorageObjects {
         if claim.deleting {
             return Err(format!("persistentvolumeclaim \"{name}\" is being deleted"));
         }
-        if wanted.ephemeral && claim.owner != pod.uid {
-            let (space, of) = (&wanted.name.namespace, &pod.name.name);
-            return Err(format!("PVC {space}/{name} was not created for pod {space}/{of} (pod is not owner)"));
+        if claim_ref.ephemeral && claim.owner != pod.uid {
+            let (namespace, pod_name) = (&claim_ref.name.namespace, &pod.name.name);
+            return Err(format!(
+                "PVC {namespace}/{name} was not created for pod {namespace}/{pod_name} (pod is not owner)"
+            ));
         }
         Ok(claim)
     }
 
     /// Returns the required changes for this node, or the reasons why it does not fit.
     pub(crate) fn plan(&self, claims: &PodClaims, node: &NodeInfo) -> Result<VolumePlan, Vec<&'static str>> {
-        let mut why = Vec::new();
+        let mut reasons = Vec::new();
         let volumes = || claims.bound.iter().map(|c| self.volumes.get(&c.volume));
         if volumes().flatten().any(|v| !v.reaches(node)) {
-            why.push("node(s) had volume node affinity conflict");
+            reasons.push("node(s) had volume node affinity conflict");
         }
         let plan = self.plan_unbound(&claims.unbound, node);
         if let Err(reason) = &plan {
-            why.push(reason);
+            reasons.push(reason);
         }
         if volumes().any(|v| v.is_none()) {
-            why.push("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
+            reasons.push("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
         }
         match plan {
-            Ok(plan) if why.is_empty() => Ok(plan),
-            _ => Err(why),
+            Ok(plan) if reasons.is_empty() => Ok(plan),
+            _ => Err(reasons),
         }
     }
-    fn plan_unbound(&self, open: &[Arc<Claim>], node: &NodeInfo) -> Result<VolumePlan, &'static str> {
+    fn plan_unbound(&self, unbound: &[Arc<Claim>], node: &NodeInfo) -> Result<VolumePlan, &'static str> {
         const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
         let mut plan = VolumePlan::default();
-        let mut seeking: Vec<&Arc<Claim>> = Vec::new();
-        for claim in open {
-            let destined = self.assumed_nodes.get(&claim.name).unwrap_or(&claim.selected_node);
-            if destined.is_empty() {
-                seeking.push(claim);
-            } else if *destined == node.name {
+        let mut unassigned: Vec<&Arc<Claim>> = Vec::new();
+        for claim in unbound {
+            let selected_node = self.assumed_nodes.get(&claim.name).unwrap_or(&claim.selected_node);
+            if selected_node.is_empty() {
+                unassigned.push(claim);
+            } else if *selected_node == node.name {
                 plan.provision.push(Arc::clone(claim));
             } else {
                 return Err(NO_VOLUME);
             }
         }
         // The smallest claim gets the smallest volume, which leaves large volumes for large claims.
-        seeking.sort_by_key(|c| c.size);
-        for claim in seeking {
+        unassigned.sort_by_key(|c| c.size);
+        for claim in unassigned {
             match self.best_volume(claim, node, &plan) {
                 Some(volume) => plan.bind.push((Arc::clone(volume), Arc::clone(claim))),
                 None => plan.provision.push(Arc::clone(claim)),
@@ -408,7 +410,7 @@ impl StorageObjects {
         for claim in &plan.provision {
             let class = self.classes.get(&claim.class).filter(|c| c.provisioner != NO_PROVISIONER && c.allows(node));
             let Some(class) = class else { return Err(NO_VOLUME) };
-            if !self.has_room(claim, class, node) {
+            if !self.has_capacity(claim, class, node) {
                 return Err("node(s) did not have enough free storage");
             }
         }
@@ -421,19 +423,21 @@ impl StorageObjects {
         };
         // The claim is bound to a volume that is reserved for it, so another one on this node would be of no use.
         let has_reserved = volumes().any(|v| v.is_for(claim));
-        let free = |v: &&Arc<Volume>| {
+        let is_free = |v: &&Arc<Volume>| {
             let taken = plan.bind.iter().any(|(other, _)| other.name == v.name);
             !taken && self.assumed_bindings.get(&v.name).is_none_or(|c| *c == claim.name)
         };
-        let fitting = volumes().filter(|v| v.is_for(claim) == has_reserved && v.reaches(node)).filter(free);
+        let fitting = volumes().filter(|v| v.is_for(claim) == has_reserved && v.reaches(node)).filter(is_free);
         fitting.min_by(|a, b| (a.size, &a.name).cmp(&(b.size, &b.name)))
     }
-    fn has_room(&self, claim: &Claim, class: &Class, node: &NodeInfo) -> bool {
+    fn has_capacity(&self, claim: &Claim, class: &Class, node: &NodeInfo) -> bool {
         if !self.tracked.get(&class.provisioner).copied().unwrap_or(false) {
             return true;
         }
         self.capacities.values().any(|c| {
-            c.class == claim.class && c.largest >= claim.size && c.nodes.as_ref().is_some_and(|s| s.matches(node))
+            c.class == claim.class
+                && c.max_volume_size >= claim.size
+                && c.nodes.as_ref().is_some_and(|s| s.matches(node))
         })
     }
 }

@@ -34,10 +34,10 @@ impl Cluster {
     fn start_with(settings: Settings) -> Self {
         Self::start_on(settings, |api| Arc::new(api))
     }
-    /// Starts the scheduler on the transport that `between` returns. The test uses the API directly.
-    fn start_on(settings: Settings, between: impl Fn(MemoryApi) -> Arc<dyn Transport>) -> Self {
+    /// Starts the scheduler on the transport that `wrap` returns. The test uses the API directly.
+    fn start_on(settings: Settings, wrap: impl Fn(MemoryApi) -> Arc<dyn Transport>) -> Self {
         let api = MemoryApi::default();
-        let transport = between(api.clone());
+        let transport = wrap(api.clone());
         let writer = Writer::new(Arc::new(api.clone()), "test", 0);
         let cancel = CancellationToken::new();
         let config = Config {
@@ -57,19 +57,19 @@ impl Cluster {
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
     async fn node(&self, name: &str, cpu: &str) {
-        let at = ObjectPath { resource: &self.nodes, namespace: "", name: "", subresource: "" };
+        let path = ObjectPath { resource: &self.nodes, namespace: "", name: "", subresource: "" };
         let node = json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": cpu, "memory": "4Gi", "pods": "110"}}});
-        self.writer.create(at, &node).await.expect("node");
+        self.writer.create(path, &node).await.expect("node");
     }
     async fn pod(&self, name: &str, cpu: &str) {
-        let at = ObjectPath { resource: &self.pods, namespace: "default", name: "", subresource: "" };
+        let path = ObjectPath { resource: &self.pods, namespace: "default", name: "", subresource: "" };
         let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]});
-        self.writer.create(at, &json!({"metadata": {"name": name}, "spec": spec})).await.expect("pod");
+        self.writer.create(path, &json!({"metadata": {"name": name}, "spec": spec})).await.expect("pod");
     }
     fn tree(&self, name: &str) -> Value {
         self.api.tree(&self.pods, "default", name).expect("pod")
     }
-    fn placed(&self) -> Vec<String> {
+    fn assigned_nodes(&self) -> Vec<String> {
         let mut nodes: Vec<String> = self
             .api
             .trees(&self.pods)
@@ -90,7 +90,7 @@ async fn a_burst_of_pods_is_spread_and_never_overfills_a_node() {
         c.pod(&format!("p{i}"), "500m").await;
     }
     c.wait_until_idle().await;
-    assert_eq!(c.placed(), ["a", "a", "b", "b", "b", "b"]);
+    assert_eq!(c.assigned_nodes(), ["a", "a", "b", "b", "b", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,29 +127,29 @@ async fn an_unschedulable_pod_has_a_message_and_is_scheduled_when_another_pod_is
 async fn a_gated_pod_waits_for_its_gates() {
     let c = Cluster::start();
     c.node("a", "1").await;
-    let at = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
+    let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
     let spec = json!({"schedulerName": "default-scheduler", "schedulingGates": [{"name": "g"}], "containers": [{"name": "c"}]});
-    c.writer.create(at, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
+    c.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
     c.wait_until_idle().await;
-    assert_eq!(c.placed(), Vec::<String>::new());
-    let at = ObjectPath { resource: &c.pods, namespace: "default", name: "p", subresource: "" };
-    c.writer.patch(at, MERGE_PATCH, &json!({"spec": {"schedulingGates": null}})).await.expect("patch");
+    assert_eq!(c.assigned_nodes(), Vec::<String>::new());
+    let path = ObjectPath { resource: &c.pods, namespace: "default", name: "p", subresource: "" };
+    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"schedulingGates": null}})).await.expect("patch");
     c.wait_until_idle().await;
-    assert_eq!(c.placed(), ["a"]);
+    assert_eq!(c.assigned_nodes(), ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn pods_of_other_schedulers_are_left_alone() {
     let c = Cluster::start();
     c.node("a", "1").await;
-    let at = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
+    let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
     let spec = json!({"schedulerName": "none", "containers": [{"name": "c"}]});
-    c.writer.create(at, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
+    c.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
     c.wait_until_idle().await;
-    assert_eq!(c.placed(), Vec::<String>::new());
+    assert_eq!(c.assigned_nodes(), Vec::<String>::new());
 }
 
-fn at<'a>(resource: &'a Resource, namespace: &'a str, name: &'a str) -> ObjectPath<'a> {
+fn object_path<'a>(resource: &'a Resource, namespace: &'a str, name: &'a str) -> ObjectPath<'a> {
     ObjectPath { resource, namespace, name, subresource: "" }
 }
 
@@ -159,8 +159,11 @@ fn events(c: &Cluster, reason: &str) -> Vec<Value> {
 
 /// Asserts that a binding has failed with this error.
 fn assert_failed(c: &Cluster, error: &str) {
-    let told = events(c, "FailedScheduling");
-    assert!(told.iter().any(|event| event["message"].as_str().is_some_and(|text| text.ends_with(error))), "{told:?}");
+    let failures = events(c, "FailedScheduling");
+    assert!(
+        failures.iter().any(|event| event["message"].as_str().is_some_and(|text| text.ends_with(error))),
+        "{failures:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,9 +176,9 @@ async fn a_pod_preempts_one_of_lower_priority() {
         // A finalizer keeps the victim visible.
         json!({"metadata": {"name": name, "finalizers": ["example.com/keep"]}, "spec": spec})
     };
-    c.writer.create(at(&c.pods, "default", ""), &pod("lesser", 0)).await.expect("pod");
+    c.writer.create(object_path(&c.pods, "default", ""), &pod("lesser", 0)).await.expect("pod");
     c.wait_until_idle().await;
-    c.writer.create(at(&c.pods, "default", ""), &pod("greater", 100)).await.expect("pod");
+    c.writer.create(object_path(&c.pods, "default", ""), &pod("greater", 100)).await.expect("pod");
     c.wait_until_idle().await;
     let victim = c.tree("lesser");
     assert!(!victim["metadata"]["deletionTimestamp"].is_null(), "the victim is being deleted");
@@ -192,15 +195,18 @@ async fn a_pod_preempts_one_of_lower_priority() {
     let greater = c.tree("greater");
     assert_eq!(greater["status"]["nominatedNodeName"], "a");
     assert_eq!(greater["spec"]["nodeName"], Value::Null);
-    let told = events(&c, "Preempted");
+    let preemptions = events(&c, "Preempted");
     let text = format!("Preempted by pod {} on node a", greater["metadata"]["uid"].as_str().expect("a uid"));
-    assert_eq!((told.len(), &told[0]["message"], &told[0]["type"]), (1, &json!(text), &json!("Normal")));
+    assert_eq!(
+        (preemptions.len(), &preemptions[0]["message"], &preemptions[0]["type"]),
+        (1, &json!(text), &json!("Normal"))
+    );
 
     // Neither a pod of lower priority nor a second preemption interferes in the meantime.
-    c.writer.create(at(&c.pods, "default", ""), &pod("late", 50)).await.expect("pod");
+    c.writer.create(object_path(&c.pods, "default", ""), &pod("late", 50)).await.expect("pod");
     c.wait_until_idle().await;
-    let free = json!({"metadata": {"finalizers": []}});
-    c.writer.patch(at(&c.pods, "default", "lesser"), MERGE_PATCH, &free).await.expect("freed");
+    let no_finalizers = json!({"metadata": {"finalizers": []}});
+    c.writer.patch(object_path(&c.pods, "default", "lesser"), MERGE_PATCH, &no_finalizers).await.expect("freed");
     c.wait_until_idle().await;
     assert_eq!(
         (&c.tree("greater")["spec"]["nodeName"], &c.tree("late")["spec"]["nodeName"]),
@@ -217,33 +223,36 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     let (volumes, classes) = (typed::resource::<PersistentVolume>(), typed::resource::<StorageClass>());
     for (name, provisioner) in [("local", "kubernetes.io/no-provisioner"), ("made", "example.com/disks")] {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
-        c.writer.create(at(&classes, "", ""), &class).await.expect("class");
+        c.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
         let claim = json!({"metadata": {"name": name}, "spec": {"storageClassName": name, "accessModes": ["ReadWriteOnce"],
             "resources": {"requests": {"storage": "1Gi"}}}});
-        c.writer.create(at(&claims, "default", ""), &claim).await.expect("claim");
+        c.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
     }
     let volume = json!({"metadata": {"name": "v"}, "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"],
         "capacity": {"storage": "2Gi"}}, "status": {"phase": "Available"}});
-    c.writer.create(at(&volumes, "", ""), &volume).await.expect("volume");
-    let uses = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+    c.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
+    let claim_volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
-        "volumes": [uses("local"), uses("made")]});
-    c.writer.create(at(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
+        "volumes": [claim_volume("local"), claim_volume("made")]});
+    c.writer
+        .create(object_path(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await
+        .expect("pod");
     c.wait_until_idle().await;
     let reference = c.api.tree(&volumes, "", "v").expect("volume")["spec"]["claimRef"].clone();
     assert_eq!((&reference["namespace"], &reference["name"]), (&json!("default"), &json!("local")));
-    let made = c.api.tree(&claims, "default", "made").expect("claim");
-    assert_eq!(made["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "a");
+    let provisioned = c.api.tree(&claims, "default", "made").expect("claim");
+    assert_eq!(provisioned["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "a");
     assert_eq!(c.tree("p")["spec"]["nodeName"], Value::Null, "not before the claims are bound");
 
     // Other pods are scheduled in the meantime.
     c.pod("other", "1").await;
     c.wait_until_idle().await;
-    assert_eq!(c.placed(), ["a"]);
+    assert_eq!(c.assigned_nodes(), ["a"]);
 
     for name in ["local", "made"] {
         let bound = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
-        c.writer.patch(at(&claims, "default", name), MERGE_PATCH, &bound).await.expect("bound");
+        c.writer.patch(object_path(&claims, "default", name), MERGE_PATCH, &bound).await.expect("bound");
     }
     c.wait_until_idle().await;
     assert_eq!(c.tree("p")["spec"]["nodeName"], "a");
@@ -253,13 +262,16 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
 async fn create_pod_with_new_volume(c: &Cluster) {
     let (claims, classes) = (typed::resource::<PersistentVolumeClaim>(), typed::resource::<StorageClass>());
     let class = json!({"metadata": {"name": "made"}, "provisioner": "example.com/disks", "volumeBindingMode": "WaitForFirstConsumer"});
-    c.writer.create(at(&classes, "", ""), &class).await.expect("class");
+    c.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
     let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "made", "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "1Gi"}}}});
-    c.writer.create(at(&claims, "default", ""), &claim).await.expect("claim");
+    c.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]});
-    c.writer.create(at(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
+    c.writer
+        .create(object_path(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await
+        .expect("pod");
     c.wait_until_idle().await;
 }
 
@@ -276,14 +288,14 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
     assert_eq!(selected(), "a");
 
     c.node("b", "4").await;
-    c.writer.delete(at(&c.nodes, "", "a"), &DeleteOptions::default()).await.expect("delete");
+    c.writer.delete(object_path(&c.nodes, "", "a"), &DeleteOptions::default()).await.expect("delete");
     c.wait_until_idle().await;
     assert_failed(&c, "binding volumes: failed to get node \"a\": node \"a\" not found");
 
     // The provisioner removes the selected node if it no longer exists, or if it has no space there.
-    let given_back = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": null}}});
+    let clear_node = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": null}}});
     for _ in 0..2 {
-        c.writer.patch(at(&claims, "default", "data"), MERGE_PATCH, &given_back).await.expect("given back");
+        c.writer.patch(object_path(&claims, "default", "data"), MERGE_PATCH, &clear_node).await.expect("given back");
         // The pod may have to wait after its earlier attempts.
         for _ in 0..5 {
             c.wait_until_idle().await;
@@ -291,7 +303,7 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
         assert_eq!(selected(), "b");
     }
     assert_failed(&c, "binding volumes: provisioning failed for PVC \"data\"");
-    assert_eq!(c.placed(), Vec::<String>::new(), "the volume does not exist yet");
+    assert_eq!(c.assigned_nodes(), Vec::<String>::new(), "the volume does not exist yet");
 }
 
 #[tokio::test(start_paused = true)]
@@ -301,25 +313,25 @@ async fn a_pod_is_rescheduled_if_its_volume_is_created_elsewhere() {
     create_pod_with_new_volume(&c).await;
     c.node("b", "4").await;
     let zone = json!({"metadata": {"labels": {"zone": "b"}}});
-    c.writer.patch(at(&c.nodes, "", "b"), MERGE_PATCH, &zone).await.expect("a label");
+    c.writer.patch(object_path(&c.nodes, "", "b"), MERGE_PATCH, &zone).await.expect("a label");
 
     let only_b = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["b"]}]});
     let spec = json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [only_b]}}});
     let volume = json!({"metadata": {"name": "v"}, "spec": spec});
-    c.writer.create(at(&typed::resource::<PersistentVolume>(), "", ""), &volume).await.expect("volume");
+    c.writer.create(object_path(&typed::resource::<PersistentVolume>(), "", ""), &volume).await.expect("volume");
     let bound =
         json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
     let claims = typed::resource::<PersistentVolumeClaim>();
-    c.writer.patch(at(&claims, "default", "data"), MERGE_PATCH, &bound).await.expect("bound");
+    c.writer.patch(object_path(&claims, "default", "data"), MERGE_PATCH, &bound).await.expect("bound");
     c.wait_until_idle().await;
-    assert_eq!(c.placed(), ["b"]);
-    let told = events(&c, "FailedScheduling")[0]["message"].as_str().unwrap_or_default().to_owned();
-    let why = "pv \"v\" node affinity doesn't match node \"a\": no matching NodeSelectorTerms";
-    assert!(told.ends_with(why), "{told}");
+    assert_eq!(c.assigned_nodes(), ["b"]);
+    let message = events(&c, "FailedScheduling")[0]["message"].as_str().unwrap_or_default().to_owned();
+    let reason = "pv \"v\" node affinity doesn't match node \"a\": no matching NodeSelectorTerms";
+    assert!(message.ends_with(reason), "{message}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_profile_decides_about_its_own_pods() {
+async fn each_profile_schedules_its_own_pods() {
     let config = json!({
         "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
         "profiles": [{}, {"schedulerName": "careless", "plugins": {"filter": {"disabled": [{"name": "NodeResourcesFit"}]}}}],
@@ -330,7 +342,7 @@ async fn each_profile_decides_about_its_own_pods() {
         let spec =
             json!({"schedulerName": scheduler, "containers": [{"name": "c", "resources": {"requests": {"cpu": "9"}}}]});
         let pod = json!({"metadata": {"name": scheduler}, "spec": spec});
-        c.writer.create(at(&c.pods, "default", ""), &pod).await.expect("pod");
+        c.writer.create(object_path(&c.pods, "default", ""), &pod).await.expect("pod");
     }
     c.wait_until_idle().await;
     assert_eq!(c.tree("careless")["spec"]["nodeName"], "a");
@@ -381,7 +393,7 @@ impl Transport for FaultyApi {
         {
             let other = Writer::new(Arc::new(self.api.clone()), "other", 0);
             let change = json!({"metadata": {"labels": {"left": left.to_string()}}});
-            other.patch(at(&target.resource, &target.namespace, &target.name), MERGE_PATCH, &change).await?;
+            other.patch(object_path(&target.resource, &target.namespace, &target.name), MERGE_PATCH, &change).await?;
         }
         self.api.write(target, write).await
     }
@@ -407,13 +419,13 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_is_retried_if_its_volume_does_not_exist_any_more() {
+async fn a_pod_is_retried_if_its_volume_no_longer_exists() {
     let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(1) }));
     c.node("a", "4").await;
     let volumes = typed::resource::<PersistentVolume>();
-    let offer = json!({"storageClassName": "made", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
-    let volume = json!({"metadata": {"name": "v"}, "spec": offer, "status": {"phase": "Available"}});
-    c.writer.create(at(&volumes, "", ""), &volume).await.expect("volume");
+    let spec = json!({"storageClassName": "made", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
+    let volume = json!({"metadata": {"name": "v"}, "spec": spec, "status": {"phase": "Available"}});
+    c.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
     create_pod_with_new_volume(&c).await;
     c.wait_until_idle().await;
     assert_eq!(events(&c, "FailedScheduling").len(), 1);
@@ -421,15 +433,15 @@ async fn a_pod_is_retried_if_its_volume_does_not_exist_any_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_waits_for_its_device_and_has_it_before_it_is_bound() {
+async fn a_pod_waits_for_its_device_which_is_allocated_before_binding() {
     let c = Cluster::start();
     c.node("a", "4").await;
     c.node("b", "4").await;
     let create = |resource: Resource, namespace: &'static str, object: Value| {
         let writer = c.writer.clone();
         async move {
-            let at = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
-            writer.create(at, &object).await.expect("an object");
+            let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
+            writer.create(path, &object).await.expect("an object");
         }
     };
     let claims = typed::resource::<ResourceClaim>();
@@ -452,7 +464,7 @@ async fn a_pod_waits_for_its_device_and_has_it_before_it_is_bound() {
     let spec = json!({"driver": "gpu.example.com", "nodeName": "b", "pool": pool, "devices": [{"name": "d0"}]});
     create(typed::resource::<ResourceSlice>(), "", json!({"metadata": {"name": "b"}, "spec": spec})).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(c.placed(), ["b"], "there is one device");
+    assert_eq!(c.assigned_nodes(), ["b"], "there is one device");
     let (winner, loser) =
         if c.tree("first")["spec"]["nodeName"] == "b" { ("first", "second") } else { ("second", "first") };
     let claim = c.api.tree(&claims, "default", winner).expect("a claim");
@@ -462,33 +474,36 @@ async fn a_pod_waits_for_its_device_and_has_it_before_it_is_bound() {
     let text = "0/2 nodes are available: 2 cannot allocate all claims.";
     assert!(message(loser).starts_with(text), "{}", message(loser));
 
-    let at = ObjectPath { resource: &claims, namespace: "default", name: winner, subresource: "status" };
-    c.writer.patch(at, MERGE_PATCH, &json!({"status": null})).await.expect("patch");
+    let path = ObjectPath { resource: &claims, namespace: "default", name: winner, subresource: "status" };
+    c.writer.patch(path, MERGE_PATCH, &json!({"status": null})).await.expect("patch");
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(c.placed(), ["b", "b"], "the device is free again");
+    assert_eq!(c.assigned_nodes(), ["b", "b"], "the device is free again");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_that_others_change_meanwhile_is_allocated_at_once() {
+async fn claim_conflicts_are_retried_without_failing_the_binding() {
     let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(3) }));
     c.node("a", "4").await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {}});
-    c.writer.create(at(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
+    c.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
     let pool = json!({"name": "a", "generation": 1, "resourceSliceCount": 1});
     let spec = json!({"driver": "gpu.example.com", "nodeName": "a", "pool": pool, "devices": [{"name": "d0"}]});
     let slice = json!({"metadata": {"name": "a"}, "spec": spec});
-    c.writer.create(at(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
+    c.writer.create(object_path(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
     let exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
     let claim = json!({"metadata": {"name": "gpu"},
         "spec": {"devices": {"requests": [{"name": "r", "exactly": exactly}]}}});
     let claims = typed::resource::<ResourceClaim>();
-    c.writer.create(at(&claims, "default", ""), &claim).await.expect("claim");
+    c.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
     c.wait_until_idle().await;
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
         "resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]});
-    c.writer.create(at(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
+    c.writer
+        .create(object_path(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await
+        .expect("pod");
     c.wait_until_idle().await;
-    assert_eq!(c.placed(), ["a"]);
+    assert_eq!(c.assigned_nodes(), ["a"]);
     assert_eq!(events(&c, "FailedScheduling"), Vec::<Value>::new(), "the conflicts are not reported");
     let claim = c.api.tree(&claims, "default", "gpu").expect("a claim");
     let (user, label) = (&claim["status"]["reservedFor"][0]["name"], &claim["metadata"]["labels"]["left"]);
@@ -500,17 +515,17 @@ async fn a_pod_gets_a_claim_for_its_extended_resources() {
     let c = Cluster::start();
     c.node("a", "4").await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
-    c.writer.create(at(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
+    c.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
     let pool = json!({"name": "a", "generation": 1, "resourceSliceCount": 1});
     let spec = json!({"driver": "gpu.example.com", "nodeName": "a", "pool": pool, "devices": [{"name": "d0"}]});
     let slice = json!({"metadata": {"name": "a"}, "spec": spec});
-    c.writer.create(at(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
+    c.writer.create(object_path(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
     c.wait_until_idle().await;
     for name in ["first", "second"] {
         let container = json!({"name": "c", "resources": {"requests": {"example.com/gpu": "1"}}});
         let spec = json!({"schedulerName": "default-scheduler", "containers": [container]});
         let pod = json!({"metadata": {"name": name}, "spec": spec});
-        c.writer.create(at(&c.pods, "default", ""), &pod).await.expect("pod");
+        c.writer.create(object_path(&c.pods, "default", ""), &pod).await.expect("pod");
         c.wait_until_idle().await;
     }
     let pod = c.tree("first");

@@ -112,8 +112,8 @@ impl Builder {
         self
     }
     /// Adds a readiness check.
-    pub fn check(mut self, name: &'static str, standing: HealthStatus) -> Self {
-        self.checks.push((name, standing));
+    pub fn check(mut self, name: &'static str, status: HealthStatus) -> Self {
+        self.checks.push((name, status));
         self
     }
     /// Does not create the system's namespaces and priority classes.
@@ -144,11 +144,11 @@ impl Builder {
             health_checks: self.checks,
             metrics: prometheus_client::registry::Registry::default(),
         });
-        let world = TestServer { server, store, clock };
+        let test_server = TestServer { server, store, clock };
         if self.bootstrap {
-            world.server.bootstrap().await.expect("the system's own objects");
+            test_server.server.bootstrap().await.expect("the system's own objects");
         }
-        world
+        test_server
     }
 }
 
@@ -232,12 +232,12 @@ impl TestServer {
     /// If the token, the method or the path is malformed, which fails the test.
     pub async fn call_as(&self, token: &str, method: &str, path: &str, body: &Value) -> TestResponse {
         let bytes = if body.is_null() { Bytes::new() } else { body.to_string().into() };
-        let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
         let request = http::Request::builder()
             .method(method)
             .uri(path)
             .header("authorization", format!("Bearer {token}"))
-            .header("content-type", media)
+            .header("content-type", content_type)
             .body(bytes);
         self.http(request.expect("a request")).await
     }

@@ -35,8 +35,8 @@ pub(crate) struct Deadlines(Mutex<Inner>);
 impl Deadlines {
     /// Replaces all leases. Those that were not renewed since keep their deadlines.
     pub(super) fn reset(&self, leases: &[KeyValue]) {
-        let known: BTreeSet<i64> = leases.iter().filter_map(|kv| keys::lease_id(&kv.key)).collect();
-        self.0.lock().retain(|id| known.contains(&id));
+        let ids: BTreeSet<i64> = leases.iter().filter_map(|kv| keys::lease_id(&kv.key)).collect();
+        self.0.lock().retain(|id| ids.contains(&id));
         leases.iter().for_each(|kv| self.renew(kv));
     }
 
@@ -44,7 +44,7 @@ impl Deadlines {
     pub(super) fn renew(&self, lease: &KeyValue) {
         let (Some(id), Some(ttl)) = (keys::lease_id(&lease.key), granted_ttl(lease)) else { return };
         let mut inner = self.0.lock();
-        if inner.by_id.get(&id).is_none_or(|known| known.revision < lease.mod_revision) {
+        if inner.by_id.get(&id).is_none_or(|deadline| deadline.revision < lease.mod_revision) {
             let at = Instant::now().checked_add(Duration::from_secs(ttl.unsigned_abs()));
             inner.insert(id, Deadline { revision: lease.mod_revision, at });
         }
@@ -61,8 +61,8 @@ impl Deadlines {
     pub(super) fn remaining(&self, lease: &KeyValue) -> Duration {
         let ttl = granted_ttl(lease).unwrap_or_default().unsigned_abs();
         let inner = self.0.lock();
-        let known = keys::lease_id(&lease.key).and_then(|id| inner.by_id.get(&id));
-        match known.filter(|known| known.revision >= lease.mod_revision).and_then(|known| known.at) {
+        let deadline = keys::lease_id(&lease.key).and_then(|id| inner.by_id.get(&id));
+        match deadline.filter(|deadline| deadline.revision >= lease.mod_revision).and_then(|deadline| deadline.at) {
             Some(at) => at.saturating_duration_since(Instant::now()),
             None => Duration::from_secs(ttl),
         }
@@ -96,9 +96,9 @@ impl Inner {
         }
     }
 
-    fn retain(&mut self, is_wanted: impl Fn(i64) -> bool) {
-        let gone: Vec<i64> = self.by_id.keys().copied().filter(|id| !is_wanted(*id)).collect();
-        gone.into_iter().for_each(|id| self.remove(id));
+    fn retain(&mut self, should_keep: impl Fn(i64) -> bool) {
+        let removed_ids: Vec<i64> = self.by_id.keys().copied().filter(|id| !should_keep(*id)).collect();
+        removed_ids.into_iter().for_each(|id| self.remove(id));
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lease_ends_after_its_time_since_the_last_renewal() {
+    async fn lease_expires_one_ttl_after_its_last_renewal() {
         let deadlines = Deadlines::default();
         let (start, seconds) = (Instant::now(), Duration::from_secs);
         deadlines.renew(&lease(1, 10, 5));

@@ -29,19 +29,19 @@ pub(crate) async fn run(api: &Api) {
     while let Ok(changes) = api.store.watch(Bytes::from_static(LEASES), 0) {
         let (leases, _) = api.store.view().range(LEASES, &prefix_end(LEASES), 0);
         api.deadlines.reset(&leases);
-        if follow(api, changes).await.is_break() {
+        if watch_leases(api, changes).await.is_break() {
             return;
         }
     }
 }
 
 /// Follows the leases and ends them in time. Continues with a new watch if this one has missed changes.
-async fn follow(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()> {
+async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()> {
     let mut leadership = api.store.leadership();
-    let mut earliest = Instant::now();
+    let mut next_attempt = Instant::now();
     loop {
         let delay = if leadership.borrow_and_update().leading { Duration::ZERO } else { BACKUP_DELAY };
-        let due = api.deadlines.next().and_then(|at| at.checked_add(delay)).map(|at| at.max(earliest));
+        let due = api.deadlines.next().and_then(|at| at.checked_add(delay)).map(|at| at.max(next_attempt));
         let wake = due.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {
             item = changes.next() => match item {
@@ -58,11 +58,11 @@ async fn follow(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()> {
                 Err(_) => return ControlFlow::Break(()),
             },
             () = tokio::time::sleep_until(wake) => {
-                if let Err(error) = end_expired(api, delay).await {
+                if let Err(error) = delete_expired(api, delay).await {
                     tracing::debug!(%error, "cannot delete expired leases");
                 }
                 // Also gives the watch time to report the deletion.
-                earliest = Instant::now() + RETRY_DELAY;
+                next_attempt = Instant::now() + RETRY_DELAY;
             }
             changed = leadership.changed() => if changed.is_err() {
                 return ControlFlow::Break(());
@@ -73,7 +73,7 @@ async fn follow(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()> {
 }
 
 /// Deletes the leases whose deadline was at least `delay` ago.
-async fn end_expired(api: &Api, delay: Duration) -> Result<(), Error> {
+async fn delete_expired(api: &Api, delay: Duration) -> Result<(), Error> {
     let expired = api.deadlines.expired(delay, BATCH);
     let leases: Vec<Revocation> =
         expired.into_iter().map(|(id, revision)| Revocation { id, renewed: Some(revision) }).collect();

@@ -73,20 +73,20 @@ impl wire::lease_server::Lease for Handler {
     async fn lease_grant(&self, request: Request<wire::LeaseGrantRequest>) -> Reply<wire::LeaseGrantResponse> {
         let api = &self.0;
         api.check(&request, Permission::WriteKeys).await?;
-        let wire::LeaseGrantRequest { ttl, id: wanted } = request.into_inner();
+        let wire::LeaseGrantRequest { ttl, id: requested_id } = request.into_inner();
         if ttl > MAX_TTL {
             return Err(error::LEASE_TTL_TOO_LARGE.into());
         }
         let ttl = ttl.max(MIN_TTL);
         loop {
-            let id = if wanted == 0 { api.new_lease_id() } else { wanted };
+            let id = if requested_id == 0 { api.new_lease_id() } else { requested_id };
             let txn = Txn { guards: vec![Guard::Absent(keys::lease(id))], ops: vec![put(id, ttl)], term: 0 };
             match api.store.txn(txn).await.map_err(from_store)? {
                 TxnOutcome::Applied { revision, .. } => {
                     let header = Some(api.header(revision));
                     return Ok(Response::new(wire::LeaseGrantResponse { header, id, ttl, error: String::new() }));
                 }
-                TxnOutcome::GuardFailed { .. } if wanted == 0 => {}
+                TxnOutcome::GuardFailed { .. } if requested_id == 0 => {}
                 TxnOutcome::GuardFailed { .. } => return Err(error::LEASE_EXISTS.into()),
             }
         }
@@ -98,9 +98,9 @@ impl wire::lease_server::Lease for Handler {
         self.0.find_lease(id).await?.ok_or(error::LEASE_NOT_FOUND)?;
         let api = self.0.clone();
         // A task of its own releases the lock even if the client goes away.
-        let revoking = tokio::spawn(async move { revoke(&*api.store, &[Revocation { id, renewed: None }]).await });
-        let revoked = revoking.await.map_err(|error| Status::internal(format!("the request has failed: {error}")))?;
-        let header = Some(self.0.header(revoked.map_err(from_store)?));
+        let task = tokio::spawn(async move { revoke(&*api.store, &[Revocation { id, renewed: None }]).await });
+        let result = task.await.map_err(|error| Status::internal(format!("the request has failed: {error}")))?;
+        let header = Some(self.0.header(result.map_err(from_store)?));
         Ok(Response::new(wire::LeaseRevokeResponse { header }))
     }
 
@@ -110,7 +110,7 @@ impl wire::lease_server::Lease for Handler {
     ) -> Reply<Self::LeaseKeepAliveStream> {
         let (api, client) = (self.0.clone(), client_of(&request));
         api.check_client(&client, Permissions::from([Permission::WriteKeys])).await?;
-        let answers = request.into_inner().then(move |request| {
+        let responses = request.into_inner().then(move |request| {
             let (api, client) = (api.clone(), client.clone());
             async move {
                 let id = request?.id;
@@ -118,7 +118,7 @@ impl wire::lease_server::Lease for Handler {
                 api.keep_alive(id).await
             }
         });
-        Ok(Response::new(answers.take_until(self.0.stop.clone().cancelled_owned()).boxed()))
+        Ok(Response::new(responses.take_until(self.0.stop.clone().cancelled_owned()).boxed()))
     }
 
     async fn lease_time_to_live(
@@ -129,8 +129,8 @@ impl wire::lease_server::Lease for Handler {
         let wire::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let lease = self.0.find_lease(id).await?;
         let header = Some(self.0.current_header());
-        let unknown = wire::LeaseTimeToLiveResponse::default();
-        let mut response = wire::LeaseTimeToLiveResponse { header, id, ttl: -1, ..unknown };
+        let defaults = wire::LeaseTimeToLiveResponse::default();
+        let mut response = wire::LeaseTimeToLiveResponse { header, id, ttl: -1, ..defaults };
         if let Some(lease) = lease {
             response.ttl = self.0.deadlines.remaining(&lease).as_secs().cast_signed();
             response.granted_ttl = granted_ttl(&lease).unwrap_or_default();

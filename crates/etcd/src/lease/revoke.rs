@@ -27,7 +27,7 @@ struct Deletion {
     /// True if the next transaction must delete the rest.
     is_partial: bool,
     /// The lease of which only some keys are deleted.
-    begun: Option<i64>,
+    partial_lease: Option<i64>,
 }
 
 /// Deletes leases and their keys. Returns the revision of the deletion.
@@ -43,14 +43,14 @@ pub(super) async fn revoke(store: &dyn Store, leases: &[Revocation]) -> Result<R
 /// Deletes as much as one transaction can. Returns the revision if nothing is left.
 async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Option<Revision>, Error> {
     let holder = lock::acquire(store).await?;
-    let Deletion { mut guards, mut ops, is_partial, begun, .. } = Deletion::plan(&*store.view(), leases);
+    let Deletion { mut guards, mut ops, is_partial, partial_lease, .. } = Deletion::plan(&*store.view(), leases);
     guards.push(lock::is_held_since(holder));
     ops.push(lock::release());
     match store.txn(Txn { guards, ops, term: 0 }).await? {
         TxnOutcome::Applied { revision, .. } if !is_partial => return Ok(Some(revision)),
         TxnOutcome::Applied { .. } => {
             // A renewal cannot bring back the keys that are gone.
-            leases.iter_mut().filter(|lease| begun == Some(lease.id)).for_each(|lease| lease.renewed = None);
+            leases.iter_mut().filter(|lease| partial_lease == Some(lease.id)).for_each(|lease| lease.renewed = None);
         }
         // A lease was renewed at the same time.
         TxnOutcome::GuardFailed { .. } => lock::abandon(store, holder).await?,
@@ -71,10 +71,10 @@ impl Deletion {
                 break;
             }
             deletion.guards.push(Guard::Revision(key.clone(), entry.mod_revision));
-            let earlier = deletion.ops.len();
+            let ops_before = deletion.ops.len();
             deletion.delete_keys(view, lease.id);
             if deletion.is_partial {
-                deletion.begun = (deletion.ops.len() > earlier).then_some(lease.id);
+                deletion.partial_lease = (deletion.ops.len() > ops_before).then_some(lease.id);
                 break;
             }
             deletion.ops.push(Op::Delete(key));
@@ -91,12 +91,12 @@ impl Deletion {
 
     /// Adds the keys of a lease, as far as there is space.
     fn delete_keys(&mut self, view: &dyn View, id: i64) {
-        for (name, key) in leased(view, id) {
+        for (index_key, key) in index_entries(view, id) {
             let stored = Keyspace::own_key(&key);
-            if !self.reserve(name.len() + stored.len()) {
+            if !self.reserve(index_key.len() + stored.len()) {
                 return;
             }
-            self.ops.push(Op::Delete(name));
+            self.ops.push(Op::Delete(index_key));
             if view.get(&stored).is_some_and(|kv| kv.lease == id) {
                 self.ops.push(Op::Delete(stored));
             }
@@ -105,7 +105,7 @@ impl Deletion {
 }
 
 /// Returns the entries that name the keys of a lease, with these keys.
-fn leased(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes)> {
+fn index_entries(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes)> {
     let prefix = keys::leased_keys(id);
     let (entries, _) = view.range(&prefix, &prefix_end(&prefix), 0);
     entries.into_iter().map(move |KeyValue { key, .. }| (key.clone(), key.slice(prefix.len()..)))
@@ -114,7 +114,7 @@ fn leased(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes)> {
 /// Returns the keys of a lease in order.
 pub(super) fn keys_of(view: &dyn View, id: i64) -> Vec<Bytes> {
     let is_current = |key: &Bytes| view.get(&Keyspace::own_key(key)).is_some_and(|kv| kv.lease == id);
-    leased(view, id).map(|(_, key)| key).filter(is_current).collect()
+    index_entries(view, id).map(|(_, key)| key).filter(is_current).collect()
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
     use kybern_raftstore::memory::MemoryStore;
 
     #[tokio::test]
-    async fn a_lease_that_has_lost_keys_cannot_be_renewed() {
+    async fn partly_revoked_lease_is_deleted_despite_a_renewal() {
         let store = MemoryStore::new();
         let write = |key: Bytes, lease: i64| {
             let op = Op::Put { key, value: "60".into(), revision_offset: None, lease, ttl: None };

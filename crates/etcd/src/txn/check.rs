@@ -18,7 +18,7 @@ pub(super) fn check(txn: &TxnRequest) -> Result<(), EtcdError> {
 
 fn check_operations(txn: &TxnRequest, limit: usize) -> Result<(), EtcdError> {
     let count = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
-    let left = limit.checked_sub(count).ok_or(error::TOO_MANY_OPS)?;
+    let remaining = limit.checked_sub(count).ok_or(error::TOO_MANY_OPS)?;
     if txn.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(error::EMPTY_KEY);
     }
@@ -27,7 +27,7 @@ fn check_operations(txn: &TxnRequest, limit: usize) -> Result<(), EtcdError> {
             Some(Operation::Range(range)) => check_key(&range.key)?,
             Some(Operation::Put(put)) => check_put(put)?,
             Some(Operation::DeleteRange(delete)) => check_key(&delete.key)?,
-            Some(Operation::Txn(nested)) => check_operations(nested, left)?,
+            Some(Operation::Txn(nested)) => check_operations(nested, remaining)?,
             None => return Err(error::KEY_NOT_FOUND),
         }
     }
@@ -139,7 +139,7 @@ mod tests {
         op(Operation::Txn(TxnRequest { compare: Vec::new(), success, failure }))
     }
 
-    fn checked(success: Vec<RequestOp>) -> Result<(), EtcdError> {
+    fn check_success_branch(success: Vec<RequestOp>) -> Result<(), EtcdError> {
         check(&TxnRequest { compare: Vec::new(), success, failure: Vec::new() })
     }
 
@@ -153,9 +153,9 @@ mod tests {
             vec![delete("a", "\0"), put("b")],
             vec![delete("c", "a"), put("b")],
         ] {
-            assert_eq!(checked(allowed.clone()), Ok(()), "{allowed:?}");
+            assert_eq!(check_success_branch(allowed.clone()), Ok(()), "{allowed:?}");
         }
-        for refused in [
+        for rejected in [
             vec![put("a"), put("a")],
             vec![put("a"), delete("a", "")],
             vec![delete("a", "c"), put("b")],
@@ -164,7 +164,7 @@ mod tests {
             vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])],
             vec![nested(vec![delete("a", "")], vec![]), nested(vec![put("a")], vec![])],
         ] {
-            assert_eq!(checked(refused.clone()), Err(error::DUPLICATE_KEY), "{refused:?}");
+            assert_eq!(check_success_branch(rejected.clone()), Err(error::DUPLICATE_KEY), "{rejected:?}");
         }
     }
 
@@ -174,26 +174,26 @@ mod tests {
             let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
             vec![op(Operation::Range(range)); count]
         };
-        assert_eq!(checked(ranges(MAX_OPS)), Ok(()));
-        assert_eq!(checked(ranges(MAX_OPS + 1)), Err(error::TOO_MANY_OPS));
-        assert_eq!(checked(vec![nested(ranges(MAX_OPS - 1), vec![])]), Ok(()));
-        assert_eq!(checked(vec![nested(ranges(MAX_OPS), vec![])]), Err(error::TOO_MANY_OPS));
+        assert_eq!(check_success_branch(ranges(MAX_OPS)), Ok(()));
+        assert_eq!(check_success_branch(ranges(MAX_OPS + 1)), Err(error::TOO_MANY_OPS));
+        assert_eq!(check_success_branch(vec![nested(ranges(MAX_OPS - 1), vec![])]), Ok(()));
+        assert_eq!(check_success_branch(vec![nested(ranges(MAX_OPS), vec![])]), Err(error::TOO_MANY_OPS));
         let compare = vec![Compare { key: "a".into(), ..Compare::default() }; MAX_OPS + 1];
         let txn = TxnRequest { compare, ..TxnRequest::default() };
         assert_eq!(check(&txn), Err(error::TOO_MANY_OPS));
     }
 
     #[test]
-    fn malformed_requests_are_refused() {
-        let invalid = |put: PutRequest| checked(vec![op(Operation::Put(put))]);
+    fn malformed_requests_are_rejected() {
+        let check_single_put = |put: PutRequest| check_success_branch(vec![op(Operation::Put(put))]);
         let key = || Bytes::from_static(b"a");
-        assert_eq!(checked(vec![put("")]), Err(error::EMPTY_KEY));
-        assert_eq!(checked(vec![delete("", "")]), Err(error::EMPTY_KEY));
-        assert_eq!(checked(vec![RequestOp::default()]), Err(error::KEY_NOT_FOUND));
+        assert_eq!(check_success_branch(vec![put("")]), Err(error::EMPTY_KEY));
+        assert_eq!(check_success_branch(vec![delete("", "")]), Err(error::EMPTY_KEY));
+        assert_eq!(check_success_branch(vec![RequestOp::default()]), Err(error::KEY_NOT_FOUND));
         let with_value = PutRequest { key: key(), value: "v".into(), ignore_value: true, ..PutRequest::default() };
-        assert_eq!(invalid(with_value), Err(error::VALUE_PROVIDED));
+        assert_eq!(check_single_put(with_value), Err(error::VALUE_PROVIDED));
         let with_lease = PutRequest { key: key(), lease: 1, ignore_lease: true, ..PutRequest::default() };
-        assert_eq!(invalid(with_lease), Err(error::LEASE_PROVIDED));
+        assert_eq!(check_single_put(with_lease), Err(error::LEASE_PROVIDED));
         let compare = TxnRequest { compare: vec![Compare::default()], ..TxnRequest::default() };
         assert_eq!(check(&compare), Err(error::EMPTY_KEY));
     }

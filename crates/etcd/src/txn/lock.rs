@@ -42,8 +42,8 @@ pub(crate) async fn acquire(store: &dyn Store) -> Result<Revision, Error> {
         match store.txn(Txn { ops: vec![take], ..Txn::default() }).await? {
             TxnOutcome::Applied { revision, .. } => return Ok(revision),
             TxnOutcome::GuardFailed { current, .. } => {
-                if let Some(held) = current {
-                    wait_for_release(store, held.mod_revision).await?;
+                if let Some(lock) = current {
+                    wait_for_release(store, lock.mod_revision).await?;
                 }
             }
         }
@@ -76,15 +76,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_transaction_at_a_time_holds_the_lock() {
         let store = MemoryStore::new();
-        let guarded = |guard: Guard| {
+        let put_with_guard = |guard: Guard| {
             let op = Op::Put { key: "a".into(), value: "1".into(), revision_offset: None, lease: 0, ttl: None };
             store.txn(Txn { guards: vec![guard], ops: vec![op], term: 0 })
         };
         let is_applied = |outcome| matches!(outcome, Ok(TxnOutcome::Applied { .. }));
-        assert!(is_applied(guarded(is_free()).await));
+        assert!(is_applied(put_with_guard(is_free()).await));
         let first = acquire(&*store).await.unwrap();
-        assert!(!is_applied(guarded(is_free()).await));
-        assert!(is_applied(guarded(is_held_since(first)).await));
+        assert!(!is_applied(put_with_guard(is_free()).await));
+        assert!(is_applied(put_with_guard(is_held_since(first)).await));
         let mut second = std::pin::pin!(acquire(&*store));
         assert!(futures::poll!(second.as_mut()).is_pending());
         abandon(&*store, first).await.unwrap();
@@ -92,7 +92,7 @@ mod tests {
         assert!(second > first);
         // The second holder fails. The clock of the test advances when nothing else is left to do.
         let third = acquire(&*store).await.unwrap();
-        assert!(!is_applied(guarded(is_held_since(second)).await));
-        assert!(is_applied(guarded(is_held_since(third)).await));
+        assert!(!is_applied(put_with_guard(is_held_since(second)).await));
+        assert!(is_applied(put_with_guard(is_held_since(third)).await));
     }
 }

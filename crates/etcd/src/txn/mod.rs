@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 /// The result of proposing a plan.
-enum Proposed {
+enum ProposalOutcome {
     Applied(TxnResponse),
     /// A key on which the plan depends has changed.
     Outdated,
@@ -57,17 +57,17 @@ impl Api {
         }
         while Instant::now() < deadline {
             let request = txn.clone();
-            let planning = move |api: &Self| {
+            let make_plan = move |api: &Self| {
                 let view = api.store.view();
-                let planned = plan(api, &*view, &request, false);
-                Ok((view, planned))
+                let result = plan(api, &*view, &request, false);
+                Ok((view, result))
             };
-            let (view, planned) = self.blocking_if(is_long, planning).await?;
-            match planned {
+            let (view, result) = self.blocking_if(is_long, make_plan).await?;
+            match result {
                 Ok(plan) if !plan.ops.is_empty() => match self.propose(plan, None, is_long).await? {
-                    Proposed::Applied(response) => return Ok(response),
-                    Proposed::Outdated => is_current = true,
-                    Proposed::Locked(holder) => {
+                    ProposalOutcome::Applied(response) => return Ok(response),
+                    ProposalOutcome::Outdated => is_current = true,
+                    ProposalOutcome::Locked(holder) => {
                         lock::wait_for_release(&*self.store, holder).await.map_err(from_store)?;
                     }
                 },
@@ -76,7 +76,7 @@ impl Api {
                     return self.blocking_if(is_long, respond).await;
                 }
                 Err(Unplanned::Refused(status)) if is_current => return Err(status),
-                Err(Unplanned::NeedsLock) => return self.clone().run_alone(txn).await,
+                Err(Unplanned::NeedsLock) => return self.clone().run_exclusively(txn).await,
                 Ok(_) | Err(Unplanned::Refused(_)) => {
                     self.read_barrier().await?;
                     is_current = true;
@@ -96,10 +96,10 @@ impl Api {
     }
 
     /// Runs a transaction while no other one writes the clients' own keys.
-    async fn run_alone(self: Arc<Self>, txn: Arc<TxnRequest>) -> Result<TxnResponse, Status> {
+    async fn run_exclusively(self: Arc<Self>, txn: Arc<TxnRequest>) -> Result<TxnResponse, Status> {
         // A task of its own releases the lock even if the client goes away.
-        let running = tokio::spawn(async move { self.run_with_lock(&txn).await });
-        running.await.unwrap_or_else(|error| Err(Status::internal(format!("the transaction has failed: {error}"))))
+        let task = tokio::spawn(async move { self.run_with_lock(&txn).await });
+        task.await.unwrap_or_else(|error| Err(Status::internal(format!("the transaction has failed: {error}"))))
     }
 
     async fn run_with_lock(self: &Arc<Self>, txn: &Arc<TxnRequest>) -> Result<TxnResponse, Status> {
@@ -120,15 +120,15 @@ impl Api {
     /// depends has changed.
     async fn run_once(self: &Arc<Self>, txn: Arc<TxnRequest>, holder: Revision) -> Result<Option<TxnResponse>, Status> {
         // All writers wait for the holder of the lock, so it must not wait for readers.
-        let planning = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, true));
-        let plan = match self.blocking_at_once(planning).await? {
+        let make_plan = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, true));
+        let plan = match self.blocking_at_once(make_plan).await? {
             Ok(plan) => plan,
             Err(Unplanned::Refused(status)) => return Err(status),
             Err(Unplanned::NeedsLock) => return Ok(None),
         };
         match self.propose(plan, Some(holder), true).await? {
-            Proposed::Applied(response) => Ok(Some(response)),
-            Proposed::Outdated | Proposed::Locked(_) => Ok(None),
+            ProposalOutcome::Applied(response) => Ok(Some(response)),
+            ProposalOutcome::Outdated | ProposalOutcome::Locked(_) => Ok(None),
         }
     }
 
@@ -138,7 +138,7 @@ impl Api {
         plan: Plan,
         holder: Option<Revision>,
         is_long: bool,
-    ) -> Result<Proposed, Status> {
+    ) -> Result<ProposalOutcome, Status> {
         let Plan { guards, mut ops, branch } = plan;
         let lock = holder.map_or_else(lock::is_free, lock::is_held_since);
         let guards = std::iter::once(lock).chain(guards).collect();
@@ -146,12 +146,12 @@ impl Api {
         match self.store.txn(Txn { guards, ops, term: 0 }).await.map_err(from_store)? {
             TxnOutcome::Applied { revision, changed, previous } => {
                 let respond = move |api: &Self| Results::applied(api, revision, changed, previous).respond(&branch);
-                self.blocking_if(is_long, respond).await.map(Proposed::Applied)
+                self.blocking_if(is_long, respond).await.map(ProposalOutcome::Applied)
             }
             TxnOutcome::GuardFailed { index: 0, current: Some(lock), .. } if holder.is_none() => {
-                Ok(Proposed::Locked(lock.mod_revision))
+                Ok(ProposalOutcome::Locked(lock.mod_revision))
             }
-            TxnOutcome::GuardFailed { .. } => Ok(Proposed::Outdated),
+            TxnOutcome::GuardFailed { .. } => Ok(ProposalOutcome::Outdated),
         }
     }
 }

@@ -111,7 +111,7 @@ impl Planner<'_> {
     fn branch(&mut self, txn: &TxnRequest) -> Result<Branch, Unplanned> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            if !self.holds(compare)? {
+            if !self.evaluate(compare)? {
                 succeeded = false;
                 break;
             }
@@ -154,11 +154,11 @@ impl Planner<'_> {
             if 2 * request.key.len() + LEASED_KEY_OVERHEAD > MAX_TXN_BYTES {
                 return Err(error::REQUEST_TOO_LARGE);
             }
-            let owner = keys::lease(lease);
-            if self.view.get(&owner).is_none() {
+            let lease_key = keys::lease(lease);
+            if self.view.get(&lease_key).is_none() {
                 return Err(error::LEASE_NOT_FOUND);
             }
-            self.guards.push(Guard::Present(owner));
+            self.guards.push(Guard::Present(lease_key));
             self.ops.push(put(keys::leased_key(lease, &request.key), Bytes::new(), 0));
         }
         if let Some(old) = old.filter(|old| old.lease != 0 && old.lease != lease) {
@@ -177,15 +177,15 @@ impl Planner<'_> {
         self.depends_on_range = true;
         let range = KeyRange::new(&request.key, &request.range_end);
         let stored = self.api.keyspace.select(self.view, &range, 0).entries;
-        let mut doomed: BTreeSet<Bytes> = stored.into_iter().map(|entry| entry.key).collect();
+        let mut keys_to_delete: BTreeSet<Bytes> = stored.into_iter().map(|entry| entry.key).collect();
         for (key, exists) in self.written.iter().filter(|(key, _)| range.contains(key)) {
             if *exists {
-                doomed.insert(key.clone());
+                keys_to_delete.insert(key.clone());
             } else {
-                doomed.remove(key);
+                keys_to_delete.remove(key);
             }
         }
-        doomed.iter().map(|key| self.delete_key(key)).collect()
+        keys_to_delete.iter().map(|key| self.delete_key(key)).collect()
     }
 
     fn delete_key(&mut self, key: &Bytes) -> usize {
@@ -199,7 +199,7 @@ impl Planner<'_> {
     }
 
     /// Returns the result of a comparison, and guards the keys on which it depends.
-    fn holds(&mut self, compare: &Compare) -> Result<bool, Status> {
+    fn evaluate(&mut self, compare: &Compare) -> Result<bool, Status> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let entries = self.api.keyspace.select(self.view, &range, 0).entries;
         if !compare.range_end.is_empty() {
@@ -213,10 +213,10 @@ impl Planner<'_> {
         if entries.is_empty() {
             // A missing key has no value, not even an empty one. Its numbers are 0.
             let has_property = compare.target() != CompareTarget::Value;
-            return Ok(has_property && is_result(compare, 0_i64.cmp(&wanted_number(compare))));
+            return Ok(has_property && satisfies(compare, 0_i64.cmp(&expected_number(compare))));
         }
         for entry in &entries {
-            if !is_result(compare, self.compare(compare, entry)?) {
+            if !satisfies(compare, self.compare(compare, entry)?) {
                 return Ok(false);
             }
         }
@@ -233,17 +233,17 @@ impl Planner<'_> {
             CompareTarget::Value => {
                 let value = self.api.value(entry)?;
                 return Ok(match &compare.target_union {
-                    Some(TargetUnion::Value(wanted)) => value.cmp(wanted),
+                    Some(TargetUnion::Value(expected)) => value.cmp(expected),
                     _ => value.cmp(&Bytes::new()),
                 });
             }
         };
-        Ok(number.cmp(&wanted_number(compare)))
+        Ok(number.cmp(&expected_number(compare)))
     }
 }
 
 /// Returns the wanted number. It is 0 if the request contains one for another target.
-fn wanted_number(compare: &Compare) -> i64 {
+fn expected_number(compare: &Compare) -> i64 {
     match (compare.target(), &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(number)))
         | (CompareTarget::Create, Some(TargetUnion::CreateRevision(number)))
@@ -253,7 +253,7 @@ fn wanted_number(compare: &Compare) -> i64 {
     }
 }
 
-fn is_result(compare: &Compare, ordering: std::cmp::Ordering) -> bool {
+fn satisfies(compare: &Compare, ordering: std::cmp::Ordering) -> bool {
     match compare.result() {
         CompareResult::Equal => ordering.is_eq(),
         CompareResult::NotEqual => ordering.is_ne(),

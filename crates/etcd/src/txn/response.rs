@@ -8,7 +8,7 @@ use crate::range::to_count;
 use kybern_raftstore::model::{KeyValue, Revision};
 use kybern_raftstore::store::View;
 use kybern_wire::etcd as wire;
-use kybern_wire::etcd::response_op::Response as Answer;
+use kybern_wire::etcd::response_op::Response as OperationResponse;
 use prost::Message;
 use std::sync::Arc;
 use tonic::Status;
@@ -31,7 +31,7 @@ pub(super) struct Results<'a> {
     /// Changes of the operations that have been answered.
     changes: Changes,
     /// Size of the ranges that have been answered, in bytes.
-    read: usize,
+    read_bytes: usize,
 }
 
 impl<'a> Results<'a> {
@@ -51,7 +51,7 @@ impl<'a> Results<'a> {
     ) -> Self {
         let has_changes = changed.iter().chain(&previous).any(Option::is_some);
         let before = if has_changes { revision - 1 } else { revision };
-        Self { api, revision, before, view: None, changed, previous, changes: Changes::new(), read: 0 }
+        Self { api, revision, before, view: None, changed, previous, changes: Changes::new(), read_bytes: 0 }
     }
 
     /// Returns the response of the whole transaction.
@@ -66,43 +66,44 @@ impl<'a> Results<'a> {
     }
 
     fn responses(&mut self, branch: &Branch) -> Result<Vec<wire::ResponseOp>, Status> {
-        branch.steps.iter().map(|step| Ok(wire::ResponseOp { response: Some(self.answer(step)?) })).collect()
+        branch.steps.iter().map(|step| Ok(wire::ResponseOp { response: Some(self.step_response(step)?) })).collect()
     }
 
-    fn answer(&mut self, step: &Step) -> Result<Answer, Status> {
+    fn step_response(&mut self, step: &Step) -> Result<OperationResponse, Status> {
         Ok(match step {
             Step::Range { request, past } => {
                 let response = match past {
                     Some(past) => self.api.range(request, &**past, &Changes::new())?,
                     None => self.api.range(request, &*self.view()?, &self.changes)?,
                 };
-                self.read += response.encoded_len();
-                if self.read > MAX_READ {
+                self.read_bytes += response.encoded_len();
+                if self.read_bytes > MAX_READ {
                     return Err(Status::resource_exhausted(format!(
                         "cannot answer the transaction, although it has run: its ranges have more than {} MiB; read \
                          them with separate requests",
                         MAX_READ >> 20
                     )));
                 }
-                Answer::Range(wire::RangeResponse { header: self.header(), ..response })
+                OperationResponse::Range(wire::RangeResponse { header: self.header(), ..response })
             }
             Step::Put { op, prev_kv } => {
                 let previous = self.record(*op).filter(|_| *prev_kv);
                 let prev_kv = previous.map(|entry| self.api.to_wire(&entry)).transpose()?;
-                Answer::Put(wire::PutResponse { header: self.header(), prev_kv })
+                OperationResponse::Put(wire::PutResponse { header: self.header(), prev_kv })
             }
             Step::Delete { ops, prev_kv } => {
                 let deleted: Vec<Entry> = ops.iter().filter_map(|op| self.record(*op)).collect();
-                let shown: &[Entry] = if *prev_kv { &deleted } else { &[] };
-                let prev_kvs = shown.iter().map(|entry| self.api.to_wire(entry)).collect::<Result<_, _>>()?;
+                let returned_entries: &[Entry] = if *prev_kv { &deleted } else { &[] };
+                let prev_kvs =
+                    returned_entries.iter().map(|entry| self.api.to_wire(entry)).collect::<Result<_, _>>()?;
                 let deleted = to_count(deleted.len());
-                Answer::DeleteRange(wire::DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
+                OperationResponse::DeleteRange(wire::DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
             }
             Step::Txn(nested) => {
                 let responses = self.responses(nested)?;
                 // As in etcd, only the header of the whole transaction is complete.
                 let header = Some(wire::ResponseHeader::default());
-                Answer::Txn(wire::TxnResponse { header, succeeded: nested.succeeded, responses })
+                OperationResponse::Txn(wire::TxnResponse { header, succeeded: nested.succeeded, responses })
             }
         })
     }

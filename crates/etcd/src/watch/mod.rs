@@ -22,7 +22,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Number of responses that wait for a slow client.
-const QUEUE: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 
 /// The header with which clients ask for an error when there is no leader.
 const REQUIRE_LEADER: &str = "hasleader";
@@ -41,7 +41,7 @@ impl wire::watch_server::Watch for Handler {
         if requires_leader && leadership.borrow().leader.is_none() {
             return Err(error::NO_LEADER.into());
         }
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let session = Session::new(self.0.clone(), client_of(&request), sender.clone());
         let requests = request.into_inner();
         tokio::spawn(async move {
@@ -66,10 +66,10 @@ fn requires_leader(metadata: &MetadataMap) -> bool {
 /// Waits until there has been no leader for [`LEADERLESS_LIMIT`].
 async fn lost_leader(mut leadership: watch::Receiver<Leadership>) {
     loop {
-        if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
+        if leadership.wait_for(|state| state.leader.is_none()).await.is_err() {
             return;
         }
-        let elected = leadership.wait_for(|now| now.leader.is_some());
+        let elected = leadership.wait_for(|state| state.leader.is_some());
         if !matches!(tokio::time::timeout(LEADERLESS_LIMIT, elected).await, Ok(Ok(_))) {
             return;
         }

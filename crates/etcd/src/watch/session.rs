@@ -47,7 +47,7 @@ pub(super) struct Session {
     /// The first id that the search for an unused one tries.
     next_id: i64,
     /// The revision for which the client has requested a report.
-    requested: Option<Revision>,
+    progress_revision: Option<Revision>,
 }
 
 impl Session {
@@ -57,17 +57,17 @@ impl Session {
         responses: mpsc::Sender<Result<wire::WatchResponse, Status>>,
     ) -> Self {
         let (watchers, reading) = (HashMap::new(), FuturesUnordered::new());
-        Self { api, client, responses, watchers, reading, next_id: 0, requested: None }
+        Self { api, client, responses, watchers, reading, next_id: 0, progress_revision: None }
     }
 
     /// Runs until the client or the server ends the stream.
     pub(super) async fn run(mut self, mut requests: Streaming<wire::WatchRequest>) {
         let period = self.api.progress_interval;
-        let mut reports = tokio::time::interval_at(Instant::now() + period, period);
+        let mut progress_timer = tokio::time::interval_at(Instant::now() + period, period);
         let stop = self.api.stop.clone();
         let mut is_open = true;
         loop {
-            let handled = tokio::select! {
+            let result = tokio::select! {
                 request = requests.next(), if is_open => match request {
                     Some(Ok(request)) => self.handle(request).await,
                     Some(Err(_)) => return,
@@ -78,11 +78,11 @@ impl Session {
                     }
                 },
                 Some(read) = self.reading.next() => self.deliver(read).await,
-                _ = reports.tick() => self.report_idle().await,
+                _ = progress_timer.tick() => self.notify_idle_watches().await,
                 () = self.responses.closed() => return,
                 () = stop.cancelled() => return,
             };
-            if handled.is_err() {
+            if result.is_err() {
                 return;
             }
         }
@@ -96,8 +96,8 @@ impl Session {
                 None => Ok(()),
             },
             Some(Command::Progress(_)) => {
-                self.requested = Some(self.api.store.view().revision());
-                self.report_requested().await
+                self.progress_revision = Some(self.api.store.view().revision());
+                self.answer_progress_request().await
             }
             None => Ok(()),
         }
@@ -221,7 +221,7 @@ impl Session {
             watcher.is_active |= is_active;
             watcher.reading = reading;
         }
-        self.report_requested().await
+        self.answer_progress_request().await
     }
 
     /// Ends a watch whose events are not available any more. Other errors end the stream.
@@ -239,21 +239,23 @@ impl Session {
     }
 
     /// Reports the revision that all watches have reached, if the client has requested a newer one than before.
-    async fn report_requested(&mut self) -> Result<(), Closed> {
-        let (Some(requested), Some(reached)) = (self.requested, self.watchers.values().map(|w| w.seen).min()) else {
+    async fn answer_progress_request(&mut self) -> Result<(), Closed> {
+        let (Some(progress_revision), Some(min_revision)) =
+            (self.progress_revision, self.watchers.values().map(|w| w.seen).min())
+        else {
             return Ok(());
         };
         // A client continues after the reported revision, so a watch that begins later must not get it.
-        if reached < requested || self.watchers.values().any(|watcher| watcher.start > reached + 1) {
+        if min_revision < progress_revision || self.watchers.values().any(|watcher| watcher.start > min_revision + 1) {
             return Ok(());
         }
-        self.requested = None;
-        let header = Some(self.api.header(reached));
+        self.progress_revision = None;
+        let header = Some(self.api.header(min_revision));
         self.send(wire::WatchResponse { header, watch_id: NO_WATCH, ..Default::default() }).await
     }
 
     /// Reports the revisions of watches without events since the last report.
-    async fn report_idle(&mut self) -> Result<(), Closed> {
+    async fn notify_idle_watches(&mut self) -> Result<(), Closed> {
         let mut idle = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {
             let was_active = std::mem::take(&mut watcher.is_active);
@@ -275,7 +277,7 @@ impl Session {
 
     async fn send(&mut self, response: wire::WatchResponse) -> Result<(), Closed> {
         tokio::select! {
-            sent = self.responses.send(Ok(response)) => sent.map_err(|_| Closed),
+            result = self.responses.send(Ok(response)) => result.map_err(|_| Closed),
             () = self.api.stop.cancelled() => Err(Closed),
         }
     }

@@ -101,11 +101,11 @@ mod tests {
             let put = Op::Put { key: "a".into(), value: "1".into(), revision_offset: None, lease: 0, ttl: None };
             store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
         }
-        let (last, mut read) = (store.view().revision(), Vec::new());
+        let (last, mut revisions) = (store.view().revision(), Vec::new());
         while source.seen < last {
             let batch = source.next().await.unwrap();
-            read.extend(batch.revisions.iter().flat_map(|events| events.iter()).map(|event| event.revision));
+            revisions.extend(batch.revisions.iter().flat_map(|events| events.iter()).map(|event| event.revision));
         }
-        assert_eq!(read, (first..=last).collect::<Vec<_>>());
+        assert_eq!(revisions, (first..=last).collect::<Vec<_>>());
     }
 }

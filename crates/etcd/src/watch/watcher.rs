@@ -41,7 +41,8 @@ impl Drop for Watcher {
 
 /// Returns whether puts and deletions are left out.
 pub(super) fn filters(request: &wire::WatchCreateRequest) -> [bool; 2] {
-    [FilterType::Noput, FilterType::Nodelete].map(|filter| request.filters().any(|wanted| wanted == filter))
+    [FilterType::Noput, FilterType::Nodelete]
+        .map(|filter| request.filters().any(|requested_filter| requested_filter == filter))
 }
 
 impl Watcher {
@@ -60,9 +61,9 @@ impl Watcher {
         let [without_puts, without_deletions] = self.filters;
         let is_filtered = if event.current.is_some() { without_puts } else { without_deletions };
         let Some(key) = key.filter(|_| !is_filtered) else { return Ok(None) };
-        let shown = |kv: &KeyValue| api.to_wire(&Entry { key: key.clone(), kv: kv.clone() });
+        let convert = |kv: &KeyValue| api.to_wire(&Entry { key: key.clone(), kv: kv.clone() });
         let (kind, kv) = match &event.current {
-            Some(kv) => (EventType::Put, shown(kv)?),
+            Some(kv) => (EventType::Put, convert(kv)?),
             None => {
                 let mod_revision = event.revision.cast_signed();
                 (EventType::Delete, wire::KeyValue { key: key.clone(), mod_revision, ..wire::KeyValue::default() })
@@ -71,7 +72,7 @@ impl Watcher {
         // A key that was deleted and created again in one transaction has no previous value.
         let is_new = event.current.as_ref().is_some_and(|kv| kv.create_revision == kv.mod_revision);
         let previous = event.previous.as_ref().filter(|_| self.wants_previous && !is_new);
-        let prev_kv = previous.map(shown).transpose()?;
+        let prev_kv = previous.map(convert).transpose()?;
         Ok(Some(wire::Event { r#type: kind.into(), kv: Some(kv), prev_kv }))
     }
 
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_responses_are_divided() {
+    fn large_responses_are_split() {
         let event = |size: usize| {
             let kv = wire::KeyValue { value: vec![b'x'; size].into(), ..wire::KeyValue::default() };
             wire::Event { kv: Some(kv), ..wire::Event::default() }

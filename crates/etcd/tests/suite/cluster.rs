@@ -14,7 +14,7 @@ use std::io::Cursor;
 async fn members_are_listed_but_not_changed() {
     let world = World::start().await;
     let members = world.cluster().member_list(MemberListRequest { linearizable: true }).await.unwrap().into_inner();
-    let shown = members.members.iter().map(|member| {
+    let lines = members.members.iter().map(|member| {
         format!("{} {} {:?} {:?} {}", member.id, member.name, member.peer_urls, member.client_urls, member.is_learner)
     });
     let expected = [
@@ -23,13 +23,13 @@ async fn members_are_listed_but_not_changed() {
         r#"3 server-3 ["https://10.0.0.3:2380"] [] true"#,
         r#"4 server-4 ["https://10.0.0.4:2380"] [] false"#,
     ];
-    assert_eq!(shown.collect::<Vec<_>>(), expected);
-    let refused = concat!(
+    assert_eq!(lines.collect::<Vec<_>>(), expected);
+    let expected_error = concat!(
         "PermissionDenied: etcdserver: permission denied: ",
         "servers join with `kybern server --server` and leave with `kybern server remove`"
     );
-    assert_eq!(refusal(world.cluster().member_add(MemberAddRequest::default()).await), refused);
-    assert_eq!(refusal(world.cluster().member_remove(MemberRemoveRequest { id: 2 }).await), refused);
+    assert_eq!(refusal(world.cluster().member_add(MemberAddRequest::default()).await), expected_error);
+    assert_eq!(refusal(world.cluster().member_remove(MemberRemoveRequest { id: 2 }).await), expected_error);
 }
 
 #[tokio::test]
@@ -40,21 +40,23 @@ async fn the_state_of_a_member_is_reported() {
     assert!(status.version.starts_with("3.5."));
     assert_eq!((status.leader, status.raft_index, status.raft_applied_index, status.db_size), (1, 9, 8, 4_096));
     assert_eq!(status.errors, ["memberID:2 alarm:NOSPACE ", "memberID:3 alarm:CORRUPT "]);
-    for (wanted, expected) in [(AlarmType::None, &[2, 3][..]), (AlarmType::Nospace, &[2]), (AlarmType::Corrupt, &[3])] {
-        let request = AlarmRequest { alarm: wanted.into(), ..AlarmRequest::default() };
+    for (alarm_type, expected) in
+        [(AlarmType::None, &[2, 3][..]), (AlarmType::Nospace, &[2]), (AlarmType::Corrupt, &[3])]
+    {
+        let request = AlarmRequest { alarm: alarm_type.into(), ..AlarmRequest::default() };
         let alarms = maintenance.alarm(request).await.unwrap().into_inner().alarms;
         assert_eq!(alarms.iter().map(|alarm| alarm.member_id).collect::<Vec<_>>(), expected);
     }
     maintenance.defragment(DefragmentRequest {}).await.unwrap();
     for target_id in [3, 4, 9] {
-        let bad = maintenance.move_leader(MoveLeaderRequest { target_id }).await;
-        assert_eq!(refusal(bad), "FailedPrecondition: etcdserver: bad leader transferee", "{target_id}");
+        let result = maintenance.move_leader(MoveLeaderRequest { target_id }).await;
+        assert_eq!(refusal(result), "FailedPrecondition: etcdserver: bad leader transferee", "{target_id}");
     }
     maintenance.move_leader(MoveLeaderRequest { target_id: 2 }).await.unwrap();
 }
 
 #[tokio::test]
-async fn hashes_belong_to_a_revision() {
+async fn hash_depends_on_the_revision() {
     let world = World::start().await;
     let hash = async |revision| {
         let response = world.maintenance().hash_kv(HashKvRequest { revision }).await.unwrap().into_inner();
@@ -69,7 +71,7 @@ async fn hashes_belong_to_a_revision() {
 }
 
 #[tokio::test]
-async fn authentication_counts_as_disabled() {
+async fn authentication_is_reported_as_disabled() {
     let world = World::start().await;
     let mut auth = AuthClient::new(world.channel());
     let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
@@ -91,12 +93,12 @@ async fn a_snapshot_has_all_keys_in_etcds_format() {
     let leased = PutRequest { key: "b".into(), value: "2".into(), lease: 5, ..PutRequest::default() };
     world.kv().put(leased).await.unwrap();
     let revision = world.put("a", "1").await;
-    let mut pieces = world.maintenance().snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let mut chunks = world.maintenance().snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let mut file = Vec::new();
     loop {
-        let piece = pieces.message().await.unwrap().expect("the rest of the file");
-        file.extend_from_slice(&piece.blob);
-        if piece.remaining_bytes == 0 {
+        let chunk = chunks.message().await.unwrap().expect("the rest of the file");
+        file.extend_from_slice(&chunk.blob);
+        if chunk.remaining_bytes == 0 {
             break;
         }
     }

@@ -42,8 +42,8 @@ async fn revoking_a_lease_deletes_its_keys() {
     world.put_leased("b", 2).await;
     world.put_leased("d", 1).await;
     world.put("d", "2").await;
-    let kept = PutRequest { ignore_lease: true, ..put("a", "3") };
-    world.kv().put(kept).await.unwrap();
+    let keep_lease = PutRequest { ignore_lease: true, ..put("a", "3") };
+    world.kv().put(keep_lease).await.unwrap();
     let first = world.time_to_live(1).await;
     assert_eq!((first.granted_ttl, first.keys), (600, vec!["a".into()]));
     assert!((1..=600).contains(&first.ttl));
@@ -90,10 +90,10 @@ async fn renewals_return_the_time_to_live() {
     let world = World::start().await;
     world.grant(1, 600).await;
     let requests = [1, 5, 1].map(|id| LeaseKeepAliveRequest { id });
-    let mut answers = world.lease().lease_keep_alive(tokio_stream::iter(requests)).await.unwrap().into_inner();
+    let mut responses = world.lease().lease_keep_alive(tokio_stream::iter(requests)).await.unwrap().into_inner();
     for expected in [(1, 600), (5, 0), (1, 600)] {
-        let answer = answers.message().await.unwrap().unwrap();
-        assert_eq!((answer.id, answer.ttl), expected);
+        let response = responses.message().await.unwrap().unwrap();
+        assert_eq!((response.id, response.ttl), expected);
     }
 }
 

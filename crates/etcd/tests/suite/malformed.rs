@@ -53,37 +53,37 @@ async fn send(world: &World, message: Vec<u8>) -> Code {
     let mut client = Grpc::new(world.channel());
     client.ready().await.unwrap();
     let path = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
-    let answer = client.unary(Request::new(Bytes::from(message)), path, RawCodec).await;
-    answer.map_or_else(|status| status.code(), |_| Code::Ok)
+    let result = client.unary(Request::new(Bytes::from(message)), path, RawCodec).await;
+    result.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-fn one(operation: Operation) -> TxnRequest {
+fn single_op_txn(operation: Operation) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(operation) }], ..TxnRequest::default() }
 }
 
 #[tokio::test]
-async fn malformed_messages_are_refused_and_change_nothing() {
+async fn malformed_messages_are_rejected_and_change_nothing() {
     let world = World::start().await;
-    let write = one(Operation::Put(put("a", "1")));
+    let write = single_op_txn(Operation::Put(put("a", "1")));
     let valid = write.encode_to_vec();
-    let nested = (0..60).fold(write, |inner, _| one(Operation::Txn(inner)));
+    let nested = (0..60).fold(write, |inner, _| single_op_txn(Operation::Txn(inner)));
     let cases = [
         ("truncated", valid[..valid.len() - 1].to_vec()),
         ("followed by other bytes", [&valid[..], &[0xff; 16]].concat()),
         ("with a field of 4 GiB", vec![0x12, 0xff, 0xff, 0xff, 0xff, 0x0f]),
         ("nested too deeply", nested.encode_to_vec()),
     ];
-    for (what, message) in cases {
-        assert_eq!(send(&world, message).await, Code::Internal, "{what}");
+    for (name, message) in cases {
+        assert_eq!(send(&world, message).await, Code::Internal, "{name}");
     }
-    let found = async || shown(&world.kv().range(range("a", "")).await.unwrap().into_inner());
-    assert_eq!(found().await, "(0)");
+    let read_key = async || shown(&world.kv().range(range("a", "")).await.unwrap().into_inner());
+    assert_eq!(read_key().await, "(0)");
     assert_eq!(send(&world, valid).await, Code::Ok);
-    assert_eq!(found().await, "a=1 (1)");
+    assert_eq!(read_key().await, "a=1 (1)");
 }
 
 #[tokio::test]
-async fn messages_with_long_lists_are_refused_before_they_are_decoded() {
+async fn messages_with_long_lists_are_rejected_before_decoding() {
     let world = World::start().await;
     // Decoding would reach the last byte, which is malformed.
     let empty_operations = [[0x12_u8, 0].repeat(500_000), vec![0xff]].concat();

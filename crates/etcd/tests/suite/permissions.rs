@@ -11,7 +11,7 @@ use kybern_wire::etcd::{
 use tonic::{Code, Response, Status};
 
 /// Returns a store with a pod, a Secret, an entry of the API server and a key of a client.
-async fn world_with_objects() -> World {
+async fn server_with_objects() -> World {
     let world = World::start().await;
     let keys = ["/registry/core/pods/default/a", "/registry/core/secrets/default/b", "/servers/10.0.0.1:6443"];
     for key in keys {
@@ -22,7 +22,7 @@ async fn world_with_objects() -> World {
     world
 }
 
-fn one(operation: Operation) -> TxnRequest {
+fn single_op_txn(operation: Operation) -> TxnRequest {
     TxnRequest { success: vec![RequestOp { request: Some(operation) }], ..TxnRequest::default() }
 }
 
@@ -35,7 +35,7 @@ fn is_newer(key: &'static str, range_end: &'static str) -> Compare {
 
 #[tokio::test]
 async fn objects_have_the_keys_and_values_of_kube_apiserver() {
-    let world = world_with_objects().await;
+    let world = server_with_objects().await;
     let cases = [
         (range("/registry/pods/default/a", ""), "/registry/pods/default/a=k8s\0{} (1)"),
         (range("/registry/pods/", "/registry/pods0"), "/registry/pods/default/a=k8s\0{} (1)"),
@@ -48,21 +48,21 @@ async fn objects_have_the_keys_and_values_of_kube_apiserver() {
 }
 
 #[tokio::test]
-async fn objects_are_not_written() {
-    let world = world_with_objects().await;
-    let refused = concat!(
+async fn objects_are_read_only() {
+    let world = server_with_objects().await;
+    let expected_error = concat!(
         "PermissionDenied: etcdserver: permission denied: ",
         "keys under /registry/ are Kubernetes' objects; change them through the Kubernetes API"
     );
     let pod = "/registry/pods/default/a";
-    assert_eq!(refusal(world.kv().put(put(pod, "x")).await), refused);
-    assert_eq!(refusal(world.kv().put(put("/registry/new.example/things/x", "x")).await), refused);
-    assert_eq!(refusal(world.kv().delete_range(delete(pod, "")).await), refused);
-    assert_eq!(refusal(world.kv().delete_range(delete("\0", "\0")).await), refused);
-    let nested = one(Operation::Txn(one(Operation::Put(put(pod, "x")))));
-    assert_eq!(refusal(world.kv().txn(nested).await), refused);
+    assert_eq!(refusal(world.kv().put(put(pod, "x")).await), expected_error);
+    assert_eq!(refusal(world.kv().put(put("/registry/new.example/things/x", "x")).await), expected_error);
+    assert_eq!(refusal(world.kv().delete_range(delete(pod, "")).await), expected_error);
+    assert_eq!(refusal(world.kv().delete_range(delete("\0", "\0")).await), expected_error);
+    let nested = single_op_txn(Operation::Txn(single_op_txn(Operation::Put(put(pod, "x")))));
+    assert_eq!(refusal(world.kv().txn(nested).await), expected_error);
     // Own keys can be written depending on an object, but not on a range of objects.
-    let write = || one(Operation::Put(put("own", "2")));
+    let write = || single_op_txn(Operation::Put(put("own", "2")));
     let single = TxnRequest { compare: vec![is_newer(pod, "")], ..write() };
     assert!(world.kv().txn(single).await.unwrap().into_inner().succeeded);
     let all = TxnRequest { compare: vec![is_newer("/registry/pods/", "/registry/pods0")], ..write() };
@@ -72,17 +72,17 @@ async fn objects_are_not_written() {
 /// The runtime of this test has only one thread.
 #[tokio::test]
 async fn transactions_encode_ranges_of_objects_outside_the_runtime() {
-    let world = world_with_objects().await;
+    let world = server_with_objects().await;
     let (start, end) = ("/registry/pods/", "/registry/pods0");
-    let read = || one(Operation::Range(range(start, end)));
+    let read = || single_op_txn(Operation::Range(range(start, end)));
     let read_after = |operation: Operation| {
-        let success = [one(operation).success, read().success].concat();
+        let success = [single_op_txn(operation).success, read().success].concat();
         TxnRequest { success, ..TxnRequest::default() }
     };
     let by_value = Compare { target: CompareTarget::Value.into(), ..is_newer(start, end) };
     let cases = [
         read(),
-        one(Operation::Txn(read())),
+        single_op_txn(Operation::Txn(read())),
         read_after(Operation::Put(put("own", "2"))),
         read_after(Operation::DeleteRange(delete("o", "p"))),
         TxnRequest { compare: vec![by_value], ..TxnRequest::default() },
@@ -98,39 +98,41 @@ async fn transactions_encode_ranges_of_objects_outside_the_runtime() {
 async fn limits_are_checked_before_permissions() {
     let world = World::start().await;
     world.deny([Permission::ReadKeys]);
-    let compared = |count: usize| TxnRequest { compare: vec![is_newer("own", ""); count], ..TxnRequest::default() };
+    let with_comparisons =
+        |count: usize| TxnRequest { compare: vec![is_newer("own", ""); count], ..TxnRequest::default() };
     let too_many = "InvalidArgument: etcdserver: too many operations in txn request";
-    assert_eq!(refusal(world.kv().txn(compared(129)).await), too_many);
-    assert!(is_refused(world.kv().txn(compared(128)).await));
+    assert_eq!(refusal(world.kv().txn(with_comparisons(129)).await), too_many);
+    assert!(is_denied(world.kv().txn(with_comparisons(128)).await));
 }
 
-fn is_refused<T>(result: Result<Response<T>, Status>) -> bool {
+fn is_denied<T>(result: Result<Response<T>, Status>) -> bool {
     result.is_err_and(|status| status.code() == Code::PermissionDenied)
 }
 
 /// Returns the requests that are refused.
-async fn refused_requests(world: &World) -> String {
+async fn denied_requests(world: &World) -> String {
     let (mut kv, mut lease) = (world.kv(), world.lease());
-    let compared = TxnRequest { compare: vec![is_newer("/registry/secrets/default/b", "")], ..TxnRequest::default() };
+    let compare_secret =
+        TxnRequest { compare: vec![is_newer("/registry/secrets/default/b", "")], ..TxnRequest::default() };
     let requests = [
-        ("pod", is_refused(kv.range(range("/registry/pods/default/a", "")).await)),
-        ("secret", is_refused(kv.range(range("/registry/secrets/default/b", "")).await)),
-        ("compare", is_refused(kv.txn(compared).await)),
-        ("key", is_refused(kv.range(range("own", "")).await)),
-        ("everything", is_refused(kv.range(range("\0", "\0")).await)),
-        ("put", is_refused(kv.put(put("own", "2")).await)),
-        ("leases", is_refused(lease.lease_leases(LeaseLeasesRequest {}).await)),
-        ("members", is_refused(world.cluster().member_list(MemberListRequest::default()).await)),
-        ("compact", is_refused(kv.compact(CompactionRequest { revision: 1, physical: false }).await)),
-        ("snapshot", is_refused(world.maintenance().snapshot(SnapshotRequest {}).await)),
+        ("pod", is_denied(kv.range(range("/registry/pods/default/a", "")).await)),
+        ("secret", is_denied(kv.range(range("/registry/secrets/default/b", "")).await)),
+        ("compare", is_denied(kv.txn(compare_secret).await)),
+        ("key", is_denied(kv.range(range("own", "")).await)),
+        ("everything", is_denied(kv.range(range("\0", "\0")).await)),
+        ("put", is_denied(kv.put(put("own", "2")).await)),
+        ("leases", is_denied(lease.lease_leases(LeaseLeasesRequest {}).await)),
+        ("members", is_denied(world.cluster().member_list(MemberListRequest::default()).await)),
+        ("compact", is_denied(kv.compact(CompactionRequest { revision: 1, physical: false }).await)),
+        ("snapshot", is_denied(world.maintenance().snapshot(SnapshotRequest {}).await)),
     ];
-    let refused = requests.iter().filter(|(_, is_refused)| *is_refused);
-    refused.map(|(name, _)| *name).collect::<Vec<_>>().join(" ")
+    let denied = requests.iter().filter(|(_, is_denied)| *is_denied);
+    denied.map(|(name, _)| *name).collect::<Vec<_>>().join(" ")
 }
 
 #[tokio::test]
 async fn every_request_needs_its_permissions() {
-    let world = world_with_objects().await;
+    let world = server_with_objects().await;
     let cases = [
         (Permission::ReadObjects, "pod secret compare everything snapshot"),
         (Permission::ReadSecrets, "secret compare everything snapshot"),
@@ -139,12 +141,12 @@ async fn every_request_needs_its_permissions() {
         (Permission::ReadCluster, "members"),
         (Permission::ManageCluster, "compact"),
     ];
-    assert_eq!(refused_requests(&world).await, "");
-    for (permission, refused) in cases {
+    assert_eq!(denied_requests(&world).await, "");
+    for (permission, expected) in cases {
         world.deny([permission]);
-        assert_eq!(refused_requests(&world).await, refused, "{permission:?}");
+        assert_eq!(denied_requests(&world).await, expected, "{permission:?}");
     }
     world.deny(cases.map(|(permission, _)| permission));
     let all = "pod secret compare key everything put leases members compact snapshot";
-    assert_eq!(refused_requests(&world).await, all);
+    assert_eq!(denied_requests(&world).await, all);
 }

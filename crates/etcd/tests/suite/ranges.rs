@@ -86,7 +86,7 @@ async fn invalid_requests_have_etcds_errors() {
 }
 
 /// Returns a key with the revisions of its creation and last change, and its version.
-fn described(kv: &KeyValue) -> String {
+fn format_kv(kv: &KeyValue) -> String {
     format!("{}={} {}/{}/{}", text(&kv.key), text(&kv.value), kv.create_revision, kv.mod_revision, kv.version)
 }
 
@@ -104,17 +104,17 @@ async fn keys_have_revisions_and_versions() {
     for (revision, (request, previous)) in (2..).zip(puts) {
         let response = world.kv().put(request).await.unwrap().into_inner();
         assert_eq!(response.header.unwrap().revision, revision);
-        assert_eq!(response.prev_kv.as_ref().map(described).unwrap_or_default(), previous);
+        assert_eq!(response.prev_kv.as_ref().map(format_kv).unwrap_or_default(), previous);
     }
     for (deleted, previous) in [(1, vec!["a=3 2/5/4".to_owned()]), (0, vec![])] {
         let response = world.kv().delete_range(delete("a", "")).await.unwrap().into_inner();
         assert_eq!(response.header.unwrap().revision, 6, "a deletion without effect has no revision");
         assert_eq!(response.deleted, deleted);
-        assert_eq!(response.prev_kvs.iter().map(described).collect::<Vec<_>>(), previous);
+        assert_eq!(response.prev_kvs.iter().map(format_kv).collect::<Vec<_>>(), previous);
     }
     world.put("a", "4").await;
     let found = world.kv().range(range("a", "")).await.unwrap().into_inner();
-    assert_eq!(found.kvs.iter().map(described).collect::<Vec<_>>(), ["a=4 7/7/1"]);
+    assert_eq!(found.kvs.iter().map(format_kv).collect::<Vec<_>>(), ["a=4 7/7/1"]);
 }
 
 /// K7
@@ -129,16 +129,16 @@ async fn compacted_revisions_are_not_available() {
         let compaction = CompactionRequest { revision, physical: true };
         world.kv().compact(compaction).await
     };
-    let at = async |revision| world.kv().range(RangeRequest { revision, ..range("a", "") }).await;
+    let read_at = async |revision| world.kv().range(RangeRequest { revision, ..range("a", "") }).await;
     compact(4).await.unwrap();
-    assert_eq!(refusal(at(3).await), compacted);
-    assert_eq!(shown(&at(4).await.unwrap().into_inner()), "a=3 (1)", "the compacted revision itself stays");
+    assert_eq!(refusal(read_at(3).await), compacted);
+    assert_eq!(shown(&read_at(4).await.unwrap().into_inner()), "a=3 (1)", "the compacted revision itself stays");
     assert_eq!(refusal(compact(4).await), compacted);
     let future = "OutOfRange: etcdserver: mvcc: required revision is a future revision";
     assert_eq!(refusal(compact(99).await), future);
     compact(5).await.unwrap();
-    assert_eq!(refusal(at(4).await), compacted);
-    assert_eq!(shown(&at(0).await.unwrap().into_inner()), "a=5 (1)");
+    assert_eq!(refusal(read_at(4).await), compacted);
+    assert_eq!(shown(&read_at(0).await.unwrap().into_inner()), "a=5 (1)");
 }
 
 #[tokio::test]
@@ -155,15 +155,16 @@ async fn revisions_beyond_the_history_count_as_compacted() {
 #[tokio::test]
 async fn a_deleted_range_contains_exactly_the_earlier_puts() {
     let world = World::start().await;
-    let putting = join_all((0..100).map(|number| world.put(format!("k/{number}"), "1")));
+    let puts = join_all((0..100).map(|number| world.put(format!("k/{number}"), "1")));
     let mut kv = world.kv();
-    let deleting = async { kv.delete_range(delete("k/", "k0")).await.unwrap().into_inner() };
-    let (revisions, deletion) = tokio::join!(putting, deleting);
+    let delete_all = async { kv.delete_range(delete("k/", "k0")).await.unwrap().into_inner() };
+    let (revisions, deletion) = tokio::join!(puts, delete_all);
     let revision = deletion.header.unwrap().revision;
     let earlier = revisions.iter().filter(|put| **put <= revision).count();
     assert_eq!(deletion.prev_kvs.len(), earlier);
-    let left = world.kv().range(RangeRequest { count_only: true, ..range("k/", "k0") }).await.unwrap().into_inner();
-    assert_eq!(left.count, 100 - deletion.deleted);
+    let remaining =
+        world.kv().range(RangeRequest { count_only: true, ..range("k/", "k0") }).await.unwrap().into_inner();
+    assert_eq!(remaining.count, 100 - deletion.deleted);
     let distinct: std::collections::BTreeSet<i64> = revisions.iter().copied().collect();
     assert_eq!(distinct.len(), revisions.len(), "every put has its own revision");
 }

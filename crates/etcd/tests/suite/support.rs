@@ -161,7 +161,7 @@ impl World {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (access, stop) = (Arc::new(TestAccess::default()), CancellationToken::new());
         let objects = Arc::new(TestObjects::default());
-        let parts = kybern_etcd::Dependencies {
+        let dependencies = kybern_etcd::Dependencies {
             store: store.clone(),
             cluster: Arc::new(TestCluster),
             objects: objects.clone(),
@@ -170,7 +170,7 @@ impl World {
             progress_interval,
         };
         let connections = TcpListenerStream::new(listener).map(|accepted| accepted.map(Connection));
-        tokio::spawn(kybern_etcd::serve(parts, connections, stop.clone()));
+        tokio::spawn(kybern_etcd::serve(dependencies, connections, stop.clone()));
         let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
         Self { store, channel, access, objects, _stop: stop.drop_guard() }
     }

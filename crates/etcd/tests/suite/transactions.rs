@@ -4,18 +4,18 @@ use crate::support::{World, delete, put, range, refusal, shown, text};
 use futures::future::join_all;
 use kybern_wire::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
 use kybern_wire::etcd::request_op::Request as Operation;
-use kybern_wire::etcd::response_op::Response as Answer;
+use kybern_wire::etcd::response_op::Response as OperationResponse;
 use kybern_wire::etcd::{Compare, PutRequest, RequestOp, TxnRequest, TxnResponse};
 
-fn compare(key: &'static str, result: CompareResult, wanted: TargetUnion) -> Compare {
-    let target = match wanted {
+fn compare(key: &'static str, result: CompareResult, expected: TargetUnion) -> Compare {
+    let target = match expected {
         TargetUnion::Version(_) => CompareTarget::Version,
         TargetUnion::CreateRevision(_) => CompareTarget::Create,
         TargetUnion::ModRevision(_) => CompareTarget::Mod,
         TargetUnion::Value(_) => CompareTarget::Value,
         TargetUnion::Lease(_) => CompareTarget::Lease,
     };
-    let (target, target_union) = (target.into(), Some(wanted));
+    let (target, target_union) = (target.into(), Some(expected));
     Compare { result: result.into(), target, target_union, key: key.into(), ..Compare::default() }
 }
 
@@ -31,13 +31,15 @@ fn txn<const N: usize, const M: usize>(
 
 /// Returns the chosen branch and its answers.
 fn outcome(response: &TxnResponse) -> String {
-    let answers = response.responses.iter().map(|op| match op.response.as_ref().unwrap() {
-        Answer::Range(range) => shown(range),
-        Answer::Put(put) => put.prev_kv.as_ref().map_or("put".to_owned(), |kv| format!("put over {}", text(&kv.value))),
-        Answer::DeleteRange(delete) => format!("deleted {}", delete.deleted),
-        Answer::Txn(nested) => format!("[{}]", outcome(nested)),
+    let responses = response.responses.iter().map(|op| match op.response.as_ref().unwrap() {
+        OperationResponse::Range(range) => shown(range),
+        OperationResponse::Put(put) => {
+            put.prev_kv.as_ref().map_or("put".to_owned(), |kv| format!("put over {}", text(&kv.value)))
+        }
+        OperationResponse::DeleteRange(delete) => format!("deleted {}", delete.deleted),
+        OperationResponse::Txn(nested) => format!("[{}]", outcome(nested)),
     });
-    format!("{}: {}", response.succeeded, answers.collect::<Vec<_>>().join(", "))
+    format!("{}: {}", response.succeeded, responses.collect::<Vec<_>>().join(", "))
 }
 
 #[tokio::test]
@@ -49,7 +51,7 @@ async fn transactions_choose_a_branch_and_see_their_own_writes() {
     let is_missing = || compare("a", CompareResult::Equal, TargetUnion::CreateRevision(0));
     let create = || txn([is_missing()], [write("a", "1")], [all()]);
     let is_version = |key, version| compare(key, CompareResult::Equal, TargetUnion::Version(version));
-    let every = |wanted: Compare| Compare { range_end: "z".into(), ..wanted };
+    let over_range = |comparison: Compare| Compare { range_end: "z".into(), ..comparison };
     let has_value = |key, value: &'static str| compare(key, CompareResult::Equal, TargetUnion::Value(value.into()));
     let changed = compare("a", CompareResult::Greater, TargetUnion::ModRevision(1));
     let nested = txn([is_version("b", 1), is_version("x", 0)], [write("x", "1")], []);
@@ -64,9 +66,13 @@ async fn transactions_choose_a_branch_and_see_their_own_writes() {
             "true: put, a=2 b=1 (2), deleted 1, b=1 (1)",
         ),
         ("nested", txn([], [Operation::Txn(nested), all()], []), "true: [true: put], b=1 x=1 (2)"),
-        ("a range", txn([every(changed)], [Operation::DeleteRange(delete("a", "z"))], [all()]), "true: deleted 2"),
-        ("an empty range", txn([every(is_version("a", 0))], [write("c", "1")], []), "true: put"),
-        ("a range with a difference", txn([every(is_version("a", 2))], [write("c", "2")], [all()]), "false: c=1 (1)"),
+        ("a range", txn([over_range(changed)], [Operation::DeleteRange(delete("a", "z"))], [all()]), "true: deleted 2"),
+        ("an empty range", txn([over_range(is_version("a", 0))], [write("c", "1")], []), "true: put"),
+        (
+            "a range with a difference",
+            txn([over_range(is_version("a", 2))], [write("c", "2")], [all()]),
+            "false: c=1 (1)",
+        ),
     ];
     for (name, request, expected) in cases {
         let response = world.kv().txn(request).await.unwrap().into_inner();
@@ -116,7 +122,7 @@ async fn no_concurrent_increment_is_lost() {
 }
 
 #[tokio::test]
-async fn a_transaction_cannot_multiply_the_store_in_its_answer() {
+async fn size_of_a_transaction_response_is_limited() {
     let world = World::start().await;
     for key in ["a", "b", "c"] {
         world.put(key, vec![0_u8; 1 << 20]).await;
@@ -125,7 +131,7 @@ async fn a_transaction_cannot_multiply_the_store_in_its_answer() {
         let all = RequestOp { request: Some(Operation::Range(range("a", "z"))) };
         TxnRequest { success: vec![all; count], ..TxnRequest::default() }
     };
-    let refused = refusal(world.kv().txn(read(128)).await);
-    assert!(refused.starts_with("ResourceExhausted: ") && refused.contains("more than 256 MiB"), "{refused}");
+    let message = refusal(world.kv().txn(read(128)).await);
+    assert!(message.starts_with("ResourceExhausted: ") && message.contains("more than 256 MiB"), "{message}");
     assert_eq!(world.kv().txn(read(1)).await.unwrap().into_inner().responses.len(), 1);
 }

@@ -62,7 +62,7 @@ impl Watches {
             let revisions = response.events.iter().map(revision);
             assert!(revisions.clone().min().is_none_or(|first| first > last), "after {last}: {response:?}");
             last = revisions.max().unwrap_or(last);
-            events.extend(response.events.iter().map(shown));
+            events.extend(response.events.iter().map(format_event));
             let reported = response.header.unwrap().revision;
             assert!(reported >= last);
             if response.watch_id == -1 {
@@ -77,7 +77,7 @@ fn revision(event: &Event) -> i64 {
 }
 
 /// Returns the change, its revision and the previous value.
-fn shown(event: &Event) -> String {
+fn format_event(event: &Event) -> String {
     let kv = event.kv.as_ref().unwrap();
     let value = if event.r#type() == EventType::Put { format!("={}", text(&kv.value)) } else { " deleted".to_owned() };
     let previous = event.prev_kv.as_ref().map(|kv| format!(" was {}", text(&kv.value))).unwrap_or_default();
@@ -92,7 +92,7 @@ fn watch(key: &'static str, range_end: &'static str) -> WatchCreateRequest {
 
 /// W1 to W10
 #[tokio::test]
-async fn watches_return_the_wanted_events_in_order() {
+async fn watches_return_matching_events_in_order() {
     let world = World::start().await;
     for (key, value) in [("a", "1"), ("aa", "2"), ("a", "3")] {
         world.put(key, value).await;
@@ -139,7 +139,7 @@ async fn a_watch_can_begin_in_the_future() {
 
 /// K7
 #[tokio::test]
-async fn a_watch_of_compacted_events_ends() {
+async fn watch_from_a_compacted_revision_is_cancelled() {
     let world = World::start().await;
     for value in ["2", "3", "4"] {
         world.put("a", value).await;
@@ -148,12 +148,12 @@ async fn a_watch_of_compacted_events_ends() {
     let mut watches = Watches::open(&world).await;
     let created = watches.create(WatchCreateRequest { start_revision: 2, ..watch("a", "") }).await;
     assert!(created.created && !created.canceled);
-    let ended = watches.next().await;
-    assert!(ended.canceled && ended.watch_id == created.watch_id);
-    assert_eq!(ended.compact_revision, 3);
-    assert_eq!(ended.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
-    let mut allowed = Watches::with(&world, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
-    assert_eq!(allowed.events().await, "a=3@3, a=4@4", "the compacted revision itself is available");
+    let cancellation = watches.next().await;
+    assert!(cancellation.canceled && cancellation.watch_id == created.watch_id);
+    assert_eq!(cancellation.compact_revision, 3);
+    assert_eq!(cancellation.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
+    let mut from_compacted = Watches::with(&world, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
+    assert_eq!(from_compacted.events().await, "a=3@3, a=4@4", "the compacted revision itself is available");
 }
 
 #[tokio::test]
@@ -173,8 +173,8 @@ async fn watches_of_a_stream_have_ids() {
     assert_eq!((empty.watch_id, empty.cancel_reason.as_str()), (-1, "mvcc: watcher range is empty"));
     for watch_id in [5, 1] {
         watches.send(Command::Cancel(WatchCancelRequest { watch_id })).await;
-        let ended = watches.next().await;
-        assert!(ended.canceled && ended.watch_id == watch_id && ended.cancel_reason.is_empty());
+        let cancellation = watches.next().await;
+        assert!(cancellation.canceled && cancellation.watch_id == watch_id && cancellation.cancel_reason.is_empty());
     }
     world.put("a", "1").await;
     assert_eq!(watches.events().await, "a=1@2", "only one watch is left");
@@ -191,9 +191,9 @@ async fn a_watch_ends_when_its_client_may_no_longer_read() {
     tokio::time::advance(Duration::from_secs(31)).await;
     tokio::time::resume();
     world.put("a", "2").await;
-    let ended = watches.next().await;
-    assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
-    assert_eq!(ended.cancel_reason, "etcdserver: permission denied");
+    let cancellation = watches.next().await;
+    assert!(cancellation.canceled && cancellation.events.is_empty(), "{cancellation:?}");
+    assert_eq!(cancellation.cancel_reason, "etcdserver: permission denied");
 }
 
 /// W12
@@ -214,7 +214,7 @@ async fn an_idle_watch_reports_the_revision() {
 }
 
 #[tokio::test]
-async fn large_responses_are_divided_on_request() {
+async fn large_responses_are_fragmented_on_request() {
     let world = World::start().await;
     for _ in 0..2 {
         let large = ["a", "b"].map(|key| Operation::Put(put(key, vec![b'x'; 700 << 10])));
@@ -224,9 +224,9 @@ async fn large_responses_are_divided_on_request() {
     let request = WatchCreateRequest { start_revision: 3, prev_kv: true, ..watch("a", "z") };
     let mut whole = Watches::with(&world, request.clone()).await;
     assert_eq!(whole.next().await.events.len(), 2);
-    let mut divided = Watches::with(&world, WatchCreateRequest { fragment: true, ..request }).await;
+    let mut fragmented = Watches::with(&world, WatchCreateRequest { fragment: true, ..request }).await;
     for fragment in [true, false] {
-        let part = divided.next().await;
+        let part = fragmented.next().await;
         assert_eq!((part.events.len(), part.fragment), (1, fragment));
     }
 }
@@ -255,12 +255,12 @@ async fn each_of_many_watches_gets_an_event_once() {
         }
     }
     world.put("a", "1").await;
-    assert_eq!(receivers(&mut watches, 500).await, (1..=1_000).step_by(2).collect::<Vec<i64>>());
+    assert_eq!(next_watch_ids(&mut watches, 500).await, (1..=1_000).step_by(2).collect::<Vec<i64>>());
     assert_eq!(watches.events().await, "");
 }
 
 /// Returns the watches of the next responses in ascending order. Each response must have one event.
-async fn receivers(watches: &mut Watches, count: usize) -> Vec<i64> {
+async fn next_watch_ids(watches: &mut Watches, count: usize) -> Vec<i64> {
     let mut ids = Vec::new();
     for _ in 0..count {
         let response = watches.next().await;

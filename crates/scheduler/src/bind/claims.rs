@@ -23,24 +23,24 @@ const ATTEMPTS_MAX: usize = 5;
 impl Binder {
     /// Writes the allocations of claims and reserves them for a pod. Returns the revisions of the updated claims.
     pub(crate) async fn allocate_claims(&self, pod: &PodInfo, plan: &ClaimPlan) -> (Vec<u64>, Result<(), Status>) {
-        let mut written = Vec::new();
+        let mut revisions = Vec::new();
         for planned in &plan.0 {
             let allocated = match self.create_claim(pod, planned).await {
                 Ok(planned) => self.allocate_claim(pod, &planned).await.map_err(needed_object_error),
                 Err(status) => Err(status),
             };
             match allocated {
-                Ok(revision) => written.push(revision),
+                Ok(revision) => revisions.push(revision),
                 Err(status) => {
                     if status.reason != Reason::NotFound {
                         let message = format!("running PreBind plugin \"DynamicResources\": {status}");
                         self.record_event(pod, true, "FailedScheduling", message);
                     }
-                    return (written, Err(status));
+                    return (revisions, Err(status));
                 }
             }
         }
-        (written, Ok(()))
+        (revisions, Ok(()))
     }
 
     /// Updates a claim. If others have changed it meanwhile, repeats this with the current version.
@@ -49,7 +49,7 @@ impl Binder {
         for _ in 1..ATTEMPTS_MAX {
             match self.try_allocate_claim(pod, planned, &claim).await {
                 Err(status) if status.reason == Reason::Conflict => claim = self.current_claim(planned).await?,
-                done => return done,
+                result => return result,
             }
         }
         self.try_allocate_claim(pod, planned, &claim).await
@@ -118,8 +118,8 @@ impl Binder {
         patch["metadata"]["resourceVersion"] = json!(revision.to_string());
         let resource = typed::resource::<ApiClaim>();
         let (namespace, name) = (&claim.name.namespace, &claim.name.name);
-        let at = ObjectPath { resource: &resource, namespace, name, subresource };
-        let answer = self.writer.patch(at, MERGE_PATCH, &patch).await?;
-        answer.revision.ok_or_else(|| Status::internal("the response has no resourceVersion"))
+        let path = ObjectPath { resource: &resource, namespace, name, subresource };
+        let response = self.writer.patch(path, MERGE_PATCH, &patch).await?;
+        response.revision.ok_or_else(|| Status::internal("the response has no resourceVersion"))
     }
 }

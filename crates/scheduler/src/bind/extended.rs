@@ -23,22 +23,22 @@ impl Binder {
         if !planned.claim.uid.is_empty() {
             return Ok(planned.clone());
         }
-        let (wanted, resource) = (&planned.claim, typed::resource::<ApiClaim>());
-        let (namespace, name) = (&wanted.name.namespace, &wanted.name.name);
-        let at = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
-        match self.writer.create(at, &new_claim(pod, wanted)).await {
+        let (desired, resource) = (&planned.claim, typed::resource::<ApiClaim>());
+        let (namespace, name) = (&desired.name.namespace, &desired.name.name);
+        let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
+        match self.writer.create(path, &new_claim(pod, desired)).await {
             // An earlier attempt may have created it.
             Err(status) if status.reason != Reason::AlreadyExists => return Err(status),
             _ => {}
         }
         let found = self.writer.transport().get(&resource, namespace, name).await.map_err(needed_object_error)?;
         let claim = ResourceClaim::read(&found).map_err(|e| Status::internal(e.to_string()))?;
-        if claim.deleting || claim.owner != pod.uid || !requests(&claim).eq(requests(wanted)) {
+        if claim.deleting || claim.owner != pod.uid || !requests(&claim).eq(requests(desired)) {
             let options = DeleteOptions { uid: Some(claim.uid.to_string()), ..DeleteOptions::default() };
-            self.writer.delete(ObjectPath { name, ..at }, &options).await.map_err(needed_object_error)?;
+            self.writer.delete(ObjectPath { name, ..path }, &options).await.map_err(needed_object_error)?;
             return Err(Status::new(Reason::Conflict, format!("claim {namespace}/{name} was for other devices")));
         }
-        let status = json!({"extendedResourceClaimStatus": status(pod, wanted)});
+        let status = json!({"extendedResourceClaimStatus": status(pod, desired)});
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
         self.writer.patch(self.at(pod, "status"), MERGE_PATCH, &patch).await?;
         Ok(PlannedClaim { claim, ..planned.clone() })
@@ -50,7 +50,7 @@ fn requests(claim: &ResourceClaim) -> impl Iterator<Item = (&str, &str, Option<u
     claim.requests.iter().flatten().map(|request| (request.name.as_str(), request.class.as_str(), request.count))
 }
 
-fn new_claim(pod: &PodInfo, wanted: &Arc<ResourceClaim>) -> Value {
+fn new_claim(pod: &PodInfo, desired: &Arc<ResourceClaim>) -> Value {
     let request = |(name, class, count): (&str, &str, Option<usize>)| {
         let exactly = json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
         json!({"name": name, "exactly": exactly})
@@ -62,8 +62,8 @@ fn new_claim(pod: &PodInfo, wanted: &Arc<ResourceClaim>) -> Value {
     json!({
         "apiVersion": <ApiClaim as k8s_openapi::Resource>::API_VERSION,
         "kind": <ApiClaim as k8s_openapi::Resource>::KIND,
-        "metadata": {"name": wanted.name.name, "annotations": {ANNOTATION: "true"}, "ownerReferences": [owner]},
-        "spec": {"devices": {"requests": requests(wanted).map(request).collect::<Vec<_>>()}},
+        "metadata": {"name": desired.name.name, "annotations": {ANNOTATION: "true"}, "ownerReferences": [owner]},
+        "spec": {"devices": {"requests": requests(desired).map(request).collect::<Vec<_>>()}},
     })
 }
 

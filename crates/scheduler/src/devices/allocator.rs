@@ -68,8 +68,8 @@ impl<'a> Allocator<'a> {
             Ok(class.selectors.iter().chain(&request.selectors).map(|source| inventory.selector(source)).collect())
         };
         let mut requests = Vec::new();
-        for (claim, own) in claims.iter().enumerate() {
-            for (request, alternatives) in own.requests.iter().enumerate() {
+        for (claim, resource_claim) in claims.iter().enumerate() {
+            for (request, alternatives) in resource_claim.requests.iter().enumerate() {
                 let selectors = alternatives.iter().map(selectors).collect::<Result<_, String>>()?;
                 requests.push(PreparedRequest { claim, request, selectors });
             }
@@ -93,7 +93,7 @@ impl<'a> Allocator<'a> {
                 return Err(NOT_ALLOCATED.into());
             }
         }
-        if search.serve(0)? { Ok(search.chosen) } else { Err(NOT_ALLOCATED.into()) }
+        if search.allocate_from(0)? { Ok(search.chosen) } else { Err(NOT_ALLOCATED.into()) }
     }
 }
 
@@ -107,57 +107,57 @@ struct Search<'s, 'a> {
 impl Search<'_, '_> {
     /// Returns the devices that the node may reach, starting at position `from`.
     fn near(&self, from: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
-        let [own, shared] = self.allocator.inventory.near(self.node);
-        own.iter().chain(shared).copied().enumerate().skip(from)
+        let [local, shared] = self.allocator.inventory.near(self.node);
+        local.iter().chain(shared).copied().enumerate().skip(from)
     }
 
     /// Returns true if a request could be satisfied if it were the only one.
     fn may_succeed(&self, request: &PreparedRequest) -> Result<bool, String> {
         for alternative in 0..request.selectors.len() {
-            let wanted = self.wanted(request, alternative).count.unwrap_or(1);
-            if self.has_candidates(request, alternative, 0, wanted)? {
+            let count = self.device_request(request, alternative).count.unwrap_or(1);
+            if self.has_candidates(request, alternative, 0, count)? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Returns true if there are at least `wanted` devices for a request, starting at position `from`.
+    /// Returns true if there are at least `count` devices for a request, starting at position `from`.
     fn has_candidates(
         &self,
         request: &PreparedRequest,
         alternative: usize,
         from: usize,
-        wanted: usize,
+        count: usize,
     ) -> Result<bool, String> {
         let mut found = 0;
         for (_, device) in self.near(from) {
             let choice = self.choice(request, alternative, device);
             found += usize::from(self.is_free(choice) && self.matches(request, choice)?);
-            if found >= wanted {
+            if found >= count {
                 return Ok(true);
             }
         }
-        Ok(found >= wanted)
+        Ok(found >= count)
     }
 
     fn choice(&self, request: &PreparedRequest, alternative: usize, device: usize) -> Choice {
         Choice { claim: request.claim, request: request.request, alternative, device }
     }
-    fn wanted(&self, request: &PreparedRequest, alternative: usize) -> &DeviceRequest {
+    fn device_request(&self, request: &PreparedRequest, alternative: usize) -> &DeviceRequest {
         self.allocator.request(self.choice(request, alternative, 0))
     }
 
     /// Returns true if a device matches a request, whether it is free or not.
     fn matches(&self, request: &PreparedRequest, choice: Choice) -> Result<bool, String> {
-        let (inventory, wanted) = (self.allocator.inventory, self.allocator.request(choice));
+        let (inventory, spec) = (self.allocator.inventory, self.allocator.request(choice));
         let device = inventory.device(choice.device);
-        if !device.nodes.contains(self.node) || !device.has_capacity(wanted) {
+        if !device.nodes.contains(self.node) || !device.has_capacity(spec) {
             return Ok(false);
         }
         for selector in &request.selectors[choice.alternative] {
             let matches = inventory.matches(selector, choice.device);
-            if !matches.map_err(|error| format!("request {}: {error}", wanted.name))? {
+            if !matches.map_err(|error| format!("request {}: {error}", spec.name))? {
                 return Ok(false);
             }
         }
@@ -166,36 +166,36 @@ impl Search<'_, '_> {
 
     /// Returns true if a device can be chosen in addition to the current choices.
     fn is_free(&self, choice: Choice) -> bool {
-        let wanted = self.allocator.request(choice);
-        let is_taken = !wanted.admin_access && self.allocator.inventory.is_taken(choice.device);
+        let spec = self.allocator.request(choice);
+        let is_taken = !spec.admin_access && self.allocator.inventory.is_taken(choice.device);
         let conflicts = |other: &Choice| {
             let is_same_request = || (other.claim, other.request) == (choice.claim, choice.request);
-            let is_exclusive = || !wanted.admin_access && !self.allocator.request(*other).admin_access;
+            let is_exclusive = || !spec.admin_access && !self.allocator.request(*other).admin_access;
             other.device == choice.device && (is_same_request() || is_exclusive())
         };
         !is_taken
-            && self.allocator.inventory.device(choice.device).admits(wanted)
+            && self.allocator.inventory.device(choice.device).admits(spec)
             && !self.chosen.iter().any(conflicts)
-            && self.allocator.claims[choice.claim].constraints.iter().all(|c| self.fulfils(c, choice))
+            && self.allocator.claims[choice.claim].constraints.iter().all(|c| self.satisfies(c, choice))
     }
 
     /// Returns true if a constraint is still satisfied with another device.
-    fn fulfils(&self, constraint: &DeviceConstraint, choice: Choice) -> bool {
+    fn satisfies(&self, constraint: &DeviceConstraint, choice: Choice) -> bool {
         if !is_constrained(constraint, &self.allocator.request(choice).name) {
             return true;
         }
-        let (name, is_equal) = match (&constraint.match_attribute, &constraint.distinct_attribute) {
+        let (name, must_be_equal) = match (&constraint.match_attribute, &constraint.distinct_attribute) {
             (Some(name), _) => (name, true),
             (None, Some(name)) => (name, false),
             (None, None) => return false,
         };
         let value = |device: usize| self.allocator.inventory.device(device).input.attribute(name);
-        let Some(own) = value(choice.device) else { return false };
-        let agrees = |other: &Value<'_>| own.equals(other).is_ok_and(|equal| equal == is_equal);
+        let Some(chosen_value) = value(choice.device) else { return false };
+        let is_compatible = |other: &Value<'_>| chosen_value.equals(other).is_ok_and(|equal| equal == must_be_equal);
         let others = self.chosen.iter().filter(|other| {
             other.claim == choice.claim && is_constrained(constraint, &self.allocator.request(**other).name)
         });
-        others.into_iter().all(|other| value(other.device).is_some_and(agrees))
+        others.into_iter().all(|other| value(other.device).is_some_and(is_compatible))
     }
 
     /// Returns true if two devices that are free for a request differ in nothing that the pod's claims depend on. If
@@ -209,32 +209,32 @@ impl Search<'_, '_> {
         };
         let constraints = self.allocator.claims.iter().flat_map(|claim| &claim.constraints);
         let mut names = constraints.flat_map(|c| c.match_attribute.iter().chain(&c.distinct_attribute));
-        let suits = |request: &PreparedRequest, alternative: usize, device: usize| {
+        let is_usable = |request: &PreparedRequest, alternative: usize, device: usize| {
             let choice = self.choice(request, alternative, device);
             let is_admitted = inventory.device(device).admits(self.allocator.request(choice));
             self.matches(request, choice).map(|matches| matches && is_admitted)
         };
-        let suit_same = |request: &PreparedRequest| {
+        let are_equally_usable = |request: &PreparedRequest| {
             (0..request.selectors.len()).all(|alternative| {
-                let both = (suits(request, alternative, a), suits(request, alternative, b));
+                let both = (is_usable(request, alternative, a), is_usable(request, alternative, b));
                 matches!(both, (Ok(a), Ok(b)) if a == b)
             })
         };
         inventory.is_taken(a) == inventory.is_taken(b)
             && names.all(has_same_value)
-            && self.allocator.requests.iter().all(suit_same)
+            && self.allocator.requests.iter().all(are_equally_usable)
     }
 
     /// Allocates devices for a request and all later ones.
-    fn serve(&mut self, index: usize) -> Result<bool, String> {
+    fn allocate_from(&mut self, index: usize) -> Result<bool, String> {
         let allocator = self.allocator;
         let Some(request) = allocator.requests.get(index) else { return Ok(true) };
         for alternative in 0..request.selectors.len() {
-            let served = match self.wanted(request, alternative).count {
+            let is_allocated = match self.device_request(request, alternative).count {
                 Some(count) => self.choose(index, alternative, 0, count)?,
                 None => self.choose_all(index, alternative)?,
             };
-            if served {
+            if is_allocated {
                 return Ok(true);
             }
         }
@@ -244,16 +244,16 @@ impl Search<'_, '_> {
     /// Chooses `count` more devices, then continues with the next request.
     fn choose(&mut self, index: usize, alternative: usize, from: usize, count: usize) -> Result<bool, String> {
         if count == 0 {
-            return self.serve(index + 1);
+            return self.allocate_from(index + 1);
         }
         let allocator = self.allocator;
         let request = &allocator.requests[index];
         if count > RESULTS_MAX || count > 1 && !self.has_candidates(request, alternative, from, count)? {
             return Ok(false);
         }
-        let [own, shared] = allocator.inventory.near(self.node);
+        let [local, shared] = allocator.inventory.near(self.node);
         let mut failed: Vec<usize> = Vec::new();
-        for (place, device) in own.iter().chain(shared).copied().enumerate().skip(from) {
+        for (position, device) in local.iter().chain(shared).copied().enumerate().skip(from) {
             let choice = self.choice(request, alternative, device);
             if !self.is_free(choice) || !self.matches(request, choice)? {
                 continue;
@@ -264,7 +264,7 @@ impl Search<'_, '_> {
             if !self.push(choice)? {
                 return Ok(false);
             }
-            if self.choose(index, alternative, place + 1, count - 1)? {
+            if self.choose(index, alternative, position + 1, count - 1)? {
                 return Ok(true);
             }
             self.chosen.pop();
@@ -278,15 +278,15 @@ impl Search<'_, '_> {
         let allocator = self.allocator;
         let request = &allocator.requests[index];
         let before = self.chosen.len();
-        let [own, shared] = allocator.inventory.near(self.node);
+        let [local, shared] = allocator.inventory.near(self.node);
         let mut is_complete = !allocator.inventory.is_changing(self.node);
-        for device in own.iter().chain(shared).copied() {
+        for device in local.iter().chain(shared).copied() {
             let choice = self.choice(request, alternative, device);
             if is_complete && self.matches(request, choice)? {
                 is_complete = self.is_free(choice) && self.push(choice)?;
             }
         }
-        if is_complete && self.chosen.len() > before && self.serve(index + 1)? {
+        if is_complete && self.chosen.len() > before && self.allocate_from(index + 1)? {
             return Ok(true);
         }
         self.chosen.truncate(before);
@@ -299,8 +299,8 @@ impl Search<'_, '_> {
         if self.steps > STEPS_MAX {
             return Err(TIMED_OUT.into());
         }
-        let of_claim = self.chosen.iter().filter(|other| other.claim == choice.claim).count();
-        if of_claim >= RESULTS_MAX || self.chosen.len() >= DEVICES_MAX {
+        let claim_devices = self.chosen.iter().filter(|other| other.claim == choice.claim).count();
+        if claim_devices >= RESULTS_MAX || self.chosen.len() >= DEVICES_MAX {
             return Ok(false);
         }
         self.chosen.push(choice);
@@ -312,6 +312,6 @@ impl Search<'_, '_> {
 /// none.
 fn is_constrained(constraint: &DeviceConstraint, request: &str) -> bool {
     let parent = request.split('/').next().unwrap_or_default();
-    let named = constraint.requests.as_deref().unwrap_or_default();
-    named.is_empty() || named.iter().any(|name| name == request || name == parent)
+    let names = constraint.requests.as_deref().unwrap_or_default();
+    names.is_empty() || names.iter().any(|name| name == request || name == parent)
 }

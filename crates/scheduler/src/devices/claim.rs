@@ -83,7 +83,7 @@ impl ResourceClaim {
     /// Decodes a claim.
     pub(crate) fn read(object: &Object) -> Result<Arc<Self>, serde_json::Error> {
         let claim: ApiClaim = object.deserialize()?;
-        let head = &object.metadata;
+        let metadata = &object.metadata;
         let (devices, status) = (claim.spec.devices.unwrap_or_default(), claim.status.unwrap_or_default());
         let allocation = status.allocation.map(|allocation| {
             let results = allocation.devices.and_then(|devices| devices.results).unwrap_or_default().into_iter();
@@ -102,11 +102,11 @@ impl ResourceClaim {
         let reserved_for = status.reserved_for.unwrap_or_default();
         Ok(Arc::new(Self {
             name: NamespacedName::of(object),
-            uid: head.uid.clone(),
+            uid: metadata.uid.clone(),
             revision: object.revision,
-            deleting: head.deletion_timestamp.is_some(),
-            owner: head.controller().map(|owner| owner.uid.clone()).unwrap_or_default(),
-            finalizers: head.finalizers.to_vec(),
+            deleting: metadata.deletion_timestamp.is_some(),
+            owner: metadata.controller().map(|owner| owner.uid.clone()).unwrap_or_default(),
+            finalizers: metadata.finalizers.to_vec(),
             requests: devices.requests.into_iter().flatten().map(alternatives).collect(),
             constraints: devices.constraints.unwrap_or_default(),
             configuration: configuration.collect(),

@@ -36,30 +36,30 @@ impl DeviceObjects {
         if !resource.contains('/') {
             return None;
         }
-        let named = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
+        let explicit = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
         // Of several classes, the latest one is valid, and of equally old ones the first by name.
-        let latest = named.max_by_key(|(name, class)| (class.created, Reverse(*name)));
-        let own = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
-        latest.or_else(own).map(|(name, _)| name)
+        let latest = explicit.max_by_key(|(name, class)| (class.created, Reverse(*name)));
+        let implicit = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
+        latest.or_else(implicit).map(|(name, _)| name)
     }
 
     /// Returns the claim for the extended resources that a pod needs and a node does not offer itself. The claim does
     /// not exist yet, so it has no uid.
     pub(super) fn extended_claim(&self, pod: &PodInfo, node: &NodeInfo) -> Option<Arc<ResourceClaim>> {
         let mut requests: Vec<Vec<DeviceRequest>> = Vec::new();
-        for wanted in pod.extended_requests.iter().filter(|wanted| !offers(node, &wanted.resource)) {
-            let Some(class) = self.class_of(&wanted.resource) else { continue };
+        for extended in pod.extended_requests.iter().filter(|extended| !offers(node, &extended.resource)) {
+            let Some(class) = self.class_of(&extended.resource) else { continue };
             let request = DeviceRequest {
-                name: wanted.claim_request.clone(),
+                name: extended.claim_request.clone(),
                 class: class.clone(),
                 selectors: Vec::new(),
-                count: Some(wanted.count),
+                count: Some(extended.count),
                 admin_access: false,
                 tolerations: Vec::new(),
                 capacity: Vec::new(),
             };
             // An init container shares the request of a later container.
-            if requests.iter().flatten().all(|known| known.name != request.name) {
+            if requests.iter().flatten().all(|existing| existing.name != request.name) {
                 requests.push(vec![request]);
             }
         }
@@ -89,12 +89,12 @@ impl DeviceObjects {
         pod: &'a PodInfo,
         claims: &[Arc<ResourceClaim>],
     ) -> Result<NodeAllocator<'a>, String> {
-        let claimable = pod.extended_requests.iter().map(|wanted| &wanted.resource);
+        let claimable = pod.extended_requests.iter().map(|extended| &extended.resource);
         let claimable: BTreeSet<&SmolStr> = claimable.filter(|resource| self.class_of(resource).is_some()).collect();
-        let with_all = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
-        let with_all = self.allocator(&with_all.collect::<Vec<_>>())?;
-        let without = if claimable.is_empty() { None } else { Some(self.allocator(claims)?) };
-        Ok(NodeAllocator { devices: self, pod, claims: claims.to_vec(), claimable, with_all, without })
+        let with_extended = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
+        let with_extended = self.allocator(&with_extended.collect::<Vec<_>>())?;
+        let without_extended = if claimable.is_empty() { None } else { Some(self.allocator(claims)?) };
+        Ok(NodeAllocator { devices: self, pod, claims: claims.to_vec(), claimable, with_extended, without_extended })
     }
 }
 
@@ -106,15 +106,15 @@ pub(crate) struct NodeAllocator<'a> {
     /// The extended resources of the pod that are devices of a class.
     claimable: BTreeSet<&'a SmolStr>,
     /// The allocator for nodes that offer none of these resources.
-    with_all: Allocator<'a>,
+    with_extended: Allocator<'a>,
     /// The allocator for nodes that offer all of them. None if `claimable` is empty.
-    without: Option<Allocator<'a>>,
+    without_extended: Option<Allocator<'a>>,
 }
 
 impl NodeAllocator<'_> {
     /// Returns true if the pod needs no devices on any node.
     pub(crate) fn is_idle(&self) -> bool {
-        self.claims.is_empty() && self.with_all.claims.is_empty()
+        self.claims.is_empty() && self.with_extended.claims.is_empty()
     }
 
     /// Returns the reason why the devices cannot be allocated on a node.
@@ -123,13 +123,13 @@ impl NodeAllocator<'_> {
     /// This reason.
     pub(crate) fn check(&self, node: &NodeInfo) -> Result<(), String> {
         let offered = self.claimable.iter().filter(|resource| offers(node, resource)).count();
-        let allocated = match &self.without {
-            Some(without) if offered == self.claimable.len() => without.allocate(node),
+        let allocated = match &self.without_extended {
+            Some(without_extended) if offered == self.claimable.len() => without_extended.allocate(node),
             Some(_) if offered > 0 => {
                 let claims = self.claims.iter().cloned().chain(self.devices.extended_claim(self.pod, node));
                 self.devices.allocator(&claims.collect::<Vec<_>>())?.allocate(node)
             }
-            _ => self.with_all.allocate(node),
+            _ => self.with_extended.allocate(node),
         };
         allocated.map(drop)
     }

@@ -123,22 +123,22 @@ impl Inventory {
         if selectors.len() >= SELECTORS_MAX && !selectors.contains_key(source) {
             selectors.clear();
         }
-        let made = selectors.entry(Arc::clone(source));
-        Arc::clone(made.or_insert_with(|| Arc::new(Selector::new(source, self.devices.len()))))
+        let entry = selectors.entry(Arc::clone(source));
+        Arc::clone(entry.or_insert_with(|| Arc::new(Selector::new(source, self.devices.len()))))
     }
     /// Returns true if a selector matches a device.
     ///
     /// # Errors
     /// The message of the failed evaluation.
     pub(crate) fn matches(&self, selector: &Selector, position: usize) -> Result<bool, String> {
-        let known = &selector.results[position];
-        match known.load(Ordering::Relaxed) {
+        let cached = &selector.results[position];
+        match cached.load(Ordering::Relaxed) {
             UNKNOWN => {}
             result => return Ok(result == MATCH),
         }
         let program = selector.program.as_ref().map_err(Clone::clone)?;
         let result = program.matches(&self.device(position).input).map_err(|e| format!("CEL runtime error: {e}"))?;
-        known.store(if result { MATCH } else { NO_MATCH }, Ordering::Relaxed);
+        cached.store(if result { MATCH } else { NO_MATCH }, Ordering::Relaxed);
         Ok(result)
     }
 }

@@ -33,7 +33,7 @@ const CONSUMERS_MAX: usize = 256;
 struct PendingAllocation {
     devices: Vec<DeviceId>,
     /// The revision of the claim with the allocation, once it is written.
-    written: Option<u64>,
+    written_revision: Option<u64>,
 }
 
 /// The classes, claims and slices, and the inventory of devices.
@@ -74,7 +74,8 @@ impl DeviceObjects {
             None => self.claims.remove(&name),
         };
         old.iter().flat_map(|claim| claim.devices_in_use()).for_each(|id| self.inventory.release(id));
-        let is_visible = |p: &PendingAllocation| p.written.is_some_and(|written| revision >= written);
+        let is_visible =
+            |p: &PendingAllocation| p.written_revision.is_some_and(|written_revision| revision >= written_revision);
         if revision == u64::MAX || self.pending.get(&name).is_some_and(is_visible) {
             self.drop_pending(&name);
         }
@@ -95,8 +96,8 @@ impl DeviceObjects {
     /// Returns the claims that a pod uses, or the reason why it cannot be scheduled now.
     pub(crate) fn claims_of(&self, pod: &PodInfo) -> Result<Vec<Arc<ResourceClaim>>, String> {
         let mut claims: Vec<Arc<ResourceClaim>> = Vec::new();
-        for wanted in &pod.resource_claims {
-            let claim = self.usable_claim(pod, wanted)?;
+        for claim_ref in &pod.resource_claims {
+            let claim = self.usable_claim(pod, claim_ref)?;
             // A pod can use a claim under several names.
             if claims.iter().all(|other| other.name != claim.name) {
                 claims.push(claim);
@@ -104,26 +105,26 @@ impl DeviceObjects {
         }
         Ok(claims)
     }
-    fn usable_claim(&self, pod: &PodInfo, wanted: &ResourceClaimRef) -> Result<Arc<ResourceClaim>, String> {
+    fn usable_claim(&self, pod: &PodInfo, claim_ref: &ResourceClaimRef) -> Result<Arc<ResourceClaim>, String> {
         let (namespace, pod_name) = (&pod.name.namespace, &pod.name.name);
-        if wanted.name.is_empty() {
+        if claim_ref.name.is_empty() {
             return Err(format!("pod \"{namespace}/{pod_name}\": ResourceClaim not created yet"));
         }
-        let name = NamespacedName::new(namespace.clone(), wanted.name.clone());
+        let name = NamespacedName::new(namespace.clone(), claim_ref.name.clone());
         let Some(claim) = self.claims.get(&name) else {
-            return Err(format!("resourceclaim.resource.k8s.io \"{}\" not found", wanted.name));
+            return Err(format!("resourceclaim.resource.k8s.io \"{}\" not found", claim_ref.name));
         };
         if claim.deleting {
-            return Err(format!("resourceclaim \"{}\" is being deleted", wanted.name));
+            return Err(format!("resourceclaim \"{}\" is being deleted", claim_ref.name));
         }
-        if wanted.made_for_pod && claim.owner != pod.uid {
+        if claim_ref.made_for_pod && claim.owner != pod.uid {
             return Err(format!(
                 "ResourceClaim {namespace}/{} was not created for pod {namespace}/{pod_name} (pod is not owner)",
-                wanted.name
+                claim_ref.name
             ));
         }
         if claim.allocation.is_none() && self.pending.contains_key(&name) {
-            return Err(format!("resource claim {namespace}/{} is in the process of being allocated", wanted.name));
+            return Err(format!("resource claim {namespace}/{} is in the process of being allocated", claim_ref.name));
         }
         if claim.allocation.is_some() && !claim.is_used_by(&pod.uid) && claim.consumers.len() >= CONSUMERS_MAX {
             return Err("resourceclaim in use".into());
@@ -133,8 +134,8 @@ impl DeviceObjects {
 
     /// Returns the allocator for the claims that have no devices yet.
     pub(crate) fn allocator(&self, claims: &[Arc<ResourceClaim>]) -> Result<Allocator<'_>, String> {
-        let open = claims.iter().filter(|claim| claim.allocation.is_none()).cloned().collect();
-        Allocator::new(open, &self.classes, &self.inventory)
+        let unallocated = claims.iter().filter(|claim| claim.allocation.is_none()).cloned().collect();
+        Allocator::new(unallocated, &self.classes, &self.inventory)
     }
 
     /// Returns the claim updates that are necessary before the pod can be bound to this node.
@@ -144,30 +145,30 @@ impl DeviceObjects {
         let Ok(allocator) = self.allocator(&claims) else { return ClaimPlan::default() };
         let choices = allocator.allocate(node).unwrap_or_default();
         let mut planned = plan::allocations(&allocator, &choices, &self.classes, node);
-        let is_open = |claim: &&Arc<ResourceClaim>| claim.allocation.is_some() && !claim.is_used_by(&pod.uid);
-        planned.extend(claims.iter().filter(is_open).map(PlannedClaim::reservation));
+        let needs_reservation = |claim: &&Arc<ResourceClaim>| claim.allocation.is_some() && !claim.is_used_by(&pod.uid);
+        planned.extend(claims.iter().filter(needs_reservation).map(PlannedClaim::reservation));
         ClaimPlan(planned)
     }
     /// Adds the pending allocations of a plan that is about to be written.
     pub(crate) fn assume(&mut self, plan: &ClaimPlan) {
         for planned in plan.0.iter().filter(|planned| planned.allocation.is_some()) {
             planned.devices.iter().for_each(|id| self.inventory.take(id));
-            let pending = PendingAllocation { devices: planned.devices.clone(), written: None };
+            let pending = PendingAllocation { devices: planned.devices.clone(), written_revision: None };
             self.pending.insert(planned.claim.name.clone(), pending);
         }
     }
-    /// Handles the end of a plan. `written` contains the revisions of the updated claims, in the order of the
+    /// Handles the end of a plan. `revisions` contains the revisions of the updated claims, in the order of the
     /// plan. The other allocations are released.
-    pub(crate) fn finish(&mut self, plan: &ClaimPlan, written: &[u64]) {
+    pub(crate) fn finish(&mut self, plan: &ClaimPlan, revisions: &[u64]) {
         for (index, planned) in plan.0.iter().enumerate().filter(|(_, planned)| planned.allocation.is_some()) {
             let name = &planned.claim.name;
             // A claim without a uid has just been created, so its first event may be yet to come.
-            let unseen = if planned.claim.uid.is_empty() { 0 } else { u64::MAX };
-            let seen = self.claims.get(name).map_or(unseen, |claim| claim.revision);
-            match written.get(index) {
-                Some(revision) if *revision > seen => {
+            let revision_if_missing = if planned.claim.uid.is_empty() { 0 } else { u64::MAX };
+            let observed_revision = self.claims.get(name).map_or(revision_if_missing, |claim| claim.revision);
+            match revisions.get(index) {
+                Some(revision) if *revision > observed_revision => {
                     if let Some(pending) = self.pending.get_mut(name) {
-                        pending.written = Some(*revision);
+                        pending.written_revision = Some(*revision);
                     }
                 }
                 _ => self.drop_pending(name),

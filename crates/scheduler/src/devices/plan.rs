@@ -39,12 +39,12 @@ pub(super) fn allocations(
     node: &NodeInfo,
 ) -> Vec<PlannedClaim> {
     let planned = allocator.claims.iter().enumerate().map(|(index, claim)| {
-        let own: Vec<Choice> = choices.iter().copied().filter(|choice| choice.claim == index).collect();
-        let exclusive = own.iter().filter(|choice| !allocator.request(**choice).admin_access);
+        let claim_choices: Vec<Choice> = choices.iter().copied().filter(|choice| choice.claim == index).collect();
+        let exclusive = claim_choices.iter().filter(|choice| !allocator.request(**choice).admin_access);
         PlannedClaim {
             claim: Arc::clone(claim),
             devices: exclusive.map(|choice| allocator.inventory.device(choice.device).id.clone()).collect(),
-            allocation: Some(allocation(allocator, claim, &own, classes, node)),
+            allocation: Some(allocation(allocator, claim, &claim_choices, classes, node)),
         }
     });
     planned.collect()
@@ -62,19 +62,21 @@ fn allocation(
     requests.dedup_by_key(|request| &request.name);
     let mut config = Vec::new();
     for request in &requests {
-        let of_class = classes.get(&request.class).into_iter().flat_map(|class| &class.configuration);
+        let class_configs = classes.get(&request.class).into_iter().flat_map(|class| &class.configuration);
         config.extend(
-            of_class.map(|opaque| json!({"source": "FromClass", "requests": [request.name], "opaque": opaque})),
+            class_configs.map(|opaque| json!({"source": "FromClass", "requests": [request.name], "opaque": opaque})),
         );
     }
-    let concerns = |name: &String| {
-        let parent = |request: &str| request.split('/').next() == Some(name);
-        requests.iter().any(|request| request.name == name.as_str() || parent(&request.name))
+    let is_allocated_request = |name: &String| {
+        let is_subrequest = |request: &str| request.split('/').next() == Some(name);
+        requests.iter().any(|request| request.name == name.as_str() || is_subrequest(&request.name))
     };
-    for own in claim.configuration.iter().filter(|c| c.requests.is_empty() || c.requests.iter().any(concerns)) {
-        let mut entry = json!({"source": "FromClaim", "opaque": own.opaque});
-        if !own.requests.is_empty() {
-            entry["requests"] = json!(own.requests);
+    for claim_config in
+        claim.configuration.iter().filter(|c| c.requests.is_empty() || c.requests.iter().any(is_allocated_request))
+    {
+        let mut entry = json!({"source": "FromClaim", "opaque": claim_config.opaque});
+        if !claim_config.requests.is_empty() {
+            entry["requests"] = json!(claim_config.requests);
         }
         config.push(entry);
     }
@@ -127,11 +129,11 @@ fn node_term(allocator: &Allocator<'_>, choices: &[Choice], node: &NodeInfo) -> 
 fn merge(term: &mut NodeSelectorTerm, other: &NodeSelectorTerm) {
     let parts =
         [(&mut term.match_expressions, &other.match_expressions), (&mut term.match_fields, &other.match_fields)];
-    for (own, added) in parts {
+    for (existing, added) in parts {
         for requirement in added.iter().flatten() {
-            let own = own.get_or_insert_default();
-            if !own.contains(requirement) {
-                own.push(requirement.clone());
+            let existing = existing.get_or_insert_default();
+            if !existing.contains(requirement) {
+                existing.push(requirement.clone());
             }
         }
     }

@@ -24,11 +24,11 @@ pub(crate) enum DeviceNodes {
 }
 
 impl DeviceNodes {
-    fn read(holder: &Value) -> Result<Self, serde_json::Error> {
-        if let Some(name) = holder.get("nodeName").and_then(Value::as_str) {
+    fn read(parent: &Value) -> Result<Self, serde_json::Error> {
+        if let Some(name) = parent.get("nodeName").and_then(Value::as_str) {
             return Ok(Self::One(name.into()));
         }
-        holder.get("nodeSelector").map_or(Ok(Self::All), |nodes| Ok(Self::Selected(NodeSelector::deserialize(nodes)?)))
+        parent.get("nodeSelector").map_or(Ok(Self::All), |nodes| Ok(Self::Selected(NodeSelector::deserialize(nodes)?)))
     }
     /// Returns true if the set contains a node.
     pub(crate) fn contains(&self, node: &NodeInfo) -> bool {
@@ -56,20 +56,20 @@ pub(crate) struct Device {
 
 impl Device {
     fn read(id: DeviceId, nodes: DeviceNodes, device: &Value) -> Result<Self, serde_json::Error> {
-        let bad = |error: String| <serde_json::Error as serde::de::Error>::custom(error);
-        let full = |name: &String| match name.contains('/') {
+        let to_error = |error: String| <serde_json::Error as serde::de::Error>::custom(error);
+        let qualify = |name: &String| match name.contains('/') {
             true => SmolStr::new(name),
             false => format_smolstr!("{}/{name}", id.driver),
         };
         let capacity = tree::entries(device, "capacity")
-            .filter_map(|(name, amount)| Some((full(name), Quantity::from_value(amount.get("value")?).ok()?)));
-        let is_listed = |key: &str| !tree::list(device, key).is_empty();
+            .filter_map(|(name, amount)| Some((qualify(name), Quantity::from_value(amount.get("value")?).ok()?)));
+        let has_items = |key: &str| !tree::list(device, key).is_empty();
         Ok(Self {
             capacity: capacity.collect(),
-            input: SelectorInput::read(&id.driver, Json::from(device)).map_err(bad)?,
+            input: SelectorInput::read(&id.driver, Json::from(device)).map_err(to_error)?,
             taints: device.get("taints").map_or(Ok(Vec::new()), Vec::deserialize)?,
-            is_simple: !is_listed("consumesCounters")
-                && !is_listed("bindingConditions")
+            is_simple: !has_items("consumesCounters")
+                && !has_items("bindingConditions")
                 && !tree::flag(device, "allowMultipleAllocations"),
             nodes,
             id,
@@ -77,28 +77,29 @@ impl Device {
     }
     /// Returns true if the scheduler can allocate the device to a request, provided that it is free.
     pub(crate) fn admits(&self, request: &DeviceRequest) -> bool {
-        let keeps_away = |taint: &&DeviceTaint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
+        let blocks_scheduling = |taint: &&DeviceTaint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
         let tolerated = |taint: &DeviceTaint| request.tolerations.iter().any(|t| tolerates(t, taint));
-        self.is_simple && self.taints.iter().filter(keeps_away).all(tolerated)
+        self.is_simple && self.taints.iter().filter(blocks_scheduling).all(tolerated)
     }
     /// Returns true if the device has the capacity that a request needs.
     pub(crate) fn has_capacity(&self, request: &DeviceRequest) -> bool {
-        let is_called = |full: &str, name: &str| {
-            full == name || full.strip_prefix(self.id.driver.as_str()).and_then(|n| n.strip_prefix('/')) == Some(name)
+        let has_name = |qualified: &str, name: &str| {
+            qualified == name
+                || qualified.strip_prefix(self.id.driver.as_str()).and_then(|n| n.strip_prefix('/')) == Some(name)
         };
-        let has = |(name, amount): &(SmolStr, Quantity)| {
-            self.capacity.iter().any(|(own, capacity)| is_called(own, name) && capacity >= amount)
+        let has_amount = |(name, amount): &(SmolStr, Quantity)| {
+            self.capacity.iter().any(|(capacity_name, capacity)| has_name(capacity_name, name) && capacity >= amount)
         };
-        request.capacity.iter().all(has)
+        request.capacity.iter().all(has_amount)
     }
 }
 
 fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let is_same = |wanted: Option<String>, have: &str| wanted.is_none_or(|wanted| wanted == have);
+    let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let is_empty_or_equal = |expected: Option<String>, actual: &str| expected.is_none_or(|expected| expected == actual);
     let value = toleration.value.as_deref().unwrap_or_default();
-    is_same(given(&toleration.effect), &taint.effect)
-        && is_same(given(&toleration.key), &taint.key)
+    is_empty_or_equal(non_empty(&toleration.effect), &taint.effect)
+        && is_empty_or_equal(non_empty(&toleration.key), &taint.key)
         && (toleration.operator.as_deref() == Some("Exists") || value == taint.value.as_deref().unwrap_or_default())
 }
 

@@ -60,15 +60,15 @@ fn pod(claims: &[&str]) -> std::sync::Arc<crate::pod::PodInfo> {
 }
 
 /// Returns the devices that a claim gets on a node, or the reason why it gets none.
-fn allocate(devices: &DeviceObjects, claims: &[&str], on: &str) -> Result<Vec<String>, String> {
+fn allocate(devices: &DeviceObjects, claims: &[&str], node_name: &str) -> Result<Vec<String>, String> {
     let claims = devices.claims_of(&pod(claims))?;
     let allocator = devices.allocator(&claims)?;
-    let choices = allocator.allocate(&node(on))?;
-    let shown = |choice: &super::allocator::Choice| {
+    let choices = allocator.allocate(&node(node_name))?;
+    let format_choice = |choice: &super::allocator::Choice| {
         let device = &allocator.inventory.device(choice.device).id.device;
         format!("{}={device}", allocator.request(*choice).name)
     };
-    Ok(choices.iter().map(shown).collect())
+    Ok(choices.iter().map(format_choice).collect())
 }
 
 fn exactly(name: &str, request: Value) -> Value {
@@ -86,9 +86,9 @@ fn requests_get_the_first_devices_that_match() {
     const NEW: &str = "device.attributes['gpu.example.com'].model == 'new'";
     let matching = |attribute: &str| json!([{"matchAttribute": format!("gpu.example.com/{attribute}")}]);
     let none = || json!([]);
-    let all = |more: Value| {
+    let all = |extra_fields: Value| {
         let mut request = json!({"allocationMode": "All", "count": 0});
-        request.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+        request.as_object_mut().expect("an object").extend(extra_fields.as_object().expect("an object").clone());
         exactly("r", request)
     };
     let alternatives = json!([
@@ -153,10 +153,10 @@ fn requests_get_the_first_devices_that_match() {
         ),
     ];
     let mut devices = cluster();
-    for (name, requests, constraints, want) in cases {
+    for (name, requests, constraints, expected) in cases {
         add_claim(&mut devices, "c", 1, &json!({"requests": requests, "constraints": constraints}), &json!({}));
-        let have = allocate(&devices, &["c"], "a").map(|devices| devices.join(" "));
-        assert_eq!(have, want.map(str::to_owned).map_err(str::to_owned), "{name}");
+        let actual = allocate(&devices, &["c"], "a").map(|devices| devices.join(" "));
+        assert_eq!(actual, expected.map(str::to_owned).map_err(str::to_owned), "{name}");
     }
 }
 
@@ -185,7 +185,7 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
 }
 
 #[test]
-fn a_device_has_one_claim_unless_an_admin_looks_at_it() {
+fn devices_are_exclusive_except_for_admin_access() {
     let mut devices = cluster();
     let one = json!({"requests": [exactly("r", json!({}))]});
     let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "b", "device": "d0"});
@@ -221,7 +221,7 @@ fn only_complete_pools_and_tolerated_devices_count() {
 }
 
 #[test]
-fn a_plan_holds_its_devices_until_the_claim_shows_them() {
+fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     let mut devices = cluster();
     let spec = json!({"requests": [exactly("r", json!({}))],
         "config": [{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"of": "claim"}}}]});
@@ -279,13 +279,13 @@ fn extended_resources_are_devices_of_a_class() {
         NodeInfo { allocatable, ..node(name) }
     };
     let allocator = devices.node_allocator(&pod, &[]).expect("an allocator");
-    let refused = Err("cannot allocate all claims".to_owned());
+    let rejected = Err("cannot allocate all claims".to_owned());
     let both = ["example.com/gpu", "deviceclass.resource.kubernetes.io/gpu"];
     for (node, claimed, expected) in [
         (offering("a", &[]), Some(2), Ok(())),
-        (offering("b", &[]), Some(2), refused.clone()),
+        (offering("b", &[]), Some(2), rejected.clone()),
         (offering("b", &both[..1]), Some(1), Ok(())),
-        (offering("b", &both[1..]), Some(1), refused),
+        (offering("b", &both[1..]), Some(1), rejected),
         (offering("b", &both), None, Ok(())),
     ] {
         let claim = devices.extended_claim(&pod, &node);

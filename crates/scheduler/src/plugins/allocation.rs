@@ -23,8 +23,8 @@ impl ResourceWeight {
 pub(super) struct Share<'a> {
     column: &'a Column,
     /// Selects the resource from the non-zero requests, which replace its real use. None uses the real use.
-    assumed: Option<fn((i64, i64)) -> i64>,
-    asked: i64,
+    select_non_zero: Option<fn((i64, i64)) -> i64>,
+    requested: i64,
     pub(super) weight: i64,
 }
 
@@ -35,33 +35,35 @@ impl Share<'_> {
         if allocatable == 0 {
             return None;
         }
-        let used = self.assumed.map_or_else(|| self.column.used(slot), |part| part(snapshot.non_zero_requested(slot)));
-        Some((used.saturating_add(self.asked), allocatable))
+        let used = self
+            .select_non_zero
+            .map_or_else(|| self.column.used(slot), |select| select(snapshot.non_zero_requested(slot)));
+        Some((used.saturating_add(self.requested), allocatable))
     }
 }
 
-/// Returns the resources that count for this pod. With `assume`, containers without requests for CPU or memory count
+/// Returns the resources that count for this pod. With `use_defaults`, containers without requests for CPU or memory count
 /// with small default requests.
 pub(super) fn shares<'a>(
     pod: &PodInfo,
     snapshot: &'a Snapshot,
     resources: &[ResourceWeight],
-    assume: bool,
+    use_defaults: bool,
 ) -> Vec<Share<'a>> {
-    let share = |r: &ResourceWeight| {
-        let part: Option<fn((i64, i64)) -> i64> = match r.resource.as_str() {
-            CPU if assume => Some(|w| w.0),
-            MEMORY if assume => Some(|w| w.1),
+    let weighted_request = |r: &ResourceWeight| {
+        let select: Option<fn((i64, i64)) -> i64> = match r.resource.as_str() {
+            CPU if use_defaults => Some(|pair| pair.0),
+            MEMORY if use_defaults => Some(|pair| pair.1),
             _ => None,
         };
-        let asked = part.map_or_else(|| pod.request(&r.resource), |part| part(pod.non_zero_requests));
+        let requested = select.map_or_else(|| pod.request(&r.resource), |select| select(pod.non_zero_requests));
         // Extended resources count only for pods that request them.
-        if asked == 0 && is_extended(&r.resource) {
+        if requested == 0 && is_extended(&r.resource) {
             return None;
         }
-        Some(Share { column: snapshot.column(&r.resource)?, assumed: part, asked, weight: r.weight })
+        Some(Share { column: snapshot.column(&r.resource)?, select_non_zero: select, requested, weight: r.weight })
     };
-    resources.iter().filter_map(share).collect()
+    resources.iter().filter_map(weighted_request).collect()
 }
 
 /// Returns true for a resource that only some nodes have.

@@ -22,12 +22,12 @@ impl Score for BalancedAllocation {
             return None;
         }
         let shares = shares(pod, snapshot, &self.resources, false);
-        Some(Box::new(move |slot| rate(&shares, snapshot, slot)))
+        Some(Box::new(move |slot| balance_score(&shares, snapshot, slot)))
     }
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a rating of 0 to 100")]
-fn rate(shares: &[Share<'_>], snapshot: &Snapshot, slot: usize) -> i64 {
+fn balance_score(shares: &[Share<'_>], snapshot: &Snapshot, slot: usize) -> i64 {
     let fractions = || {
         let used = shares.iter().filter_map(|s| s.on(snapshot, slot));
         used.map(|(used, allocatable)| (used as f64 / allocatable as f64).min(1.0))

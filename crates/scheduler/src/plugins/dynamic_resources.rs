@@ -20,8 +20,8 @@ impl Filter for DynamicResources {
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
             ClusterEvent::ResourceClaim { name, frees_devices } => {
-                let is_own = name.namespace == pod.name.namespace;
-                *frees_devices || is_own && pod.resource_claims.iter().any(|claim| claim.name == name.name)
+                let is_same_namespace = name.namespace == pod.name.namespace;
+                *frees_devices || is_same_namespace && pod.resource_claims.iter().any(|claim| claim.name == name.name)
             }
             ClusterEvent::NodeAdded(_) | ClusterEvent::NodeChanged(..) => event.node_differs(|n| n.labels.clone()),
             _ => true,
@@ -35,7 +35,7 @@ impl Filter for DynamicResources {
         let prepared = devices.claims_of(pod).and_then(|claims| Ok((devices.node_allocator(pod, &claims)?, claims)));
         let (allocator, claims) = match prepared {
             Ok(prepared) => prepared,
-            Err(why) => return PreFilterResult::Refuse(why),
+            Err(reason) => return PreFilterResult::Refuse(reason),
         };
         if allocator.is_idle() {
             return PreFilterResult::Skip;
@@ -45,8 +45,8 @@ impl Filter for DynamicResources {
             let mut allocations = claims.iter().filter_map(|claim| claim.allocation.as_ref());
             if !allocations.all(|allocation| allocation.reaches(node)) {
                 refusal.reject_unresolvable("resourceclaim not available on the node");
-            } else if let Err(why) = allocator.check(node) {
-                refusal.reject_unresolvable(why);
+            } else if let Err(reason) = allocator.check(node) {
+                refusal.reject_unresolvable(reason);
             }
         })
     }

@@ -21,19 +21,20 @@ impl Score for ImageLocality {
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let containers = i64::try_from(pod.images.len()).ok().filter(|n| *n > 0)?;
-        let spread: Vec<_> =
+        let node_counts: Vec<_> =
             pod.images.iter().map(|i| (i, snapshot.image_spread(i))).filter(|(_, nodes)| *nodes > 0).collect();
-        if spread.is_empty() {
+        if node_counts.is_empty() {
             return None;
         }
-        let most = MAX_CONTAINER_THRESHOLD * containers;
+        let max_threshold = MAX_CONTAINER_THRESHOLD * containers;
         #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "sizes for a rating")]
         let scaled = move |size: i64, nodes: u32| (size as f64 * (f64::from(nodes) / snapshot.len() as f64)) as i64;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };
-            let present = spread.iter().filter_map(|(image, nodes)| Some(scaled(*node.images.get(*image)?, *nodes)));
-            100 * (present.fold(0_i64, i64::saturating_add).clamp(MIN_THRESHOLD, most) - MIN_THRESHOLD)
-                / (most - MIN_THRESHOLD)
+            let present =
+                node_counts.iter().filter_map(|(image, nodes)| Some(scaled(*node.images.get(*image)?, *nodes)));
+            100 * (present.fold(0_i64, i64::saturating_add).clamp(MIN_THRESHOLD, max_threshold) - MIN_THRESHOLD)
+                / (max_threshold - MIN_THRESHOLD)
         }))
     }
 }

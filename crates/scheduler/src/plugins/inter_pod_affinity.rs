@@ -38,36 +38,36 @@ struct TermCounts<'a> {
 }
 
 impl<'a> TermCounts<'a> {
-    /// Counts the pods that `who` selects, in the domains of `term`.
-    fn of(who: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
-        let domains = snapshot.domains(who, &term.topology, &"".into(), |_| true)?;
+    /// Counts the pods that `selector` selects, in the domains of `term`.
+    fn of(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
+        let domains = snapshot.domains(selector, &term.topology, &"".into(), |_| true)?;
         Some(Self { term, topology: snapshot.topology(&term.topology)?, domains })
     }
 }
 
-/// Returns by how much a change raises the number of pods that `who` selects on the node.
-fn shift(what_if: &WhatIf<'_>, who: &PodSelector, snapshot: &Snapshot) -> i64 {
-    if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| i64::from(snapshot.matches(who, p))) }
+/// Returns by how much a change raises the number of pods that `selector` selects on the node.
+fn count_delta(what_if: &WhatIf<'_>, selector: &PodSelector, snapshot: &Snapshot) -> i64 {
+    if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| i64::from(snapshot.matches(selector, p))) }
 }
 
 /// Returns true if the existing pods satisfy the pod's required affinity.
 fn satisfies_affinity(
     slot: usize,
     what_if: &WhatIf<'_>,
-    together: &PodSelector,
+    combined_selector: &PodSelector,
     required: &[TermCounts<'_>],
-    alone: bool,
+    matches_self: bool,
     snapshot: &Snapshot,
 ) -> bool {
     if required.iter().any(|c| c.topology.of(slot) == NO_DOMAIN) {
         return false;
     }
-    let shift = shift(what_if, together, snapshot);
-    if required.iter().all(|c| c.domains.count(c.topology.of(slot)) + shift > 0) {
+    let delta = count_delta(what_if, combined_selector, snapshot);
+    if required.iter().all(|c| c.domains.count(c.topology.of(slot)) + delta > 0) {
         return true;
     }
     // The first pod of a group with affinity to itself finds no match yet.
-    alone && required.iter().all(|c| c.domains.total() + shift <= 0)
+    matches_self && required.iter().all(|c| c.domains.total() + delta <= 0)
 }
 
 /// Returns how many of a pod's required anti-affinity terms equal an existing term.
@@ -87,16 +87,16 @@ impl Filter for InterPodAffinity {
         EventKinds::NODES.union(pods).union(EventKinds::NAMESPACE)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        let company = |other: &PodInfo| pod.affinity.required_affinity.iter().any(|t| t.selector.may_match(other));
-        let obstacle = |other: &PodInfo| {
+        let is_required = |other: &PodInfo| pod.affinity.required_affinity.iter().any(|t| t.selector.may_match(other));
+        let conflicts = |other: &PodInfo| {
             pod.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(other))
                 || other.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(pod))
         };
         match event {
-            ClusterEvent::AssignedPodAdded(other) => company(other),
-            ClusterEvent::AssignedPodRemoved(other) => obstacle(other),
+            ClusterEvent::AssignedPodAdded(other) => is_required(other),
+            ClusterEvent::AssignedPodRemoved(other) => conflicts(other),
             ClusterEvent::AssignedPodChanged(old, new) => {
-                old.labels != new.labels && (company(new) || obstacle(old) && !obstacle(new))
+                old.labels != new.labels && (is_required(new) || conflicts(old) && !conflicts(new))
             }
             ClusterEvent::NodeAdded(_) | ClusterEvent::NodeChanged(..) => {
                 event.node_differs(|n: &NodeInfo| n.labels.clone())
@@ -105,40 +105,42 @@ impl Filter for InterPodAffinity {
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        let refusing: Vec<(&ExistingTerm, &Topology)> = snapshot
+        let existing_anti_affinity: Vec<(&ExistingTerm, &Topology)> = snapshot
             .existing_terms_for(pod)
-            .filter(|h| h.stance == TermKind::RequiredAntiAffinity)
-            .filter_map(|h| Some((h, snapshot.topology(&h.term.topology)?)))
+            .filter(|existing| existing.stance == TermKind::RequiredAntiAffinity)
+            .filter_map(|existing| Some((existing, snapshot.topology(&existing.term.topology)?)))
             .collect();
-        let company = &pod.affinity;
-        let together = PodSelector::all_of(&company.required_affinity);
+        let affinity = &pod.affinity;
+        let combined_selector = PodSelector::all_of(&affinity.required_affinity);
         let required: Vec<TermCounts<'a>> =
-            company.required_affinity.iter().filter_map(|t| TermCounts::of(&together, t, snapshot)).collect();
+            affinity.required_affinity.iter().filter_map(|t| TermCounts::of(&combined_selector, t, snapshot)).collect();
         let avoided: Vec<TermCounts<'a>> =
-            company.required_anti_affinity.iter().filter_map(|t| TermCounts::of(&t.selector, t, snapshot)).collect();
+            affinity.required_anti_affinity.iter().filter_map(|t| TermCounts::of(&t.selector, t, snapshot)).collect();
         let has_no_nominations = snapshot.nominations.is_empty();
-        if refusing.is_empty() && required.is_empty() && avoided.is_empty() && has_no_nominations {
+        if existing_anti_affinity.is_empty() && required.is_empty() && avoided.is_empty() && has_no_nominations {
             return PreFilterResult::Skip;
         }
-        let alone = snapshot.matches(&together, pod);
+        let matches_self = snapshot.matches(&combined_selector, pod);
         PreFilterResult::test(move |slot, what_if, refusal| {
-            if !required.is_empty() && !satisfies_affinity(slot, what_if, &together, &required, alone, snapshot) {
+            if !required.is_empty()
+                && !satisfies_affinity(slot, what_if, &combined_selector, &required, matches_self, snapshot)
+            {
                 return refusal.reject_unresolvable("node(s) didn't match pod affinity rules");
             }
-            let meets = |c: &TermCounts<'_>| {
+            let has_match_in_domain = |c: &TermCounts<'_>| {
                 let domain = c.topology.of(slot);
-                domain != NO_DOMAIN && c.domains.count(domain) + shift(what_if, &c.term.selector, snapshot) > 0
+                domain != NO_DOMAIN && c.domains.count(domain) + count_delta(what_if, &c.term.selector, snapshot) > 0
             };
-            if avoided.iter().any(meets) {
+            if avoided.iter().any(has_match_in_domain) {
                 return refusal.reject("node(s) didn't match pod anti-affinity rules");
             }
-            let refuses = |(existing, topology): &(&ExistingTerm, &Topology)| {
+            let excludes_pod = |(existing, topology): &(&ExistingTerm, &Topology)| {
                 let domain = topology.of(slot);
-                let shift =
+                let delta =
                     if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| anti_affinity_count(p, existing)) };
-                domain != NO_DOMAIN && existing.weight(domain) + shift > 0
+                domain != NO_DOMAIN && existing.weight(domain) + delta > 0
             };
-            if refusing.iter().any(refuses) || added_pods_refuse(what_if, pod, slot, snapshot) {
+            if existing_anti_affinity.iter().any(excludes_pod) || added_pods_exclude(what_if, pod, slot, snapshot) {
                 refusal.reject("node(s) didn't satisfy existing pods anti-affinity rules");
             }
         })
@@ -146,12 +148,12 @@ impl Filter for InterPodAffinity {
 }
 
 /// Returns true if a pod that is added to the node has anti-affinity to this pod.
-fn added_pods_refuse(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot: &Snapshot) -> bool {
-    let refuses = |t: &Term| {
-        let keyed = snapshot.node(slot).is_some_and(|n| n.label(&t.topology).is_some());
-        keyed && snapshot.matches(&t.selector, pod)
+fn added_pods_exclude(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot: &Snapshot) -> bool {
+    let excludes_pod = |t: &Term| {
+        let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&t.topology).is_some());
+        has_topology_label && snapshot.matches(&t.selector, pod)
     };
-    what_if.added().iter().any(|p| p.affinity.required_anti_affinity.iter().any(refuses))
+    what_if.added().iter().any(|p| p.affinity.required_anti_affinity.iter().any(excludes_pod))
 }
 
 /// A contribution to a node's score.
@@ -170,18 +172,18 @@ impl Score for InterPodAffinity {
         Normalize::MinMax
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let company = &pod.affinity;
-        let own = company
+        let affinity = &pod.affinity;
+        let own_terms = affinity
             .preferred_affinity
             .iter()
             .map(|(w, t)| (*w, t))
-            .chain(company.preferred_anti_affinity.iter().map(|(w, t)| (-w, t)));
-        let of_pod = own.filter_map(|(weight, term)| {
+            .chain(affinity.preferred_anti_affinity.iter().map(|(w, t)| (-w, t)));
+        let own_sources = own_terms.filter_map(|(weight, term)| {
             let counts = TermCounts::of(&term.selector, term, snapshot)?;
             Some((counts.topology, Source::Pods(counts.domains, weight)))
         });
-        let wishes = !company.preferred_affinity.is_empty() || !company.preferred_anti_affinity.is_empty();
-        let of_others = snapshot.existing_terms_for(pod).filter_map(|existing| {
+        let has_preferences = !affinity.preferred_affinity.is_empty() || !affinity.preferred_anti_affinity.is_empty();
+        let existing_sources = snapshot.existing_terms_for(pod).filter_map(|existing| {
             let factor = match existing.stance {
                 TermKind::RequiredAntiAffinity => return None,
                 TermKind::RequiredAffinity => self.args.hard_weight,
@@ -189,8 +191,8 @@ impl Score for InterPodAffinity {
             };
             Some((snapshot.topology(&existing.term.topology)?, Source::Existing(existing, factor)))
         });
-        let of_others = of_others.filter(|_| wishes || !self.args.ignore_existing_preferred);
-        let sources: Vec<(&Topology, Source<'a>)> = of_pod.chain(of_others).collect();
+        let existing_sources = existing_sources.filter(|_| has_preferences || !self.args.ignore_existing_preferred);
+        let sources: Vec<(&Topology, Source<'a>)> = own_sources.chain(existing_sources).collect();
         if sources.is_empty() {
             return None;
         }

@@ -26,7 +26,7 @@ impl NodeAffinityPlugin {
     }
     fn fits(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
         self.added.as_ref().is_none_or(|a| any_matches(a, node))
-            && pod.required_node_affinity.as_ref().is_none_or(|w| w.fits(node))
+            && pod.required_node_affinity.as_ref().is_none_or(|affinity| affinity.fits(node))
     }
 }
 
@@ -52,11 +52,11 @@ impl Filter for NodeAffinityPlugin {
             let Some(node) = snapshot.node(slot) else { return };
             if self.added.as_ref().is_some_and(|a| !any_matches(a, node)) {
                 refusal.reject_unresolvable("node(s) didn't match scheduler-enforced node affinity");
-            } else if pod.required_node_affinity.as_ref().is_some_and(|w| !w.fits(node)) {
+            } else if pod.required_node_affinity.as_ref().is_some_and(|affinity| !affinity.fits(node)) {
                 refusal.reject_unresolvable("node(s) didn't match Pod's node affinity/selector");
             }
         });
-        match pod.required_node_affinity.as_ref().and_then(|w| w.names()) {
+        match pod.required_node_affinity.as_ref().and_then(|affinity| affinity.names()) {
             Some(names) if names.is_empty() => PreFilterResult::Refuse("pod affinity terms conflict".into()),
             Some(names) => PreFilterResult::Narrow(names, test),
             None => PreFilterResult::Test(test),
@@ -72,11 +72,11 @@ impl Score for NodeAffinityPlugin {
         Normalize::HighestBest
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let liked = || pod.preferred_node_affinity.iter().chain(&self.added_preferred);
-        liked().next()?;
+        let preferred_terms = || pod.preferred_node_affinity.iter().chain(&self.added_preferred);
+        preferred_terms().next()?;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };
-            liked().filter(|p| term_matches(&p.preference, node)).map(|p| i64::from(p.weight)).sum()
+            preferred_terms().filter(|p| term_matches(&p.preference, node)).map(|p| i64::from(p.weight)).sum()
         }))
     }
 }

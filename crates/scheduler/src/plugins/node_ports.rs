@@ -20,7 +20,7 @@ impl Filter for NodePorts {
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
-            ClusterEvent::AssignedPodRemoved(gone) => collide(pod, gone),
+            ClusterEvent::AssignedPodRemoved(removed) => collide(pod, removed),
             _ => true,
         }
     }

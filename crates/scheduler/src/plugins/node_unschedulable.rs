@@ -21,8 +21,8 @@ impl Filter for NodeUnschedulable {
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let key = "node.kubernetes.io/unschedulable".into();
-        let mark = Taint { key, effect: "NoSchedule".into(), ..Taint::default() };
-        if snapshot.flag_counts().unschedulable == 0 || pod.tolerations.iter().any(|t| tolerates(t, &mark)) {
+        let taint = Taint { key, effect: "NoSchedule".into(), ..Taint::default() };
+        if snapshot.flag_counts().unschedulable == 0 || pod.tolerations.iter().any(|t| tolerates(t, &taint)) {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, _, refusal| {

@@ -47,7 +47,7 @@ pub(super) struct ResourcesFit {
 }
 
 impl ResourcesFit {
-    fn counts(&self, resource: &SmolStr) -> bool {
+    fn is_checked(&self, resource: &SmolStr) -> bool {
         let group = resource.split_once('/').map(|(group, _)| group);
         let ignored = self.args.ignored.contains(resource)
             || group.is_some_and(|g| self.args.ignored_groups.iter().any(|i| i == g));
@@ -74,48 +74,52 @@ impl Filter for ResourcesFit {
         EventKinds::NODES.union(pods).union(EventKinds::DEVICES)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        let wants = |name: &SmolStr| pod.requests.contains_key(name);
+        let is_requested = |name: &SmolStr| pod.requests.contains_key(name);
         let could_fit = |node: &NodeInfo| {
-            let offers = |name: &SmolStr| node.allocatable.get(name).copied().unwrap_or(0);
+            let allocatable = |name: &SmolStr| node.allocatable.get(name).copied().unwrap_or(0);
             // Devices of claims may replace an extended resource that the node does not offer.
-            let fits = |name: &SmolStr, amount: i64| offers(name) >= amount || offers(name) == 0 && name.contains('/');
-            pod.requests.iter().all(|(name, amount)| !self.counts(name) || fits(name, *amount))
+            let fits = |name: &SmolStr, amount: i64| {
+                allocatable(name) >= amount || allocatable(name) == 0 && name.contains('/')
+            };
+            pod.requests.iter().all(|(name, amount)| !self.is_checked(name) || fits(name, *amount))
         };
-        let more = |old: &Amounts, new: &Amounts| {
-            new.iter().any(|(name, n)| wants(name) && old.get(name).is_none_or(|was| n > was))
+        let has_increased = |old: &Amounts, new: &Amounts| {
+            new.iter().any(|(name, n)| is_requested(name) && old.get(name).is_none_or(|previous| n > previous))
         };
         match event {
             ClusterEvent::NodeAdded(node) => could_fit(node),
-            ClusterEvent::NodeChanged(old, node) => more(&old.allocatable, &node.allocatable) && could_fit(node),
-            ClusterEvent::AssignedPodRemoved(gone) => gone.requests.keys().any(wants),
-            ClusterEvent::AssignedPodChanged(old, new) => more(&new.requests, &old.requests),
+            ClusterEvent::NodeChanged(old, node) => {
+                has_increased(&old.allocatable, &node.allocatable) && could_fit(node)
+            }
+            ClusterEvent::AssignedPodRemoved(removed) => removed.requests.keys().any(is_requested),
+            ClusterEvent::AssignedPodChanged(old, new) => has_increased(&new.requests, &old.requests),
             ClusterEvent::Devices => !pod.extended_requests.is_empty(),
             _ => false,
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        let ask = |(name, amount): (&'a SmolStr, &i64)| {
+        let request = |(name, amount): (&'a SmolStr, &i64)| {
             let reason = if name == PODS { "Too many pods".into() } else { format!("Insufficient {name}").into() };
             let is_claimable = snapshot.objects.devices.class_of(name).is_some();
             ResourceRequest { name, column: snapshot.column(name), amount: *amount, reason, is_claimable }
         };
-        let asks: Vec<ResourceRequest<'a>> =
-            pod.requests.iter().filter(|(name, _)| self.counts(name)).map(ask).collect();
+        let requests: Vec<ResourceRequest<'a>> =
+            pod.requests.iter().filter(|(name, _)| self.is_checked(name)).map(request).collect();
         PreFilterResult::test(move |slot, what_if, refusal| {
-            for ask in &asks {
-                let (allocatable, used) = ask.column.map_or((0, 0), |c| (c.allocatable[slot], c.used(slot)));
-                if ask.is_claimable && allocatable == 0 {
+            for request in &requests {
+                let (allocatable, used) = request.column.map_or((0, 0), |c| (c.allocatable[slot], c.used(slot)));
+                if request.is_claimable && allocatable == 0 {
                     continue;
                 }
                 let used =
-                    if what_if.is_empty() { used } else { used.saturating_add(what_if.resource_delta(ask.name)) };
-                if ask.amount <= allocatable.saturating_sub(used) {
+                    if what_if.is_empty() { used } else { used.saturating_add(what_if.resource_delta(request.name)) };
+                if request.amount <= allocatable.saturating_sub(used) {
                     continue;
                 }
-                if ask.amount > allocatable && ask.name != PODS {
-                    refusal.reject_unresolvable(ask.reason.clone());
+                if request.amount > allocatable && request.name != PODS {
+                    refusal.reject_unresolvable(request.reason.clone());
                 } else {
-                    refusal.reject(ask.reason.clone());
+                    refusal.reject(request.reason.clone());
                 }
             }
         })
@@ -134,13 +138,13 @@ impl Score for ResourcesFit {
         let strategy = &self.args.strategy;
         Some(Box::new(move |slot| {
             let (mut sum, mut weights) = (0, 0);
-            for share in &shares {
-                let Some((used, allocatable)) = share.on(snapshot, slot) else { continue };
-                let rating = strategy.rate(used, allocatable);
+            for request in &shares {
+                let Some((used, allocatable)) = request.on(snapshot, slot) else { continue };
+                let score = strategy.score(used, allocatable);
                 // Resources that the shape scores 0 do not lower the mean.
-                if rating > 0 || !matches!(strategy, ScoringStrategy::RequestedToCapacityRatio(_)) {
-                    sum += rating * share.weight;
-                    weights += share.weight;
+                if score > 0 || !matches!(strategy, ScoringStrategy::RequestedToCapacityRatio(_)) {
+                    sum += score * request.weight;
+                    weights += request.weight;
                 }
             }
             strategy.mean(sum, weights)
@@ -149,13 +153,13 @@ impl Score for ResourcesFit {
 }
 
 impl ScoringStrategy {
-    fn rate(&self, used: i64, allocatable: i64) -> i64 {
+    fn score(&self, used: i64, allocatable: i64) -> i64 {
         match self {
             Self::LeastAllocated if used > allocatable => 0,
             Self::LeastAllocated => (allocatable - used) * 100 / allocatable,
             Self::MostAllocated => used.min(allocatable) * 100 / allocatable,
             Self::RequestedToCapacityRatio(shape) => {
-                broken_line(shape, if used > allocatable { 100 } else { used * 100 / allocatable })
+                interpolate(shape, if used > allocatable { 100 } else { used * 100 / allocatable })
             }
         }
     }
@@ -170,11 +174,13 @@ impl ScoringStrategy {
 }
 
 /// Interpolates linearly between the points of a shape.
-fn broken_line(shape: &[(i64, i64)], at: i64) -> i64 {
-    let Some(next) = shape.iter().position(|(x, _)| at <= *x) else { return shape.last().map_or(0, |(_, y)| *y) };
+fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
+    let Some(next) = shape.iter().position(|(x, _)| utilization <= *x) else {
+        return shape.last().map_or(0, |(_, y)| *y);
+    };
     let (x1, y1) = shape[next];
     match next.checked_sub(1).map(|i| shape[i]) {
         None => y1,
-        Some((x0, y0)) => y0 + (y1 - y0) * (at - x0) / (x1 - x0),
+        Some((x0, y0)) => y0 + (y1 - y0) * (utilization - x0) / (x1 - x0),
     }
 }

@@ -58,8 +58,8 @@ impl Score for TaintToleration {
             if !snapshot.flags(slot).prefer_no_schedule {
                 return 0;
             }
-            let mild = snapshot.node(slot).into_iter().flat_map(NodeInfo::prefer_no_schedule_taints);
-            i64::try_from(mild.filter(|t| !is_tolerated(&pod.tolerations, t)).count()).unwrap_or(i64::MAX)
+            let soft_taints = snapshot.node(slot).into_iter().flat_map(NodeInfo::prefer_no_schedule_taints);
+            i64::try_from(soft_taints.filter(|t| !is_tolerated(&pod.tolerations, t)).count()).unwrap_or(i64::MAX)
         }))
     }
 }

@@ -43,21 +43,21 @@ fn pod(name: &str, spec: Value) -> Arc<PodInfo> {
 }
 
 /// Returns true if an event requeues a pod that this filter rejected.
-fn wakes(filter: &str, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
+fn requeues(filter: &str, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
     let row = PLUGINS.iter().find(|p| p.name == filter).expect("a plugin");
     let filter = row.filter.expect("a filter")(&PluginArgs::default());
     filter.events().intersects(event.kind()) && filter.is_schedulable_after(pod, event)
 }
 
 #[test]
-fn nodes_wake_only_pods_that_they_may_take() {
+fn node_events_requeue_only_pods_that_may_now_fit() {
     let bare = node(json!({}));
-    let closed = node(json!({"spec": {"unschedulable": true}}));
+    let cordoned = node(json!({"spec": {"unschedulable": true}}));
     let tainted = node(json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}}));
     let labelled = node(json!({"metadata": {"name": "n", "labels": {"disk": "ssd", "zone": "a"}}}));
     let plain = pod("p", json!({"containers": [{}]}));
-    let picky = pod("p", json!({"containers": [{}], "nodeSelector": {"disk": "ssd"}}));
-    let apart = pod(
+    let with_selector = pod("p", json!({"containers": [{}], "nodeSelector": {"disk": "ssd"}}));
+    let with_anti_affinity = pod(
         "p",
         json!({"containers": [{}], "affinity": {"podAntiAffinity": {
         "requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone", "labelSelector": {}}]}}}),
@@ -69,41 +69,41 @@ fn nodes_wake_only_pods_that_they_may_take() {
         (declares(json!(["Other"])), declares(json!(["Other", "RestartAllContainersOnContainerExits"])));
     let changed = |old, new| ClusterEvent::NodeChanged(old, new);
     let cases = [
-        ("NodeUnschedulable", &plain, changed(&closed, &bare), true),
-        ("NodeUnschedulable", &plain, changed(&bare, &closed), false),
+        ("NodeUnschedulable", &plain, changed(&cordoned, &bare), true),
+        ("NodeUnschedulable", &plain, changed(&bare, &cordoned), false),
         ("NodeUnschedulable", &plain, changed(&bare, &labelled), false),
         ("TaintToleration", &plain, changed(&tainted, &bare), true),
         ("TaintToleration", &plain, changed(&bare, &tainted), false),
         ("TaintToleration", &plain, ClusterEvent::NodeAdded(&tainted), false),
-        ("NodeAffinity", &picky, changed(&bare, &labelled), true),
-        ("NodeAffinity", &picky, changed(&labelled, &labelled), false),
-        ("NodeAffinity", &picky, ClusterEvent::NodeAdded(&bare), false),
+        ("NodeAffinity", &with_selector, changed(&bare, &labelled), true),
+        ("NodeAffinity", &with_selector, changed(&labelled, &labelled), false),
+        ("NodeAffinity", &with_selector, ClusterEvent::NodeAdded(&bare), false),
         ("NodeResourcesFit", &large, ClusterEvent::NodeAdded(&bare), false),
         ("NodeResourcesFit", &plain, ClusterEvent::NodeAdded(&bare), true),
-        ("InterPodAffinity", &apart, changed(&bare, &labelled), true),
-        ("InterPodAffinity", &apart, changed(&bare, &closed), false),
+        ("InterPodAffinity", &with_anti_affinity, changed(&bare, &labelled), true),
+        ("InterPodAffinity", &with_anti_affinity, changed(&bare, &cordoned), false),
         ("NodePorts", &plain, changed(&bare, &labelled), false),
         ("NodeDeclaredFeatures", &restarting, changed(&older, &newer), true),
         ("NodeDeclaredFeatures", &restarting, changed(&newer, &newer), false),
         ("NodeDeclaredFeatures", &restarting, ClusterEvent::NodeAdded(&older), false),
     ];
     for (filter, pod, event, expected) in cases {
-        assert_eq!(wakes(filter, pod, &event), expected, "{filter} by {event:?}");
+        assert_eq!(requeues(filter, pod, &event), expected, "{filter} by {event:?}");
     }
 }
 
 #[test]
-fn pods_wake_only_pods_that_they_blocked_or_that_require_them() {
+fn pod_events_requeue_only_pods_that_were_blocked_by_or_require_that_pod() {
     let port = |n: u16| json!({"containers": [{"ports": [{"hostPort": n, "protocol": "TCP"}]}]});
     let (p80, other80, p81) = (pod("p", port(80)), pod("x", port(80)), pod("x", port(81)));
-    let about = |kind: &str, app: &str| {
+    let pod_with_term = |kind: &str, app: &str| {
         let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": app}}});
         pod(
             "p",
             json!({"containers": [{}], "affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}),
         )
     };
-    let (wants_web, avoids_web) = (about("podAffinity", "web"), about("podAntiAffinity", "web"));
+    let (wants_web, avoids_web) = (pod_with_term("podAffinity", "web"), pod_with_term("podAntiAffinity", "web"));
     let (web, db) = (pod("web", json!({"containers": [{}]})), pod("db", json!({"containers": [{}]})));
     let constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": "web"}}});
@@ -124,17 +124,17 @@ fn pods_wake_only_pods_that_they_blocked_or_that_require_them() {
         ("NodeResourcesFit", &gpu, ClusterEvent::AssignedPodAdded(&gpu), false),
     ];
     for (filter, pod, event, expected) in cases {
-        assert_eq!(wakes(filter, pod, &event), expected, "{filter} by {event:?}");
+        assert_eq!(requeues(filter, pod, &event), expected, "{filter} by {event:?}");
     }
 }
 
 #[test]
-fn claims_wake_only_their_pods() {
+fn claim_events_requeue_only_pods_that_use_the_claim() {
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "mine"}});
     let user = pod("p", json!({"containers": [{}], "volumes": [volume]}));
     for filter in ["VolumeBinding", "VolumeZone", "VolumeRestrictions", "NodeVolumeLimits"] {
-        assert!(wakes(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("d", "mine"))), "{filter}");
-        assert!(!wakes(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("d", "other"))), "{filter}");
-        assert!(!wakes(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("e", "mine"))), "{filter}");
+        assert!(requeues(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("d", "mine"))), "{filter}");
+        assert!(!requeues(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("d", "other"))), "{filter}");
+        assert!(!requeues(filter, &user, &ClusterEvent::Claim(&NamespacedName::new("e", "mine"))), "{filter}");
     }
 }

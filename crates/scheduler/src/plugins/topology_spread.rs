@@ -26,18 +26,18 @@ pub(super) struct TopologySpread {
 
 /// Returns the system's default constraints.
 fn system_defaults() -> Vec<TopologySpreadConstraint> {
-    let part = |max_skew, key: &str| TopologySpreadConstraint {
+    let constraint = |max_skew, key: &str| TopologySpreadConstraint {
         max_skew,
         topology_key: key.into(),
         when_unsatisfiable: "ScheduleAnyway".into(),
         ..TopologySpreadConstraint::default()
     };
-    vec![part(3, HOST), part(5, ZONE)]
+    vec![constraint(3, HOST), constraint(5, ZONE)]
 }
 
 /// Returns the topology keys of the default constraints.
-pub(crate) fn default_topologies(given: Option<&[TopologySpreadConstraint]>) -> Vec<SmolStr> {
-    given.map_or_else(system_defaults, <[_]>::to_vec).into_iter().map(|c| c.topology_key).collect()
+pub(crate) fn default_topologies(configured: Option<&[TopologySpreadConstraint]>) -> Vec<SmolStr> {
+    configured.map_or_else(system_defaults, <[_]>::to_vec).into_iter().map(|c| c.topology_key).collect()
 }
 
 impl TopologySpread {
@@ -50,13 +50,13 @@ impl TopologySpread {
         if !pod.spread_constraints.is_empty() {
             return pod.spread_constraints.iter().filter(|c| c.strict == strict).cloned().collect();
         }
-        let of_kind = |c: &&TopologySpreadConstraint| (c.when_unsatisfiable == "DoNotSchedule") == strict;
-        if !self.defaults.iter().any(|c| of_kind(&c)) {
+        let has_strictness = |c: &&TopologySpreadConstraint| (c.when_unsatisfiable == "DoNotSchedule") == strict;
+        if !self.defaults.iter().any(|c| has_strictness(&c)) {
             return Vec::new();
         }
-        let Some(family) = snapshot.objects.default_selector(pod) else { return Vec::new() };
-        let who = PodSelector::non_terminating(&pod.name.namespace, family);
-        self.defaults.iter().filter(of_kind).map(|c| with_selector(c, who.clone())).collect()
+        let Some(default_selector) = snapshot.objects.default_selector(pod) else { return Vec::new() };
+        let selector = PodSelector::non_terminating(&pod.name.namespace, default_selector);
+        self.defaults.iter().filter(has_strictness).map(|c| with_selector(c, selector.clone())).collect()
     }
 }
 
@@ -64,17 +64,17 @@ impl TopologySpread {
 fn counts(
     c: &SpreadConstraint,
     all: &[SpreadConstraint],
-    strict_keys: bool,
+    require_all_keys: bool,
     pod: &PodInfo,
     snapshot: &Snapshot,
 ) -> Option<Arc<DomainCounts>> {
-    let keys: Vec<&SmolStr> = if strict_keys { all.iter().map(|c| &c.topology).collect() } else { Vec::new() };
-    let wanted = pod.required_node_affinity.as_ref().filter(|_| c.honor_affinity);
+    let keys: Vec<&SmolStr> = if require_all_keys { all.iter().map(|c| &c.topology).collect() } else { Vec::new() };
+    let node_affinity = pod.required_node_affinity.as_ref().filter(|_| c.honor_affinity);
     let tolerations = c.honor_taints.then_some(&pod.tolerations);
-    let group = format!("{keys:?}{:?}{tolerations:?}", wanted.map(|w| &w.key)).into();
+    let group = format!("{keys:?}{:?}{tolerations:?}", node_affinity.map(|affinity| &affinity.key)).into();
     snapshot.domains(&c.selector, &c.topology, &group, |node: &NodeInfo| {
         keys.iter().all(|k| node.label(k).is_some())
-            && wanted.is_none_or(|w| w.fits(node))
+            && node_affinity.is_none_or(|affinity| affinity.fits(node))
             && tolerations.is_none_or(|t| tolerates_node(t, node))
     })
 }
@@ -85,16 +85,16 @@ struct HardConstraint<'a> {
     topology: &'a Topology,
     domains: Arc<DomainCounts>,
     /// 1 if the constraint selects the pod itself, otherwise 0.
-    own: i64,
+    self_match: i64,
     lowest: i64,
 }
 
 impl HardConstraint<'_> {
-    fn lowest(&self, slot: usize, shift: i64) -> i64 {
+    fn lowest(&self, slot: usize, delta: i64) -> i64 {
         if self.domains.domain_count() < self.spread.min_domains {
             return 0;
         }
-        if shift == 0 { self.lowest } else { self.domains.lowest(slot, shift) }
+        if delta == 0 { self.lowest } else { self.domains.lowest(slot, delta) }
     }
 }
 
@@ -111,16 +111,18 @@ impl Filter for TopologySpread {
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // The selector of the default constraints is unknown here: any pod of the namespace may match it.
         let strict = || pod.spread_constraints.iter().filter(|c| c.strict);
-        let counts = |other: &PodInfo| {
+        let is_counted = |other: &PodInfo| {
             other.name.namespace == pod.name.namespace
                 && (pod.spread_constraints.is_empty() || strict().any(|c| c.selector.may_match(other)))
         };
-        let keyed = |node: &NodeInfo| strict().all(|c| node.label(&c.topology).is_some());
+        let has_topology_labels = |node: &NodeInfo| strict().all(|c| node.label(&c.topology).is_some());
         match event {
-            ClusterEvent::AssignedPodAdded(other) | ClusterEvent::AssignedPodRemoved(other) => counts(other),
-            ClusterEvent::AssignedPodChanged(old, new) => counts(old) || counts(new),
-            ClusterEvent::NodeAdded(node) | ClusterEvent::NodeRemoved(node) => keyed(node),
-            ClusterEvent::NodeChanged(old, new) => !old.has_same_labels_and_taints(new) && (keyed(old) || keyed(new)),
+            ClusterEvent::AssignedPodAdded(other) | ClusterEvent::AssignedPodRemoved(other) => is_counted(other),
+            ClusterEvent::AssignedPodChanged(old, new) => is_counted(old) || is_counted(new),
+            ClusterEvent::NodeAdded(node) | ClusterEvent::NodeRemoved(node) => has_topology_labels(node),
+            ClusterEvent::NodeChanged(old, new) => {
+                !old.has_same_labels_and_taints(new) && (has_topology_labels(old) || has_topology_labels(new))
+            }
             _ => false,
         }
     }
@@ -128,13 +130,13 @@ impl Filter for TopologySpread {
         let all = self.constraints(pod, snapshot, true);
         let rule = |spread: &SpreadConstraint| {
             let domains = counts(spread, &all, true, pod, snapshot)?;
-            let own = i64::from(snapshot.matches(&spread.selector, pod));
+            let self_match = i64::from(snapshot.matches(&spread.selector, pod));
             let lowest = domains.lowest(0, 0);
             Some(HardConstraint {
                 spread: spread.clone(),
                 topology: snapshot.topology(&spread.topology)?,
                 domains,
-                own,
+                self_match,
                 lowest,
             })
         };
@@ -149,13 +151,13 @@ impl Filter for TopologySpread {
                     let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
                     return refusal.reject_unresolvable(reason);
                 }
-                let shift = if what_if.is_empty() || !rule.domains.includes(slot) {
+                let delta = if what_if.is_empty() || !rule.domains.includes(slot) {
                     0
                 } else {
                     what_if.pod_delta(|p| i64::from(snapshot.matches(&rule.spread.selector, p)))
                 };
-                let there = rule.domains.count(domain) + shift + rule.own;
-                if there - rule.lowest(slot, shift) > rule.spread.max_skew {
+                let domain_count = rule.domains.count(domain) + delta + rule.self_match;
+                if domain_count - rule.lowest(slot, delta) > rule.spread.max_skew {
                     return refusal.reject("node(s) didn't match pod topology spread constraints");
                 }
             }
@@ -166,13 +168,13 @@ impl Filter for TopologySpread {
 /// A ScheduleAnyway constraint with its counts.
 struct SoftConstraint<'a> {
     topology: &'a Topology,
-    counted: Counted,
+    pod_counts: PodCounts,
     weight: f64,
     skew: i64,
 }
 
 /// Host names are counted per node, all other topologies per domain.
-enum Counted {
+enum PodCounts {
     Nodes(Arc<Vec<i64>>),
     Domains(Arc<DomainCounts>),
 }
@@ -187,45 +189,45 @@ impl Score for TopologySpread {
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a rating")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {
         let all = self.constraints(pod, snapshot, false);
-        let strict_keys = !pod.spread_constraints.is_empty() || !self.system_defaulted;
+        let require_all_keys = !pod.spread_constraints.is_empty() || !self.system_defaulted;
         let topologies: Vec<&Topology> = all.iter().filter_map(|c| snapshot.topology(&c.topology)).collect();
         if topologies.is_empty() {
             return None;
         }
         let rated = {
             let topologies = topologies.clone();
-            move |slot: usize| !strict_keys || topologies.iter().all(|t| t.of(slot) != NO_DOMAIN)
+            move |slot: usize| !require_all_keys || topologies.iter().all(|t| t.of(slot) != NO_DOMAIN)
         };
-        let wish = |(c, topology): (&SpreadConstraint, &'a Topology)| {
-            let on_nodes = c.topology == HOST;
-            let counted = if on_nodes {
-                Counted::Nodes(snapshot.by_slot(&c.selector))
+        let constraint = |(c, topology): (&SpreadConstraint, &'a Topology)| {
+            let is_per_node = c.topology == HOST;
+            let pod_counts = if is_per_node {
+                PodCounts::Nodes(snapshot.by_slot(&c.selector))
             } else {
-                Counted::Domains(counts(c, &all, strict_keys, pod, snapshot)?)
+                PodCounts::Domains(counts(c, &all, require_all_keys, pod, snapshot)?)
             };
             let rated = candidates.iter().copied().filter(|s| rated(*s));
-            let size = if on_nodes { rated.count() } else { count_domains(rated, topology) };
+            let size = if is_per_node { rated.count() } else { count_domains(rated, topology) };
             // The more domains there are, the higher the weight of a pod in one of them.
-            Some(SoftConstraint { topology, counted, weight: ((size + 2) as f64).ln(), skew: c.max_skew - 1 })
+            Some(SoftConstraint { topology, pod_counts, weight: ((size + 2) as f64).ln(), skew: c.max_skew - 1 })
         };
-        let wishes: Vec<SoftConstraint<'a>> = all.iter().zip(topologies).filter_map(wish).collect();
+        let constraints: Vec<SoftConstraint<'a>> = all.iter().zip(topologies).filter_map(constraint).collect();
         Some(Box::new(move |slot| {
             if !rated(slot) {
                 return IGNORED;
             }
-            let mut rating = 0.0;
-            for wish in &wishes {
-                let domain = wish.topology.of(slot);
+            let mut score = 0.0;
+            for constraint in &constraints {
+                let domain = constraint.topology.of(slot);
                 if domain == NO_DOMAIN {
                     continue;
                 }
-                let count = match &wish.counted {
-                    Counted::Nodes(by_slot) => by_slot.get(slot).copied().unwrap_or(0),
-                    Counted::Domains(domains) => domains.count(domain),
+                let count = match &constraint.pod_counts {
+                    PodCounts::Nodes(by_slot) => by_slot.get(slot).copied().unwrap_or(0),
+                    PodCounts::Domains(domains) => domains.count(domain),
                 };
-                rating += count as f64 * wish.weight + wish.skew as f64;
+                score += count as f64 * constraint.weight + constraint.skew as f64;
             }
-            rating.round() as i64
+            score.round() as i64
         }))
     }
 }

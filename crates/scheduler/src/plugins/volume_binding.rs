@@ -28,7 +28,7 @@ impl Filter for VolumeBinding {
         let storage = &snapshot.objects.storage;
         let claims = match storage.claims_of(pod) {
             Ok(claims) => claims,
-            Err(why) => return PreFilterResult::Refuse(why),
+            Err(reason) => return PreFilterResult::Refuse(reason),
         };
         PreFilterResult::test(move |slot, _, refusal| {
             let Some(node) = snapshot.node(slot) else { return };

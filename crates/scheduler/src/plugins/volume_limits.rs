@@ -13,16 +13,16 @@ pub(super) struct VolumeLimits;
 /// Returns the driver and volume of each of the pod's claims, as far as they are known.
 fn volumes(pod: &PodInfo, snapshot: &Snapshot) -> Vec<(SmolStr, SmolStr)> {
     let storage = &snapshot.objects.storage;
-    let volume = |wanted: &crate::pod::ClaimRef| {
-        let claim = storage.claim(&wanted.name)?;
+    let volume = |claim_ref: &crate::pod::ClaimRef| {
+        let claim = storage.claim(&claim_ref.name)?;
         match storage.volume(&claim.volume) {
             Some(volume) => volume.csi.clone(),
             // A volume that is not provisioned yet counts as a separate volume.
             None => {
-                let own = format!("{}/{}", claim.name.namespace, claim.name.name);
+                let placeholder = format!("{}/{}", claim.name.namespace, claim.name.name);
                 let provisioner = &storage.classes.get(&claim.class)?.provisioner;
                 let driver = migrated_driver(provisioner).map_or_else(|| provisioner.clone(), SmolStr::from);
-                Some((driver, own.into()))
+                Some((driver, placeholder.into()))
             }
         }
     };
@@ -39,7 +39,7 @@ impl Filter for VolumeLimits {
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
-            ClusterEvent::AssignedPodRemoved(gone) => !gone.claims.is_empty(),
+            ClusterEvent::AssignedPodRemoved(removed) => !removed.claims.is_empty(),
             ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
             _ => true,
         }
@@ -54,18 +54,19 @@ impl Filter for VolumeLimits {
         PreFilterResult::test(move |slot, what_if, refusal| {
             let Some(node) = snapshot.node(slot) else { return };
             let Some(limits) = limits.get(&node.name) else { return };
-            let stay = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));
-            let all = stay.chain(what_if.added().iter().copied()).flat_map(|p| volumes(p, snapshot));
+            let remaining_pods = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));
+            let pod_volumes = remaining_pods.chain(what_if.added().iter().copied()).flat_map(|p| volumes(p, snapshot));
             let attached = snapshot.objects.attachments.volumes_on(&node.name);
             let attached = attached.filter_map(|name| snapshot.objects.storage.volume(name)?.csi.clone());
-            let used: HashSet<(SmolStr, SmolStr)> = all.chain(attached).collect();
-            let full = |driver: &SmolStr| {
+            let used: HashSet<(SmolStr, SmolStr)> = pod_volumes.chain(attached).collect();
+            let exceeds_limit = |driver: &SmolStr| {
                 let Some(limit) = limits.0.get(driver) else { return false };
-                let of = |set: &HashSet<(SmolStr, SmolStr)>| set.iter().filter(|(d, _)| d == driver).count();
-                let more = new.difference(&used).filter(|(d, _)| d == driver).count();
-                more > 0 && i64::try_from(of(&used) + more).is_ok_and(|n| n > *limit)
+                let count_for_driver =
+                    |set: &HashSet<(SmolStr, SmolStr)>| set.iter().filter(|(d, _)| d == driver).count();
+                let additional = new.difference(&used).filter(|(d, _)| d == driver).count();
+                additional > 0 && i64::try_from(count_for_driver(&used) + additional).is_ok_and(|n| n > *limit)
             };
-            if drivers.iter().any(full) {
+            if drivers.iter().any(exceeds_limit) {
                 refusal.reject("node(s) exceed max volume count");
             }
         })

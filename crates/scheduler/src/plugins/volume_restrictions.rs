@@ -14,14 +14,14 @@ fn disks_collide(a: &Disk, b: &Disk) -> bool {
     let same = |field: &str| a.source.get(field) == b.source.get(field);
     let read_only = |d: &Disk| d.source.get("readOnly").and_then(Value::as_bool).unwrap_or(false);
     let monitors = |d: &Disk| d.source.get("monitors").and_then(Value::as_array).cloned().unwrap_or_default();
-    let one_disk = match a.kind {
+    let is_same_disk = match a.kind {
         _ if a.kind != b.kind => false,
         "gcePersistentDisk" => same("pdName"),
         "awsElasticBlockStore" => return same("volumeID"),
         "iscsi" => same("iqn"),
         _ => same("pool") && same("image") && monitors(a).iter().any(|m| monitors(b).contains(m)),
     };
-    one_disk && !(read_only(a) && read_only(b))
+    is_same_disk && !(read_only(a) && read_only(b))
 }
 
 fn collide(a: &PodInfo, b: &PodInfo) -> bool {
@@ -38,17 +38,17 @@ impl Filter for VolumeRestrictions {
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let uses = |claim: &ClaimRef| pod.claims.iter().any(|c| c.name == claim.name);
         match event {
-            ClusterEvent::AssignedPodRemoved(gone) => collide(pod, gone) || gone.claims.iter().any(uses),
+            ClusterEvent::AssignedPodRemoved(removed) => collide(pod, removed) || removed.claims.iter().any(uses),
             ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
             _ => true,
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let mut exclusive: Vec<&ClaimRef> = Vec::new();
-        for wanted in pod.claims.iter().filter(|c| !c.ephemeral) {
-            match snapshot.objects.storage.claim(&wanted.name) {
-                None => return PreFilterResult::Refuse(not_found(&wanted.name.name)),
-                Some(claim) if claim.exclusive => exclusive.push(wanted),
+        for claim_ref in pod.claims.iter().filter(|c| !c.ephemeral) {
+            match snapshot.objects.storage.claim(&claim_ref.name) {
+                None => return PreFilterResult::Refuse(not_found(&claim_ref.name.name)),
+                Some(claim) if claim.exclusive => exclusive.push(claim_ref),
                 Some(_) => {}
             }
         }
@@ -57,13 +57,13 @@ impl Filter for VolumeRestrictions {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, what_if, refusal| {
-            let there = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
-            if there || what_if.added().iter().any(|p| collide(pod, p)) {
+            let has_collision = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
+            if has_collision || what_if.added().iter().any(|p| collide(pod, p)) {
                 return refusal.reject("node(s) had no available disk");
             }
             let uses = |p: &PodInfo| {
-                let mine = |c: &&&ClaimRef| p.claims.iter().any(|o| o.name == c.name);
-                i64::try_from(exclusive.iter().filter(mine).count()).unwrap_or(i64::MAX)
+                let is_used_by_pod = |c: &&&ClaimRef| p.claims.iter().any(|o| o.name == c.name);
+                i64::try_from(exclusive.iter().filter(is_used_by_pod).count()).unwrap_or(i64::MAX)
             };
             if users + what_if.pod_delta(uses) > 0 {
                 let reason =

@@ -34,10 +34,10 @@ impl VolumeTopology<'_> {
 /// Returns the topologies of the pod's volumes, or the reason why no node fits.
 fn volume_topologies<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> Result<Vec<VolumeTopology<'a>>, String> {
     let storage = &snapshot.objects.storage;
-    let mut places = Vec::new();
-    for wanted in pod.claims.iter().filter(|c| !c.ephemeral) {
-        let name = &wanted.name.name;
-        let claim = storage.claim(&wanted.name).ok_or_else(|| not_found(name))?;
+    let mut topologies = Vec::new();
+    for claim_ref in pod.claims.iter().filter(|c| !c.ephemeral) {
+        let name = &claim_ref.name.name;
+        let claim = storage.claim(&claim_ref.name).ok_or_else(|| not_found(name))?;
         if claim.volume.is_empty() {
             if claim.class.is_empty() {
                 return Err("PersistentVolumeClaim had no pv name and storageClass name".into());
@@ -56,11 +56,11 @@ fn volume_topologies<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> Result<Vec<Vo
         for labels in LABELS {
             if let Some((_, value)) = volume.labels.iter().find(|(k, _)| k == labels.0) {
                 // A volume in several zones has them in one value.
-                places.push(VolumeTopology { labels, values: value.split("__").collect() });
+                topologies.push(VolumeTopology { labels, values: value.split("__").collect() });
             }
         }
     }
-    Ok(places)
+    Ok(topologies)
 }
 
 impl Filter for VolumeZone {
@@ -78,16 +78,16 @@ impl Filter for VolumeZone {
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        let places = match volume_topologies(pod, snapshot) {
-            Ok(places) if places.is_empty() => return PreFilterResult::Skip,
-            Ok(places) => places,
-            Err(why) => return PreFilterResult::Refuse(why),
+        let topologies = match volume_topologies(pod, snapshot) {
+            Ok(topologies) if topologies.is_empty() => return PreFilterResult::Skip,
+            Ok(topologies) => topologies,
+            Err(reason) => return PreFilterResult::Refuse(reason),
         };
         PreFilterResult::test(move |slot, _, refusal| {
             let Some(node) = snapshot.node(slot) else { return };
             // Nodes of a cluster with a single zone need no labels.
-            let placed = LABELS.iter().any(|(label, _)| node.label(label).is_some());
-            if placed && !places.iter().all(|p| p.matches(node)) {
+            let has_topology_labels = LABELS.iter().any(|(label, _)| node.label(label).is_some());
+            if has_topology_labels && !topologies.iter().all(|p| p.matches(node)) {
                 refusal.reject_unresolvable("node(s) had no available volume zone");
             }
         })

@@ -10,11 +10,11 @@ pub(crate) const CPU: &str = "cpu";
 pub(crate) const MEMORY: &str = "memory";
 pub(crate) const PODS: &str = "pods";
 /// Default requests of a container for comparing nodes: millicores, bytes.
-const ASSUMED: [(&str, i64); 2] = [(CPU, 100), (MEMORY, 200 << 20)];
+const DEFAULT_REQUESTS: [(&str, i64); 2] = [(CPU, 100), (MEMORY, 200 << 20)];
 
 /// Upper limit of every amount. No machine has as much, and the sum over a node with a thousand such pods does not
 /// overflow. A pod that requests more fits nowhere anyway.
-const MOST: i64 = 1 << 53;
+const MAX_AMOUNT: i64 = 1 << 53;
 
 /// Amounts by resource name: millicores for CPU, whole units for everything else.
 pub(crate) type Amounts = BTreeMap<SmolStr, i64>;
@@ -30,10 +30,10 @@ pub(crate) struct HostPort {
 impl HostPort {
     /// Returns true if both cannot be in use on one node.
     pub(crate) fn collides(&self, other: &Self) -> bool {
-        let any = |ip: &str| ip.is_empty() || ip == "0.0.0.0" || ip == "::";
+        let is_wildcard = |ip: &str| ip.is_empty() || ip == "0.0.0.0" || ip == "::";
         self.port == other.port
             && self.protocol == other.protocol
-            && (self.ip == other.ip || any(&self.ip) || any(&other.ip))
+            && (self.ip == other.ip || is_wildcard(&self.ip) || is_wildcard(&other.ip))
     }
 }
 
@@ -41,7 +41,7 @@ impl HostPort {
 fn amount(resource: &str, value: &Value) -> i64 {
     let quantity = Quantity::from_value(value).unwrap_or(Quantity::ZERO);
     let amount = if resource == CPU { quantity.milli() } else { quantity.value() };
-    amount.clamp(0, MOST)
+    amount.clamp(0, MAX_AMOUNT)
 }
 
 /// Reads a resource list.
@@ -49,16 +49,16 @@ pub(crate) fn amounts(resources: &BTreeMap<SmolStr, Value>) -> Amounts {
     resources.iter().map(|(name, value)| (name.clone(), amount(name, value))).collect()
 }
 
-fn add(to: &mut Amounts, more: &Amounts) {
-    for (name, n) in more {
-        let sum = to.entry(name.clone()).or_insert(0);
-        *sum = (*sum + *n).min(MOST);
+fn add(total: &mut Amounts, addend: &Amounts) {
+    for (name, n) in addend {
+        let sum = total.entry(name.clone()).or_insert(0);
+        *sum = (*sum + *n).min(MAX_AMOUNT);
     }
 }
 
-fn raise(to: &mut Amounts, at_least: &Amounts) {
+fn raise_to(total: &mut Amounts, at_least: &Amounts) {
     for (name, n) in at_least {
-        let value = to.entry(name.clone()).or_insert(0);
+        let value = total.entry(name.clone()).or_insert(0);
         *value = (*value).max(*n);
     }
 }
@@ -73,54 +73,54 @@ pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
 
 /// Returns millicores and bytes for comparing nodes. Containers without requests count with default requests.
 pub(super) fn non_zero_requests(spec: &Spec, status: &Status) -> (i64, i64) {
-    let total = peak(spec, status, &ASSUMED);
+    let total = peak(spec, status, &DEFAULT_REQUESTS);
     (total.get(CPU).copied().unwrap_or(0), total.get(MEMORY).copied().unwrap_or(0))
 }
 
 /// Returns the larger of two sums: all containers with all sidecars, or an init container with the sidecars started
 /// before it. Pod-level requests take precedence; the pod's overhead is added.
-fn peak(spec: &Spec, status: &Status, assumed: &[(&str, i64)]) -> Amounts {
+fn peak(spec: &Spec, status: &Status, defaults: &[(&str, i64)]) -> Amounts {
     let mut total = Amounts::new();
     for container in &spec.containers {
-        add(&mut total, &one(container, &status.container_statuses, assumed));
+        add(&mut total, &container_requests(container, &status.container_statuses, defaults));
     }
     let mut sidecars = Amounts::new();
     let mut peak = Amounts::new();
     for init in &spec.init_containers {
         if init.is_sidecar() {
-            add(&mut sidecars, &one(init, &status.init_container_statuses, assumed));
-            raise(&mut peak, &sidecars);
+            add(&mut sidecars, &container_requests(init, &status.init_container_statuses, defaults));
+            raise_to(&mut peak, &sidecars);
         } else {
             let mut with_sidecars = sidecars.clone();
-            add(&mut with_sidecars, &one(init, &[], assumed));
-            raise(&mut peak, &with_sidecars);
+            add(&mut with_sidecars, &container_requests(init, &[], defaults));
+            raise_to(&mut peak, &with_sidecars);
         }
     }
     add(&mut total, &sidecars);
-    raise(&mut total, &peak);
-    let of_pod = amounts(&spec.resources.requests).into_iter();
-    total.extend(of_pod.filter(|(name, _)| name == CPU || name == MEMORY || name.starts_with("hugepages-")));
+    raise_to(&mut total, &peak);
+    let pod_level = amounts(&spec.resources.requests).into_iter();
+    total.extend(pod_level.filter(|(name, _)| name == CPU || name == MEMORY || name.starts_with("hugepages-")));
     add(&mut total, &amounts(&spec.overhead));
     if !spec.resources.requests.is_empty() {
         // While a pod is being resized, it uses the maximum of its actual and its desired requests.
-        raise(&mut total, &amounts(&status.resources.requests));
-        raise(&mut total, &amounts(&status.allocated_resources));
+        raise_to(&mut total, &amounts(&status.resources.requests));
+        raise_to(&mut total, &amounts(&status.allocated_resources));
     }
     total
 }
 
 /// Returns a container's requests. While it is being resized, this is the maximum of its actual and its desired
 /// requests.
-fn one(container: &Container, statuses: &[ContainerStatus], assumed: &[(&str, i64)]) -> Amounts {
-    let mut own = amounts(&container.resources.requests);
+fn container_requests(container: &Container, statuses: &[ContainerStatus], defaults: &[(&str, i64)]) -> Amounts {
+    let mut result = amounts(&container.resources.requests);
     if let Some(status) = statuses.iter().find(|s| s.name == container.name) {
-        raise(&mut own, &amounts(&status.resources.requests));
-        raise(&mut own, &amounts(&status.allocated_resources));
+        raise_to(&mut result, &amounts(&status.resources.requests));
+        raise_to(&mut result, &amounts(&status.allocated_resources));
     }
-    for (name, amount) in assumed {
-        own.entry((*name).into()).or_insert(*amount);
+    for (name, amount) in defaults {
+        result.entry((*name).into()).or_insert(*amount);
     }
-    own
+    result
 }
 
 /// A container's request for an extended resource.
@@ -185,13 +185,13 @@ mod tests {
         let init = [container("same", 2, ""), container("other", 1, ""), container("sidecar", 2, "Always")];
         let spec = json!({"initContainers": init, "containers": [container("main", 2, ""), container("none", 0, "")]});
         let PodView { spec, .. } = serde_json::from_value(json!({ "spec": spec })).unwrap();
-        let shown = |r: ExtendedRequest| format!("{} {}={}", r.container, r.claim_request, r.count);
+        let format_request = |r: ExtendedRequest| format!("{} {}={}", r.container, r.claim_request, r.count);
         let expected = [
             "main container-3-request-0=2",
             "sidecar container-2-request-0=2",
             "other container-1-request-0=1",
             "same container-3-request-0=2",
         ];
-        assert_eq!(extended_requests(&spec).into_iter().map(shown).collect::<Vec<_>>(), expected);
+        assert_eq!(extended_requests(&spec).into_iter().map(format_request).collect::<Vec<_>>(), expected);
     }
 }

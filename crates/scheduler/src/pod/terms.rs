@@ -22,17 +22,17 @@ struct NamespacedSelector {
 impl NamespacedSelector {
     fn matches(&self, pod: &PodInfo, namespace: Option<&LabelList>) -> bool {
         let labels = || namespace.map_or(&[][..], Vec::as_slice);
-        let inside = self.namespaces.contains(&pod.name.namespace)
+        let in_namespace = self.namespaces.contains(&pod.name.namespace)
             || self.namespace_selector.as_ref().is_some_and(|s| s.matches(labels()));
-        inside && self.selector.matches(pod.labels.as_slice())
+        in_namespace && self.selector.matches(pod.labels.as_slice())
     }
 }
 
 impl std::fmt::Display for NamespacedSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let of = |s: &Selector| if *s == Selector::Nothing { "-".to_owned() } else { format!("({s})") };
-        let spaces = self.namespace_selector.as_ref().map_or_else(String::new, of);
-        write!(f, "{}/{spaces}/{}", self.namespaces.join(","), of(&self.selector))
+        let format_selector = |s: &Selector| if *s == Selector::Nothing { "-".to_owned() } else { format!("({s})") };
+        let namespace_selector = self.namespace_selector.as_ref().map_or_else(String::new, format_selector);
+        write!(f, "{}/{namespace_selector}/{}", self.namespaces.join(","), format_selector(&self.selector))
     }
 }
 
@@ -53,9 +53,9 @@ impl PartialEq for PodSelector {
 }
 
 impl PodSelector {
-    fn new(parts: Vec<NamespacedSelector>, alive: bool) -> Self {
+    fn new(parts: Vec<NamespacedSelector>, skip_terminating: bool) -> Self {
         let texts: Vec<String> = parts.iter().map(NamespacedSelector::to_string).collect();
-        Self { key: format!("{alive} {}", texts.join(" & ")).into(), parts, skip_terminating: alive }
+        Self { key: format!("{skip_terminating} {}", texts.join(" & ")).into(), parts, skip_terminating }
     }
     /// Selects pods of one namespace that are not being deleted.
     pub(crate) fn non_terminating(namespace: &SmolStr, selector: Selector) -> Self {
@@ -73,7 +73,7 @@ impl PodSelector {
     }
     /// Returns true if the pod may match, depending on the labels of its namespace.
     pub(crate) fn may_match(&self, pod: &PodInfo) -> bool {
-        let inside =
+        let in_namespace =
             |p: &NamespacedSelector| p.namespaces.contains(&pod.name.namespace) || p.namespace_selector.is_some();
         !self.parts.is_empty() && self.parts.iter().all(|p| inside(p) && p.selector.matches(pod.labels.as_slice()))
     }
@@ -129,27 +129,32 @@ fn selector(value: Option<&Value>) -> Selector {
     Selector::from_object(value).unwrap_or(Selector::Nothing)
 }
 
-fn term(part: PodAffinityTerm, namespace: &SmolStr) -> Term {
-    let spaces = part.namespace_selector.as_ref().filter(|v| !v.is_null()).map(|v| selector(Some(v)));
-    let mut namespaces = part.namespaces;
-    if namespaces.is_empty() && spaces.is_none() {
+fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> Term {
+    let namespace_selector = api_term.namespace_selector.as_ref().filter(|v| !v.is_null()).map(|v| selector(Some(v)));
+    let mut namespaces = api_term.namespaces;
+    if namespaces.is_empty() && namespace_selector.is_none() {
         namespaces.push(namespace.clone());
     }
     namespaces.sort();
-    let part_of =
-        NamespacedSelector { namespaces, namespace_selector: spaces, selector: selector(part.label_selector.as_ref()) };
-    let who = PodSelector::new(vec![part_of], false);
-    Term { key: format!("{}@{}", who.key, part.topology_key).into(), selector: who, topology: part.topology_key }
+    let namespaced =
+        NamespacedSelector { namespaces, namespace_selector, selector: selector(api_term.label_selector.as_ref()) };
+    let pod_selector = PodSelector::new(vec![namespaced], false);
+    Term {
+        key: format!("{}@{}", pod_selector.key, api_term.topology_key).into(),
+        selector: pod_selector,
+        topology: api_term.topology_key,
+    }
 }
 
-fn weighted(parts: Vec<WeightedPodAffinityTerm>, namespace: &SmolStr) -> Vec<(i64, Term)> {
-    parts.into_iter().map(|w| (w.weight, term(w.pod_affinity_term, namespace))).collect()
+fn weighted(api_terms: Vec<WeightedPodAffinityTerm>, namespace: &SmolStr) -> Vec<(i64, Term)> {
+    api_terms.into_iter().map(|w| (w.weight, term(w.pod_affinity_term, namespace))).collect()
 }
 
 /// Reads the terms of a pod in this namespace.
 pub(super) fn affinity_terms(affinity: PodAffinity, anti_affinity: PodAffinity, namespace: &SmolStr) -> AffinityTerms {
-    let required =
-        |parts: Vec<PodAffinityTerm>| parts.into_iter().map(|part| term(part, namespace)).collect::<Vec<Term>>();
+    let required = |api_terms: Vec<PodAffinityTerm>| {
+        api_terms.into_iter().map(|api_term| term(api_term, namespace)).collect::<Vec<Term>>()
+    };
     AffinityTerms {
         required_affinity: required(affinity.required),
         required_anti_affinity: required(anti_affinity.required),
@@ -173,32 +178,32 @@ pub(crate) struct SpreadConstraint {
 
 /// Reads a constraint. The keys in `matchLabelKeys` get their values from the pod's labels.
 pub(crate) fn spread_constraint(
-    part: &TopologySpreadConstraint,
+    constraint: &TopologySpreadConstraint,
     namespace: &SmolStr,
     labels: &LabelList,
 ) -> SpreadConstraint {
-    let mut chosen = selector(part.label_selector.as_ref());
-    if let Selector::All(all) = &mut chosen {
-        for key in &part.match_label_keys {
+    let mut label_selector = selector(constraint.label_selector.as_ref());
+    if let Selector::All(all) = &mut label_selector {
+        for key in &constraint.match_label_keys {
             let Some(value) = labels.as_slice().value(key) else { continue };
-            let wanted = Requirement { key: key.clone(), operator: Operator::In, values: vec![value.into()] };
-            if !all.contains(&wanted) {
-                all.push(wanted);
+            let requirement = Requirement { key: key.clone(), operator: Operator::In, values: vec![value.into()] };
+            if !all.contains(&requirement) {
+                all.push(requirement);
             }
         }
     }
-    with_selector(part, PodSelector::non_terminating(namespace, chosen))
+    with_selector(constraint, PodSelector::non_terminating(namespace, label_selector))
 }
 
-/// Reads a constraint, but counts the pods that `who` selects.
-pub(crate) fn with_selector(part: &TopologySpreadConstraint, who: PodSelector) -> SpreadConstraint {
+/// Reads a constraint, but counts the pods that `selector` selects.
+pub(crate) fn with_selector(constraint: &TopologySpreadConstraint, selector: PodSelector) -> SpreadConstraint {
     SpreadConstraint {
-        selector: who,
-        topology: part.topology_key.clone(),
-        max_skew: part.max_skew,
-        min_domains: part.min_domains.unwrap_or(1),
-        strict: part.when_unsatisfiable == "DoNotSchedule",
-        honor_affinity: part.node_affinity_policy.as_deref() != Some("Ignore"),
-        honor_taints: part.node_taints_policy.as_deref() == Some("Honor"),
+        selector,
+        topology: constraint.topology_key.clone(),
+        max_skew: constraint.max_skew,
+        min_domains: constraint.min_domains.unwrap_or(1),
+        strict: constraint.when_unsatisfiable == "DoNotSchedule",
+        honor_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
+        honor_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
     }
 }

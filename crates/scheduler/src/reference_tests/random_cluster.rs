@@ -86,20 +86,20 @@ impl RandomCluster {
                 affinity[kind]["preferredDuringSchedulingIgnoredDuringExecution"] = json!(terms);
             }
         }
-        let about_nodes = |dice: &mut Self| match dice.below(3) {
-            0 => json!({"key": "disk", "operator": "In", "values": [dice.pick(&["ssd", "hdd"])]}),
+        let node_requirement = |random: &mut Self| match random.below(3) {
+            0 => json!({"key": "disk", "operator": "In", "values": [random.pick(&["ssd", "hdd"])]}),
             1 => json!({"key": "rack", "operator": "Exists"}),
-            _ => json!({"key": ZONE, "operator": "NotIn", "values": [dice.pick(&["z1", "z2"])]}),
+            _ => json!({"key": ZONE, "operator": "NotIn", "values": [random.pick(&["z1", "z2"])]}),
         };
         if self.once_in(5) {
             let terms: Vec<Value> =
-                (0..=self.below(2)).map(|_| json!({"matchExpressions": [about_nodes(self)]})).collect();
+                (0..=self.below(2)).map(|_| json!({"matchExpressions": [node_requirement(self)]})).collect();
             affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
                 json!({"nodeSelectorTerms": terms});
         }
         if self.once_in(4) {
-            let preferred = json!([{"weight": 1 + self.below(100), "preference": {"matchExpressions": [about_nodes(self)]}},
-                {"weight": 1 + self.below(100), "preference": {"matchExpressions": [about_nodes(self)]}}]);
+            let preferred = json!([{"weight": 1 + self.below(100), "preference": {"matchExpressions": [node_requirement(self)]}},
+                {"weight": 1 + self.below(100), "preference": {"matchExpressions": [node_requirement(self)]}}]);
             affinity["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] = preferred;
         }
         affinity

@@ -41,7 +41,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             for weight in resources.items().filter(|r| r.field("weight").int().is_some_and(|w| w != 1)) {
                 weight.field("weight").invalid("must be 1", out);
             }
-            settings.args.balanced = resources_of(&resources, out);
+            settings.args.balanced = resource_weights(&resources, out);
         }
         "InterPodAffinity" => {
             let weight = args.field("hardPodAffinityWeight");
@@ -71,10 +71,10 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             percentage.in_range(0..=100, out);
             let absolute = args.field("minCandidateNodesAbsolute");
             absolute.not_negative(out);
-            let usual = settings.preemption;
-            let or = |f: &Field<'_, '_>, usual| f.int().and_then(|n| n.try_into().ok()).unwrap_or(usual);
-            settings.preemption.percentage = or(&percentage, usual.percentage);
-            settings.preemption.absolute = or(&absolute, usual.absolute);
+            let defaults = settings.preemption;
+            let int_or = |f: &Field<'_, '_>, defaults| f.int().and_then(|n| n.try_into().ok()).unwrap_or(defaults);
+            settings.preemption.percentage = int_or(&percentage, defaults.percentage);
+            settings.preemption.absolute = int_or(&absolute, defaults.absolute);
             if settings.preemption.percentage == 0 && settings.preemption.absolute == 0 {
                 absolute.invalid("cannot be 0 together with minCandidateNodesPercentage", out);
             }
@@ -82,7 +82,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
     }
 }
 
-fn resources_of(list: &Field<'_, '_>, out: &mut Causes) -> Vec<ResourceWeight> {
+fn resource_weights(list: &Field<'_, '_>, out: &mut Causes) -> Vec<ResourceWeight> {
     let mut resources: Vec<ResourceWeight> = Vec::new();
     for item in list.items() {
         let name = item.field("name");
@@ -113,7 +113,7 @@ fn fit(args: &Field<'_, '_>, out: &mut Causes) -> FitArgs {
     };
     FitArgs {
         strategy: chosen,
-        resources: resources_of(&strategy.field("resources"), out),
+        resources: resource_weights(&strategy.field("resources"), out),
         ignored: texts("ignoredResources"),
         ignored_groups: texts("ignoredResourceGroups"),
     }
@@ -128,12 +128,12 @@ fn ratio(strategy: &Field<'_, '_>, out: &mut Causes) -> Vec<(i64, i64)> {
     }
     let mut points: Vec<(i64, i64)> = Vec::new();
     for point in shape.items() {
-        let (at, score) = (point.field("utilization"), point.field("score"));
-        at.in_range(0..=100, out);
+        let (utilization, score) = (point.field("utilization"), point.field("score"));
+        utilization.in_range(0..=100, out);
         score.in_range(0..=10, out);
-        let next = at.int().unwrap_or(0);
+        let next = utilization.int().unwrap_or(0);
         if points.last().is_some_and(|(last, _)| next <= *last) {
-            at.invalid("utilization values must be sorted in increasing order", out);
+            utilization.invalid("utilization values must be sorted in increasing order", out);
         }
         points.push((next, score.int().unwrap_or(0) * 10));
     }
@@ -150,7 +150,7 @@ fn spread(args: &Field<'_, '_>, out: &mut Causes) -> Option<Vec<TopologySpreadCo
         }
         return None;
     }
-    let mut parts = Vec::new();
+    let mut parsed = Vec::new();
     for item in constraints.items() {
         if item.field("labelSelector").is_present() {
             item.field("labelSelector")
@@ -162,9 +162,9 @@ fn spread(args: &Field<'_, '_>, out: &mut Causes) -> Option<Vec<TopologySpreadCo
             item.field("maxSkew").invalid("not in valid range 1 to 2147483647", out);
         }
         match serde_json::from_value(item.value.clone()) {
-            Ok(part) => parts.push(part),
+            Ok(constraint) => parsed.push(constraint),
             Err(e) => item.invalid(&e.to_string(), out),
         }
     }
-    Some(parts)
+    Some(parsed)
 }

@@ -132,7 +132,7 @@ pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
     if !field.is_present() {
         return;
     }
-    let (fits, what) = match (shape, field.value) {
+    let (has_type, message) = match (shape, field.value) {
         (Any, _) => return,
         (Text, v) => (v.is_string(), "must be a string"),
         (Number, v) => (v.is_i64() || v.is_u64(), "must be an integer"),
@@ -140,8 +140,8 @@ pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
         (List(_) | Texts, v) => (v.is_array(), "must be a list"),
         (Object(_), v) => (v.is_object(), "must be an object"),
     };
-    if !fits {
-        return field.invalid(what, out);
+    if !has_type {
+        return field.invalid(message, out);
     }
     match shape {
         Object(fields) => check_fields(field, fields, out),
@@ -160,8 +160,8 @@ pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
 }
 
 fn check_fields(field: &Field<'_, '_>, fields: &[(&str, Shape)], out: &mut Causes) {
-    let Value::Object(given) = field.value else { return };
-    for name in given.keys().filter(|n| !fields.iter().any(|(f, _)| f == n)) {
+    let Value::Object(object) = field.value else { return };
+    for name in object.keys().filter(|n| !fields.iter().any(|(f, _)| f == n)) {
         field.field(name).forbidden("unknown field", out);
     }
     for (name, shape) in fields {
