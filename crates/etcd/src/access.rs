@@ -11,23 +11,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::{Code, Request, Status};
 
-/// The API group of the resources that stand for permissions of the etcd API. They exist only in roles.
+/// The API group of the resources that represent permissions of the etcd API. They exist only in RBAC rules.
 pub const GROUP: &str = "etcd.kybern.io";
 
 /// A permission of the etcd API: a verb on a resource of [`GROUP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Permission {
-    /// Read Kubernetes' objects, except those that are encrypted at rest.
+    /// Read Kubernetes objects, except those that are encrypted at rest.
     ReadObjects,
     /// Read the objects that are encrypted at rest.
     ReadSecrets,
     /// Read all other keys, and leases.
     ReadKeys,
-    /// Write these keys and leases.
+    /// Write keys outside `/registry/`, and leases.
     WriteKeys,
     /// Read the state of the cluster.
     ReadCluster,
-    /// Compact the history, and move the leader.
+    /// Compact the history and transfer leadership.
     ManageCluster,
 }
 
@@ -55,26 +55,26 @@ pub trait Access: Send + Sync + 'static {
     /// Returns the user of a client certificate.
     ///
     /// # Errors
-    /// The reason for the log if the certificate is not valid, or no longer.
+    /// The reason, for logging, if the certificate is invalid or no longer valid.
     fn authenticate(&self, certificates: &ClientCertificates) -> Result<UserInfo, String>;
 
     /// Returns true if the user has the permission.
     ///
     /// # Errors
-    /// The reason if this cannot be determined now.
+    /// The reason if the permission cannot be checked at the moment.
     async fn is_allowed(&self, user: &UserInfo, permission: Permission) -> Result<bool, String>;
 }
 
 /// The permissions that a request needs.
 pub(crate) type Permissions = BTreeSet<Permission>;
 
-/// Returns the certificates of the client that has sent a request.
+/// Returns the certificates of the client that sent a request.
 pub(crate) fn client_of<T>(request: &Request<T>) -> ClientCertificates {
     request.extensions().get::<ClientCertificates>().cloned().unwrap_or_default()
 }
 
 impl Api {
-    /// Returns the sender of a request.
+    /// Returns the authenticated user of a request.
     ///
     /// # Errors
     /// `Unauthenticated`.
@@ -84,7 +84,7 @@ impl Api {
 
     fn authenticate(&self, client: &ClientCertificates) -> Result<UserInfo, Status> {
         self.access.authenticate(client).map_err(|reason| {
-            tracing::info!(reason, "refused a client of the etcd API");
+            tracing::info!(reason, "rejected a client of the etcd API");
             Status::unauthenticated("the client certificate is not valid")
         })
     }
@@ -92,14 +92,14 @@ impl Api {
     /// Checks the permissions of a user.
     ///
     /// # Errors
-    /// `PermissionDenied`, or `Unavailable` if the API server cannot answer.
+    /// `PermissionDenied`, or `Unavailable` if the API server cannot check the permissions.
     pub(crate) async fn authorize(&self, user: &UserInfo, needed: Permissions) -> Result<(), Status> {
         for permission in needed {
             let (verb, resource) = permission.rule();
             match self.access.is_allowed(user, permission).await {
                 Ok(true) => {}
                 Ok(false) => {
-                    tracing::info!(user = %user.name, verb, "no role allows the access to {resource}.{GROUP}");
+                    tracing::info!(user = %user.name, verb, "no role allows access to {resource}.{GROUP}");
                     return Err(error::PERMISSION_DENIED.into());
                 }
                 Err(reason) => {
@@ -111,26 +111,26 @@ impl Api {
         Ok(())
     }
 
-    /// Checks that the sender of a request has a permission.
+    /// Checks that the user of a request has a permission.
     ///
     /// # Errors
-    /// Those of [`Self::user`] and [`Self::authorize`].
+    /// See [`Self::user`] and [`Self::authorize`].
     pub(crate) async fn check<T>(&self, request: &Request<T>, permission: Permission) -> Result<(), Status> {
         let client = client_of(request);
         self.check_client(&client, Permissions::from([permission])).await
     }
 
-    /// Checks the certificate of a client, and its permissions.
+    /// Checks a client's certificate and permissions.
     ///
     /// # Errors
-    /// Those of [`Self::check`].
+    /// See [`Self::check`].
     pub(crate) async fn check_client(&self, client: &ClientCertificates, needed: Permissions) -> Result<(), Status> {
         let user = self.authenticate(client)?;
         self.authorize(&user, needed).await
     }
 
-    /// Checks whether a client may continue a stream: its certificate may have been revoked since, and roles change. It
-    /// may while the API server cannot answer.
+    /// Checks whether a client may keep using a stream: its certificate may have been revoked, or its roles changed.
+    /// The stream stays open while the API server cannot check the permissions.
     ///
     /// # Errors
     /// `Unauthenticated` or `PermissionDenied`.
@@ -143,7 +143,7 @@ impl Api {
 }
 
 impl Keyspace {
-    /// Returns the permissions for reading a range.
+    /// Returns the permissions needed to read a range.
     pub(crate) fn permissions_to_read(&self, range: &KeyRange) -> Permissions {
         let needed = [
             (Permission::ReadObjects, range.has_objects()),
@@ -153,10 +153,10 @@ impl Keyspace {
         needed.into_iter().filter(|(_, is_needed)| *is_needed).map(|(permission, _)| permission).collect()
     }
 
-    /// Returns the permissions for a transaction, including the branch that will not run.
+    /// Returns the permissions needed for a transaction, including the branch that will not run.
     ///
     /// # Errors
-    /// `PermissionDenied` for writes of Kubernetes' objects.
+    /// `PermissionDenied` if the transaction writes Kubernetes objects.
     pub(crate) fn permissions_to_run(&self, txn: &TxnRequest) -> Result<Permissions, Status> {
         let read = |key: &Bytes, end: &Bytes| self.permissions_to_read(&KeyRange::new(key, end));
         let compare_permissions = |compare: &Compare| read(&compare.key, &compare.range_end);
@@ -175,7 +175,7 @@ impl Keyspace {
     }
 }
 
-/// Returns the permissions for writing a range, and for reading the old values if `prev_kv` is true.
+/// Returns the permissions needed to write a range, and to read the old values if `prev_kv` is true.
 fn permissions_to_write(range: &KeyRange, prev_kv: bool) -> Result<Permissions, Status> {
     if range.has_objects() {
         let reason = "keys under /registry/ are Kubernetes' objects; change them through the Kubernetes API";

@@ -1,4 +1,4 @@
-//! The state that all services share, and what every answer contains.
+//! The state that all services share, and the parts that all responses have in common.
 
 use crate::access::Access;
 use crate::cluster::Cluster;
@@ -16,40 +16,40 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// Time that a request waits for a quorum, as in etcd.
+/// How long a request waits for a quorum, as in etcd.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Maximum size of a request in bytes.
 pub(crate) const MAX_REQUEST: usize = 3 << 19;
 
-/// Maximum number of requests for many keys that are answered at once. Others wait.
+/// Maximum number of long requests (for many keys) that run concurrently. Further requests wait.
 const MAX_LONG_REQUESTS: usize = 8;
 
-/// Returns Kubernetes' objects in the form that kube-apiserver stores in etcd.
+/// Provides Kubernetes objects in the format that kube-apiserver stores in etcd.
 pub trait Objects: Send + Sync + 'static {
-    /// Returns the keys of the built-in resources.
+    /// Returns the key prefixes of the built-in resources.
     fn resources(&self) -> Vec<ResourceKeys>;
 
-    /// Returns the value of an object for an entry of the store.
+    /// Converts a store entry to the value that etcd clients see.
     ///
     /// # Errors
     /// The reason if the object cannot be decoded.
     fn value(&self, entry: &KeyValue) -> Result<Bytes, String>;
 }
 
-/// The parts that the etcd API is created from.
+/// The dependencies of the etcd API.
 pub struct Dependencies {
     /// The replicated store.
     pub store: Arc<dyn Store>,
     /// The cluster and its members.
     pub cluster: Arc<dyn Cluster>,
-    /// The objects of Kubernetes.
+    /// Encodes Kubernetes objects.
     pub objects: Arc<dyn Objects>,
     /// Authentication and authorization.
     pub access: Arc<dyn Access>,
-    /// Generates the ids of leases.
+    /// Generates lease IDs.
     pub ids: Arc<dyn IdGenerator>,
-    /// Interval at which idle watches report the revision, if their clients want it.
+    /// Interval between progress notifications on idle watches that requested them.
     pub progress_interval: Duration,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Api {
     /// Cancelled to end all streams.
     pub(crate) stop: CancellationToken,
     objects: Arc<dyn Objects>,
-    /// Limits the threads of long requests, which the Kubernetes API needs too.
+    /// Limits how many blocking threads long requests use, because the Kubernetes API shares the thread pool.
     long_requests: Arc<Semaphore>,
 }
 
@@ -93,7 +93,7 @@ impl Api {
         }
     }
 
-    /// Returns the header of an answer at a revision of the store.
+    /// Returns a response header for the given store revision.
     pub(crate) fn header(&self, revision: Revision) -> wire::ResponseHeader {
         wire::ResponseHeader {
             cluster_id: self.cluster.id(),
@@ -103,12 +103,12 @@ impl Api {
         }
     }
 
-    /// Returns the header of an answer at the current revision.
+    /// Returns a response header for the current revision.
     pub(crate) fn current_header(&self) -> wire::ResponseHeader {
         self.header(self.store.view().revision())
     }
 
-    /// Waits until this member has everything that was committed before the call.
+    /// Waits until this member has applied everything that was committed before the call.
     ///
     /// # Errors
     /// `Unavailable` without a quorum.
@@ -119,7 +119,7 @@ impl Api {
         }
     }
 
-    /// Returns the state at a revision that a request names.
+    /// Returns a view of the store at the requested revision.
     ///
     /// # Errors
     /// `OutOfRange` if the revision was compacted or is in the future.
@@ -132,10 +132,10 @@ impl Api {
         if revision == current.revision() { Ok(current) } else { self.store.view_at(revision).map_err(from_store) }
     }
 
-    /// Runs a request that may take long on a thread of its own.
+    /// Runs a potentially slow request on a blocking thread.
     ///
     /// # Errors
-    /// Those of `work`.
+    /// Any error that `work` returns.
     pub(crate) async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
@@ -151,14 +151,14 @@ impl Api {
     /// Like [`Self::blocking`], but does not wait for other long requests. The caller must limit these calls.
     ///
     /// # Errors
-    /// Those of `work`.
+    /// Any error that `work` returns.
     pub(crate) async fn blocking_at_once<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         let api = self.clone();
         let task = tokio::task::spawn_blocking(move || work(&api));
-        task.await.unwrap_or_else(|error| Err(Status::internal(format!("the request has failed: {error}"))))
+        task.await.unwrap_or_else(|error| Err(Status::internal(format!("the request failed: {error}"))))
     }
 
     /// Returns the value of an entry as clients see it.
@@ -179,7 +179,7 @@ impl Api {
     /// Returns an entry as clients see it.
     ///
     /// # Errors
-    /// Those of [`Self::value`].
+    /// See [`Self::value`].
     pub(crate) fn to_wire(&self, entry: &Entry) -> Result<wire::KeyValue, Status> {
         Ok(wire::KeyValue { value: self.value(entry)?, ..without_value(entry) })
     }

@@ -1,7 +1,7 @@
-//! etcd's Auth service, as it answers while authentication is disabled and no user exists.
+//! etcd's Auth service. It responds like an etcd that has authentication disabled and no users.
 //!
-//! Users of this API are those of the Kubernetes API, and roles grant their permissions. So etcd's own users and roles
-//! cannot be created.
+//! This API has the same users as the Kubernetes API, and RBAC roles grant their permissions, so etcd's own users and
+//! roles cannot be created.
 
 use crate::access::Permission;
 use crate::error::{self, EtcdError};
@@ -9,17 +9,17 @@ use crate::server::{Handler, Reply};
 use kybern_wire::etcd as wire;
 use tonic::{Request, Response};
 
-/// Revision of the users and roles. It is that of a new etcd.
+/// Revision of the users and roles, as reported by a fresh etcd.
 const AUTH_REVISION: u64 = 1;
 
 impl Handler {
-    /// Refuses a request.
+    /// Rejects a request with `error`.
     async fn reject<T, R>(&self, request: Request<T>, error: EtcdError) -> Reply<R> {
         self.0.check(&request, Permission::ReadCluster).await?;
         Err(error.into())
     }
 
-    /// Refuses to create a user or role.
+    /// Rejects a request to create a user or role.
     async fn reject_creation<T, R>(&self, request: Request<T>) -> Reply<R> {
         self.0.check(&request, Permission::ReadCluster).await?;
         let reason = "users have certificates of the cluster, and ClusterRoles grant permissions";

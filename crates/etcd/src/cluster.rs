@@ -1,4 +1,4 @@
-//! The members of the cluster, and etcd's Cluster service. Members cannot be changed with it.
+//! The members of the cluster, and etcd's Cluster service, which is read-only here.
 
 use crate::access::Permission;
 use crate::error;
@@ -9,11 +9,11 @@ use tonic::{Request, Response};
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Its name.
+    /// The member name.
     pub name: String,
-    /// Its URL for the other members.
+    /// The URL at which other members reach it.
     pub peer_url: String,
     /// The URL of its etcd API, if it serves one.
     pub client_url: Option<String>,
@@ -23,14 +23,14 @@ pub struct Member {
     pub is_witness: bool,
     /// True if its disk is full.
     pub is_disk_full: bool,
-    /// True if its data differs from that of the others.
+    /// True if its data has diverged from the other members.
     pub is_damaged: bool,
 }
 
-/// The progress and size of this member.
+/// The Raft progress and database size of this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberStatus {
-    /// Index of the last committed entry of the Raft log, as far as this member knows.
+    /// Index of the last Raft log entry that is known on this member to be committed.
     pub committed_index: u64,
     /// Index of the last applied entry.
     pub applied_index: u64,
@@ -41,19 +41,19 @@ pub struct MemberStatus {
 /// The cluster as this member sees it.
 #[async_trait::async_trait]
 pub trait Cluster: Send + Sync + 'static {
-    /// Returns the cluster's id.
+    /// Returns the cluster ID.
     fn id(&self) -> u64;
 
-    /// Returns this member's id.
+    /// Returns this member's ID.
     fn member_id(&self) -> u64;
 
-    /// Returns all members, ordered by id.
+    /// Returns all members, ordered by ID.
     fn members(&self) -> Vec<Member>;
 
-    /// Returns the progress and size of this member.
+    /// Returns the Raft progress and database size of this member.
     fn status(&self) -> MemberStatus;
 
-    /// Transfers the leadership from this member to another server with a vote. Returns false if this one still leads.
+    /// Transfers leadership from this member to another voter. Returns false if this member is still the leader.
     async fn move_leader(&self, to: u64) -> bool;
 
     /// Returns an empty file that is deleted when it is closed.
@@ -76,7 +76,7 @@ impl From<Member> for wire::Member {
 }
 
 impl Handler {
-    /// Refuses a change of the members.
+    /// Rejects a membership change.
     async fn reject_membership_change<T, R>(&self, request: Request<T>) -> Reply<R> {
         self.0.check(&request, Permission::ReadCluster).await?;
         let reason = "servers join with `kybern server --server` and leave with `kybern server remove`";

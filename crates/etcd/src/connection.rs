@@ -18,13 +18,13 @@ use tonic::transport::server::Connected;
 /// Timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent handshakes. All clients may connect at once after a restart.
+/// Maximum number of concurrent handshakes. After a restart, all clients may connect at the same time.
 const MAX_HANDSHAKES: usize = 1_024;
 
 /// Delay after a failed attempt to accept a connection. The usual cause is a lack of file descriptors.
 const ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
-/// A connection whose client has a certificate.
+/// A TLS connection with the client's certificates.
 #[derive(Debug)]
 pub struct TlsConnection {
     stream: TlsStream<TcpStream>,
@@ -50,8 +50,8 @@ pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<s
             handshakes.spawn(async move {
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream)).await {
                     Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                    Ok(Err(error)) => tracing::debug!(%from, %error, "the TLS handshake of an etcd client has failed"),
-                    Err(_) => tracing::debug!(%from, "the TLS handshake of an etcd client has timed out"),
+                    Ok(Err(error)) => tracing::debug!(%from, %error, "the TLS handshake of an etcd client failed"),
+                    Err(_) => tracing::debug!(%from, "the TLS handshake of an etcd client timed out"),
                 }
             });
         }

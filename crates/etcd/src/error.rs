@@ -1,4 +1,4 @@
-//! The errors of etcd's protocol. Clients compare their codes and texts.
+//! The errors of etcd's protocol. Clients match on their codes and messages.
 
 use kybern_raftstore::store::Error as StoreError;
 use tonic::{Code, Status};
@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EtcdError {
     code: Code,
-    /// Follows `etcdserver: `.
+    /// The message after the prefix `etcdserver: `.
     text: &'static str,
 }
 
@@ -49,7 +49,7 @@ pub(crate) const INVALID_DOWNGRADE: EtcdError = error(Code::InvalidArgument, "in
 pub(crate) const NO_DOWNGRADE: EtcdError = error(Code::FailedPrecondition, "no inflight downgrade job");
 
 impl EtcdError {
-    /// Returns the error with a further explanation, for requests that etcd would accept.
+    /// Returns the error with an explanation appended. Used for requests that etcd would accept.
     pub(crate) fn because(self, reason: &str) -> Status {
         Status::new(self.code, format!("{self}: {reason}"))
     }
@@ -67,7 +67,7 @@ impl From<EtcdError> for Status {
     }
 }
 
-/// Returns the error that etcd reports for an error of the store.
+/// Converts a store error to the equivalent etcd error.
 pub(crate) fn from_store(error: StoreError) -> Status {
     let etcd_error = match error {
         StoreError::Compacted(_) => COMPACTED,
@@ -79,6 +79,6 @@ pub(crate) fn from_store(error: StoreError) -> Status {
         StoreError::NoSpace => NO_SPACE,
         StoreError::Stopped => STOPPED,
     };
-    tracing::debug!(%error, "the store refused a request of the etcd API");
+    tracing::debug!(%error, "the store rejected a request of the etcd API");
     etcd_error.into()
 }

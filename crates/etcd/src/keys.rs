@@ -1,12 +1,12 @@
-//! The keys that clients see, and their places in the store.
+//! Maps the keys that clients see to the keys in the store.
 //!
-//! | clients' key | in the store |
+//! | client key | store key |
 //! |---|---|
-//! | `/registry/...` | an object, under the API server's own key |
-//! | any other | the same key after [`KEYS`] |
+//! | `/registry/...` | the key under which the API server stores the object |
+//! | any other | the same key, prefixed with [`KEYS`] |
 //!
-//! The keys of custom resources are the same on both sides. Those of built-in resources differ in their prefix, so a
-//! range of clients' keys is a sequence of ranges in the store.
+//! The keys of custom resources are the same on both sides. Built-in resources have different prefixes, so one range of
+//! client keys maps to a sequence of ranges in the store.
 
 use bytes::Bytes;
 use kybern_raftstore::model::{KeyValue, prefix_end};
@@ -16,16 +16,16 @@ use std::collections::BTreeMap;
 /// The prefix of all objects, for clients and in the store.
 const OBJECTS: &[u8] = b"/registry/";
 
-/// Prefix of the clients' own keys in the store. No key of another component begins with `etcd/`.
+/// Store prefix of the keys that clients write themselves. No key of another component begins with `etcd/`.
 const KEYS: &[u8] = b"etcd/keys/";
 
 /// Prefix of the leases in the store.
 pub(crate) const LEASES: &[u8] = b"etcd/leases/";
 
-/// Prefix of the entries that name the keys of a lease.
+/// Prefix of the index that lists the keys attached to each lease.
 const LEASED_KEYS: &[u8] = b"etcd/leased/";
 
-/// The last compacted revision, as decimal text.
+/// Key of the last compacted revision, which is stored as decimal text.
 pub(crate) const COMPACTED: &[u8] = b"etcd/compacted";
 
 /// Returns the key of a lease. Its value is the granted time to live in seconds.
@@ -33,19 +33,19 @@ pub(crate) fn lease(id: i64) -> Bytes {
     join(LEASES, format!("{id:016x}").as_bytes())
 }
 
-/// Returns the id of the lease with this key.
+/// Returns the ID of the lease with this key.
 pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
     let digits = std::str::from_utf8(key.strip_prefix(LEASES)?).ok()?;
     u64::from_str_radix(digits, 16).ok().map(u64::cast_signed)
 }
 
-/// Returns the prefix of the entries that name the keys of a lease. An entry can be outdated: the lease that is stored
-/// with a key counts.
+/// Returns the prefix of the index entries that list the keys of a lease. An entry can be stale: the lease ID stored
+/// with the key is authoritative.
 pub(crate) fn leased_keys(id: i64) -> Bytes {
     join(LEASED_KEYS, format!("{id:016x}/").as_bytes())
 }
 
-/// Returns the entry that names a key of a lease.
+/// Returns the key of the index entry that attaches `key` to a lease.
 pub(crate) fn leased_key(id: i64, key: &[u8]) -> Bytes {
     join(&leased_keys(id), key)
 }
@@ -60,11 +60,11 @@ fn join(prefix: &[u8], rest: &[u8]) -> Bytes {
     Bytes::from([prefix, rest].concat())
 }
 
-/// Consecutive keys.
+/// A half-open range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyRange {
     start: Bytes,
-    /// The first key after the range. Empty: there is no upper bound.
+    /// The first key after the range, or empty if there is no upper bound.
     end: Bytes,
 }
 
@@ -102,19 +102,19 @@ impl KeyRange {
         &self.start[..] <= key && (self.end.is_empty() || key < &self.end[..])
     }
 
-    /// Returns true if objects of Kubernetes can be in the range.
+    /// Returns true if the range can contain Kubernetes objects.
     pub(crate) fn has_objects(&self) -> bool {
         self.intersect(&Self::objects()).is_some()
     }
 
-    /// Returns true if other keys than those of objects can be in the range.
+    /// Returns true if the range can contain keys outside `/registry/`.
     pub(crate) fn has_own_keys(&self) -> bool {
         let objects = Self::objects();
         let is_inside = self.start >= objects.start && !self.end.is_empty() && self.end <= objects.end;
         !self.is_empty() && !is_inside
     }
 
-    /// Returns the keys that are in both ranges, if there can be any.
+    /// Returns the intersection of two ranges, or `None` if it is empty.
     fn intersect(&self, other: &Self) -> Option<Self> {
         let end = match (self.end.is_empty(), other.end.is_empty()) {
             (true, _) => &other.end,
@@ -129,26 +129,26 @@ impl KeyRange {
 /// The prefixes of a built-in resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceKeys {
-    /// The prefix that kube-apiserver uses in etcd, with a slash at its end.
+    /// The prefix that kube-apiserver uses in etcd, with a trailing slash.
     pub etcd: Bytes,
-    /// The prefix in the store, with a slash at its end.
+    /// The prefix in the store, with a trailing slash.
     pub store: Bytes,
     /// True if its objects are encrypted at rest. Reading them needs a separate permission.
     pub is_confidential: bool,
 }
 
-/// Keys that are consecutive for clients and in the store, and differ only in their prefix.
+/// A range of client keys that maps to one range in the store by replacing a prefix.
 #[derive(Debug)]
 struct Section {
     keys: KeyRange,
-    /// The clients' prefix.
+    /// The prefix that clients see.
     prefix: Bytes,
     /// The prefix in the store.
     stored_prefix: Bytes,
 }
 
 impl Section {
-    /// Returns the bounds in the store of some of the section's keys.
+    /// Converts a range within this section to its bounds in the store.
     fn to_store(&self, keys: &KeyRange) -> (Bytes, Bytes) {
         let start = join(&self.stored_prefix, &keys.start[self.prefix.len()..]);
         let end = match keys.end.strip_prefix(&self.prefix[..]) {
@@ -170,33 +170,33 @@ impl Section {
 pub(crate) struct Entry {
     /// The key as clients see it.
     pub(crate) key: Bytes,
-    /// The entry. An object has its stored form.
+    /// The store entry. For an object, the value is in the stored format.
     pub(crate) kv: KeyValue,
 }
 
 impl Entry {
-    /// Returns true for an object of Kubernetes.
+    /// Returns true for a Kubernetes object.
     pub(crate) fn is_object(&self) -> bool {
         self.key.starts_with(OBJECTS)
     }
 }
 
-/// Keys in order, and the number of all keys in their range.
+/// Entries in key order, and the total number of keys in the range.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selection {
     pub(crate) entries: Vec<Entry>,
     pub(crate) count: usize,
 }
 
-/// Changes of a transaction by the clients' keys. `None` stands for a deleted key.
+/// The changes of a transaction, by client key. `None` marks a deleted key.
 pub(crate) type Changes = BTreeMap<Bytes, Option<Entry>>;
 
-/// Translates between the keys of clients and those of the store.
+/// Translates between client keys and store keys.
 #[derive(Debug)]
 pub(crate) struct Keyspace {
-    /// All keys that clients can see, in their order.
+    /// The sections that cover all keys visible to clients, in client key order.
     sections: Vec<Section>,
-    /// Prefixes in the store and for clients of the resources whose prefixes differ, ordered by the former.
+    /// The store prefix and client prefix of each resource for which they differ, sorted by store prefix.
     renamed: Vec<(Bytes, Bytes)>,
     confidential: Vec<KeyRange>,
 }
@@ -212,12 +212,12 @@ impl Keyspace {
         Self { sections: sections(&renamed), renamed, confidential }
     }
 
-    /// Returns the key in the store of a client's own key.
+    /// Returns the store key for a client key outside `/registry/`.
     pub(crate) fn own_key(key: &[u8]) -> Bytes {
         join(KEYS, key)
     }
 
-    /// Returns the clients' name of a key in the store, or `None` if they cannot see it.
+    /// Returns the client key for a store key, or `None` if it is hidden from clients.
     pub(crate) fn client_key(&self, stored: &Bytes) -> Option<Bytes> {
         if stored.starts_with(KEYS) {
             return Some(stored.slice(KEYS.len()..));
@@ -230,7 +230,7 @@ impl Keyspace {
         }
     }
 
-    /// Returns the parts of a range with their bounds in the store, in order.
+    /// Splits a range by section, and returns each section with the bounds in the store, in order.
     fn parts(&self, range: &KeyRange) -> impl Iterator<Item = (&Section, Bytes, Bytes)> {
         let is_before = |section: &Section| !section.keys.end.is_empty() && section.keys.end <= range.start;
         let first = self.sections.partition_point(is_before);
@@ -241,7 +241,7 @@ impl Keyspace {
         })
     }
 
-    /// Returns a prefix that all keys of a range have in the store.
+    /// Returns a store prefix that is common to all keys in a range.
     pub(crate) fn watch_prefix(&self, range: &KeyRange) -> Bytes {
         let mut prefix: Option<Bytes> = None;
         for bound in self.parts(range).flat_map(|(_, start, end)| [start, end]) {
@@ -252,7 +252,7 @@ impl Keyspace {
         prefix.unwrap_or_else(|| Bytes::from_static(KEYS))
     }
 
-    /// Returns the keys of a range in a state of the store, at most `limit`; 0 means all.
+    /// Returns up to `limit` entries of a range in `view`; 0 means no limit.
     pub(crate) fn select(&self, view: &dyn View, range: &KeyRange, limit: usize) -> Selection {
         let mut found = Selection::default();
         for (section, start, end) in self.parts(range) {
@@ -267,7 +267,7 @@ impl Keyspace {
         found
     }
 
-    /// Returns the keys of a range after some changes.
+    /// Returns the entries of a range with `changes` applied.
     pub(crate) fn select_changed(&self, view: &dyn View, changes: &Changes, range: &KeyRange) -> Selection {
         let before = self.select(view, range, 0).entries;
         let mut found: BTreeMap<Bytes, Entry> = before.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
@@ -286,25 +286,25 @@ impl Keyspace {
         self.parts(range).map(|(_, start, end)| view.count(&start, &end)).sum()
     }
 
-    /// Returns the key in the store of a client's key, whether it exists or not.
+    /// Returns the store key for a client key, whether or not the key exists.
     pub(crate) fn stored_key(&self, key: &Bytes) -> Option<Bytes> {
         self.parts(&KeyRange::new(key, &Bytes::new())).next().map(|(_, start, _)| start)
     }
 
-    /// Returns true if objects that are encrypted at rest can be in the range.
+    /// Returns true if the range can contain objects that are encrypted at rest.
     pub(crate) fn has_confidential_objects(&self, range: &KeyRange) -> bool {
         self.confidential.iter().any(|keys| range.intersect(keys).is_some())
     }
 }
 
-/// Divides the clients' keys into sections. `renamed` contains prefixes in the store and for clients.
+/// Divides the client keys into sections. `renamed` contains pairs of store prefix and client prefix.
 fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
     let unchanged = |start: Bytes, end: Bytes, stored_prefix: &'static [u8]| Section {
         keys: KeyRange { start, end },
         prefix: Bytes::new(),
         stored_prefix: Bytes::from_static(stored_prefix),
     };
-    // The clients' prefixes with those that replace them. The store's own prefixes are hidden from clients.
+    // Each client prefix maps to its store prefix. The store prefixes map to `None`, which hides them from clients.
     let mut prefixes: Vec<(&Bytes, Option<&Bytes>)> =
         renamed.iter().flat_map(|(stored, etcd)| [(etcd, Some(stored)), (stored, None)]).collect();
     prefixes.sort();
@@ -371,7 +371,7 @@ mod tests {
         for hidden in ["/servers/10.0.0.1:6443", "etcd/compacted", "etcd/leases/0000000000000001", "\0store/x"] {
             assert_eq!(keyspace.client_key(&hidden.into()), None, "{hidden}");
         }
-        assert_eq!(keyspace.stored_key(&"/registry/apps/deployments/default/a".into()), None, "the store's own name");
+        assert_eq!(keyspace.stored_key(&"/registry/apps/deployments/default/a".into()), None, "store keys are hidden");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use kybern_wire::etcd::response_op::Response as OperationResponse;
 use tonic::{Request, Response, Status};
 
 impl Handler {
-    /// Runs a single operation as a transaction, and returns its answer with a complete header.
+    /// Runs a single operation as a transaction, and returns its response with a complete header.
     async fn run_single<T>(
         &self,
         request: Request<T>,
@@ -36,7 +36,7 @@ impl Handler {
 }
 
 fn unexpected_response() -> Status {
-    Status::internal("the transaction has returned another answer")
+    Status::internal("the transaction returned an unexpected response type")
 }
 
 #[tonic::async_trait]
@@ -53,7 +53,7 @@ impl wire::kv_server::Kv for Handler {
         if request.range_end.is_empty() && request.revision == 0 {
             return self.0.range_now(&request).map(Response::new);
         }
-        // Many keys, or a past state, can take longer than other requests may wait.
+        // Reading many keys or a past revision can be slow, and must not block other requests.
         self.0.blocking(move |api| api.range_now(&request)).await.map(Response::new)
     }
 
@@ -86,8 +86,8 @@ impl wire::kv_server::Kv for Handler {
 impl Api {
     /// Makes all revisions before `revision` unavailable on all members.
     ///
-    /// The store drops its history by itself. So a compaction frees no space, but clients get the same answers as from
-    /// etcd.
+    /// The store discards old history automatically, so a compaction frees no space. It only ensures that clients get
+    /// the same responses as from etcd.
     async fn compact(&self, revision: i64) -> Result<(), Status> {
         loop {
             self.read_barrier().await?;
@@ -104,7 +104,7 @@ impl Api {
                 Some(kv) => Guard::Revision(key.clone(), kv.mod_revision),
                 None => Guard::Absent(key.clone()),
             };
-            // A counter, because the store accepts its changes even if the disks are full.
+            // Uses a counter, because the store accepts counter updates even when the disks are full.
             let op = Op::Add { key, delta: revision - compacted.max(0), max: i64::MAX };
             let outcome = self.store.txn(Txn { guards: vec![guard], ops: vec![op], term: 0 }).await;
             if let TxnOutcome::Applied { .. } = outcome.map_err(from_store)? {

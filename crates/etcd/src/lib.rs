@@ -1,14 +1,14 @@
 //! etcd's v3 API on the replicated store: KV, Watch, Lease, Cluster, Maintenance and Auth.
 //!
-//! Clients see Kubernetes' objects under `/registry/`, as kube-apiserver stores them in etcd, but cannot change them.
-//! All other keys are their own. Answers, limits and error texts are those of etcd 3.5.
+//! Clients see Kubernetes objects under `/registry/`, as kube-apiserver stores them in etcd, but cannot change them.
+//! Clients can read and write all other keys. Responses, limits and error messages match etcd 3.5.
 //!
 //! Entry points: [`serve`], [`accept`] (connections with client certificates). The binary implements [`Objects`],
 //! [`Cluster`] and [`Access`].
 //!
 //! Invariants:
 //! - Every call checks the client's certificate and permissions.
-//! - Only keys that begin with `etcd/` are written.
+//! Only store keys that begin with `etcd/` are written.
 //! - A transaction whose outcome is unknown is never proposed again.
 
 mod access;

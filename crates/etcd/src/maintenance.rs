@@ -16,14 +16,14 @@ use kybern_wire::etcd::alarm_request::AlarmAction;
 use kybern_wire::etcd::downgrade_request::DowngradeAction;
 use tonic::{Request, Response, Status};
 
-/// The release of etcd whose API this is. Clients choose the features that they use by it.
+/// The etcd release whose API is implemented. Clients use it to decide which features are available.
 const VERSION: &str = "3.5.16";
 
 /// Number of keys that are hashed at a time.
 const HASH_PAGE: usize = 1_000;
 
 impl Api {
-    /// Returns the alarms that match the type of a request: members with a full disk or damaged data.
+    /// Returns the active alarms (full disk or damaged data) of the requested type; `None` selects all types.
     fn alarms(&self, alarm_type: AlarmType) -> Vec<wire::AlarmMember> {
         let mut alarms = Vec::new();
         for member in self.cluster.members() {
@@ -37,7 +37,7 @@ impl Api {
         alarms
     }
 
-    /// Returns the answer about the state at a revision; 0 stands for the current one.
+    /// Returns the hash of the store at a revision; 0 means the current revision.
     fn hash_at(&self, revision: i64) -> Result<wire::HashKvResponse, Status> {
         let view = if revision > 0 { self.view_at(revision)? } else { self.store.view() };
         let compact_revision = compacted(&*view);
@@ -117,7 +117,7 @@ impl wire::maintenance_server::Maintenance for Handler {
 
     async fn defragment(&self, request: Request<wire::DefragmentRequest>) -> Reply<wire::DefragmentResponse> {
         self.0.check(&request, Permission::ManageCluster).await?;
-        tracing::info!("ignored an etcd client's request to defragment: the store reclaims its space by itself");
+        tracing::info!("ignored an etcd client's request to defragment: the store reclaims space automatically");
         Ok(Response::new(wire::DefragmentResponse { header: None }))
     }
 

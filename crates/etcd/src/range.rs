@@ -1,4 +1,4 @@
-//! Answers range requests.
+//! Serves range requests.
 
 use crate::api::{Api, without_value};
 use crate::keys::{Changes, Entry, KeyRange, Selection};
@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use tonic::Status;
 
 impl Api {
-    /// Answers a range request at the current revision, or at the one that it names.
+    /// Serves a range request at the requested revision, or at the current revision if there is none.
     ///
     /// # Errors
     /// `OutOfRange` if the revision is not available.
@@ -27,8 +27,8 @@ impl Api {
         Ok(wire::RangeResponse { header: Some(self.header(current)), ..response })
     }
 
-    /// Answers a range request from a state of the store and the later changes of a transaction. The response has no
-    /// header.
+    /// Evaluates a range request against a view of the store plus the changes that a transaction has made so far. The
+    /// response has no header.
     ///
     /// # Errors
     /// `Internal` if an object cannot be decoded.
@@ -44,7 +44,7 @@ impl Api {
             return Ok(wire::RangeResponse { count: to_count(count), ..wire::RangeResponse::default() });
         }
         let limit = usize::try_from(request.limit).unwrap_or_default();
-        // One more shows whether the limit cuts the result.
+        // Fetching one extra entry shows whether the limit truncates the result.
         let fetch_limit = if limit == 0 || needs_all_keys(request) { 0 } else { limit + 1 };
         let Selection { mut entries, count } = if changes.is_empty() {
             self.keyspace.select(view, &range, fetch_limit)
@@ -66,7 +66,7 @@ impl Api {
         Ok(wire::RangeResponse { header: None, kvs, more, count })
     }
 
-    /// Sorts keys that are in the order of their names.
+    /// Sorts entries as the request specifies. The input must be in key order.
     fn sort(&self, request: &wire::RangeRequest, entries: &mut Vec<Entry>) -> Result<(), Status> {
         let (order, target) = (request.sort_order(), request.sort_target());
         let apply_order = |ordering: Ordering| if order == SortOrder::Descend { ordering.reverse() } else { ordering };
@@ -108,7 +108,7 @@ fn matches_revision_filters(request: &wire::RangeRequest, kv: &KeyValue) -> bool
         && is_within(kv.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// Returns a number of keys as the protocol has it.
+/// Converts a number of keys to the protocol's integer type.
 pub(crate) fn to_count(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }

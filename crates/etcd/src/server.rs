@@ -17,10 +17,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use tonic::{Response, Status};
 
-/// Maximum size of a received message. etcd adds this much to [`MAX_REQUEST`] for the encoding.
+/// Maximum size of a received message. Like etcd, this adds 512 KiB to [`MAX_REQUEST`] for encoding overhead.
 pub(crate) const MAX_MESSAGE: usize = MAX_REQUEST + (512 << 10);
 
-/// Maximum size of a message about members. Its list of URLs can take twelve times this size in memory.
+/// Maximum size of a Cluster service message. Once decoded, its URL list can take twelve times as much memory.
 const MAX_CLUSTER_MESSAGE: usize = 64 << 10;
 
 /// Maximum number of concurrent calls on a connection.
@@ -29,7 +29,7 @@ const MAX_STREAMS: u32 = 1_000;
 /// HTTP/2 keepalive interval and timeout. The connection of an unresponsive client is closed after about their sum.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(20));
 
-/// Time that calls have to finish when the server stops.
+/// How long in-flight calls may take to finish when the server stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a call.
@@ -42,7 +42,7 @@ pub(crate) struct Handler(pub(crate) Arc<Api>);
 /// Serves the etcd API until `stop` is cancelled.
 ///
 /// # Errors
-/// If a connection cannot be set up, which is a defect.
+/// If a connection cannot be set up, which indicates a bug.
 pub async fn serve<C>(
     dependencies: Dependencies,
     connections: impl Stream<Item = std::io::Result<C>> + Send,

@@ -16,15 +16,15 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Size of the pieces in which the file is sent.
+/// Size of the chunks in which the file is sent.
 const CHUNK_SIZE: usize = 256 << 10;
 
-/// Number of pieces that wait for a slow client.
+/// Number of chunks that are buffered for a slow client.
 const QUEUE_LENGTH: usize = 4;
 
 type ChunkResult = Result<wire::SnapshotResponse, Status>;
 
-/// Creates a snapshot of this member's current state and sends it. Holds the permit as long.
+/// Creates a snapshot of this member's current state and sends it. Holds the permit until it has finished.
 pub(crate) fn stream(api: Arc<Api>, permit: OwnedSemaphorePermit) -> BoxStream<'static, ChunkResult> {
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     tokio::task::spawn_blocking(move || {
@@ -71,7 +71,7 @@ fn send(mut file: File, sender: &mpsc::Sender<ChunkResult>) -> Result<(), Status
         let mut chunk = Vec::with_capacity(CHUNK_SIZE);
         let length = Read::take(&mut file, CHUNK_SIZE as u64).read_to_end(&mut chunk).map_err(snapshot_error)?;
         if length == 0 {
-            return Err(snapshot_error("the file has become shorter"));
+            return Err(snapshot_error("the file was truncated"));
         }
         remaining_bytes = remaining_bytes.saturating_sub(length as u64);
         let response = wire::SnapshotResponse { header: None, remaining_bytes, blob: Bytes::from(chunk) };

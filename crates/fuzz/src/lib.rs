@@ -1,7 +1,7 @@
 //! Structure-aware fuzzing of decoders, without coverage instrumentation. Only tests use this crate.
 //!
-//! A [`Run`] starts from valid inputs and mutates them; [`mutate`] has mutations for trees, texts and messages. An
-//! input that produces a new kind of result joins the corpus. By default a run is short and has a fixed seed.
+//! A [`Run`] starts from valid inputs and mutates them; [`mutate`] has mutations for JSON values, strings and bytes. An
+//! input that produces a new kind of result is added to the corpus. By default a run is short and has a fixed seed.
 //! `cargo xtask soak fuzz` runs all fuzz tests for longer: `KYBERN_FUZZ_SECONDS` sets the duration and
 //! `KYBERN_FUZZ_SEED` the seed.
 
@@ -57,7 +57,7 @@ impl<I: Clone> Run<I> {
         more
     }
 
-    /// Returns an input to mutate. Prefers the inputs that were added to the corpus to the seeds.
+    /// Returns an input to mutate. Prefers discovered inputs over seeds.
     ///
     /// # Panics
     /// If there are no seeds.
@@ -66,8 +66,8 @@ impl<I: Clone> Run<I> {
         self.random.of(pool).clone()
     }
 
-    /// Adds an input to the corpus if its result has a new shape. The corpus is limited because some results repeat
-    /// their input, which would fill the memory in a long run.
+    /// Adds an input to the corpus if its result has a new shape. The corpus is limited because some results echo their
+    /// input, which would exhaust memory in a long run.
     pub fn learn(&mut self, input: I, result: &str) {
         if self.discovered.len() < CORPUS_MAX && self.shapes.insert(shape(result)) {
             self.discovered.push(input);
@@ -77,7 +77,7 @@ impl<I: Clone> Run<I> {
     /// Prints the statistics of the run.
     ///
     /// # Panics
-    /// If the process has grown too much, or there were fewer than `min_shapes` different results.
+    /// If the process's memory has grown too much, or there were fewer than `min_shapes` different results.
     pub fn report(&self, what: &str, min_shapes: usize) {
         let growth = resident_memory().saturating_sub(self.initial_memory);
         println!(
@@ -89,7 +89,7 @@ impl<I: Clone> Run<I> {
             growth >> 20
         );
         assert!(growth < GROWTH_MAX, "grew by {growth} bytes");
-        assert!(self.shapes.len() >= min_shapes, "nothing was reached: {:?}", self.shapes);
+        assert!(self.shapes.len() >= min_shapes, "too few distinct results: {:?}", self.shapes);
     }
 }
 
@@ -141,7 +141,7 @@ impl Drop for Watched<'_> {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the time that passes outside, also where tokio's stands still")]
+#[expect(clippy::disallowed_methods, reason = "needs real time, even while tokio's clock is paused")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -1,17 +1,17 @@
-//! Ways to break things: trees, texts and bytes.
+//! Mutations for JSON values, strings and bytes.
 
 use serde_json::{Map, Value, json};
 
-/// Numbers that follow from a seed (splitmix64).
+/// A seeded pseudorandom number generator (splitmix64).
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
-    /// The numbers of a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
-    /// Any number.
+    /// Returns the next random number.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -19,24 +19,24 @@ impl Random {
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     }
-    /// A number below `bound`; 0 where there is none.
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.number() % bound.max(1) as u64).unwrap_or_default()
     }
-    /// True once in `n` times.
+    /// Returns true with a probability of 1 in `n`.
     pub fn one_in(&mut self, n: usize) -> bool {
         self.below(n) == 0
     }
-    /// One of several.
+    /// Returns a random element of `choices`.
     ///
     /// # Panics
-    /// Where there is none.
+    /// If `choices` is empty.
     pub fn of<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         &choices[self.below(choices.len())]
     }
 }
 
-/// Texts that mean something somewhere.
+/// Strings that are special to at least one parser or validator.
 const TEXTS: &[&str] = &[
     "",
     " ",
@@ -97,7 +97,7 @@ const TEXTS: &[&str] = &[
     "\u{2028}",
 ];
 
-/// Values of every type.
+/// Returns a random JSON value of any type.
 fn value(random: &mut Random) -> Value {
     match random.below(12) {
         0 => Value::Null,
@@ -121,7 +121,7 @@ fn nested_value(levels: usize) -> Value {
     (0..levels).fold(json!(1), |inner, level| if level % 2 == 0 { json!([inner]) } else { json!({"a": inner}) })
 }
 
-/// Breaks a tree in one to four places.
+/// Applies one to four mutations to a JSON value. Parts of `other` may be spliced in.
 pub fn tree(tree: &mut Value, other: &Value, random: &mut Random) {
     for _ in 0..=random.below(4) {
         let index = random.below(count(tree));
@@ -139,7 +139,7 @@ fn count(tree: &Value) -> usize {
     }
 }
 
-/// The nth node, counted from the root.
+/// Returns the nth node in preorder.
 fn nth<'t>(tree: &'t mut Value, n: &mut usize) -> Option<&'t mut Value> {
     if *n == 0 {
         return Some(tree);
@@ -183,7 +183,7 @@ fn mutate_object(map: &mut Map<String, Value>, replacement: Value, random: &mut 
     match (random.below(5), key) {
         (0, Some(key)) => drop(map.remove(&key)),
         (1, Some(key)) => {
-            // The same field under another name.
+            // Rename the field.
             let inner = map.remove(&key).unwrap_or_default();
             map.insert(text(&key, random), inner);
         }
@@ -193,7 +193,7 @@ fn mutate_object(map: &mut Map<String, Value>, replacement: Value, random: &mut 
     }
 }
 
-/// Fields that mean something in most objects.
+/// Field names that are significant in most objects or patches.
 const FIELDS: &[&str] = &[
     "metadata",
     "spec",
@@ -221,7 +221,7 @@ const FIELDS: &[&str] = &[
     "$deleteFromPrimitiveList/finalizers",
 ];
 
-/// Breaks a text.
+/// Returns a mutated copy of a string.
 pub fn text(text: &str, random: &mut Random) -> String {
     let cut = text.char_indices().nth(random.below(text.chars().count() + 1)).map_or(text.len(), |(at, _)| at);
     match random.below(6) {
@@ -234,7 +234,7 @@ pub fn text(text: &str, random: &mut Random) -> String {
     }
 }
 
-/// Breaks bytes in one to four places.
+/// Applies one to four mutations to bytes. Parts of `other` may be spliced in.
 pub fn bytes(bytes: &mut Vec<u8>, other: &[u8], random: &mut Random) {
     for _ in 0..=random.below(4) {
         let at = random.below(bytes.len() + 1);

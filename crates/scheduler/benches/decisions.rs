@@ -22,7 +22,7 @@ fn pod(tree: &Value) -> SimulatedPod {
     SimulatedPod::read(&object(tree)).expect("a pod")
 }
 
-/// Returns a pod of a workload, with additional fields in its spec.
+/// Returns a pod of a workload, with the fields of `extra_spec` added to its spec.
 fn workload_pod(name: &str, app: usize, extra_spec: &Value) -> SimulatedPod {
     let mut spec = json!({"schedulerName": "default-scheduler",
         "containers": [{"name": "c", "image": "web:1", "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}}}]});
@@ -46,7 +46,7 @@ fn cluster(cpu: &str) -> Simulation {
     simulation
 }
 
-/// Decides and places every pod. Returns the decisions per second.
+/// Schedules and places every pod. Returns the number of decisions per second.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 fn decision_rate(simulation: &mut Simulation, pods: &[SimulatedPod]) -> f64 {
     let start = Instant::now();
@@ -65,7 +65,7 @@ fn plain_rate() -> f64 {
     decision_rate(&mut cluster("32"), &pods)
 }
 
-/// Measures pods that are divided among `workloads`.
+/// Returns the decision rate for pods that are evenly divided among `workloads` workloads.
 fn constrained_rate(workloads: usize, extra_spec: impl Fn(usize) -> Value) -> f64 {
     let pods: Vec<SimulatedPod> =
         (0..DECISIONS).map(|i| workload_pod(&format!("p{i}"), i % workloads, &extra_spec(i % workloads))).collect();
@@ -116,10 +116,10 @@ fn preemption_time(extra_spec: &Value) -> Duration {
     for _ in 0..SEARCHES {
         std::hint::black_box(simulation.decide(&important));
     }
-    start.elapsed() / u32::try_from(SEARCHES).expect("few")
+    start.elapsed() / u32::try_from(SEARCHES).expect("a small count")
 }
 
-/// Returns the time in which 1,000 pods get a device each on a node with 1,000 devices.
+/// Returns how long it takes to allocate one device to each of 1,000 pods on a node with 1,000 devices.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 fn allocate_devices() -> Duration {
     let mut simulation = Simulation::new(7);
@@ -156,7 +156,7 @@ fn allocate_devices() -> Duration {
 
 fn main() -> ExitCode {
     let mut missed = false;
-    println!("{:<58}{:>16}{:>16}", "scheduler, 5,000 nodes", "measured", "wanted");
+    println!("{:<58}{:>16}{:>16}", "scheduler, 5,000 nodes", "measured", "target");
     let mut report_rate = |name: &str, measured: f64, target: f64| {
         missed |= measured < target;
         println!("{name:<58}{measured:>14.0}/s{target:>14.0}/s");

@@ -27,7 +27,7 @@ impl Attachment {
 #[derive(Debug, Default)]
 pub(crate) struct Attachments {
     by_name: HashMap<SmolStr, Attachment>,
-    /// Names by node.
+    /// Attachment names by node.
     by_node: HashMap<SmolStr, HashSet<SmolStr>>,
 }
 

@@ -25,7 +25,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Annotation of volumes whose claimRef was set by a controller, not by their creator.
+/// Annotation on volumes whose claimRef was set by a controller rather than by their creator.
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
 /// Carries out decisions through the API.
@@ -39,7 +39,7 @@ pub(crate) struct Binder {
     pods: Resource,
 }
 
-/// The informers for the result of binding volumes.
+/// The informers that are used to wait for volumes to be bound.
 #[derive(Clone)]
 pub(crate) struct VolumeInformers {
     pub(crate) claims: Arc<Informer>,
@@ -67,7 +67,7 @@ impl Binder {
     /// Binds a pod's volumes, then the pod itself.
     ///
     /// # Errors
-    /// Returns the server's Status, or a Timeout if the volumes are not bound in time. The pod has no node then.
+    /// Returns the server's Status, or a Timeout if the volumes are not bound in time. The pod remains unbound.
     pub(crate) async fn bind(
         &self,
         pod: &PodInfo,
@@ -99,7 +99,7 @@ impl Binder {
         }
     }
 
-    /// Binds a pod. If the outcome is unknown, asks the server.
+    /// Binds a pod. If the request times out, reads the pod to find out whether it was bound.
     async fn bind_pod(&self, pod: &PodInfo, node: &SmolStr) -> Result<(), Status> {
         let binding = Binding {
             metadata: ObjectMeta {
@@ -122,14 +122,14 @@ impl Binder {
         }
     }
 
-    /// Returns `Ok` if the pod is bound as decided although the response was lost.
+    /// Returns `Ok` if the pod is bound to `node` even though the response was lost, otherwise `timeout_error`.
     async fn confirm_bound(&self, pod: &PodInfo, node: &SmolStr, timeout_error: Status) -> Result<(), Status> {
         let found = self.writer.transport().get(&self.pods, &pod.name.namespace, &pod.name.name).await?;
         let bound = PodInfo::read(&found).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
         if bound { Ok(()) } else { Err(timeout_error) }
     }
 
-    /// Binds volumes to claims, requests the provisioning of others, and waits until all claims are bound.
+    /// Binds existing volumes to claims, requests provisioning for the other claims, and waits until all are bound.
     async fn pre_bind(&self, node: &SmolStr, plan: &VolumePlan, bind_timeout: BindTimeout) -> Result<(), Status> {
         if plan.is_empty() {
             return Ok(());
@@ -144,8 +144,8 @@ impl Binder {
         bound.unwrap_or_else(|_| Err(Status::new(Reason::Timeout, "context deadline exceeded")))
     }
 
-    /// Waits until all claims of a plan are bound, and checks that the node still exists and reaches their volumes: a
-    /// provisioner may have created one elsewhere.
+    /// Waits until all claims of a plan are bound, and checks that the node still exists and can access their volumes:
+    /// a provisioner may have created a volume elsewhere.
     async fn wait_for_volumes(&self, node: &SmolStr, plan: &VolumePlan) -> Result<(), Status> {
         let VolumeInformers { claims, volumes, nodes } = &self.informers;
         let is_pending = |store: &Store| matches!(are_bound(plan, node, store), Ok(false));
@@ -159,7 +159,7 @@ impl Binder {
             return Err(binding_error(format!("failed to get node {node:?}: node {node:?} not found")));
         };
         are_bound(plan, node, &claims.store())?;
-        // The scheduler has read an earlier state of the node.
+        // If the node cannot be decoded now, rely on the earlier version that the decision was based on.
         let Ok(node_info) = NodeInfo::read(&node_info.object) else { return Ok(()) };
         for claim in plan.claims() {
             let bound = claims.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
@@ -198,8 +198,8 @@ impl Binder {
         self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await.map(|_| ())
     }
 
-    /// Reports why a pod has no node, and its nominated node (None: unchanged). Skips the parts that the pod's status
-    /// already has.
+    /// Reports why a pod is unschedulable, and its nominated node (None leaves it unchanged). Only patches the status
+    /// fields that differ.
     pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated: Option<&SmolStr>) {
         self.record_event(pod, true, "FailedScheduling", message.to_owned());
         let mut status = serde_json::Map::new();
@@ -286,7 +286,8 @@ impl Binder {
     }
 }
 
-/// Returns the error of a request for an object that a pod needs. Only a pod that does not exist itself is not retried.
+/// Converts NotFound for an object that a pod depends on to Conflict, so that the pod is retried. NotFound is reserved
+/// for the pod itself, and ends the retries.
 fn needed_object_error(status: Status) -> Status {
     match status.reason {
         Reason::NotFound => Status::new(Reason::Conflict, status.message),
@@ -303,8 +304,8 @@ fn binding_error(message: String) -> Status {
 /// Returns true if all claims of a plan are bound.
 ///
 /// # Errors
-/// Fails if a claim cannot be bound any more: it no longer exists, or its provisioner has returned it for rescheduling,
-/// as happens when the node is removed.
+/// Fails if a claim can no longer be bound: it was deleted, or its provisioner cleared the selected node to request
+/// rescheduling, as happens when the node is removed.
 fn are_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<bool, Status> {
     let read_claim = |claim: &Claim| {
         let found = store.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());

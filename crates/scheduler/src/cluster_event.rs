@@ -21,13 +21,13 @@ impl EventKinds {
     pub(crate) const ASSIGNED_POD_CHANGED: Self = Self(1 << 4);
     /// An assigned pod was removed.
     pub(crate) const ASSIGNED_POD_REMOVED: Self = Self(1 << 5);
-    /// A claim was added or changed.
+    /// A PersistentVolumeClaim was added or changed.
     pub(crate) const CLAIM: Self = Self(1 << 6);
-    /// A resource claim was added or changed.
+    /// A ResourceClaim was added or changed.
     pub(crate) const RESOURCE_CLAIM: Self = Self(1 << 7);
     /// A volume was added or changed.
     pub(crate) const VOLUME: Self = Self(1 << 8);
-    /// Another storage object was added or changed: a class, driver or capacity.
+    /// A StorageClass, CSIDriver or CSIStorageCapacity was added or changed.
     pub(crate) const STORAGE: Self = Self(1 << 9);
     /// A node's volume limits were added or changed, or a volume was detached.
     pub(crate) const CSI_NODE: Self = Self(1 << 10);
@@ -35,10 +35,10 @@ impl EventKinds {
     pub(crate) const NAMESPACE: Self = Self(1 << 11);
     /// A device class or the devices of a driver changed.
     pub(crate) const DEVICES: Self = Self(1 << 12);
-    /// Nodes that were added or changed.
+    /// A node was added or changed.
     pub(crate) const NODES: Self = Self(1 | 1 << 1);
 
-    /// Returns the kinds of both sets.
+    /// Returns the union of both sets.
     pub(crate) const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
@@ -63,9 +63,9 @@ pub(crate) enum ClusterEvent<'a> {
     AssignedPodChanged(&'a PodInfo, &'a PodInfo),
     /// An assigned pod was removed.
     AssignedPodRemoved(&'a PodInfo),
-    /// A claim was added or changed.
+    /// A PersistentVolumeClaim was added or changed.
     Claim(&'a NamespacedName),
-    /// A resource claim was added, changed or removed.
+    /// A ResourceClaim was added, changed or removed.
     ResourceClaim {
         name: &'a NamespacedName,
         /// True if the claim has released its devices.
@@ -75,7 +75,7 @@ pub(crate) enum ClusterEvent<'a> {
     Devices,
     /// A volume was added or changed.
     Volume,
-    /// A class, driver or capacity was added or changed.
+    /// A StorageClass, CSIDriver or CSIStorageCapacity was added or changed.
     Storage,
     /// A node's volume limits were added or changed, or a volume was detached.
     CsiNode,
@@ -109,7 +109,7 @@ impl ClusterEvent<'_> {
             _ => None,
         }
     }
-    /// Returns true if a node was added, or if this part of a node changed.
+    /// Returns true if a node was added, or if the value that `part` extracts from it has changed.
     pub(crate) fn node_differs<T: PartialEq>(&self, part: impl Fn(&NodeInfo) -> T) -> bool {
         match self {
             Self::NodeAdded(_) => true,

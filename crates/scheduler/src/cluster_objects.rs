@@ -106,7 +106,7 @@ impl Budget {
     }
 }
 
-/// The selector of a Service, workload controller or PodDisruptionBudget, and the status of the latter.
+/// The selector of a Service, workload controller or PodDisruptionBudget. Only budgets have the status fields.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct SelectorView {
@@ -190,7 +190,7 @@ impl ClusterObjects {
         if all.is_empty() { None } else { Some(Selector::All(all)) }
     }
 
-    /// Applies the change of an object. Calls `report` with each cluster event that may make rejected pods schedulable.
+    /// Applies a change to an object. Calls `report` with each cluster event that may make rejected pods schedulable.
     ///
     /// # Errors
     /// Fails if the object cannot be decoded. Nothing is changed in this case.
@@ -234,7 +234,7 @@ impl ClusterObjects {
         Ok(())
     }
 
-    /// Sets or removes an object that concerns volumes. Returns the event of the change.
+    /// Sets or removes a storage object. Returns the resulting cluster event.
     fn set_storage<'n>(
         &mut self,
         kind: StorageKind,
@@ -271,7 +271,7 @@ impl ClusterObjects {
         })
     }
 
-    /// Sets or removes an object that concerns devices. Returns the event of the change.
+    /// Sets or removes a device-related object. Returns the resulting cluster event.
     fn set_devices<'n>(
         &mut self,
         kind: DeviceKind,

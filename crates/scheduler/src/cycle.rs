@@ -18,7 +18,7 @@ pub(crate) enum Decision {
     Unschedulable(FitError),
 }
 
-/// The reasons why no node fits, and the consequences.
+/// Describes why no node fits, and what happens to the pod's nomination.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FitError {
     /// Kubernetes' message: the number of nodes for each reason.
@@ -28,12 +28,12 @@ pub(crate) struct FitError {
     pub(crate) nomination: Nomination,
 }
 
-/// The change of the pod's nominated node.
+/// The change to the pod's nominated node.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Nomination {
     /// The nominated node is unchanged.
     Keep,
-    /// The pod has no nominated node any more.
+    /// The nominated node is cleared.
     Clear,
     /// The pod gets this node as soon as these victims have terminated.
     Node(SmolStr, Vec<Arc<PodInfo>>),

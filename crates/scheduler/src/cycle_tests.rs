@@ -59,7 +59,7 @@ fn snapshot(case: &Case) -> Snapshot {
     snapshot
 }
 
-/// Decides with every possible draw, which yields all nodes that tie for the best score.
+/// Runs the decision with every possible random number, to find all nodes that tie for the best score.
 fn check(case: &Case) {
     let mut snapshot = snapshot(case);
     let (profile, pod) = (profile(&case.profile), testing::pod(&case.pod));
@@ -77,7 +77,7 @@ fn check(case: &Case) {
 
 fn check_fit_error(case: &Case, fit_error: &FitError) {
     assert_eq!(Some(&fit_error.message), case.refused.as_ref(), "{}", case.name);
-    assert_ne!(fit_error.plugins, UnschedulablePlugins::default(), "{}: nothing would wake it", case.name);
+    assert_ne!(fit_error.plugins, UnschedulablePlugins::default(), "{}: no event would requeue the pod", case.name);
     let victims = match &fit_error.nomination {
         Nomination::Node(node, victims) => {
             let mut names: Vec<String> = victims.iter().map(|v| v.name.name.to_string()).collect();
@@ -109,7 +109,7 @@ fn empty_cluster_reports_no_nodes_available() {
     let pod = testing::pod(&json!({"metadata": {"name": "p"}, "spec": {}}));
     let Decision::Unschedulable(fit_error) = decide(&pod, &profile(&Value::Null), &mut Snapshot::default(), &mut |_| 0)
     else {
-        panic!("placed nowhere")
+        panic!("the pod was placed in an empty cluster")
     };
     assert_eq!(fit_error.message, "no nodes available to schedule pods");
 }

@@ -25,27 +25,27 @@ use tokio::time::Instant;
 
 /// Maximum number of bindings and status updates in progress.
 const CONCURRENT_WRITES: usize = 128;
-/// Number of decisions before new events are processed.
+/// Maximum number of decisions before new events are processed.
 const BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
-    /// The binding has ended. `failed` is None if the pod has its node, otherwise whether to retry.
-    Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, failed: Option<bool>, attempt: Attempt },
+    /// The binding has finished. `retry` is None on success, otherwise it is true if the pod should be retried.
+    Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// The pod's status has been updated.
     Reported,
-    /// These victims are being deleted. If the task failed, some victims are missing.
+    /// These victims are being deleted. If `failed` is true, other victims could not be deleted.
     Evicted { uid: SmolStr, victims: Vec<SmolStr>, failed: bool },
 }
 
-/// The steps that precede a pod's binding.
+/// The volume and device changes that must be written before a pod is bound.
 #[derive(Default)]
 struct BindPlan {
     volumes: VolumePlan,
     claims: ClaimPlan,
 }
 
-/// The changes that the scheduler receives.
+/// The channels on which the scheduler receives changes from its informers.
 pub(crate) struct Feeds {
     pub(crate) nodes: mpsc::UnboundedReceiver<Delta>,
     pub(crate) pods: mpsc::UnboundedReceiver<Delta>,
@@ -118,7 +118,7 @@ impl Scheduler {
         }
     }
 
-    /// Decides up to a burst of pods. Returns true if more may be waiting.
+    /// Schedules up to `BURST` pods. Returns true if more may be waiting.
     fn decide_burst(&mut self) -> bool {
         for _ in 0..BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
@@ -189,7 +189,7 @@ impl Scheduler {
         }
     }
 
-    /// Deallocates a claim that only this pod uses and whose devices keep it from the nodes where it fits.
+    /// Deallocates a claim that only this pod uses, if its devices may be what prevents the pod from fitting elsewhere.
     fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
         let profile = self.profiles.get(&pod.scheduler);
         if !profile.is_some_and(|profile| profile.is_refused_by(rejected_by, dynamic_resources::NAME)) {
@@ -225,18 +225,18 @@ impl Scheduler {
         let (binder, writes) = (self.binder.clone(), Arc::clone(&self.writes));
         let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
-            // Binding volumes takes long and must not block other writes. The semaphore is never closed.
+            // Binding volumes is slow and must not block other writes. The semaphore is never closed.
             let _permit = if plan.volumes.is_empty() { writes.acquire_owned().await.ok() } else { None };
             let (claim_revisions, allocated) = binder.allocate_claims(&pod, &plan.claims).await;
             let bound = match allocated {
                 Ok(()) => binder.bind(&pod, &node, &plan.volumes, bind_timeout).await,
                 Err(status) => Err(status),
             };
-            let failed = bound.err().map(|status| {
+            let retry = bound.err().map(|status| {
                 tracing::debug!(pod = %pod.name.name, %node, error = %status, "cannot bind the pod");
                 status.reason != Reason::NotFound
             });
-            TaskResult::Bound { uid: pod.uid.clone(), plan, claim_revisions, failed, attempt }
+            TaskResult::Bound { uid: pod.uid.clone(), plan, claim_revisions, retry, attempt }
         });
     }
 
@@ -287,11 +287,11 @@ impl Scheduler {
                 }
                 self.queue.finish_preemption(&uid, !failed, now);
             }
-            TaskResult::Bound { uid, plan, claim_revisions, failed, attempt } => {
-                self.metrics.record_attempt(&attempt, if failed.is_none() { "scheduled" } else { "error" });
+            TaskResult::Bound { uid, plan, claim_revisions, retry, attempt } => {
+                self.metrics.record_attempt(&attempt, if retry.is_none() { "scheduled" } else { "error" });
                 self.snapshot.objects.storage.forget(&plan.volumes);
                 self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);
-                let Some(should_retry) = failed else { return };
+                let Some(should_retry) = retry else { return };
                 let freed = self.snapshot.forget(&uid);
                 if should_retry {
                     self.queue.retry(&uid, now);
@@ -376,7 +376,7 @@ impl Scheduler {
     }
 
     fn enqueue(&mut self, pod: Arc<PodInfo>) {
-        // While a decision is being carried out, older states of the pod still arrive.
+        // While a pod is being bound, updates that still show it as pending can arrive.
         if self.snapshot.placed_on(&pod.uid).is_some() {
             return;
         }

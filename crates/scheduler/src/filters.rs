@@ -41,7 +41,7 @@ pub(crate) struct PreparedFilters<'a> {
 }
 
 impl<'a> PreparedFilters<'a> {
-    /// Prepares the filters. If a filter rejects all nodes, returns its index and its reason.
+    /// Prepares the filters. If a filter rejects all nodes, returns that filter's index and reason.
     pub(crate) fn new(profile: &'a Profile, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Self, (usize, String)> {
         let mut prepared = Self { pod, snapshot, tests: Vec::new(), node_names: None };
         for (index, filter) in profile.filters.iter().enumerate() {
@@ -57,7 +57,7 @@ impl<'a> PreparedFilters<'a> {
         }
         Ok(prepared)
     }
-    /// Tests a node with its nominated pods and without them, because the pod must not depend on either. Returns the
+    /// Tests a node both with and without its nominated pods, because they may or may not end up there. Returns the
     /// index of the filter that rejected the node.
     pub(crate) fn run_with_nominated_pods<'p>(
         &self,

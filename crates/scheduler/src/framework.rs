@@ -1,6 +1,6 @@
-//! The extension points. A plugin examines the pod once per cycle and returns a closure over nodes, or nothing if it
-//! does not apply to the pod. The closure owns everything that was computed beforehand, such as counts per zone and
-//! terms to match.
+//! The scheduler's extension points. A plugin examines the pod once per cycle and returns a closure that evaluates one
+//! node, or nothing if the plugin does not apply to the pod. The closure owns the precomputed state, such as counts per
+//! zone and terms to match.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::pod::PodInfo;
@@ -11,7 +11,7 @@ use std::collections::HashSet;
 /// The reason why a node does not fit, with Kubernetes' text.
 pub(crate) type Reason = SmolStr;
 
-/// A filter's result for one node. Without a reason, the node fits.
+/// A filter's result for one node. The node fits if there are no reasons.
 #[derive(Debug, Default)]
 pub(crate) struct FilterStatus {
     pub(crate) reasons: Vec<Reason>,
@@ -20,7 +20,7 @@ pub(crate) struct FilterStatus {
 }
 
 impl FilterStatus {
-    /// Rejects the node with its current pods.
+    /// Rejects the node because of the pods on it, so preemption may help.
     pub(crate) fn reject(&mut self, reason: impl Into<Reason>) {
         self.reasons.push(reason.into());
     }
@@ -45,7 +45,7 @@ impl FilterStatus {
 pub(crate) struct WhatIf<'a> {
     removed: Vec<&'a PodInfo>,
     added: Vec<&'a PodInfo>,
-    /// By how much the change raises the use of each resource.
+    /// The change in usage of each resource.
     delta: Vec<(&'a SmolStr, i64)>,
 }
 
@@ -77,7 +77,7 @@ impl<'a> WhatIf<'a> {
     pub(crate) fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.added.is_empty()
     }
-    /// Returns by how much the change raises the use of a resource.
+    /// Returns the change in usage of a resource.
     pub(crate) fn resource_delta(&self, resource: &str) -> i64 {
         self.delta.iter().find(|(name, _)| *name == resource).map_or(0, |(_, n)| *n)
     }
@@ -89,7 +89,7 @@ impl<'a> WhatIf<'a> {
     pub(crate) fn added(&self) -> &[&'a PodInfo] {
         &self.added
     }
-    /// Returns by how much the change raises a count in which each pod has the given weight.
+    /// Returns the change in a pod count in which each pod counts as `weight`.
     pub(crate) fn pod_delta(&self, weight: impl Fn(&PodInfo) -> i64) -> i64 {
         self.added.iter().map(|p| weight(p)).sum::<i64>() - self.removed.iter().map(|p| weight(p)).sum::<i64>()
     }
@@ -136,7 +136,7 @@ pub(crate) const IGNORED: i64 = i64::MIN;
 pub(crate) trait Filter: Send + Sync {
     /// Returns the plugin's name, as in Kubernetes.
     fn name(&self) -> &'static str;
-    /// Returns the kinds of events that may make a pod schedulable that this plugin rejected.
+    /// Returns the kinds of events that may make a pod schedulable after this plugin has rejected it.
     fn events(&self) -> EventKinds;
     /// Returns true if an event, which is of a kind in [`Filter::events`], may make the rejected pod schedulable.
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool;
@@ -147,13 +147,13 @@ pub(crate) trait Filter: Send + Sync {
 /// The conversion of raw scores to 0..=100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Normalize {
-    /// The scores already are in the range.
+    /// The scores are already in that range.
     AsIs,
     /// The highest becomes 100, zero stays zero.
     HighestBest,
     /// The highest becomes 0, zero becomes 100.
     LowestBest,
-    /// The lowest becomes 100; the others lose points in proportion to the highest.
+    /// The lowest becomes 100; the others lose points for their distance from it, relative to the highest.
     Evenest,
     /// The lowest becomes 0, the highest 100.
     MinMax,
@@ -171,7 +171,7 @@ pub(crate) trait Score: Send + Sync {
 
 impl Normalize {
     /// Converts raw scores to 0..=100.
-    #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a rating of 0 to 100")]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
     pub(crate) fn apply(self, scores: &mut [i64]) {
         let scored = || scores.iter().copied().filter(|s| *s != IGNORED);
         let (max, min) = (scored().max().unwrap_or(0), scored().min().unwrap_or(0));

@@ -7,10 +7,11 @@
 //! for benchmarks.
 //!
 //! Modules: `pod`, `node`, `volume` and `cluster_objects` read objects; `snapshot` is the columnar table of nodes with
-//! every placed and assumed pod; `pod_counts` and `existing_terms` are its counts per topology; `framework` has the
-//! extension points and `plugins` one file for each plugin; `profile` combines them, and `filters` runs its filters;
-//! `cycle` and `preempt` are the pure decision; `queue` has the pending pods, and `cluster_event` the events that may
-//! make them schedulable; `bind` is the only IO; `driver` turns events into decisions.
+//! every placed and assumed pod; `pod_counts` and `existing_terms` hold its counts per topology; `framework` has the
+//! extension points, and `plugins` has one file for each plugin; `profile` combines plugins, and `filters` runs a
+//! profile's filters; `cycle` and `preempt` make decisions, without IO; `queue` has the pending pods, and
+//! `cluster_event` has the events that may make them schedulable; `bind` does all the IO; `driver` turns events into
+//! decisions.
 //!
 //! Invariants: a decision is a function of pod, profile, snapshot and random numbers; a pod is in at most one
 //! scheduling cycle at a time; after the decision, a pod counts on its node (assumed) until the binding fails or the
@@ -65,9 +66,9 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// The scheduler's identity (user `system:kube-scheduler`) and lease.
+/// The name of the scheduler's identity (user `system:kube-scheduler`) and of its lease.
 pub const NAME: &str = "kube-scheduler";
-/// The `schedulerName` of pods that name none.
+/// The `schedulerName` of pods that do not specify one.
 pub const SCHEDULER_NAME: &str = "default-scheduler";
 
 /// The scheduler's configuration and dependencies.
@@ -78,7 +79,7 @@ pub struct Config {
     pub ids: Arc<dyn IdGenerator>,
     /// Returns the transport of an identity; called with [`NAME`].
     pub transports: TransportFactory,
-    /// Raft term of the leader, which fences every write; 0 for none.
+    /// The leader's Raft term, which fences every write; 0 disables fencing.
     pub term: u64,
     /// Name of this server. Together with the term, it is the lease's holder identity.
     pub holder: String,
@@ -136,7 +137,7 @@ async fn feeds(informers: &SharedInformerFactory, cancel: &CancellationToken) ->
     Feeds { nodes: nodes.subscribe(), pods: pods.subscribe(), others: receiver }
 }
 
-/// Forwards the changes of one kind. Ends with the scheduler.
+/// Forwards the changes to objects of one kind until the scheduler stops.
 async fn forward(
     kind: WatchedKind,
     mut deltas: mpsc::UnboundedReceiver<kybern_client::store::Delta>,

@@ -33,18 +33,18 @@ pub(crate) struct Attempt {
     pub(crate) profile: SmolStr,
     /// Start of the attempt.
     pub(crate) begun: Instant,
-    /// The time since which the pod waits.
+    /// When the pod started waiting for a node.
     pub(crate) waits_since: Instant,
     /// The number of this attempt.
     pub(crate) number: u32,
 }
 
-/// Bounds from one millisecond to 16 seconds.
+/// Returns a histogram with buckets from 1 ms to 16 seconds.
 fn attempt_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 15))
 }
 
-/// Bounds from ten milliseconds to 1.5 hours.
+/// Returns a histogram with buckets from 10 ms to 1.5 hours.
 fn pod_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.01, 2.0, 20))
 }
@@ -62,9 +62,9 @@ impl Default for SchedulerMetrics {
 impl SchedulerMetrics {
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
-        let help = "Time for the choice of a node.";
+        let help = "Time taken to choose a node for a pod.";
         registry.register("scheduler_scheduling_algorithm_duration_seconds", help, self.decisions.clone());
-        let help = "Time of an attempt to schedule a pod, including its binding.";
+        let help = "Duration of an attempt to schedule a pod, including its binding.";
         registry.register("scheduler_scheduling_attempt_duration_seconds", help, self.attempts.clone());
         let help = "Time from a pod's arrival until it has a node.";
         registry.register("scheduler_pod_scheduling_sli_duration_seconds", help, self.pods.clone());
@@ -80,7 +80,7 @@ impl SchedulerMetrics {
         let labels = AttemptLabels { profile: attempt.profile.to_string(), result };
         self.attempts.get_or_create(&labels).observe(attempt.begun.elapsed().as_secs_f64());
         if result == "scheduled" {
-            // As in Kubernetes, all further attempts have one label.
+            // As in Kubernetes, attempt counts above 15 share one label value.
             let labels = PodLabels { attempts: attempt.number.min(16) };
             self.pods.get_or_create(&labels).observe(attempt.waits_since.elapsed().as_secs_f64());
         }

@@ -18,7 +18,7 @@ pub(crate) struct NodeInfo {
     pub(crate) allocatable: Amounts,
     /// Sizes of the node's images in bytes, by name.
     pub(crate) images: HashMap<SmolStr, i64>,
-    /// Names of features that not all agents have.
+    /// The optional features that the node's agent supports (`status.declaredFeatures`).
     pub(crate) declared_features: Vec<SmolStr>,
 }
 
@@ -76,7 +76,7 @@ impl NodeInfo {
     pub(crate) fn prefer_no_schedule_taints(&self) -> impl Iterator<Item = &Taint> {
         self.taints.iter().filter(|t| t.effect == "PreferNoSchedule")
     }
-    /// Returns true if both have the same labels and taints, on which counts per topology depend.
+    /// Returns true if both nodes have the same labels and taints, which the counts per topology depend on.
     pub(crate) fn has_same_labels_and_taints(&self, other: &Self) -> bool {
         self.labels == other.labels && self.taints == other.taints
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// A pod's nodeSelector and required node affinity.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct RequiredNodeAffinity {
-    /// Identifies the combination.
+    /// Identifies this combination of selector and affinity, for caching.
     pub(crate) key: Arc<str>,
     selector: BTreeMap<SmolStr, SmolStr>,
     required: Option<NodeSelector>,
@@ -27,7 +27,7 @@ impl RequiredNodeAffinity {
         self.selector.iter().all(|(k, v)| node.label(k) == Some(v.as_str()))
             && self.required.as_ref().is_none_or(|r| any_matches(r, node))
     }
-    /// Returns the names of the only eligible nodes, if every term names some.
+    /// Returns the names of the only eligible nodes, if every term restricts `metadata.name`.
     pub(crate) fn names(&self) -> Option<HashSet<SmolStr>> {
         let mut all = HashSet::new();
         for term in &self.required.as_ref()?.node_selector_terms {

@@ -37,7 +37,7 @@ impl Nominations {
     pub(crate) fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
-    /// Returns the other pods nominated for a node that have at least the priority of `pod`.
+    /// Returns the other pods that are nominated for a node and have at least the priority of `pod`.
     pub(crate) fn ahead_of<'a>(&'a self, pod: &'a PodInfo, node: &str) -> impl Iterator<Item = &'a Arc<PodInfo>> {
         self.on(node).iter().filter(|p| p.priority >= pod.priority && p.uid != pod.uid)
     }

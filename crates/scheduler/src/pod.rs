@@ -15,7 +15,7 @@ use spec::{Affinity, PodView, PodVolume, Spec};
 use std::sync::Arc;
 use terms::{AffinityTerms, LabelList, SpreadConstraint};
 
-/// A claim that a pod uses.
+/// A PersistentVolumeClaim that a pod uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClaimRef {
     pub(crate) name: NamespacedName,
@@ -32,7 +32,7 @@ pub(crate) struct ResourceClaimRef {
     pub(crate) made_for_pod: bool,
 }
 
-/// A disk that a pod references without a claim, as far as it can conflict with another pod's disk.
+/// An inline disk volume, which can conflict with another pod's use of the same disk.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Disk {
     /// Name of the volume's field in the API.
@@ -49,9 +49,9 @@ pub(crate) struct PodInfo {
     pub(crate) generation: i64,
     pub(crate) labels: LabelList,
     pub(crate) controller: Option<OwnerRef>,
-    /// Requests, including one of `pods`.
+    /// Resource requests, including a request of 1 for the `pods` resource.
     pub(crate) requests: Amounts,
-    /// Millicores and bytes for comparing nodes. Containers without requests count with default requests.
+    /// CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests count with default requests.
     pub(crate) non_zero_requests: (i64, i64),
     pub(crate) ports: Vec<HostPort>,
     pub(crate) priority: i32,
@@ -72,9 +72,9 @@ pub(crate) struct PodInfo {
     pub(crate) disks: Vec<Disk>,
     /// Features that its node must have declared.
     pub(crate) required_features: Vec<&'static str>,
-    /// Claims on devices, without those that turned out not to be needed.
+    /// The pod's ResourceClaims, except those that its status marks as not needed.
     pub(crate) resource_claims: Vec<ResourceClaimRef>,
-    /// Requests for extended resources, unless there is a claim for them.
+    /// Requests for extended resources. Empty once a ResourceClaim has been created for them.
     pub(crate) extended_requests: Vec<ExtendedRequest>,
     pub(crate) gated: bool,
     /// True if the phase is Succeeded or Failed.
@@ -137,7 +137,8 @@ impl PodInfo {
             claims,
             disks,
             required_features,
-            // The pod waits without an event until its claims have been created from their templates.
+            // The pod also waits, without a FailedScheduling event, until its claims have been created from their
+            // templates.
             gated: !spec.scheduling_gates.is_empty() || resource_claims.iter().any(|claim| claim.name.is_empty()),
             resource_claims,
             extended_requests,
@@ -157,7 +158,8 @@ impl PodInfo {
     pub(crate) fn needs_devices(&self) -> bool {
         !self.resource_claims.is_empty() || !self.extended_requests.is_empty()
     }
-    /// Drops the constraints of an assigned pod, which only its requests and affinity terms outlive.
+    /// Drops the scheduling constraints of an assigned pod, to save memory. Its requests and affinity terms are kept,
+    /// because they affect other pods.
     pub(crate) fn without_constraints(self) -> Self {
         let (tolerations, images, preferred_node_affinity, spread_constraints) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -191,8 +193,8 @@ fn condition<'a>(conditions: &'a [spec::Condition], kind: &str, status: &str) ->
     conditions.iter().find(|c| c.kind == kind && c.status == status)
 }
 
-/// Returns the features that the pod's node must have declared. The others of Kubernetes v1.36 only concern changes of
-/// running pods, which admission checks.
+/// Returns the features that the pod's node must have declared. The other features in Kubernetes v1.36 only concern
+/// updates to running pods, which admission checks.
 fn required_features(spec: &Spec) -> Vec<&'static str> {
     let mut rules = spec.init_containers.iter().chain(&spec.containers).flat_map(|c| &c.restart_policy_rules);
     let restarts_all = rules.any(|rule| rule.action == "RestartAllContainers");

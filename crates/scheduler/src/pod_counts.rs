@@ -1,5 +1,5 @@
-//! Counts of pods per node and per domain, updated as pods come and go. This computes the number of matching pods in
-//! each zone once per change instead of once per decision and node.
+//! Counts of pods per node and per domain, updated as pods are added and removed. The number of matching pods in each
+//! zone is computed once per change instead of once per decision and node.
 
 use crate::pod::PodInfo;
 use crate::pod::terms::{LabelList, PodSelector};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Maximum number of cached counts. The least recently used ones are evicted.
 const MAX_COUNTS: usize = 2048;
 
-/// Finds selectors that may match a pod by one of the pod's labels.
+/// An index that finds the selectors that may match a pod from the pod's labels.
 #[derive(Debug, Default)]
 pub(crate) struct LabelIndex {
     by_label: HashMap<SmolStr, HashMap<SmolStr, Vec<Arc<str>>>>,
@@ -143,7 +143,7 @@ impl PodCountCache {
         self.by_key.clear();
         self.index = LabelIndex::default();
     }
-    /// Counts a pod that came to a slot (`change` 1) or left it (-1).
+    /// Counts a pod that was added to a slot (`change` 1) or removed from it (-1).
     pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace: Option<&LabelList>, slot: usize, change: i64) {
         for key in self.index.candidates(&pod.labels) {
             let Some(tally) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace)) else { continue };
@@ -155,7 +155,8 @@ impl PodCountCache {
             tally.domains.values_mut().for_each(|d| Arc::make_mut(d).add(slot, change));
         }
     }
-    /// Returns the number of pods that `selector` selects, by slot. `count` computes the numbers if they are not cached.
+    /// Returns the number of pods that `selector` selects, by slot. `count` computes the numbers if they are not
+    /// cached.
     pub(crate) fn by_slot(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> Arc<Vec<i64>> {
         Arc::clone(&self.tally(selector, count).by_slot)
     }
@@ -226,8 +227,8 @@ mod tests {
         };
         assert_eq!(domains.lowest(0, 0), 1);
         assert_eq!(domains.lowest(0, -3), 0);
-        assert_eq!(domains.lowest(1, 5), 2, "the next one is the lowest then");
-        assert_eq!(domains.lowest(3, 9), 1, "a node that does not count changes nothing");
+        assert_eq!(domains.lowest(1, 5), 2, "another domain then has the lowest count");
+        assert_eq!(domains.lowest(3, 9), 1, "an ineligible node has no effect");
         domains.add(1, 2);
         assert_eq!((domains.lowest(0, 0), domains.total()), (2, 8));
     }

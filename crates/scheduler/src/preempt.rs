@@ -11,7 +11,7 @@ use smol_str::SmolStr;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// Draws a number below its argument, which is at least 1.
+/// Returns a random number below its argument, which is at least 1.
 pub(crate) type Draw<'a> = &'a mut dyn FnMut(usize) -> usize;
 
 /// The result of a search.
@@ -19,9 +19,9 @@ pub(crate) type Draw<'a> = &'a mut dyn FnMut(usize) -> usize;
 pub(crate) enum PreemptionOutcome {
     /// The pod gets this node as soon as these victims have terminated.
     Victims(SmolStr, Vec<Arc<PodInfo>>),
-    /// Preemption helps on no node. Has the text for the pod's status; the pod's nomination is cleared.
+    /// Preemption would not help on any node. Contains the message for the pod's status; the nomination is cleared.
     NotHelpful(String),
-    /// The pod may not preempt others, or must wait. Has the text for the pod's status.
+    /// The pod may not preempt others, or must wait. Contains the message for the pod's status.
     NotEligible(String),
 }
 
@@ -33,7 +33,7 @@ struct Candidate {
     violations: usize,
 }
 
-/// Searches for victims. `potential` are the nodes on which fewer pods might help.
+/// Searches for victims. `potential_nodes` are the slots of the nodes on which removing pods might help.
 pub(crate) fn search(
     pod: &PodInfo,
     args: PreemptionArgs,
@@ -102,8 +102,8 @@ fn find_candidates(
     found
 }
 
-/// Returns the smallest set of victims on one node. None if not even the removal of all candidates would help;
-/// `refusal` has the reasons.
+/// Returns the smallest set of victims on one node. Returns None, with the reasons in `status`, if even removing all
+/// lower-priority pods would not help.
 fn select_victims(
     slot: usize,
     pod: &PodInfo,
@@ -143,7 +143,8 @@ fn select_victims(
     Some(Candidate { slot, victims, violations })
 }
 
-/// Sorts the most important pods first: by priority, then by start time. Pods that have not started come last.
+/// Returns a sort key that puts the most important pods first: by priority, then by start time. Pods that have not
+/// started come last.
 fn importance(pod: &PodInfo) -> (Reverse<i32>, bool, &str) {
     (Reverse(pod.priority), pod.started.is_empty(), &pod.started)
 }
@@ -173,8 +174,9 @@ fn split_by_budget<'a>(
     pods.iter().copied().partition(|p| violates_budget(p))
 }
 
-/// Sorts the best candidate first: fewest budget violations, lowest priority of the most important victim, lowest sum
-/// of priorities, fewest victims, and the latest start time of the victims with the highest priority.
+/// A sort key that puts the best candidate first: fewest budget violations, lowest priority of the most important
+/// victim, lowest sum of priorities, fewest victims, and the latest start time of the victims with the highest
+/// priority.
 type Rank<'a> = (usize, i32, i64, usize, Reverse<(bool, &'a str)>);
 
 fn rank(candidate: &Candidate) -> Rank<'_> {

@@ -7,7 +7,7 @@ use crate::pod::PodInfo;
 use smol_str::SmolStr;
 use std::collections::HashMap;
 
-/// In smaller clusters, all nodes are filtered.
+/// Minimum number of feasible nodes to find. In clusters smaller than this, all nodes are filtered.
 const MIN_FEASIBLE_NODES: usize = 100;
 
 /// The filters that rejected a pod, by their index in the profile.
@@ -27,7 +27,7 @@ impl UnschedulablePlugins {
     }
 }
 
-/// The number of candidate nodes after which a search stops.
+/// The number of candidate nodes after which a preemption search stops: the larger of a percentage and a count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreemptionArgs {
     pub(crate) percentage: usize,
@@ -117,7 +117,7 @@ impl Profile {
         self.filters.iter().enumerate().any(|(i, filter)| rejected_by.has(i) && filter.name() == name)
     }
 
-    /// Returns true if an event may make a pod schedulable that these filters rejected.
+    /// Returns true if an event may make a pod schedulable after these filters have rejected it.
     pub(crate) fn is_schedulable_after(
         &self,
         rejected_by: UnschedulablePlugins,

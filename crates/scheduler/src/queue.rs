@@ -69,7 +69,7 @@ struct QueuedPodInfo {
     /// The pod may skip its backoff as long as it has had at most this many attempts.
     eager_attempts: u32,
     arrival: u64,
-    /// The time since which the pod waits for a node, without the time before its gates were removed.
+    /// When the pod started waiting for a node. Time spent behind scheduling gates does not count.
     waits_since: Instant,
     /// No event can shorten the backoff below this time while other pods are ready.
     not_before: Instant,
@@ -90,7 +90,7 @@ pub(crate) struct Queue {
     by_deadline: BTreeSet<(Instant, SmolStr)>,
     may_skip_backoff: BTreeSet<(Instant, SmolStr)>,
     unschedulable: HashMap<Group, HashSet<SmolStr>>,
-    /// The PersistentVolumeClaims of the queued pods, each with a pod's uid.
+    /// Pairs of a PersistentVolumeClaim and the UID of a queued pod that uses it.
     by_claim: BTreeSet<(NamespacedName, SmolStr)>,
     arrivals: u64,
 }
@@ -101,7 +101,7 @@ impl Queue {
         Self { backoff, ..Self::default() }
     }
 
-    /// Adds or updates a pending pod. A change of an unschedulable pod makes it ready again.
+    /// Adds or updates a pending pod. A change to an unschedulable pod makes it ready again.
     pub(crate) fn add(&mut self, pod: Arc<PodInfo>, now: Instant) {
         let uid = pod.uid.clone();
         if let Some(entry) = self.entries.get_mut(&uid)
@@ -195,7 +195,7 @@ impl Queue {
         }
     }
 
-    /// Returns true if a message about a pod is new or its last report is old, so that it is not repeated at every
+    /// Returns true if a message about a pod is new or was last reported long ago. This avoids repeating it at every
     /// event.
     pub(crate) fn should_report(&mut self, uid: &str, message: &str, now: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(uid) else { return false };
@@ -242,14 +242,14 @@ impl Queue {
         }
         for uid in affected_uids {
             match self.entries.get_mut(&uid).map(|e| &mut e.state) {
-                Some(QueueState::Preempting(_, affected_uids)) => *affected_uids = true,
+                Some(QueueState::Preempting(_, saw_event)) => *saw_event = true,
                 _ => self.requeue(&uid, now),
             }
         }
     }
 
-    /// Lets the pods of a claim skip their backoff again. Provisioning changes the claim and its volume several times,
-    /// which uses up these attempts before the claim is bound.
+    /// Lets the pods that use a claim skip their backoff again. Provisioning changes the claim and its volume several
+    /// times, which would use up their eager attempts before the claim is bound.
     fn renew_eager_attempts(&mut self, claim: &NamespacedName) {
         let first = (claim.clone(), SmolStr::default());
         let users = self.by_claim.range(first..).take_while(|(name, _)| name == claim);
@@ -345,7 +345,8 @@ impl Queue {
     }
 }
 
-/// Returns true if both states have the same spec, so that the scheduler's own status updates do not requeue the pod.
+/// Returns true if two versions of a pod differ only in the fields that the scheduler's own status updates change,
+/// which must not requeue the pod.
 fn is_unchanged(a: &PodInfo, b: &PodInfo) -> bool {
     let without_own_status = |pod: &PodInfo| PodInfo {
         unschedulable_message: None,

@@ -1,5 +1,5 @@
-//! Compares the scheduler with a slow, simple implementation on plain JSON, on random clusters. They share only the
-//! random numbers.
+//! Compares the scheduler on random clusters with a slow, simple reference implementation that works on plain JSON.
+//! They share only the random number generator.
 
 mod random_cluster;
 
@@ -16,11 +16,11 @@ use std::sync::Arc;
 const ZONE: &str = "topology.kubernetes.io/zone";
 const HOST: &str = "kubernetes.io/hostname";
 
-/// A cluster as JSON.
+/// The reference implementation, with its cluster as JSON.
 #[derive(Default)]
 struct ReferenceScheduler {
     nodes: Vec<Value>,
-    /// Each with the index of its node.
+    /// Each pod with the index of its node.
     pods: Vec<(Value, usize)>,
     namespaces: BTreeMap<String, Value>,
     services: Vec<Value>,
@@ -84,8 +84,8 @@ fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
     selected && (required.is_null() || list(&required["nodeSelectorTerms"]).iter().any(|t| term_fits(t, node)))
 }
 
-/// Returns a pod's requests for CPU in millicores, memory and GPUs. With `use_defaults`, missing requests count with
-/// defaults.
+/// Returns a pod's requests for CPU in millicores, memory and GPUs. If `use_defaults` is true, missing requests count
+/// with default values.
 fn pod_requests(pod: &Value, use_defaults: bool) -> [i64; 3] {
     let mut sum = [0; 3];
     for container in list(&pod["spec"]["containers"]) {
@@ -474,6 +474,6 @@ fn decisions_match_the_reference_scheduler() {
     }
     assert!(
         feasible_somewhere > 4000 && unschedulable > 500,
-        "{feasible_somewhere} placed, {unschedulable} refused: too one-sided"
+        "{feasible_somewhere} placed, {unschedulable} unschedulable: the generated cases are too one-sided"
     );
 }

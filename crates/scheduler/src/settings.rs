@@ -16,8 +16,8 @@ const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 /// Upper limit of all durations in seconds, which prevents an overflow.
 const MAX_SECONDS: u64 = 24 * 3600;
-/// The extension points of a profile. Only filters, scores and preemption can be replaced; plugins of other extension
-/// points are validated, but have no effect.
+/// The extension points of a profile. Only the filter, score and preemption plugins can be changed; plugins at other
+/// extension points are validated, but have no effect.
 const EXTENSION_POINTS: [&str; 13] = [
     "multiPoint",
     "preEnqueue",
@@ -92,7 +92,7 @@ impl Settings {
 }
 
 fn backoff(root: &Field<'_, '_>, out: &mut Causes) -> Backoff {
-    let default = Backoff::default();
+    let defaults = Backoff::default();
     let mut seconds = |name: &str, default: Duration| {
         let field = root.field(name);
         match field.int() {
@@ -104,8 +104,8 @@ fn backoff(root: &Field<'_, '_>, out: &mut Causes) -> Backoff {
             }
         }
     };
-    let initial = seconds("podInitialBackoffSeconds", default.initial);
-    let max = seconds("podMaxBackoffSeconds", default.max);
+    let initial = seconds("podInitialBackoffSeconds", defaults.initial);
+    let max = seconds("podMaxBackoffSeconds", defaults.max);
     if max < initial {
         root.field("podMaxBackoffSeconds").invalid("must be greater than or equal to podInitialBackoffSeconds", out);
     }

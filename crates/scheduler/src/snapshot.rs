@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A resource of all nodes.
+/// The allocatable and used amounts of one resource, by node slot.
 #[derive(Debug, Default)]
 pub(crate) struct Column {
     pub(crate) allocatable: Vec<i64>,
@@ -23,7 +23,7 @@ pub(crate) struct Column {
 }
 
 impl Column {
-    /// Returns the amount in use on a node. A negative sum has overflowed, and counts as the maximum.
+    /// Returns the amount in use on a node. A negative sum indicates an overflow, and is treated as the maximum.
     pub(crate) fn used(&self, slot: usize) -> i64 {
         if self.used[slot] < 0 { i64::MAX } else { self.used[slot] }
     }
@@ -48,12 +48,12 @@ pub(crate) struct NodeFlagCounts {
     pub(crate) prefer_no_schedule: usize,
 }
 
-/// A pod that counts on a node.
+/// A pod that is bound or assumed on a node.
 #[derive(Debug, Clone)]
 struct PlacedPod {
     node: SmolStr,
     pod: Arc<PodInfo>,
-    /// Scheduled here, but not yet seen as bound.
+    /// True if the scheduler has chosen this node, but has not yet observed the binding.
     assumed: bool,
 }
 
@@ -62,7 +62,7 @@ struct PlacedPod {
 pub(crate) enum Placement {
     /// The pod is new on this node.
     New,
-    /// The pod was on this node in this state.
+    /// The pod was already on this node. Contains its previous version.
     Changed(Arc<PodInfo>),
     /// Nothing relevant has changed.
     Same,
@@ -88,7 +88,7 @@ pub(crate) struct Snapshot {
     non_zero_requested: Vec<(i64, i64)>,
     pods: Vec<Vec<Arc<PodInfo>>>,
     placed: HashMap<SmolStr, PlacedPod>,
-    /// Pods whose node does not exist yet or any more.
+    /// Pods whose node does not exist yet, or no longer exists.
     orphaned: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
     /// Number of nodes that have an image.
     images: HashMap<SmolStr, u32>,
@@ -145,7 +145,7 @@ impl Snapshot {
     pub(crate) fn pods(&self, slot: usize) -> &[Arc<PodInfo>] {
         &self.pods[slot]
     }
-    /// Returns the node on which a pod counts.
+    /// Returns the node on which a pod is bound or assumed.
     pub(crate) fn placed_on(&self, uid: &str) -> Option<&SmolStr> {
         self.placed.get(uid).map(|p| &p.node)
     }
@@ -191,7 +191,8 @@ impl Snapshot {
         self.pods.iter().map(|pods| i64::try_from(count_matching(pods)).unwrap_or(i64::MAX)).collect()
     }
 
-    /// Prepares the data for decisions about a pod: its topologies, and weights that node changes have outdated.
+    /// Prepares the data for a decision about a pod: builds its topologies, and recomputes the weights of existing
+    /// terms if nodes have changed.
     pub(crate) fn refresh(&mut self, pod: &PodInfo, defaults: &[SmolStr]) {
         if pod.needs_devices() {
             self.objects.devices.refresh();
@@ -272,7 +273,7 @@ impl Snapshot {
     pub(crate) fn namespaces_changed(&mut self) {
         self.pod_counts.get_mut().clear();
     }
-    /// Counts a pod on a node. `assumed` is true for a decision that is not yet seen as bound.
+    /// Adds a pod to a node, or updates it. `assumed` is true if its binding has not been observed yet.
     pub(crate) fn add_pod(&mut self, pod: Arc<PodInfo>, node: &SmolStr, assumed: bool) -> Placement {
         self.nominations.remove(&pod.uid);
         let placed = PlacedPod { node: node.clone(), pod: Arc::clone(&pod), assumed };
@@ -305,7 +306,7 @@ impl Snapshot {
         self.remove_from_node(&placed);
         Some(placed.pod)
     }
-    /// Removes an assumed pod, whose binding has failed.
+    /// Removes an assumed pod after its binding has failed.
     pub(crate) fn forget(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         if self.placed.get(uid).is_some_and(|p| p.assumed) { self.remove_pod(uid) } else { None }
     }
@@ -390,7 +391,7 @@ impl Snapshot {
             let used = &mut self.column_mut(resource).used[slot];
             *used = used.wrapping_add(sign * amount);
         }
-        // Overflow must not panic. The sum is right again when the pod is removed.
+        // Overflow must not panic. The sum becomes correct again when the pod is removed.
         let requested = &mut self.non_zero_requested[slot];
         *requested = (
             requested.0.wrapping_add(sign * pod.non_zero_requests.0),

@@ -5,7 +5,7 @@ use crate::node::NodeInfo;
 use smol_str::SmolStr;
 use std::collections::HashMap;
 
-/// Stands for the domain of a node without the label.
+/// The domain number of a node without the label.
 pub(crate) const NO_DOMAIN: u32 = u32::MAX;
 
 /// The domains of a topology key.
@@ -13,7 +13,7 @@ pub(crate) const NO_DOMAIN: u32 = u32::MAX;
 pub(crate) struct Topology {
     /// The domain of each node, by the node's slot in the snapshot.
     domains: Vec<u32>,
-    /// The number of each domain, by the value of the label.
+    /// The number assigned to each domain, by label value.
     numbers: HashMap<SmolStr, u32>,
 }
 
@@ -22,7 +22,7 @@ impl Topology {
     pub(crate) fn of(&self, slot: usize) -> u32 {
         self.domains.get(slot).copied().unwrap_or(NO_DOMAIN)
     }
-    /// Returns the number of domains, including those that have no nodes any more.
+    /// Returns the number of domains, including those that no longer have nodes.
     pub(crate) fn len(&self) -> usize {
         self.numbers.len()
     }
@@ -57,8 +57,8 @@ impl Topologies {
         nodes.for_each(|(slot, node)| topology.set(slot, node.label(key)));
         self.by_key.insert(key.clone(), topology);
     }
-    /// Updates the topologies after the node in a slot or its labels have changed. `nodes` is the number of all nodes.
-    /// Drops topologies with many domains that have no nodes any more; they are recreated when needed.
+    /// Updates the topologies after the node in a slot or its labels have changed. `nodes` is the total number of
+    /// nodes. Drops topologies that have accumulated many empty domains; they are recreated when needed.
     pub(crate) fn update_node(&mut self, slot: usize, node: Option<&NodeInfo>, nodes: usize) {
         self.by_key.retain(|_, t| t.len() <= 2 * nodes + 64);
         for (key, topology) in &mut self.by_key {

@@ -1,4 +1,4 @@
-//! The scheduler's view of claims and volumes, and the changes to a pod's claims that its node requires.
+//! The scheduler's view of claims and volumes, and the changes to a pod's claims that placing it on a node requires.
 
 use crate::node::NodeInfo;
 use crate::node_selector::term_matches;
@@ -96,7 +96,7 @@ pub(crate) struct Volume {
     pub(crate) name: SmolStr,
     pub(crate) revision: u64,
     pub(crate) labels: Vec<(SmolStr, SmolStr)>,
-    /// Driver and handle of a CSI volume, also of one that was created for a removed plugin.
+    /// Driver and handle of a CSI volume, including an in-tree volume that is migrated to CSI.
     pub(crate) csi: Option<(SmolStr, SmolStr)>,
     attributes_class: Option<String>,
     class: SmolStr,
@@ -268,13 +268,13 @@ pub(crate) struct PodClaims {
 pub(crate) struct StorageObjects {
     pub(crate) classes: HashMap<SmolStr, Class>,
     pub(crate) limits: HashMap<SmolStr, Limits>,
-    /// Drivers, and whether they report their storage capacity.
+    /// Whether each CSI driver reports its storage capacity.
     pub(crate) tracked: HashMap<SmolStr, bool>,
     pub(crate) capacities: HashMap<NamespacedName, Capacity>,
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
     by_class: HashMap<SmolStr, HashSet<SmolStr>>,
-    /// Volumes that decisions have assigned to a claim, and claims that they have assigned to a node.
+    /// Assumed assignments that are still being written: volumes to claims, and claims to nodes.
     assumed_bindings: HashMap<SmolStr, NamespacedName>,
     assumed_nodes: HashMap<NamespacedName, SmolStr>,
 }
@@ -421,7 +421,7 @@ impl StorageObjects {
             let names = self.by_class.get(&claim.class).into_iter().flatten();
             names.filter_map(move |n| self.volumes.get(n)).filter(move |v| v.fits_claim(claim))
         };
-        // The claim is bound to a volume that is reserved for it, so another one on this node would be of no use.
+        // If a volume is reserved for the claim, the claim will be bound to it, so no other volume can be used.
         let has_reserved = volumes().any(|v| v.is_for(claim));
         let is_free = |v: &&Arc<Volume>| {
             let taken = plan.bind.iter().any(|(other, _)| other.name == v.name);

@@ -34,7 +34,7 @@ impl Cluster {
     fn start_with(settings: Settings) -> Self {
         Self::start_on(settings, |api| Arc::new(api))
     }
-    /// Starts the scheduler on the transport that `wrap` returns. The test uses the API directly.
+    /// Starts the scheduler on the transport that `wrap` returns. The test itself uses the API directly.
     fn start_on(settings: Settings, wrap: impl Fn(MemoryApi) -> Arc<dyn Transport>) -> Self {
         let api = MemoryApi::default();
         let transport = wrap(api.clone());
@@ -206,7 +206,10 @@ async fn a_pod_preempts_one_of_lower_priority() {
     c.writer.create(object_path(&c.pods, "default", ""), &pod("late", 50)).await.expect("pod");
     c.wait_until_idle().await;
     let no_finalizers = json!({"metadata": {"finalizers": []}});
-    c.writer.patch(object_path(&c.pods, "default", "lesser"), MERGE_PATCH, &no_finalizers).await.expect("freed");
+    c.writer
+        .patch(object_path(&c.pods, "default", "lesser"), MERGE_PATCH, &no_finalizers)
+        .await
+        .expect("the finalizer is removed");
     c.wait_until_idle().await;
     assert_eq!(
         (&c.tree("greater")["spec"]["nodeName"], &c.tree("late")["spec"]["nodeName"]),
@@ -243,7 +246,7 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     assert_eq!((&reference["namespace"], &reference["name"]), (&json!("default"), &json!("local")));
     let provisioned = c.api.tree(&claims, "default", "made").expect("claim");
     assert_eq!(provisioned["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "a");
-    assert_eq!(c.tree("p")["spec"]["nodeName"], Value::Null, "not before the claims are bound");
+    assert_eq!(c.tree("p")["spec"]["nodeName"], Value::Null, "the pod is not bound before its claims");
 
     // Other pods are scheduled in the meantime.
     c.pod("other", "1").await;
@@ -258,7 +261,7 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     assert_eq!(c.tree("p")["spec"]["nodeName"], "a");
 }
 
-/// Creates the claim `data`, whose volume is provisioned for the node of its first pod, and this pod.
+/// Creates a pod and its claim `data`, whose volume is provisioned once the pod has a node.
 async fn create_pod_with_new_volume(c: &Cluster) {
     let (claims, classes) = (typed::resource::<PersistentVolumeClaim>(), typed::resource::<StorageClass>());
     let class = json!({"metadata": {"name": "made"}, "provisioner": "example.com/disks", "volumeBindingMode": "WaitForFirstConsumer"});
@@ -292,11 +295,14 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
     c.wait_until_idle().await;
     assert_failed(&c, "binding volumes: failed to get node \"a\": node \"a\" not found");
 
-    // The provisioner removes the selected node if it no longer exists, or if it has no space there.
+    // The provisioner clears the selected node if that node no longer exists or has no capacity.
     let clear_node = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": null}}});
     for _ in 0..2 {
-        c.writer.patch(object_path(&claims, "default", "data"), MERGE_PATCH, &clear_node).await.expect("given back");
-        // The pod may have to wait after its earlier attempts.
+        c.writer
+            .patch(object_path(&claims, "default", "data"), MERGE_PATCH, &clear_node)
+            .await
+            .expect("the node is cleared");
+        // The pod may be in backoff after its earlier attempts.
         for _ in 0..5 {
             c.wait_until_idle().await;
         }
@@ -351,15 +357,15 @@ async fn each_profile_schedules_its_own_pods() {
     assert_eq!(events(&c, "Scheduled")[0]["source"]["component"], "careless");
 }
 
-/// An API whose bindings never finish for the pod `stuck` and fail a few times for all others. ResourceClaims change
-/// as often before they are written, and PersistentVolumes are as often missing.
+/// An API whose bindings never finish for the pod `stuck`. It also injects `failures` faults: other bindings fail,
+/// PersistentVolumes are not found, and ResourceClaims are modified just before they are written.
 struct FaultyApi {
     api: MemoryApi,
     failures: AtomicU32,
 }
 
 impl FaultyApi {
-    /// Returns the number of failures left, before this one. None if there are no more.
+    /// Consumes one failure and returns the previous count. Returns None if no failures are left.
     fn next_failure(&self) -> Option<u32> {
         self.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).ok()
     }

@@ -1,4 +1,4 @@
-//! An API server with a store in memory, in one process, for tests of its clients.
+//! An in-process API server with an in-memory store, for testing its clients.
 //!
 //! Entry points: [`TestServer::start`] (a server and a client with all permissions), [`TestServer::http`] (an
 //! HTTP request through the whole request pipeline), [`objects`] (minimal objects). Only used in tests.
@@ -116,7 +116,7 @@ impl Builder {
         self.checks.push((name, status));
         self
     }
-    /// Does not create the system's namespaces and priority classes.
+    /// Skips creating the system namespaces and priority classes.
     pub fn empty(mut self) -> Self {
         self.bootstrap = false;
         self
@@ -146,7 +146,7 @@ impl Builder {
         });
         let test_server = TestServer { server, store, clock };
         if self.bootstrap {
-            test_server.server.bootstrap().await.expect("the system's own objects");
+            test_server.server.bootstrap().await.expect("the system objects are created");
         }
         test_server
     }
@@ -226,7 +226,7 @@ impl TestServer {
         self.call_as("admin", method, path, body).await
     }
 
-    /// Sends an HTTP request with another bearer token.
+    /// Sends an HTTP request with the given bearer token.
     ///
     /// # Panics
     /// If the token, the method or the path is malformed, which fails the test.

@@ -1,8 +1,8 @@
-//! The deadlines of all leases, as this member counts them.
+//! The deadlines of all leases, measured on this member's clock.
 //!
-//! The store contains no clock times. A member counts a lease's time from the moment at which it received the grant or
-//! the last renewal, which is never earlier than the write. So no member's deadline is early, whichever member leads. A
-//! restart begins the count again.
+//! The store contains no timestamps. A member starts a lease's timer when it receives the grant or the last renewal,
+//! which is never earlier than the write. So a lease never expires early, whichever member is the leader. A restart
+//! resets the timers.
 
 use crate::keys;
 use kybern_raftstore::model::{KeyValue, Revision};
@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A lease that has ended, and the revision of its last renewal.
+/// The ID of an expired lease, and the revision of its last renewal.
 pub(crate) type Expired = (i64, Revision);
 
 #[derive(Debug, Clone, Copy)]
@@ -33,14 +33,14 @@ struct Inner {
 pub(crate) struct Deadlines(Mutex<Inner>);
 
 impl Deadlines {
-    /// Replaces all leases. Those that were not renewed since keep their deadlines.
+    /// Replaces all leases. A lease that has not been renewed in the meantime keeps its deadline.
     pub(super) fn reset(&self, leases: &[KeyValue]) {
         let ids: BTreeSet<i64> = leases.iter().filter_map(|kv| keys::lease_id(&kv.key)).collect();
         self.0.lock().retain(|id| ids.contains(&id));
         leases.iter().for_each(|kv| self.renew(kv));
     }
 
-    /// Counts the time of a lease from now on, if it was granted or renewed since the last call.
+    /// Restarts the timer of a lease if it was granted or renewed since the last call.
     pub(super) fn renew(&self, lease: &KeyValue) {
         let (Some(id), Some(ttl)) = (keys::lease_id(&lease.key), granted_ttl(lease)) else { return };
         let mut inner = self.0.lock();
@@ -57,7 +57,7 @@ impl Deadlines {
         }
     }
 
-    /// Returns the remaining time of a lease. It is the whole time if the last renewal has just been written.
+    /// Returns the remaining time of a lease, or its full TTL if the last renewal has not been observed yet.
     pub(super) fn remaining(&self, lease: &KeyValue) -> Duration {
         let ttl = granted_ttl(lease).unwrap_or_default().unsigned_abs();
         let inner = self.0.lock();
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(deadlines.expired(seconds(0), 1), [(1, 7)]);
         assert_eq!(deadlines.expired(seconds(3), 9), [(1, 7)]);
         deadlines.reset(&[lease(2, 20, 6), lease(4, 30, 8)]);
-        assert_eq!(deadlines.expired(seconds(0), 9), [(2, 6)], "its deadline stays");
+        assert_eq!(deadlines.expired(seconds(0), 9), [(2, 6)], "the reset keeps the deadline");
         deadlines.remove(&keys::lease(2));
         assert_eq!(deadlines.next(), Some(start + seconds(50)));
     }

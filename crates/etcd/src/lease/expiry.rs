@@ -1,6 +1,7 @@
-//! Ends the leases whose time is over.
+//! Deletes expired leases.
 //!
-//! The leader deletes them. Its etcd API may be turned off, so other members do it a little later if nobody else has.
+//! The leader deletes them. Because the leader's etcd API may be turned off, the other members delete any lease that
+//! still exists a little later.
 
 use super::revoke::{Revocation, revoke};
 use crate::api::Api;
@@ -12,16 +13,16 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time after which a member that does not lead ends a lease.
+/// How long after its deadline a follower deletes a lease.
 const BACKUP_DELAY: Duration = Duration::from_secs(3);
 
 /// Delay after a failed deletion.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum number of leases that are deleted at once.
+/// Maximum number of leases that are deleted in one batch.
 const BATCH: usize = 1_000;
 
-/// The task looks at the deadlines at least this often.
+/// The task checks the deadlines at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Runs until the server or the store stops.
@@ -35,7 +36,8 @@ pub(crate) async fn run(api: &Api) {
     }
 }
 
-/// Follows the leases and ends them in time. Continues with a new watch if this one has missed changes.
+/// Watches the leases and deletes them when they expire. Returns `Continue` if the watch has missed changes and must be
+/// restarted.
 async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()> {
     let mut leadership = api.store.leadership();
     let mut next_attempt = Instant::now();

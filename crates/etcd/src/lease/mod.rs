@@ -1,6 +1,6 @@
 //! etcd's Lease service.
 //!
-//! A lease is an entry of the store, which every renewal writes again. Its keys are named by further entries.
+//! A lease is a store entry that every renewal rewrites. Separate index entries list the keys attached to it.
 
 pub(crate) mod deadlines;
 pub(crate) mod expiry;
@@ -31,14 +31,14 @@ fn put(id: i64, ttl: i64) -> Op {
 }
 
 impl Api {
-    /// Returns a random id.
+    /// Returns a random lease ID.
     fn new_lease_id(&self) -> i64 {
         let digits: String = self.ids.uid().chars().filter(char::is_ascii_hexdigit).take(16).collect();
-        // Ids that the server chooses are positive.
+        // IDs that the server chooses are positive.
         (u64::from_str_radix(&digits, 16).unwrap_or_default() >> 1).max(1).cast_signed()
     }
 
-    /// Returns a lease after all earlier writes.
+    /// Reads a lease linearizably.
     async fn find_lease(&self, id: i64) -> Result<Option<KeyValue>, Status> {
         self.read_barrier().await?;
         Ok(self.store.get(&keys::lease(id)))
@@ -97,9 +97,9 @@ impl wire::lease_server::Lease for Handler {
         let id = request.into_inner().id;
         self.0.find_lease(id).await?.ok_or(error::LEASE_NOT_FOUND)?;
         let api = self.0.clone();
-        // A task of its own releases the lock even if the client goes away.
+        // Runs in a separate task so that the lock is released even if the client disconnects.
         let task = tokio::spawn(async move { revoke(&*api.store, &[Revocation { id, renewed: None }]).await });
-        let result = task.await.map_err(|error| Status::internal(format!("the request has failed: {error}")))?;
+        let result = task.await.map_err(|error| Status::internal(format!("the request failed: {error}")))?;
         let header = Some(self.0.header(result.map_err(from_store)?));
         Ok(Response::new(wire::LeaseRevokeResponse { header }))
     }

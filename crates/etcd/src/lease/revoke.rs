@@ -6,18 +6,18 @@ use bytes::Bytes;
 use kybern_raftstore::model::{Guard, KeyValue, Op, Revision, Txn, TxnOutcome, prefix_end};
 use kybern_raftstore::store::{Error, Store, View};
 
-/// Maximum size of the keys that are deleted at once, except for a single larger one.
+/// Maximum total size of the keys that one transaction deletes. A single key may exceed it.
 const MAX_BYTES: usize = 1 << 20;
 
 /// A lease to be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Revocation {
     pub(super) id: i64,
-    /// The lease stays if it was renewed after this revision. `None`: it is deleted in any case.
+    /// The lease is kept if it was renewed after this revision. `None` deletes it unconditionally.
     pub(super) renewed: Option<Revision>,
 }
 
-/// The deletion of leases, as it follows from one state of the store.
+/// A transaction that deletes leases, planned from one view of the store.
 #[derive(Default)]
 struct Deletion {
     guards: Vec<Guard>,
@@ -26,7 +26,7 @@ struct Deletion {
     bytes: usize,
     /// True if the next transaction must delete the rest.
     is_partial: bool,
-    /// The lease of which only some keys are deleted.
+    /// The lease, if any, that loses only some of its keys in this transaction.
     partial_lease: Option<i64>,
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn revoke(store: &dyn Store, leases: &[Revocation]) -> Result<R
     }
 }
 
-/// Deletes as much as one transaction can. Returns the revision if nothing is left.
+/// Deletes as much as fits in one transaction. Returns the revision if nothing is left to delete.
 async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Option<Revision>, Error> {
     let holder = lock::acquire(store).await?;
     let Deletion { mut guards, mut ops, is_partial, partial_lease, .. } = Deletion::plan(&*store.view(), leases);
@@ -49,10 +49,10 @@ async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Opt
     match store.txn(Txn { guards, ops, term: 0 }).await? {
         TxnOutcome::Applied { revision, .. } if !is_partial => return Ok(Some(revision)),
         TxnOutcome::Applied { .. } => {
-            // A renewal cannot bring back the keys that are gone.
+            // A renewal cannot restore the deleted keys, so the rest of this lease is deleted unconditionally.
             leases.iter_mut().filter(|lease| partial_lease == Some(lease.id)).for_each(|lease| lease.renewed = None);
         }
-        // A lease was renewed at the same time.
+        // A lease was renewed concurrently.
         TxnOutcome::GuardFailed { .. } => lock::abandon(store, holder).await?,
     }
     Ok(None)
@@ -82,14 +82,14 @@ impl Deletion {
         deletion
     }
 
-    /// Adds to the size. Returns false if the transaction would become too large.
+    /// Adds `bytes` to the transaction size. Returns false if the transaction would become too large.
     fn reserve(&mut self, bytes: usize) -> bool {
         self.is_partial = !self.ops.is_empty() && self.bytes + bytes > MAX_BYTES;
         self.bytes += bytes;
         !self.is_partial
     }
 
-    /// Adds the keys of a lease, as far as there is space.
+    /// Adds deletions for as many keys of a lease as fit.
     fn delete_keys(&mut self, view: &dyn View, id: i64) {
         for (index_key, key) in index_entries(view, id) {
             let stored = Keyspace::own_key(&key);
@@ -104,7 +104,7 @@ impl Deletion {
     }
 }
 
-/// Returns the entries that name the keys of a lease, with these keys.
+/// Returns the index entries of a lease as pairs of index key and client key.
 fn index_entries(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes)> {
     let prefix = keys::leased_keys(id);
     let (entries, _) = view.range(&prefix, &prefix_end(&prefix), 0);

@@ -1,4 +1,4 @@
-//! Checks requests before they run, with etcd's limits.
+//! Validates requests against etcd's limits before they run.
 
 use crate::error::{self, EtcdError};
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{PutRequest, RequestOp, TxnRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of comparisons, and of operations in each branch. Nested transactions share what is left.
+/// Maximum number of comparisons, and of operations in each branch. Nested transactions get the remainder.
 const MAX_OPS: usize = 128;
 
 /// Checks a transaction.
@@ -34,7 +34,7 @@ fn check_operations(txn: &TxnRequest, limit: usize) -> Result<(), EtcdError> {
     Ok(())
 }
 
-/// Checks that a request names a key.
+/// Checks that the key of a request is not empty.
 pub(crate) fn check_key(key: &Bytes) -> Result<(), EtcdError> {
     if key.is_empty() { Err(error::EMPTY_KEY) } else { Ok(()) }
 }
@@ -63,7 +63,7 @@ impl WrittenKeys {
         if end <= start {
             return;
         }
-        // Joins the range with all that overlap it or adjoin it.
+        // Merges the range with all overlapping or adjacent ranges.
         while let Some((from, to)) = self.deletes.range::<Bytes, _>(..=&end).next_back()
             && *to >= start
         {

@@ -1,7 +1,7 @@
 //! Counts the operations of a transaction before it is decoded.
 //!
-//! An empty operation takes two bytes in a message and about a hundred in memory. Permissions depend on the keys, so
-//! they cannot be checked first.
+//! An empty operation takes two bytes on the wire and about a hundred in memory. Permissions depend on the keys, so
+//! they cannot be checked before decoding.
 
 use crate::error;
 use crate::server::{Handler, MAX_MESSAGE};
@@ -21,19 +21,19 @@ use tonic::{Request, Response, Status};
 /// Maximum number of comparisons and operations in a message, including those of nested transactions.
 const MAX_TOTAL_OPS: usize = 4_096;
 
-/// Maximum depth of nested transactions. prost decodes no deeper ones.
+/// Maximum depth of nested transactions, which matches prost's recursion limit.
 const MAX_DEPTH: usize = 50;
 
 const TXN_PATH: &str = "/etcdserverpb.KV/Txn";
 
-/// Numbers of the fields of `TxnRequest`.
+/// Protobuf field numbers of `TxnRequest`.
 const COMPARE: u32 = 1;
 const SUCCESS: u32 = 2;
 const FAILURE: u32 = 3;
-/// Number of the field `txn` of `RequestOp`.
+/// Protobuf field number of `RequestOp.txn`.
 const NESTED_TXN: u32 = 4;
 
-/// The generated KV service, with another codec for transactions.
+/// The generated KV service, with a custom codec for transactions.
 #[derive(Clone)]
 pub(crate) struct KvService {
     handler: Handler,
@@ -122,12 +122,12 @@ impl Decoder for TxnCodec {
     }
 }
 
-/// Returns the error of tonic's own codec.
+/// Returns the same error as tonic's default codec.
 fn malformed(error: DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Adds the comparisons and operations of an encoded transaction to `count`. Fails as soon as they are too many.
+/// Adds the comparisons and operations of an encoded transaction to `count`. Fails as soon as there are too many.
 fn count_operations(txn: &[u8], depth: usize, count: &mut usize) -> Result<(), Status> {
     if depth > MAX_DEPTH {
         return Err(Status::internal("cannot decode the transaction: it is nested too deeply"));

@@ -1,10 +1,10 @@
-//! The lock of transactions that depend on a range of keys.
+//! A lock for transactions that depend on a range of keys.
 //!
-//! The store guards a transaction by single keys, so a key that is added to a range meanwhile would go unnoticed. All
-//! writes of the clients' own keys therefore require that the lock is free, except for those of its holder.
+//! The store's guards cover only single keys, so a key that is concurrently added to a range would go unnoticed. Every
+//! write of a client key therefore requires the lock to be free, unless the writer holds it.
 //!
-//! The lock is a counter, because the store accepts changes of counters even if its disks are full. Its holder is known
-//! by the revision of the entry. If a holder fails, the next writer releases the lock after [`MAX_HOLD`].
+//! The lock is a counter, because the store accepts counter updates even when its disks are full. The revision of the
+//! entry identifies the holder. If a holder fails, the next writer releases the lock after [`MAX_HOLD`].
 
 use bytes::Bytes;
 use kybern_raftstore::model::{Guard, Op, Revision, Txn, TxnOutcome};
@@ -13,24 +13,24 @@ use std::time::Duration;
 
 const LOCK: &[u8] = b"etcd/lock";
 
-/// Time after which a holder counts as failed. It needs the lock for one transaction.
+/// Time after which a holder is considered to have failed. A holder needs the lock for only one transaction.
 const MAX_HOLD: Duration = Duration::from_secs(5);
 
 fn key() -> Bytes {
     Bytes::from_static(LOCK)
 }
 
-/// Returns the guard of a write that does not hold the lock.
+/// Returns the guard for a write that does not hold the lock.
 pub(crate) fn is_free() -> Guard {
     Guard::Below(key(), 0, 0)
 }
 
-/// Returns the guard of the lock's holder.
+/// Returns the guard for a write by the lock's holder.
 pub(crate) fn is_held_since(revision: Revision) -> Guard {
     Guard::Revision(key(), revision)
 }
 
-/// Returns the operation that releases the lock. Part of the holder's transaction.
+/// Returns the operation that releases the lock. It must be part of the holder's transaction.
 pub(crate) fn release() -> Op {
     Op::Delete(key())
 }
@@ -62,7 +62,7 @@ pub(crate) async fn wait_for_release(store: &dyn Store, holder: Revision) -> Res
     Ok(())
 }
 
-/// Releases the lock without a transaction. Has no effect if the holder has lost it.
+/// Releases the lock without applying the holder's transaction. Has no effect if the holder has lost the lock.
 pub(crate) async fn abandon(store: &dyn Store, holder: Revision) -> Result<(), Error> {
     let txn = Txn { guards: vec![is_held_since(holder)], ops: vec![release()], term: 0 };
     store.txn(txn).await.map(drop)
@@ -90,7 +90,7 @@ mod tests {
         abandon(&*store, first).await.unwrap();
         let second = second.await.unwrap();
         assert!(second > first);
-        // The second holder fails. The clock of the test advances when nothing else is left to do.
+        // The second holder fails. Tokio's paused clock advances automatically when all tasks are idle.
         let third = acquire(&*store).await.unwrap();
         assert!(!is_applied(put_with_guard(is_held_since(second)).await));
         assert!(is_applied(put_with_guard(is_held_since(third)).await));

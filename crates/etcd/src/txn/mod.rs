@@ -1,8 +1,8 @@
-//! Runs transactions, and puts and deletions as transactions with one operation.
+//! Runs transactions. Puts and deletions run as transactions with a single operation.
 //!
-//! The store has no conditions on values and no branches. So a transaction is planned on the state of this member, and
-//! the store applies the plan only if the keys on which it depends are unchanged. Otherwise it is planned again. The
-//! answer to a transaction that changes nothing comes from a state that is not older than the request.
+//! The store supports neither value comparisons nor branches. So a transaction is planned against this member's state,
+//! and the store applies the plan only if the keys it depends on are unchanged. Otherwise it is planned again. The
+//! response to a transaction that changes nothing reflects a state that is no older than the request.
 
 mod check;
 mod decode;
@@ -36,10 +36,10 @@ enum ProposalOutcome {
 }
 
 impl Api {
-    /// Checks a transaction and the permissions of its sender, and runs it.
+    /// Validates a transaction, checks the user's permissions, and runs it.
     ///
     /// # Errors
-    /// Those of etcd.
+    /// The errors that etcd returns for the same request.
     pub(crate) async fn run(self: &Arc<Self>, user: &UserInfo, txn: TxnRequest) -> Result<TxnResponse, Status> {
         // As in etcd, the limits are checked before the permissions.
         check::check(&txn)?;
@@ -49,7 +49,7 @@ impl Api {
         }
         let (is_long, txn) = (may_take_long(&txn), Arc::new(txn));
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        // True if the state of this member has everything that was committed before the request.
+        // True if this member has applied everything that was committed before the request.
         let mut is_current = is_serializable(&txn);
         if !is_current && is_read_only(&txn) {
             self.read_barrier().await?;
@@ -86,7 +86,7 @@ impl Api {
         Err(error::TIMEOUT.into())
     }
 
-    /// Runs a part of a transaction. That of a long one counts as a long request.
+    /// Runs one step of a transaction: on a blocking thread, as a long request, if `is_long` is true, otherwise inline.
     async fn blocking_if<T: Send + 'static>(
         self: &Arc<Self>,
         is_long: bool,
@@ -95,11 +95,11 @@ impl Api {
         if is_long { self.blocking(work).await } else { work(self) }
     }
 
-    /// Runs a transaction while no other one writes the clients' own keys.
+    /// Runs a transaction while no other transaction can write client keys.
     async fn run_exclusively(self: Arc<Self>, txn: Arc<TxnRequest>) -> Result<TxnResponse, Status> {
-        // A task of its own releases the lock even if the client goes away.
+        // Runs in a separate task so that the lock is released even if the client disconnects.
         let task = tokio::spawn(async move { self.run_with_lock(&txn).await });
-        task.await.unwrap_or_else(|error| Err(Status::internal(format!("the transaction has failed: {error}"))))
+        task.await.unwrap_or_else(|error| Err(Status::internal(format!("the transaction failed: {error}"))))
     }
 
     async fn run_with_lock(self: &Arc<Self>, txn: &Arc<TxnRequest>) -> Result<TxnResponse, Status> {
@@ -116,10 +116,10 @@ impl Api {
         Err(error::TIMEOUT.into())
     }
 
-    /// Runs a transaction that holds the lock, once. Returns `None` if the key of an object or a lease on which it
-    /// depends has changed.
+    /// Makes one attempt to run a transaction while holding the lock. Returns `None` if an object or lease that it
+    /// depends on has changed.
     async fn run_once(self: &Arc<Self>, txn: Arc<TxnRequest>, holder: Revision) -> Result<Option<TxnResponse>, Status> {
-        // All writers wait for the holder of the lock, so it must not wait for readers.
+        // All writers wait for the lock holder, so the holder must not queue behind long reads.
         let make_plan = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, true));
         let plan = match self.blocking_at_once(make_plan).await? {
             Ok(plan) => plan,
@@ -132,7 +132,7 @@ impl Api {
         }
     }
 
-    /// Proposes a plan to the store, once.
+    /// Proposes a plan to the store, without retrying.
     async fn propose(
         self: &Arc<Self>,
         plan: Plan,
@@ -160,7 +160,7 @@ fn requests(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     txn.success.iter().chain(&txn.failure)
 }
 
-/// Returns true if a transaction concerns ranges of keys or past states, or has nested ones, which can be many.
+/// Returns true if a transaction involves key ranges, past revisions or nested transactions, which can be numerous.
 fn may_take_long(txn: &TxnRequest) -> bool {
     let is_long = |op: &RequestOp| match &op.request {
         Some(Operation::Range(range)) => !range.range_end.is_empty() || range.revision > 0,
@@ -176,7 +176,7 @@ fn is_read_only(txn: &TxnRequest) -> bool {
     requests(txn).all(|op| matches!(op.request, Some(Operation::Range(_))))
 }
 
-/// Returns true if all operations only read, and stale answers are allowed.
+/// Returns true if all operations are reads that allow stale data.
 fn is_serializable(txn: &TxnRequest) -> bool {
     requests(txn).all(|op| matches!(&op.request, Some(Operation::Range(range)) if range.serializable))
 }

@@ -1,7 +1,7 @@
-//! Decides which operations a transaction runs, from one state of the store.
+//! Decides which operations a transaction runs, based on one view of the store.
 //!
-//! The plan is only valid for this state. Its guards make the store refuse it if a key that it depends on has changed.
-//! They cover single keys, so a transaction that deletes or compares a range also needs the [lock](super::lock).
+//! The plan is only valid for that view. Its guards make the store reject it if a key that it depends on has changed.
+//! Guards cover single keys, so a transaction that deletes or compares a range also needs the [lock](super::lock).
 
 use crate::api::Api;
 use crate::error::{self, EtcdError};
@@ -16,28 +16,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tonic::Status;
 
-/// Upper bound of the size of a leased key's deletion, without the two copies of its name.
+/// Upper bound on the size of the operations that delete a leased key, excluding the two copies of the key.
 const LEASED_KEY_OVERHEAD: usize = 256;
 
-/// The operations of a transaction, and how its response follows from their results.
+/// The store operations of a transaction, and the steps that build its response from their results.
 pub(super) struct Plan {
     pub(super) guards: Vec<Guard>,
     pub(super) ops: Vec<Op>,
     pub(super) branch: Branch,
 }
 
-/// The branch of a transaction that its comparisons have chosen.
+/// The branch of a transaction that its comparisons selected.
 pub(super) struct Branch {
     /// True if all comparisons hold.
     pub(super) succeeded: bool,
     pub(super) steps: Vec<Step>,
 }
 
-/// One request of a branch. Operations are named by their index in [`Plan::ops`].
+/// One request of a branch. Operations are identified by their index in [`Plan::ops`].
 pub(super) enum Step {
     Range {
         request: RangeRequest,
-        /// The state at the revision that the request names. `None` stands for the current one.
+        /// The view at the requested revision, or `None` for the current revision.
         past: Option<Arc<dyn View>>,
     },
     Put {
@@ -51,7 +51,7 @@ pub(super) enum Step {
     Txn(Branch),
 }
 
-/// Reasons why there is no plan.
+/// The reason why a transaction could not be planned.
 pub(super) enum Unplanned {
     /// The transaction depends on a range of keys, so it needs the lock.
     NeedsLock,
@@ -100,14 +100,14 @@ struct Planner<'a> {
     view: &'a dyn View,
     guards: Vec<Guard>,
     ops: Vec<Op>,
-    /// The keys that earlier operations put (true) or delete.
+    /// The keys that earlier operations put (true) or delete (false).
     written: BTreeMap<Bytes, bool>,
     depends_on_range: bool,
     compares_objects: bool,
 }
 
 impl Planner<'_> {
-    /// Plans a transaction. All comparisons, also nested ones, see the state before the first operation.
+    /// Plans a transaction. All comparisons, including nested ones, see the state before the first operation.
     fn branch(&mut self, txn: &TxnRequest) -> Result<Branch, Unplanned> {
         let mut succeeded = true;
         for compare in &txn.compare {
@@ -150,7 +150,7 @@ impl Planner<'_> {
             }
         }
         if lease != 0 {
-            // When the lease ends, one transaction deletes the key and the entry that names it.
+            // When the lease expires, a single transaction must delete both the key and its index entry.
             if 2 * request.key.len() + LEASED_KEY_OVERHEAD > MAX_TXN_BYTES {
                 return Err(error::REQUEST_TOO_LARGE);
             }
@@ -211,7 +211,7 @@ impl Planner<'_> {
             self.guards.extend(self.api.keyspace.stored_key(&compare.key).map(Guard::Absent));
         }
         if entries.is_empty() {
-            // A missing key has no value, not even an empty one. Its numbers are 0.
+            // A missing key has no value, not even an empty one. Its version, revisions and lease are 0.
             let has_property = compare.target() != CompareTarget::Value;
             return Ok(has_property && satisfies(compare, 0_i64.cmp(&expected_number(compare))));
         }
@@ -223,7 +223,7 @@ impl Planner<'_> {
         Ok(true)
     }
 
-    /// Compares a property of a key with the wanted value.
+    /// Compares a property of a key with the expected value.
     fn compare(&self, compare: &Compare, entry: &Entry) -> Result<std::cmp::Ordering, Status> {
         let number = match compare.target() {
             CompareTarget::Version => entry.kv.version.cast_signed(),
@@ -242,7 +242,7 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the wanted number. It is 0 if the request contains one for another target.
+/// Returns the number to compare with, or 0 if the request contains a number for a different target.
 fn expected_number(compare: &Compare) -> i64 {
     match (compare.target(), &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(number)))

@@ -1,4 +1,4 @@
-//! Responses of transactions, from the results of their operations.
+//! Builds the response of a transaction from the results of its operations.
 
 use super::plan::{Branch, Step};
 use crate::api::Api;
@@ -13,7 +13,8 @@ use prost::Message;
 use std::sync::Arc;
 use tonic::Status;
 
-/// Maximum size of the ranges in a response in bytes. Each can have all objects. 128 single keys always fit.
+/// Maximum total size of the range results in a response, in bytes. Each range can contain all objects. 128 single keys
+/// always fit.
 const MAX_READ: usize = 256 << 20;
 
 /// The results of a transaction's operations.
@@ -21,21 +22,21 @@ pub(super) struct Results<'a> {
     api: &'a Api,
     /// Revision of the transaction.
     revision: Revision,
-    /// Revision of the state before the transaction. It is the same if nothing was changed.
+    /// Revision before the transaction. Equals `revision` if nothing was changed.
     before: Revision,
-    /// The state before the transaction, as soon as it is needed.
+    /// The view before the transaction, loaded on first use.
     view: Option<Arc<dyn View>>,
     /// New and previous entries of the operations, by their index.
     changed: Vec<Option<KeyValue>>,
     previous: Vec<Option<KeyValue>>,
-    /// Changes of the operations that have been answered.
+    /// Changes made by the operations whose responses have been built so far.
     changes: Changes,
-    /// Size of the ranges that have been answered, in bytes.
+    /// Total size of the range responses built so far, in bytes.
     read_bytes: usize,
 }
 
 impl<'a> Results<'a> {
-    /// Returns the results of a transaction without operations in this state.
+    /// Returns the results of a transaction that wrote nothing and reads from `view`.
     pub(super) fn unchanged(api: &'a Api, view: Arc<dyn View>) -> Self {
         let revision = view.revision();
         let results = Self::applied(api, revision, Vec::new(), Vec::new());
@@ -57,8 +58,8 @@ impl<'a> Results<'a> {
     /// Returns the response of the whole transaction.
     ///
     /// # Errors
-    /// If a key that it reads is not available any more or cannot be decoded, or if it reads too much. The transaction
-    /// is applied nevertheless.
+    /// If a key that it reads is no longer available or cannot be decoded, or if it reads too much. The transaction
+    /// remains applied.
     pub(super) fn respond(mut self, branch: &Branch) -> Result<wire::TxnResponse, Status> {
         let responses = self.responses(branch)?;
         let header = Some(self.api.header(self.revision));
@@ -108,7 +109,7 @@ impl<'a> Results<'a> {
         })
     }
 
-    /// Adds the change of an operation to those that later requests see. Returns the previous entry.
+    /// Records the change of an operation so that later requests see it. Returns the previous entry.
     fn record(&mut self, op: usize) -> Option<Entry> {
         let entry = |results: &mut [Option<KeyValue>]| {
             let kv = results.get_mut(op)?.take()?;

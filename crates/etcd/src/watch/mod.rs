@@ -1,7 +1,6 @@
 //! etcd's Watch service.
 //!
-//! One task serves all watches of a stream. So a report that the client has everything up to a revision cannot overtake
-//! an event.
+//! A single task serves all watches of a stream, so a progress notification cannot overtake an event.
 
 mod session;
 mod source;
@@ -21,13 +20,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Number of responses that wait for a slow client.
+/// Number of responses that are buffered for a slow client.
 const QUEUE_LENGTH: usize = 16;
 
-/// The header with which clients ask for an error when there is no leader.
+/// The header that clients set to get an error when there is no leader.
 const REQUIRE_LEADER: &str = "hasleader";
 
-/// Time without a leader after which streams of such clients end, as in etcd.
+/// How long the cluster can be without a leader before the streams of those clients end, as in etcd.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
 #[tonic::async_trait]

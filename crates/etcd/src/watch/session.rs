@@ -21,16 +21,16 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-/// The id in responses that are about no watch, or about all of them.
+/// The watch ID in responses that refer to no watch, or to all of them.
 const NO_WATCH: i64 = -1;
 
 /// Revision of the first change. Revision 1 is the empty store, as in etcd.
 const FIRST_CHANGE: Revision = 2;
 
-/// Time after which further events need another check whether the client may read them.
+/// Interval after which the client's permissions are checked again before further events are sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The result of reading the events of a watch, and the source for the next ones.
+/// A watch ID, its event source, and the result of reading one batch from that source.
 type Read = (i64, EventSource, Result<Batch, StoreError>);
 
 /// The stream has ended.
@@ -42,11 +42,11 @@ pub(super) struct Session {
     client: ClientCertificates,
     responses: mpsc::Sender<Result<wire::WatchResponse, Status>>,
     watchers: HashMap<i64, Watcher>,
-    /// One future for each watch.
-    reading: FuturesUnordered<Abortable<BoxFuture<'static, Read>>>,
-    /// The first id that the search for an unused one tries.
+    /// One pending read for each watch.
+    pending_reads: FuturesUnordered<Abortable<BoxFuture<'static, Read>>>,
+    /// The watch ID at which the search for an unused ID starts.
     next_id: i64,
-    /// The revision for which the client has requested a report.
+    /// The store revision at the time of the client's pending progress request.
     progress_revision: Option<Revision>,
 }
 
@@ -56,8 +56,8 @@ impl Session {
         client: ClientCertificates,
         responses: mpsc::Sender<Result<wire::WatchResponse, Status>>,
     ) -> Self {
-        let (watchers, reading) = (HashMap::new(), FuturesUnordered::new());
-        Self { api, client, responses, watchers, reading, next_id: 0, progress_revision: None }
+        let (watchers, pending_reads) = (HashMap::new(), FuturesUnordered::new());
+        Self { api, client, responses, watchers, pending_reads, next_id: 0, progress_revision: None }
     }
 
     /// Runs until the client or the server ends the stream.
@@ -77,7 +77,7 @@ impl Session {
                         Ok(())
                     }
                 },
-                Some(read) = self.reading.next() => self.deliver(read).await,
+                Some(read) = self.pending_reads.next() => self.deliver(read).await,
                 _ = progress_timer.tick() => self.notify_idle_watches().await,
                 () = self.responses.closed() => return,
                 () = stop.cancelled() => return,
@@ -148,7 +148,7 @@ impl Session {
     /// Checks a request for a new watch.
     ///
     /// # Errors
-    /// The reason for the client.
+    /// The cancel reason to send to the client.
     async fn check(&mut self, request: &wire::WatchCreateRequest, range: &KeyRange) -> Result<(), String> {
         if range.is_empty() {
             return Err("mvcc: watcher range is empty".to_owned());
@@ -157,11 +157,11 @@ impl Session {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
         let allowed = self.api.check_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
-        // The form in which Go's gRPC library shows an error.
+        // The format in which Go's gRPC library prints an error.
         allowed.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
     }
 
-    /// Checks from time to time whether the client may still read the range of a watch.
+    /// Checks, at most once per `CHECK_INTERVAL`, whether the client may still read the range of a watch.
     async fn check_again(&mut self, id: i64) -> Result<(), Status> {
         let watcher = self.watchers.get_mut(&id).filter(|watcher| watcher.checked.elapsed() >= CHECK_INTERVAL);
         let Some(watcher) = watcher else { return Ok(()) };
@@ -178,14 +178,14 @@ impl Session {
         self.next_id - 1
     }
 
-    /// Reads the next events of a watch.
+    /// Starts reading the next batch of events for a watch.
     fn read(&self, id: i64, mut source: EventSource) -> AbortHandle {
         let reading = async move {
             let batch = source.next().await;
             (id, source, batch)
         };
         let (reading, handle) = abortable(reading.boxed());
-        self.reading.push(reading);
+        self.pending_reads.push(reading);
         handle
     }
 
@@ -224,7 +224,7 @@ impl Session {
         self.answer_progress_request().await
     }
 
-    /// Ends a watch whose events are not available any more. Other errors end the stream.
+    /// Cancels a watch whose events have been compacted. Any other error ends the stream.
     async fn cancel(&mut self, watch_id: i64, error: StoreError) -> Result<(), Closed> {
         self.watchers.remove(&watch_id);
         let StoreError::Compacted(oldest) = error else {
@@ -238,14 +238,14 @@ impl Session {
         self.send(wire::WatchResponse { watch_id, canceled: true, compact_revision, cancel_reason, ..response }).await
     }
 
-    /// Reports the revision that all watches have reached, if the client has requested a newer one than before.
+    /// Answers a pending progress request once all watches have reached its revision.
     async fn answer_progress_request(&mut self) -> Result<(), Closed> {
         let (Some(progress_revision), Some(min_revision)) =
             (self.progress_revision, self.watchers.values().map(|w| w.seen).min())
         else {
             return Ok(());
         };
-        // A client continues after the reported revision, so a watch that begins later must not get it.
+        // A client resumes after the reported revision, so no watch may have a start revision beyond that point.
         if min_revision < progress_revision || self.watchers.values().any(|watcher| watcher.start > min_revision + 1) {
             return Ok(());
         }
@@ -254,7 +254,7 @@ impl Session {
         self.send(wire::WatchResponse { header, watch_id: NO_WATCH, ..Default::default() }).await
     }
 
-    /// Reports the revisions of watches without events since the last report.
+    /// Sends a progress notification for each watch that has had no events since the last interval.
     async fn notify_idle_watches(&mut self) -> Result<(), Closed> {
         let mut idle = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {

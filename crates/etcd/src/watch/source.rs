@@ -6,7 +6,7 @@ use kybern_raftstore::model::{Event, Revision, WatchItem};
 use kybern_raftstore::store::{Error, Store, Watch};
 use std::sync::Arc;
 
-/// Size of the values after which a batch is complete. The events of a revision stay together.
+/// A batch is complete once its keys and values reach this size. The events of one revision are never split.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Number of revisions after which a batch is complete.
@@ -15,9 +15,9 @@ const BATCH_REVISIONS: usize = 1_000;
 /// Events in the order of their revisions.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    /// The events of one revision each. Empty if only other keys have changed.
+    /// The events, grouped by revision. Empty if only other keys have changed.
     pub(super) revisions: Vec<Arc<[Event]>>,
-    /// The batch and those before it have all events up to this revision.
+    /// This batch and the earlier ones contain all events up to this revision.
     pub(super) seen: Revision,
 }
 
@@ -30,10 +30,10 @@ pub(super) struct EventSource {
 }
 
 impl EventSource {
-    /// Starts with the events of revision `from`, which may be in the future. Earlier events may come too.
+    /// Starts with the events of revision `from`, which may be in the future. Earlier events may be returned too.
     ///
     /// # Errors
-    /// `Compacted` if these events are not available any more.
+    /// `Compacted` if these events are no longer available.
     pub(super) fn new(store: Arc<dyn Store>, prefix: Bytes, from: Revision) -> Result<Self, Error> {
         loop {
             let (watch, seen) = match store.watch(prefix.clone(), from) {
@@ -41,14 +41,14 @@ impl EventSource {
                 Err(Error::Future(current)) => (store.watch(prefix.clone(), 0)?, current),
                 Err(error) => return Err(error),
             };
-            // The store may have reached the revision before the second attempt, which has missed it then.
+            // Retry if the store has reached `from` in the meantime, because the second watch may have missed it.
             if seen + 1 == from || store.view().revision() < from {
                 return Ok(Self { store, prefix, watch, seen });
             }
         }
     }
 
-    /// Waits for events, or for a new revision of other keys.
+    /// Waits for events, or for a new revision in which only other keys changed.
     ///
     /// # Errors
     /// `Compacted` if the reader was too slow, or `Stopped`.
@@ -71,7 +71,7 @@ impl EventSource {
                     self.seen = revision;
                     break;
                 }
-                // An error after events comes again with the next call.
+                // Return the events first. The next call gets the same error.
                 Err(_) if !revisions.is_empty() => break,
                 Err(Error::Lagged) => self.watch = self.store.watch(self.prefix.clone(), self.seen + 1)?,
                 Err(error) => return Err(error),
@@ -91,7 +91,7 @@ mod tests {
     use kybern_raftstore::memory::MemoryStore;
     use kybern_raftstore::model::{Op, Txn};
 
-    /// The store ends a watch with so many waiting events.
+    /// So many events queue up that the store ends the watch with `Lagged`.
     #[tokio::test]
     async fn a_slow_reader_misses_nothing() {
         let store = MemoryStore::new();

@@ -1,4 +1,4 @@
-//! One watch of a client: which events it wants, and in which form.
+//! A single client watch: selects its events and converts them to the wire format.
 
 use crate::api::Api;
 use crate::keys::{Entry, KeyRange};
@@ -16,20 +16,20 @@ use tonic::Status;
 /// One watch of a client.
 pub(super) struct Watcher {
     pub(super) range: KeyRange,
-    /// The first revision whose events are wanted.
+    /// The first revision whose events are sent.
     pub(super) start: Revision,
-    /// The client has all events up to this revision.
+    /// The client has received all events up to this revision.
     pub(super) seen: Revision,
-    /// True if puts, or deletions, are left out.
+    /// Whether puts and deletions, in that order, are filtered out.
     pub(super) filters: [bool; 2],
     pub(super) wants_previous: bool,
     pub(super) wants_fragments: bool,
     pub(super) wants_progress: bool,
     /// True if the client has received events since its progress was last reported.
     pub(super) is_active: bool,
-    /// Time of the last check whether the client may read the range.
+    /// When the client's permission to read the range was last checked.
     pub(super) checked: Instant,
-    /// Ends the reading of the store.
+    /// Aborts the pending read from the store.
     pub(super) reading: AbortHandle,
 }
 
@@ -39,14 +39,14 @@ impl Drop for Watcher {
     }
 }
 
-/// Returns whether puts and deletions are left out.
+/// Returns whether puts and deletions, in that order, are filtered out.
 pub(super) fn filters(request: &wire::WatchCreateRequest) -> [bool; 2] {
     [FilterType::Noput, FilterType::Nodelete]
         .map(|filter| request.filters().any(|requested_filter| requested_filter == filter))
 }
 
 impl Watcher {
-    /// Returns the wanted events of a batch.
+    /// Returns the events of a batch that match this watch.
     ///
     /// # Errors
     /// If an object cannot be decoded.
@@ -76,13 +76,13 @@ impl Watcher {
         Ok(Some(wire::Event { r#type: kind.into(), kv: Some(kv), prev_kv }))
     }
 
-    /// Divides events into responses below [`MAX_MESSAGE`], as etcd does. All but the last are marked as fragments.
+    /// Splits events into responses below [`MAX_MESSAGE`], as etcd does. All but the last are marked as fragments.
     pub(super) fn divide(&self, events: Vec<wire::Event>) -> Vec<Vec<wire::Event>> {
         if self.wants_fragments { divide(events, MAX_MESSAGE) } else { vec![events] }
     }
 }
 
-/// Divides events into lists of less than `limit` bytes. A larger event has a list of its own.
+/// Splits events into lists of less than `limit` bytes. A larger event gets its own list.
 fn divide(events: Vec<wire::Event>, limit: usize) -> Vec<Vec<wire::Event>> {
     let mut lists = vec![Vec::new()];
     let mut bytes = 0;

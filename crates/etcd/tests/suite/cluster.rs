@@ -1,4 +1,4 @@
-//! The state of the cluster, as `etcdctl member`, `endpoint`, `alarm`, `auth` and `snapshot` use it.
+//! The calls behind `etcdctl member`, `endpoint`, `alarm`, `auth` and `snapshot`.
 
 use crate::support::{World, refusal, text};
 use kybern_etcd_snapshot::Snapshot;

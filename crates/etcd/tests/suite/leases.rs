@@ -1,4 +1,4 @@
-//! Leases, as `etcdctl lease` and locks of client libraries use them.
+//! Leases, as used by `etcdctl lease` and by the locks in client libraries.
 
 use crate::support::{World, put, range, refusal, shown, text};
 use kybern_raftstore::model::WatchItem;
@@ -23,7 +23,7 @@ impl World {
         self.lease().lease_time_to_live(request).await.unwrap().into_inner()
     }
 
-    /// Returns all own keys.
+    /// Returns all keys that the test has written.
     async fn keys(&self) -> String {
         shown(&self.kv().range(range("a", "z")).await.unwrap().into_inner())
     }
@@ -38,7 +38,7 @@ async fn revoking_a_lease_deletes_its_keys() {
     world.put_leased("a", 1).await;
     world.put_leased("b", 1).await;
     world.put_leased("c", 2).await;
-    // The last write of a key decides about its lease.
+    // The last write to a key determines its lease.
     world.put_leased("b", 2).await;
     world.put_leased("d", 1).await;
     world.put("d", "2").await;
@@ -59,7 +59,7 @@ async fn revoking_a_lease_deletes_its_keys() {
 async fn a_lease_with_many_keys_is_revoked() {
     let world = World::start().await;
     world.grant(1, 600).await;
-    // More than one transaction can delete.
+    // These keys are too large to delete in one transaction.
     for first in ["a", "b", "c", "d"] {
         let key = format!("{first}{}", "x".repeat(600_000));
         world.kv().put(PutRequest { lease: 1, ..put(key, "1") }).await.unwrap();
@@ -97,7 +97,7 @@ async fn renewals_return_the_time_to_live() {
     }
 }
 
-/// K8. That no lease ends early is tested with a simulated clock in `src/lease/deadlines.rs`.
+/// K8. `src/lease/deadlines.rs` uses a simulated clock to test that no lease expires early.
 #[tokio::test]
 async fn an_expired_lease_is_deleted_with_its_keys() {
     let world = World::start().await;
@@ -115,7 +115,7 @@ async fn an_expired_lease_is_deleted_with_its_keys() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), deleted).await.expect("the lease ends");
+    tokio::time::timeout(Duration::from_secs(60), deleted).await.expect("the lease expires");
     assert_eq!(world.keys().await, "b=1 (1)");
     assert_eq!(world.time_to_live(1).await.ttl, -1);
 }

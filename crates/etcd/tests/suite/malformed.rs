@@ -10,7 +10,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
-/// Sends and receives messages as they are.
+/// Sends and receives raw bytes.
 struct RawCodec;
 
 impl Codec for RawCodec {
@@ -48,7 +48,7 @@ impl Decoder for RawCodec {
     }
 }
 
-/// Sends a message as a transaction, and returns the code of the answer.
+/// Sends a message as a transaction, and returns the status code of the response.
 async fn send(world: &World, message: Vec<u8>) -> Code {
     let mut client = Grpc::new(world.channel());
     client.ready().await.unwrap();

@@ -1,4 +1,4 @@
-//! Kubernetes' objects under `/registry/`, and the permissions of clients.
+//! Kubernetes objects under `/registry/`, and the permissions of clients.
 
 use crate::support::{World, delete, put, range, refusal, shown};
 use kybern_etcd::Permission;
@@ -10,7 +10,7 @@ use kybern_wire::etcd::{
 };
 use tonic::{Code, Response, Status};
 
-/// Returns a store with a pod, a Secret, an entry of the API server and a key of a client.
+/// Starts a server whose store has a pod, a Secret, an internal API server entry and a client key.
 async fn server_with_objects() -> World {
     let world = World::start().await;
     let keys = ["/registry/core/pods/default/a", "/registry/core/secrets/default/b", "/servers/10.0.0.1:6443"];
@@ -61,7 +61,7 @@ async fn objects_are_read_only() {
     assert_eq!(refusal(world.kv().delete_range(delete("\0", "\0")).await), expected_error);
     let nested = single_op_txn(Operation::Txn(single_op_txn(Operation::Put(put(pod, "x")))));
     assert_eq!(refusal(world.kv().txn(nested).await), expected_error);
-    // Own keys can be written depending on an object, but not on a range of objects.
+    // A write to a client key can be conditional on one object, but not on a range of objects.
     let write = || single_op_txn(Operation::Put(put("own", "2")));
     let single = TxnRequest { compare: vec![is_newer(pod, "")], ..write() };
     assert!(world.kv().txn(single).await.unwrap().into_inner().succeeded);
@@ -109,7 +109,7 @@ fn is_denied<T>(result: Result<Response<T>, Status>) -> bool {
     result.is_err_and(|status| status.code() == Code::PermissionDenied)
 }
 
-/// Returns the requests that are refused.
+/// Returns the names of the requests that are denied.
 async fn denied_requests(world: &World) -> String {
     let (mut kv, mut lease) = (world.kv(), world.lease());
     let compare_secret =

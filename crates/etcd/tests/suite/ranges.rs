@@ -11,7 +11,7 @@ use std::time::Duration;
 #[tokio::test]
 async fn ranges_have_etcds_order_limits_and_revisions() {
     let world = World::start().await;
-    // Revisions: a 2, b 3 and 5, c 4, d 6 and 7, in which it is deleted.
+    // Revisions: a is written at 2, b at 3 and 5, c at 4, and d at 6. d is deleted at 7.
     for (key, value) in [("a", "1"), ("b", "2"), ("c", "3"), ("b", "22"), ("d", "4")] {
         world.put(key, value).await;
     }
@@ -43,13 +43,13 @@ async fn ranges_have_etcds_order_limits_and_revisions() {
         ("changed before", RangeRequest { max_mod_revision: 2, limit: 1, ..range("a", "z") }, "a=1 (3)"),
         ("created since", RangeRequest { min_create_revision: 4, ..range("a", "z") }, "c=3 (3)"),
         ("created before", RangeRequest { max_create_revision: 3, ..range("a", "z") }, "a=1 b=22 (3)"),
-        ("a stale answer", RangeRequest { serializable: true, ..range("a", "") }, "a=1 (1)"),
+        ("a serializable read", RangeRequest { serializable: true, ..range("a", "") }, "a=1 (1)"),
     ];
     for (name, request, expected) in cases {
         let response = world.kv().range(request).await.unwrap().into_inner();
         assert_eq!(shown(&response), expected, "{name}");
         let header = response.header.unwrap();
-        // The revision is that of the store, whichever keys are in the answer.
+        // The header has the store's current revision, regardless of the keys in the response.
         assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (7, 1, 7, 1), "{name}");
     }
 }
@@ -85,7 +85,7 @@ async fn invalid_requests_have_etcds_errors() {
     assert_eq!(refusal(deleted), "InvalidArgument: etcdserver: key is not provided");
 }
 
-/// Returns a key with the revisions of its creation and last change, and its version.
+/// Formats an entry as `key=value create_revision/mod_revision/version`.
 fn format_kv(kv: &KeyValue) -> String {
     format!("{}={} {}/{}/{}", text(&kv.key), text(&kv.value), kv.create_revision, kv.mod_revision, kv.version)
 }
@@ -108,7 +108,7 @@ async fn keys_have_revisions_and_versions() {
     }
     for (deleted, previous) in [(1, vec!["a=3 2/5/4".to_owned()]), (0, vec![])] {
         let response = world.kv().delete_range(delete("a", "")).await.unwrap().into_inner();
-        assert_eq!(response.header.unwrap().revision, 6, "a deletion without effect has no revision");
+        assert_eq!(response.header.unwrap().revision, 6, "a no-op deletion creates no revision");
         assert_eq!(response.deleted, deleted);
         assert_eq!(response.prev_kvs.iter().map(format_kv).collect::<Vec<_>>(), previous);
     }

@@ -1,4 +1,4 @@
-//! An etcd API on a store in memory, its clients, and short forms of requests and answers.
+//! An etcd API backed by an in-memory store, its clients, and helpers for requests and responses.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -61,7 +61,7 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// Grants all permissions except some.
+/// Grants all permissions except those in `denied`.
 #[derive(Default)]
 struct TestAccess {
     denied: Mutex<BTreeSet<Permission>>,
@@ -122,7 +122,7 @@ impl Cluster for TestCluster {
 /// Pods and Secrets. Their values are encoded by adding the prefix of Kubernetes' protobuf form.
 #[derive(Default)]
 struct TestObjects {
-    /// The thread of each encoding.
+    /// The thread on which each object was encoded.
     threads: Mutex<Vec<ThreadId>>,
 }
 
@@ -142,7 +142,7 @@ impl Objects for TestObjects {
     }
 }
 
-/// An etcd API and a connection to it.
+/// An etcd API server and a connection to it.
 pub struct World {
     pub store: Arc<dyn Store>,
     channel: Channel,
@@ -175,12 +175,12 @@ impl World {
         Self { store, channel, access, objects, _stop: stop.drop_guard() }
     }
 
-    /// Takes these permissions from the client, and gives it all others.
+    /// Denies the client these permissions and grants all others.
     pub fn deny(&self, permissions: impl IntoIterator<Item = Permission>) {
         *self.access.denied.lock() = permissions.into_iter().collect();
     }
 
-    /// Returns the thread of each encoding of an object since the last call.
+    /// Returns the thread on which each object was encoded since the last call.
     pub fn take_encoding_threads(&self) -> Vec<ThreadId> {
         std::mem::take(&mut *self.objects.threads.lock())
     }
@@ -232,7 +232,7 @@ pub fn delete(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> DeleteRange
     DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: true }
 }
 
-/// Returns the keys with their values, and the number of keys in the range.
+/// Formats the keys and values of a response, followed by the number of keys in the range.
 pub fn shown(response: &RangeResponse) -> String {
     let kvs = response.kvs.iter().map(|kv| format!("{}={} ", text(&kv.key), text(&kv.value)));
     let more = if response.more { ", more" } else { "" };

@@ -1,4 +1,4 @@
-//! Transactions, as `etcdctl txn` and locks of client libraries send them.
+//! Transactions, as sent by `etcdctl txn` and by the locks in client libraries.
 
 use crate::support::{World, delete, put, range, refusal, shown, text};
 use futures::future::join_all;
@@ -29,7 +29,7 @@ fn txn<const N: usize, const M: usize>(
     TxnRequest { compare, success: operations(success.into()), failure: operations(failure.into()) }
 }
 
-/// Returns the chosen branch and its answers.
+/// Formats the selected branch and its responses.
 fn outcome(response: &TxnResponse) -> String {
     let responses = response.responses.iter().map(|op| match op.response.as_ref().unwrap() {
         OperationResponse::Range(range) => shown(range),
@@ -94,7 +94,7 @@ async fn invalid_transactions_have_etcds_errors() {
         assert_eq!(refusal(world.kv().txn(request).await), expected);
     }
     let found = world.kv().range(range("a", "")).await.unwrap().into_inner();
-    assert_eq!(shown(&found), "(0)", "a refused transaction changes nothing");
+    assert_eq!(shown(&found), "(0)", "a rejected transaction changes nothing");
 }
 
 /// Adds 1 to a counter with the comparisons that client libraries use.

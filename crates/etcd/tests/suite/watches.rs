@@ -1,4 +1,4 @@
-//! Watches, as `etcdctl watch` and the caches of client libraries use them.
+//! Watches, as used by `etcdctl watch` and by the caches in client libraries.
 
 use crate::support::{World, delete, put, text};
 use futures::future::join_all;
@@ -52,8 +52,8 @@ impl Watches {
         self.next().await
     }
 
-    /// Returns all events up to the current revision. W4: the events of a revision come in one response. W6: none comes
-    /// after the report of its revision.
+    /// Returns all events up to the current revision. Checks that the events of a revision arrive in one response (W4),
+    /// and that no event arrives after the progress notification for its revision (W6).
     async fn events(&mut self) -> String {
         self.send(Command::Progress(WatchProgressRequest {})).await;
         let (mut events, mut last) = (Vec::new(), 0);
@@ -76,7 +76,7 @@ fn revision(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
-/// Returns the change, its revision and the previous value.
+/// Formats an event: the change, its revision and the previous value.
 fn format_event(event: &Event) -> String {
     let kv = event.kv.as_ref().unwrap();
     let value = if event.r#type() == EventType::Put { format!("={}", text(&kv.value)) } else { " deleted".to_owned() };
@@ -84,7 +84,7 @@ fn format_event(event: &Event) -> String {
     format!("{}{value}@{}{previous}", text(&kv.key), kv.mod_revision)
 }
 
-/// Returns the request for all events since the creation of the store.
+/// Returns a request for all events since the store was created.
 fn watch(key: &'static str, range_end: &'static str) -> WatchCreateRequest {
     let (key, range_end) = (key.into(), range_end.into());
     WatchCreateRequest { key, range_end, start_revision: 1, ..WatchCreateRequest::default() }
@@ -231,7 +231,7 @@ async fn large_responses_are_fragmented_on_request() {
     }
 }
 
-/// W11: a client that does not read gets everything when it reads again.
+/// W11: a client that stops reading receives all events when it resumes.
 #[tokio::test]
 async fn a_slow_client_misses_no_event() {
     let world = World::start().await;
@@ -241,7 +241,7 @@ async fn a_slow_client_misses_no_event() {
     assert_eq!(events.split(", ").count(), 500);
 }
 
-/// W2, W3: watches that come and go in large numbers do not disturb each other.
+/// W2, W3: creating and cancelling many watches does not affect the others.
 #[tokio::test]
 async fn each_of_many_watches_gets_an_event_once() {
     let world = World::start().await;
@@ -259,7 +259,7 @@ async fn each_of_many_watches_gets_an_event_once() {
     assert_eq!(watches.events().await, "");
 }
 
-/// Returns the watches of the next responses in ascending order. Each response must have one event.
+/// Returns the sorted watch IDs of the next `count` responses. Each response must have one event.
 async fn next_watch_ids(watches: &mut Watches, count: usize) -> Vec<i64> {
     let mut ids = Vec::new();
     for _ in 0..count {

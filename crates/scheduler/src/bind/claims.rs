@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
-/// Protects a claim that has devices.
+/// Protects an allocated claim from deletion.
 const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// Maximum number of attempts to update a claim that others change at the same time.
+/// Maximum number of attempts to update a claim that is being modified concurrently.
 const ATTEMPTS_MAX: usize = 5;
 
 impl Binder {
@@ -43,7 +43,7 @@ impl Binder {
         (revisions, Ok(()))
     }
 
-    /// Updates a claim. If others have changed it meanwhile, repeats this with the current version.
+    /// Updates a claim. On a conflict, retries with the current version.
     async fn allocate_claim(&self, pod: &PodInfo, planned: &PlannedClaim) -> Result<u64, Status> {
         let mut claim = Arc::clone(&planned.claim);
         for _ in 1..ATTEMPTS_MAX {
@@ -103,7 +103,7 @@ impl Binder {
     pub(crate) async fn deallocate_claim(&self, claim: &ResourceClaim) {
         let status = json!({"reservedFor": null, "allocation": null, "devices": null});
         if let Err(status) = self.patch_claim(claim, claim.revision, "status", json!({ "status": status })).await {
-            tracing::debug!(claim = %claim.name.name, error = %status, "not deallocated");
+            tracing::debug!(claim = %claim.name.name, error = %status, "cannot deallocate the claim");
         }
     }
 

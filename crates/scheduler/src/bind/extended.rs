@@ -17,8 +17,8 @@ use std::sync::Arc;
 const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 
 impl Binder {
-    /// Creates a planned claim if it does not exist yet, and names it in the pod's status, where the node finds it.
-    /// Returns the claim as it is in the API.
+    /// Creates a planned claim if it does not exist yet, and records its name in the pod's status for the node to read.
+    /// Returns the claim as stored in the API.
     pub(super) async fn create_claim(&self, pod: &PodInfo, planned: &PlannedClaim) -> Result<PlannedClaim, Status> {
         if !planned.claim.uid.is_empty() {
             return Ok(planned.clone());

@@ -1,8 +1,8 @@
 //! Allocates devices for claims on one node. The result only depends on the claims, classes, node and inventory.
 //!
-//! Requests are processed in order, each with the first matching devices. If a later request fails, other devices
-//! are tried (backtracking), up to a limit. A device is not tried if an interchangeable one has failed: a node with
-//! ten equal devices would otherwise need millions of steps to find out that it has no eleventh.
+//! Requests are processed in order, and each takes the first matching devices. If a later request fails, other devices
+//! are tried (backtracking), up to a limit. A device is skipped if an interchangeable one has already failed: otherwise
+//! a node with ten identical devices would take millions of steps to reject a request for eleven.
 
 use super::claim::{DeviceClass, DeviceRequest, ResourceClaim};
 use super::inventory::{Inventory, Selector};
@@ -77,7 +77,7 @@ impl<'a> Allocator<'a> {
         Ok(Self { claims, inventory, requests })
     }
 
-    /// Returns the request, or its alternative, of a choice.
+    /// Returns the request, or the alternative within it, that a choice is for.
     pub(crate) fn request(&self, choice: Choice) -> &DeviceRequest {
         &self.claims[choice.claim].requests[choice.request][choice.alternative]
     }
@@ -105,7 +105,7 @@ struct Search<'s, 'a> {
 }
 
 impl Search<'_, '_> {
-    /// Returns the devices that the node may reach, starting at position `from`.
+    /// Returns the position and index of each device that the node may be able to access, starting at position `from`.
     fn near(&self, from: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
         let [local, shared] = self.allocator.inventory.near(self.node);
         local.iter().chain(shared).copied().enumerate().skip(from)
@@ -122,7 +122,7 @@ impl Search<'_, '_> {
         Ok(false)
     }
 
-    /// Returns true if there are at least `count` devices for a request, starting at position `from`.
+    /// Returns true if there are at least `count` free, matching devices for a request, starting at position `from`.
     fn has_candidates(
         &self,
         request: &PreparedRequest,
@@ -179,7 +179,7 @@ impl Search<'_, '_> {
             && self.allocator.claims[choice.claim].constraints.iter().all(|c| self.satisfies(c, choice))
     }
 
-    /// Returns true if a constraint is still satisfied with another device.
+    /// Returns true if a constraint would still be satisfied after adding `choice`.
     fn satisfies(&self, constraint: &DeviceConstraint, choice: Choice) -> bool {
         if !is_constrained(constraint, &self.allocator.request(choice).name) {
             return true;
@@ -198,8 +198,8 @@ impl Search<'_, '_> {
         others.into_iter().all(|other| value(other.device).is_some_and(is_compatible))
     }
 
-    /// Returns true if two devices that are free for a request differ in nothing that the pod's claims depend on. If
-    /// the allocation fails with one of them, it also fails with the other.
+    /// Returns true if two free devices are identical in everything that the pod's claims depend on. If the allocation
+    /// fails with one of them, it also fails with the other.
     fn is_interchangeable(&self, a: usize, b: usize) -> bool {
         let inventory = self.allocator.inventory;
         let attribute = |device: usize, name: &String| inventory.device(device).input.attribute(name);
@@ -225,7 +225,7 @@ impl Search<'_, '_> {
             && self.allocator.requests.iter().all(are_equally_usable)
     }
 
-    /// Allocates devices for a request and all later ones.
+    /// Allocates devices for the request at `index` and all later ones.
     fn allocate_from(&mut self, index: usize) -> Result<bool, String> {
         let allocator = self.allocator;
         let Some(request) = allocator.requests.get(index) else { return Ok(true) };
@@ -308,8 +308,7 @@ impl Search<'_, '_> {
     }
 }
 
-/// Returns true if a constraint applies to a request: it names the request, the request of this alternative, or
-/// none.
+/// Returns true if a constraint applies to a request: it lists the request or its parent request, or its list is empty.
 fn is_constrained(constraint: &DeviceConstraint, request: &str) -> bool {
     let parent = request.split('/').next().unwrap_or_default();
     let names = constraint.requests.as_deref().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The scheduler's form of ResourceClaims and DeviceClasses.
+//! The scheduler's view of ResourceClaims and DeviceClasses.
 
 use crate::node::NodeInfo;
 use crate::node_selector::term_matches;
@@ -66,7 +66,7 @@ pub(crate) struct ResourceClaim {
     pub(crate) uid: SmolStr,
     pub(crate) revision: u64,
     pub(crate) deleting: bool,
-    /// Uid of the controlling owner, or empty.
+    /// UID of the controlling owner, or empty.
     pub(crate) owner: SmolStr,
     pub(crate) finalizers: Vec<SmolStr>,
     /// The alternatives of each request, the preferred one first.
@@ -74,7 +74,7 @@ pub(crate) struct ResourceClaim {
     pub(crate) constraints: Vec<DeviceConstraint>,
     pub(crate) configuration: Vec<Configuration>,
     pub(crate) allocation: Option<Allocation>,
-    /// Uids of `reserved_for`.
+    /// The UIDs in `reserved_for`.
     pub(crate) consumers: Vec<SmolStr>,
     pub(crate) reserved_for: Vec<ResourceClaimConsumerReference>,
 }
@@ -115,7 +115,7 @@ impl ResourceClaim {
             reserved_for,
         }))
     }
-    /// Returns the devices that no other claim can have.
+    /// Returns the devices that are allocated exclusively to this claim.
     pub(crate) fn devices_in_use(&self) -> impl Iterator<Item = &DeviceId> {
         self.allocation.iter().flat_map(|allocation| &allocation.devices)
     }
@@ -170,9 +170,9 @@ fn amounts(capacity: Option<CapacityRequirements>) -> Vec<(SmolStr, Quantity)> {
 pub(crate) struct DeviceClass {
     pub(crate) selectors: Vec<Arc<str>>,
     pub(crate) configuration: Vec<Value>,
-    /// The name by which containers can request its devices, or empty.
+    /// The extended resource name by which containers can request the class's devices, or empty.
     pub(crate) extended_resource: SmolStr,
-    /// The time of its creation.
+    /// The creation timestamp.
     pub(crate) created: i64,
 }
 

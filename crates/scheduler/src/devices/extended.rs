@@ -1,5 +1,5 @@
-//! Extended resources that are devices of a class. A node without a device plugin for such a resource can provide it
-//! through a claim, which is created when the pod has been placed there.
+//! Extended resources that are backed by a DeviceClass. A node without a device plugin for such a resource can provide
+//! it through a claim, which is created once the pod has been placed on that node.
 
 use super::DeviceObjects;
 use super::allocator::Allocator;
@@ -12,9 +12,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Precedes the name of a class in the extended resource that every class has.
+/// Prefix of the implicit extended resource name that every class has. The class name follows it.
 const CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
-/// The longest part of a pod's name in the name of its claim.
+/// Maximum length of the pod name within the name of its claim.
 const POD_NAME_MAX: usize = 200;
 
 /// Returns true if a node has a device plugin for a resource. After the plugin's removal, the amount is 0.
@@ -22,22 +22,22 @@ fn offers(node: &NodeInfo, resource: &SmolStr) -> bool {
     node.allocatable.get(resource).is_some_and(|amount| *amount > 0)
 }
 
-/// Returns the name of the claim for a pod's extended resources. It is the same for each attempt.
+/// Returns the name of the claim for a pod's extended resources. It is the same on every attempt.
 fn claim_name(pod: &PodInfo) -> SmolStr {
-    // Names of pods are ASCII.
+    // Pod names are ASCII.
     let name = pod.name.name.get(..POD_NAME_MAX).unwrap_or(&pod.name.name).trim_end_matches(['.', '-']);
     let uid = pod.uid.split('-').next().unwrap_or_default();
     format_smolstr!("{name}-extended-resources-{uid}")
 }
 
 impl DeviceObjects {
-    /// Returns the class whose devices are an extended resource.
+    /// Returns the name of the class that backs an extended resource.
     pub(crate) fn class_of(&self, resource: &str) -> Option<&SmolStr> {
         if !resource.contains('/') {
             return None;
         }
         let explicit = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
-        // Of several classes, the latest one is valid, and of equally old ones the first by name.
+        // If several classes have this name, the newest wins. Ties go to the first by name.
         let latest = explicit.max_by_key(|(name, class)| (class.created, Reverse(*name)));
         let implicit = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
         latest.or_else(implicit).map(|(name, _)| name)
@@ -103,7 +103,7 @@ pub(crate) struct NodeAllocator<'a> {
     devices: &'a DeviceObjects,
     pod: &'a PodInfo,
     claims: Vec<Arc<ResourceClaim>>,
-    /// The extended resources of the pod that are devices of a class.
+    /// The pod's extended resources that are backed by a DeviceClass.
     claimable: BTreeSet<&'a SmolStr>,
     /// The allocator for nodes that offer none of these resources.
     with_extended: Allocator<'a>,
@@ -117,10 +117,10 @@ impl NodeAllocator<'_> {
         self.claims.is_empty() && self.with_extended.claims.is_empty()
     }
 
-    /// Returns the reason why the devices cannot be allocated on a node.
+    /// Checks that the devices can be allocated on a node.
     ///
     /// # Errors
-    /// This reason.
+    /// The reason why the allocation fails.
     pub(crate) fn check(&self, node: &NodeInfo) -> Result<(), String> {
         let offered = self.claimable.iter().filter(|resource| offers(node, resource)).count();
         let allocated = match &self.without_extended {

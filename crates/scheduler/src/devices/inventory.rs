@@ -1,4 +1,4 @@
-//! All devices that can be allocated, and the ones that are in use.
+//! Tracks all allocatable devices and which of them are in use.
 
 use super::claim::DeviceId;
 use super::slice::{Device, DeviceNodes, Slice};
@@ -38,7 +38,7 @@ pub(crate) struct Inventory {
     by_node: HashMap<SmolStr, Vec<usize>>,
     /// Devices that do not belong to a single node.
     shared: Vec<usize>,
-    /// The nodes of pools that are being updated.
+    /// The nodes that have access to pools that are being updated.
     changing: Vec<DeviceNodes>,
     taken: Vec<bool>,
     /// Number of claims that use each device.
@@ -81,12 +81,12 @@ impl Inventory {
         self.devices.push(Arc::clone(device));
     }
 
-    /// Adds a use of a device.
+    /// Increments the use count of a device.
     pub(crate) fn take(&mut self, id: &DeviceId) {
         *self.uses.entry(id.clone()).or_default() += 1;
         self.set_taken(id, true);
     }
-    /// Removes a use of a device.
+    /// Decrements the use count of a device.
     pub(crate) fn release(&mut self, id: &DeviceId) {
         let Some(count) = self.uses.get_mut(id) else { return };
         *count -= 1;
@@ -108,11 +108,11 @@ impl Inventory {
     pub(crate) fn device(&self, position: usize) -> &Device {
         &self.devices[position]
     }
-    /// Returns the devices that a node may reach: its own, and those that do not belong to a single node.
+    /// Returns the devices that a node may be able to access: its local devices, and the shared devices.
     pub(crate) fn near(&self, node: &NodeInfo) -> [&[usize]; 2] {
         [self.by_node.get(&node.name).map(Vec::as_slice).unwrap_or_default(), &self.shared]
     }
-    /// Returns true if the node reaches a pool that is being updated, so that not all of its devices are known.
+    /// Returns true if the node can access a pool that is being updated, so its list of devices is incomplete.
     pub(crate) fn is_changing(&self, node: &NodeInfo) -> bool {
         self.changing.iter().any(|nodes| nodes.contains(node))
     }

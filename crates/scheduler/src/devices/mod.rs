@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// Maximum number of pods that can use a claim at the same time.
 const CONSUMERS_MAX: usize = 256;
 
-/// Devices that were allocated by a scheduling decision, but are not yet in the status of the received claim.
+/// Devices that a scheduling decision has allocated, but that are not yet in the claim's observed status.
 #[derive(Debug)]
 struct PendingAllocation {
     devices: Vec<DeviceId>,
@@ -157,12 +157,12 @@ impl DeviceObjects {
             self.pending.insert(planned.claim.name.clone(), pending);
         }
     }
-    /// Handles the end of a plan. `revisions` contains the revisions of the updated claims, in the order of the
-    /// plan. The other allocations are released.
+    /// Records the outcome of writing a plan. `revisions` has the revisions of the updated claims, in the order of the
+    /// plan. The allocations that were not written are released.
     pub(crate) fn finish(&mut self, plan: &ClaimPlan, revisions: &[u64]) {
         for (index, planned) in plan.0.iter().enumerate().filter(|(_, planned)| planned.allocation.is_some()) {
             let name = &planned.claim.name;
-            // A claim without a uid has just been created, so its first event may be yet to come.
+            // A claim without a UID has just been created, so its first event may not have arrived yet.
             let revision_if_missing = if planned.claim.uid.is_empty() { 0 } else { u64::MAX };
             let observed_revision = self.claims.get(name).map_or(revision_if_missing, |claim| claim.revision);
             match revisions.get(index) {
@@ -176,7 +176,7 @@ impl DeviceObjects {
         }
     }
 
-    /// Returns a claim that restricts the pod to nodes on which it does not fit, and that no other pod uses.
+    /// Returns a claim whose allocation ties the unschedulable pod to particular nodes, and that no other pod uses.
     pub(crate) fn stranded_claim(&self, pod: &PodInfo) -> Option<Arc<ResourceClaim>> {
         let claims = self.claims_of(pod).ok()?;
         let is_stranded = |claim: &Arc<ResourceClaim>| {

@@ -1,4 +1,4 @@
-//! The updates of claims before their pod is bound.
+//! The claim updates that must be written before a pod is bound.
 
 use super::allocator::{Allocator, Choice};
 use super::claim::{DeviceClass, DeviceId, ResourceClaim};
@@ -16,7 +16,7 @@ pub(crate) struct PlannedClaim {
     pub(crate) claim: Arc<ResourceClaim>,
     /// The allocation for the claim's status; `None` if it already has one.
     pub(crate) allocation: Option<Value>,
-    /// The devices that no other claim can have.
+    /// The devices that are allocated exclusively to the claim.
     pub(crate) devices: Vec<DeviceId>,
 }
 
@@ -102,7 +102,7 @@ fn result(allocator: &Allocator<'_>, choice: Choice) -> Value {
     result
 }
 
-/// Returns the term for the nodes that reach all devices, or `None` if all nodes do.
+/// Returns the term that selects the nodes with access to all chosen devices, or `None` if every node has access.
 fn node_term(allocator: &Allocator<'_>, choices: &[Choice], node: &NodeInfo) -> Option<NodeSelectorTerm> {
     let mut term = NodeSelectorTerm::default();
     for choice in choices {

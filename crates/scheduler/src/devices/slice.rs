@@ -15,7 +15,7 @@ use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::sync::Arc;
 
-/// The nodes that reach a device.
+/// The nodes that can access a device.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum DeviceNodes {
     One(SmolStr),
@@ -48,7 +48,7 @@ pub(crate) struct Device {
     /// The device's attributes and capacities, for selectors and constraints.
     pub(crate) input: SelectorInput,
     taints: Vec<DeviceTaint>,
-    /// By name, including the domain.
+    /// The capacities, by name qualified with the domain.
     capacity: Vec<(SmolStr, Quantity)>,
     /// False for devices with multiple allocations, consumed counters or binding conditions.
     is_simple: bool,

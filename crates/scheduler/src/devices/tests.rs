@@ -8,7 +8,7 @@ use crate::testing;
 use kybern_client::store::NamespacedName;
 use serde_json::{Value, json};
 
-/// Returns a slice with devices of one node. `x` is a placeholder for the values of each device.
+/// Returns a slice with the devices of one node.
 fn slice(node: &str, devices: &Value) -> Value {
     let spec = json!({"driver": "gpu.example.com", "nodeName": node,
         "pool": {"name": node, "generation": 1, "resourceSliceCount": 1}, "devices": devices});
@@ -59,7 +59,7 @@ fn pod(claims: &[&str]) -> std::sync::Arc<crate::pod::PodInfo> {
     testing::pod(&json!({"metadata": {"name": "p", "namespace": "ml", "uid": "p"}, "spec": {"resourceClaims": claims}}))
 }
 
-/// Returns the devices that a claim gets on a node, or the reason why it gets none.
+/// Returns the devices that the claims get on a node, or the reason why the allocation fails.
 fn allocate(devices: &DeviceObjects, claims: &[&str], node_name: &str) -> Result<Vec<String>, String> {
     let claims = devices.claims_of(&pod(claims))?;
     let allocator = devices.allocator(&claims)?;
@@ -105,9 +105,9 @@ fn requests_get_the_first_devices_that_match() {
         ("another class", json!([exactly("r", json!({"deviceClassName": "tpu"}))]), none(), failed),
         ("all", json!([all(json!({}))]), none(), Ok("r=d0 r=d1 r=d2 r=d3")),
         ("all of a model", json!([all(json!({"selectors": selectors(NEW)}))]), none(), Ok("r=d1 r=d2")),
-        ("all of none", json!([all(json!({"deviceClassName": "tpu"}))]), none(), failed),
+        ("all, but no device matches", json!([all(json!({"deviceClassName": "tpu"}))]), none(), failed),
         (
-            "what the first request could also have had",
+            "backtracking frees a device for the second request",
             json!([exactly("any", json!({"count": 3})), exactly("new", json!({"selectors": selectors(NEW)}))]),
             none(),
             Ok("any=d0 any=d1 any=d3 new=d2"),
@@ -119,7 +119,7 @@ fn requests_get_the_first_devices_that_match() {
             json!([{"matchAttribute": "gpu.example.com/model"}, {"matchAttribute": "gpu.example.com/numa"}]),
             failed,
         ),
-        ("alike in what they lack", json!([exactly("r", json!({}))]), matching("speed"), failed),
+        ("a constraint on a missing attribute", json!([exactly("r", json!({}))]), matching("speed"), failed),
         (
             "of different NUMA nodes",
             json!([exactly("r", json!({"count": 2}))]),
@@ -171,7 +171,7 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
     names.iter().for_each(|name| add_claim(&mut devices, name, 1, &one, &json!({})));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     assert_eq!(allocate(&devices, &names[1..], "c").map(|devices| devices.len()), Ok(12));
-    // With the limit of steps, the message would be another one.
+    // Reaching the step limit would give a different message.
     assert_eq!(allocate(&devices, &names, "c"), Err("cannot allocate all claims".into()));
     // Devices that differ in a constraint are all tried.
     let same_node = json!([{"matchAttribute": "gpu.example.com/numa"}]);
@@ -243,7 +243,7 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     assert_eq!(pending, "resource claim ml/first is in the process of being allocated");
     devices.finish(&plan, &[3]);
     add_claim(&mut devices, "first", 2, &spec, &json!({}));
-    assert!(!is_free(&devices), "an older state of the claim is seen");
+    assert!(!is_free(&devices), "the observed claim is older than the allocation");
     add_claim(&mut devices, "first", 3, &spec, &json!({ "allocation": allocation }));
     assert!(!is_free(&devices));
     add_claim(&mut devices, "first", 4, &spec, &json!({}));

@@ -1,4 +1,4 @@
-//! The resources that would be in use on a node with the pod, for the scores that compare utilization.
+//! Computes a node's resource usage as if the pod were placed on it, for the scores that compare utilization.
 
 use crate::pod::PodInfo;
 use crate::pod::requests::{CPU, MEMORY};
@@ -19,17 +19,18 @@ impl ResourceWeight {
     }
 }
 
-/// A pod's request for one resource.
+/// A pod's request for one resource, and the weight of that resource in the score.
 pub(super) struct Share<'a> {
     column: &'a Column,
-    /// Selects the resource from the non-zero requests, which replace its real use. None uses the real use.
+    /// Selects this resource from a pair of non-zero requests (CPU, memory). If None, the actual requests are used.
     select_non_zero: Option<fn((i64, i64)) -> i64>,
     requested: i64,
     pub(super) weight: i64,
 }
 
 impl Share<'_> {
-    /// Returns the amount that would be in use on a node, and the allocatable amount. None if the node has none.
+    /// Returns the amount that would be in use on a node, and the allocatable amount. Returns None if the node lacks
+    /// the resource.
     pub(super) fn on(&self, snapshot: &Snapshot, slot: usize) -> Option<(i64, i64)> {
         let allocatable = self.column.allocatable[slot];
         if allocatable == 0 {
@@ -42,8 +43,8 @@ impl Share<'_> {
     }
 }
 
-/// Returns the resources that count for this pod. With `use_defaults`, containers without requests for CPU or memory count
-/// with small default requests.
+/// Returns the pod's requests for the scored resources. If `use_defaults` is true, containers without CPU or memory
+/// requests count with small default requests.
 pub(super) fn shares<'a>(
     pod: &PodInfo,
     snapshot: &'a Snapshot,

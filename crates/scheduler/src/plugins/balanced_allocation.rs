@@ -26,7 +26,7 @@ impl Score for BalancedAllocation {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a rating of 0 to 100")]
+#[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
 fn balance_score(shares: &[Share<'_>], snapshot: &Snapshot, slot: usize) -> i64 {
     let fractions = || {
         let used = shares.iter().filter_map(|s| s.on(snapshot, slot));

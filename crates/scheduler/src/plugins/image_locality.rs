@@ -27,7 +27,7 @@ impl Score for ImageLocality {
             return None;
         }
         let max_threshold = MAX_CONTAINER_THRESHOLD * containers;
-        #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "sizes for a rating")]
+        #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "sizes for a score")]
         let scaled = move |size: i64, nodes: u32| (size as f64 * (f64::from(nodes) / snapshot.len() as f64)) as i64;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };

@@ -39,13 +39,13 @@ struct TermCounts<'a> {
 
 impl<'a> TermCounts<'a> {
     /// Counts the pods that `selector` selects, in the domains of `term`.
-    fn of(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
+    fn new(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
         let domains = snapshot.domains(selector, &term.topology, &"".into(), |_| true)?;
         Some(Self { term, topology: snapshot.topology(&term.topology)?, domains })
     }
 }
 
-/// Returns by how much a change raises the number of pods that `selector` selects on the node.
+/// Returns how `what_if` changes the number of pods on the node that `selector` selects.
 fn count_delta(what_if: &WhatIf<'_>, selector: &PodSelector, snapshot: &Snapshot) -> i64 {
     if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| i64::from(snapshot.matches(selector, p))) }
 }
@@ -112,10 +112,13 @@ impl Filter for InterPodAffinity {
             .collect();
         let affinity = &pod.affinity;
         let combined_selector = PodSelector::all_of(&affinity.required_affinity);
-        let required: Vec<TermCounts<'a>> =
-            affinity.required_affinity.iter().filter_map(|t| TermCounts::of(&combined_selector, t, snapshot)).collect();
+        let required: Vec<TermCounts<'a>> = affinity
+            .required_affinity
+            .iter()
+            .filter_map(|t| TermCounts::new(&combined_selector, t, snapshot))
+            .collect();
         let avoided: Vec<TermCounts<'a>> =
-            affinity.required_anti_affinity.iter().filter_map(|t| TermCounts::of(&t.selector, t, snapshot)).collect();
+            affinity.required_anti_affinity.iter().filter_map(|t| TermCounts::new(&t.selector, t, snapshot)).collect();
         let has_no_nominations = snapshot.nominations.is_empty();
         if existing_anti_affinity.is_empty() && required.is_empty() && avoided.is_empty() && has_no_nominations {
             return PreFilterResult::Skip;
@@ -179,7 +182,7 @@ impl Score for InterPodAffinity {
             .map(|(w, t)| (*w, t))
             .chain(affinity.preferred_anti_affinity.iter().map(|(w, t)| (-w, t)));
         let own_sources = own_terms.filter_map(|(weight, term)| {
-            let counts = TermCounts::of(&term.selector, term, snapshot)?;
+            let counts = TermCounts::new(&term.selector, term, snapshot)?;
             Some((counts.topology, Source::Pods(counts.domains, weight)))
         });
         let has_preferences = !affinity.preferred_affinity.is_empty() || !affinity.preferred_anti_affinity.is_empty();

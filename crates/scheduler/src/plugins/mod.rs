@@ -71,8 +71,8 @@ const fn plugin(name: &'static str, weight: i64, filter: Option<MakeFilter>, sco
     Plugin { name, weight, filter, score }
 }
 
-/// Every plugin, in Kubernetes' order. Those without filter and score act elsewhere: scheduling gates and sorting in
-/// the queue, preemption after a rejection, binding at the end.
+/// Every plugin, in Kubernetes' order. Plugins with neither a filter nor a score are implemented elsewhere: scheduling
+/// gates and sorting in `queue`, preemption in `preempt`, and binding in `bind`.
 pub(crate) static PLUGINS: &[Plugin] = &[
     plugin("SchedulingGates", 0, None, None),
     plugin("PrioritySort", 0, None, None),

@@ -10,7 +10,7 @@ pub(super) struct NodeDeclaredFeatures;
 
 fn has_features(node: &NodeInfo, pod: &PodInfo) -> bool {
     let declared = &node.declared_features;
-    // Agents of older releases declare nothing, although they have the features.
+    // Agents from older releases support the features but do not declare any.
     declared.is_empty() || pod.required_features.iter().all(|needed| declared.iter().any(|name| name == needed))
 }
 

@@ -1,4 +1,4 @@
-//! Only one pod of a node can use a host port.
+//! Only one pod per node can use a given host port.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};

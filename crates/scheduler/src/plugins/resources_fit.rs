@@ -16,7 +16,8 @@ pub(crate) enum ScoringStrategy {
     LeastAllocated,
     /// Higher utilization is better.
     MostAllocated,
-    /// By a shape: utilization in percent, score from 0 to 100.
+    /// The score follows a piecewise linear function, given as points of utilization in percent and score from 0 to
+    /// 100.
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }
 
@@ -77,7 +78,7 @@ impl Filter for ResourcesFit {
         let is_requested = |name: &SmolStr| pod.requests.contains_key(name);
         let could_fit = |node: &NodeInfo| {
             let allocatable = |name: &SmolStr| node.allocatable.get(name).copied().unwrap_or(0);
-            // Devices of claims may replace an extended resource that the node does not offer.
+            // An extended resource that the node does not offer may be provided through a ResourceClaim.
             let fits = |name: &SmolStr, amount: i64| {
                 allocatable(name) >= amount || allocatable(name) == 0 && name.contains('/')
             };
@@ -163,7 +164,7 @@ impl ScoringStrategy {
             }
         }
     }
-    #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a rating of 0 to 100")]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
     fn mean(&self, sum: i64, weights: i64) -> i64 {
         match self {
             _ if weights == 0 => 0,

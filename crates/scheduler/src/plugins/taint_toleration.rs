@@ -1,4 +1,4 @@
-//! Taints keep away pods that do not tolerate them. The effect PreferNoSchedule only lowers the score.
+//! Taints exclude pods that do not tolerate them. The effect PreferNoSchedule only lowers the score.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, Normalize, PreFilterResult, Score, ScoreFn};

@@ -186,7 +186,7 @@ impl Score for TopologySpread {
     fn normalize(&self) -> Normalize {
         Normalize::Evenest
     }
-    #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a rating")]
+    #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a score")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {
         let all = self.constraints(pod, snapshot, false);
         let require_all_keys = !pod.spread_constraints.is_empty() || !self.system_defaulted;
@@ -194,25 +194,25 @@ impl Score for TopologySpread {
         if topologies.is_empty() {
             return None;
         }
-        let rated = {
+        let is_scored = {
             let topologies = topologies.clone();
             move |slot: usize| !require_all_keys || topologies.iter().all(|t| t.of(slot) != NO_DOMAIN)
         };
-        let constraint = |(c, topology): (&SpreadConstraint, &'a Topology)| {
+        let soft_constraint = |(c, topology): (&SpreadConstraint, &'a Topology)| {
             let is_per_node = c.topology == HOST;
             let pod_counts = if is_per_node {
                 PodCounts::Nodes(snapshot.by_slot(&c.selector))
             } else {
                 PodCounts::Domains(counts(c, &all, require_all_keys, pod, snapshot)?)
             };
-            let rated = candidates.iter().copied().filter(|s| rated(*s));
-            let size = if is_per_node { rated.count() } else { count_domains(rated, topology) };
+            let scored = candidates.iter().copied().filter(|s| is_scored(*s));
+            let size = if is_per_node { scored.count() } else { count_domains(scored, topology) };
             // The more domains there are, the higher the weight of a pod in one of them.
             Some(SoftConstraint { topology, pod_counts, weight: ((size + 2) as f64).ln(), skew: c.max_skew - 1 })
         };
-        let constraints: Vec<SoftConstraint<'a>> = all.iter().zip(topologies).filter_map(constraint).collect();
+        let constraints: Vec<SoftConstraint<'a>> = all.iter().zip(topologies).filter_map(soft_constraint).collect();
         Some(Box::new(move |slot| {
-            if !rated(slot) {
+            if !is_scored(slot) {
                 return IGNORED;
             }
             let mut score = 0.0;

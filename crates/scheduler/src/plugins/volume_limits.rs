@@ -10,7 +10,7 @@ use std::collections::HashSet;
 
 pub(super) struct VolumeLimits;
 
-/// Returns the driver and volume of each of the pod's claims, as far as they are known.
+/// Returns the CSI driver and volume handle of each of the pod's claims, where known.
 fn volumes(pod: &PodInfo, snapshot: &Snapshot) -> Vec<(SmolStr, SmolStr)> {
     let storage = &snapshot.objects.storage;
     let volume = |claim_ref: &crate::pod::ClaimRef| {

@@ -1,4 +1,4 @@
-//! A volume with a zone or region label can only be used there.
+//! A volume with a zone or region label can only be used in that zone or region.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};
@@ -8,7 +8,7 @@ use crate::snapshot::Snapshot;
 use crate::volume::not_found;
 use std::collections::HashSet;
 
-/// Labels of volumes, and the current labels of nodes that mean the same.
+/// Each topology label that a volume can have, with the equivalent non-deprecated node label.
 const LABELS: [(&str, &str); 4] = [
     ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
     ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
@@ -55,7 +55,7 @@ fn volume_topologies<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> Result<Vec<Vo
         };
         for labels in LABELS {
             if let Some((_, value)) = volume.labels.iter().find(|(k, _)| k == labels.0) {
-                // A volume in several zones has them in one value.
+                // A volume that spans several zones lists them in one value, separated by `__`.
                 topologies.push(VolumeTopology { labels, values: value.split("__").collect() });
             }
         }
@@ -85,7 +85,7 @@ impl Filter for VolumeZone {
         };
         PreFilterResult::test(move |slot, _, refusal| {
             let Some(node) = snapshot.node(slot) else { return };
-            // Nodes of a cluster with a single zone need no labels.
+            // In a single-zone cluster, nodes do not need topology labels.
             let has_topology_labels = LABELS.iter().any(|(label, _)| node.label(label).is_some());
             if has_topology_labels && !topologies.iter().all(|p| p.matches(node)) {
                 refusal.reject_unresolvable("node(s) had no available volume zone");

@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 pub(crate) const CPU: &str = "cpu";
 pub(crate) const MEMORY: &str = "memory";
 pub(crate) const PODS: &str = "pods";
-/// Default requests of a container for comparing nodes: millicores, bytes.
+/// Default requests of a container for scoring nodes, in millicores and bytes.
 const DEFAULT_REQUESTS: [(&str, i64); 2] = [(CPU, 100), (MEMORY, 200 << 20)];
 
-/// Upper limit of every amount. No machine has as much, and the sum over a node with a thousand such pods does not
-/// overflow. A pod that requests more fits nowhere anyway.
+/// Upper limit for every amount. No machine has this much, so a pod that requests more fits nowhere anyway, and the sum
+/// over a thousand such pods does not overflow.
 const MAX_AMOUNT: i64 = 1 << 53;
 
 /// Amounts by resource name: millicores for CPU, whole units for everything else.
 pub(crate) type Amounts = BTreeMap<SmolStr, i64>;
 
-/// A port of the node.
+/// A host port that a pod uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HostPort {
     pub(crate) ip: SmolStr,
@@ -28,7 +28,7 @@ pub(crate) struct HostPort {
 }
 
 impl HostPort {
-    /// Returns true if both cannot be in use on one node.
+    /// Returns true if the two ports cannot both be used on one node.
     pub(crate) fn collides(&self, other: &Self) -> bool {
         let is_wildcard = |ip: &str| ip.is_empty() || ip == "0.0.0.0" || ip == "::";
         self.port == other.port
@@ -63,7 +63,7 @@ fn raise_to(total: &mut Amounts, at_least: &Amounts) {
     }
 }
 
-/// Returns the pod's peak requests, including one of `pods`.
+/// Returns the pod's peak requests, including a request of 1 for the `pods` resource.
 pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
     let mut total = peak(spec, status, &[]);
     total.insert(PODS.into(), 1);
@@ -71,7 +71,8 @@ pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
     total
 }
 
-/// Returns millicores and bytes for comparing nodes. Containers without requests count with default requests.
+/// Returns CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests count with default
+/// requests.
 pub(super) fn non_zero_requests(spec: &Spec, status: &Status) -> (i64, i64) {
     let total = peak(spec, status, &DEFAULT_REQUESTS);
     (total.get(CPU).copied().unwrap_or(0), total.get(MEMORY).copied().unwrap_or(0))
@@ -133,7 +134,8 @@ pub(crate) struct ExtendedRequest {
     pub(crate) claim_request: SmolStr,
 }
 
-/// Returns the requests for extended resources. An init container shares that of a later container if both are equal.
+/// Returns the requests for extended resources. An init container reuses the claim request of a later container that
+/// needs the same amount of the same resource.
 pub(super) fn extended_requests(spec: &Spec) -> Vec<ExtendedRequest> {
     let mut requests: Vec<ExtendedRequest> = Vec::new();
     let containers = spec.init_containers.iter().map(|c| (c, !c.is_sidecar()));

@@ -62,11 +62,11 @@ impl PodSelector {
         let part = NamespacedSelector { namespaces: vec![namespace.clone()], namespace_selector: None, selector };
         Self::new(vec![part], true)
     }
-    /// Selects the pods that match all of `terms`; without terms, none.
+    /// Selects the pods that match all of `terms`. An empty list selects no pods.
     pub(crate) fn all_of(terms: &[Term]) -> Self {
         Self::new(terms.iter().flat_map(|t| t.selector.parts.iter().cloned()).collect(), false)
     }
-    /// Returns true if the pod matches. `namespace` are the labels of its namespace.
+    /// Returns true if the pod matches. `namespace` holds the labels of the pod's namespace.
     pub(crate) fn matches(&self, pod: &PodInfo, namespace: Option<&LabelList>) -> bool {
         let ruled_out = self.parts.is_empty() || self.skip_terminating && pod.deleting;
         !ruled_out && self.parts.iter().all(|p| p.matches(pod, namespace))
@@ -195,7 +195,7 @@ pub(crate) fn spread_constraint(
     with_selector(constraint, PodSelector::non_terminating(namespace, label_selector))
 }
 
-/// Reads a constraint, but counts the pods that `selector` selects.
+/// Reads a constraint, but uses `selector` instead of its label selector.
 pub(crate) fn with_selector(constraint: &TopologySpreadConstraint, selector: PodSelector) -> SpreadConstraint {
     SpreadConstraint {
         selector,

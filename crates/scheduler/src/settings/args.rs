@@ -72,7 +72,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             let absolute = args.field("minCandidateNodesAbsolute");
             absolute.not_negative(out);
             let defaults = settings.preemption;
-            let int_or = |f: &Field<'_, '_>, defaults| f.int().and_then(|n| n.try_into().ok()).unwrap_or(defaults);
+            let int_or = |f: &Field<'_, '_>, default| f.int().and_then(|n| n.try_into().ok()).unwrap_or(default);
             settings.preemption.percentage = int_or(&percentage, defaults.percentage);
             settings.preemption.absolute = int_or(&absolute, defaults.absolute);
             if settings.preemption.percentage == 0 && settings.preemption.absolute == 0 {
