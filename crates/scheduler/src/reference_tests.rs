@@ -326,7 +326,10 @@ impl ReferenceScheduler {
         if labels.is_empty() {
             return Vec::new();
         }
-        let spread = |key: &str, skew: i64| json!({"topologyKey": key, "maxSkew": skew, "labelSelector": {"matchLabels": labels}});
+        let spread = |key: &str, skew: i64| {
+            json!({"topologyKey": key, "maxSkew": skew,
+                "labelSelector": {"matchLabels": labels}})
+        };
         vec![spread(HOST, 3), spread(ZONE, 5)]
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]

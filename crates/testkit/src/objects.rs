@@ -58,9 +58,9 @@ pub fn service(name: &str) -> Value {
 
 /// Returns a ready node with free capacity.
 pub fn node(name: &str) -> Value {
-    let resources = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
+    let capacity = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
     json!({
         "apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
-        "status": {"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]},
+        "status": {"capacity": capacity, "allocatable": capacity, "conditions": [{"type": "Ready", "status": "True"}]},
     })
 }

@@ -75,7 +75,8 @@ impl PodSelector {
     pub(crate) fn may_match(&self, pod: &PodInfo) -> bool {
         let in_namespace =
             |p: &NamespacedSelector| p.namespaces.contains(&pod.name.namespace) || p.namespace_selector.is_some();
-        !self.parts.is_empty() && self.parts.iter().all(|p| inside(p) && p.selector.matches(pod.labels.as_slice()))
+        !self.parts.is_empty()
+            && self.parts.iter().all(|p| in_namespace(p) && p.selector.matches(pod.labels.as_slice()))
     }
     /// Returns a label that all matching pods have, as a key for an index.
     pub(crate) fn index_label(&self) -> Option<(SmolStr, SmolStr)> {

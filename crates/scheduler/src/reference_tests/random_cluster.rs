@@ -98,8 +98,10 @@ impl RandomCluster {
                 json!({"nodeSelectorTerms": terms});
         }
         if self.once_in(4) {
-            let preferred = json!([{"weight": 1 + self.below(100), "preference": {"matchExpressions": [node_requirement(self)]}},
-                {"weight": 1 + self.below(100), "preference": {"matchExpressions": [node_requirement(self)]}}]);
+            let preferred = json!([
+                {"weight": 1 + self.below(100), "preference": {"matchExpressions": [node_requirement(self)]}},
+                {"weight": 1 + self.below(100), "preference": {"matchExpressions": [node_requirement(self)]}},
+            ]);
             affinity["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] = preferred;
         }
         affinity
