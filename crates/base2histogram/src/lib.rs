@@ -60,11 +60,11 @@ impl<T> Histogram<T> {
 
     /// Returns the lower bound of the bucket that holds a quantile, given in thousandths; 0 for an empty histogram.
     fn value_at(&self, samples: u64, permille: u64) -> u64 {
-        let wanted = (u128::from(samples) * u128::from(permille)).div_ceil(1000).max(1);
-        let mut seen = 0u128;
+        let rank = (u128::from(samples) * u128::from(permille)).div_ceil(1000).max(1);
+        let mut cumulative_count = 0u128;
         let found = self.counts.iter().position(|count| {
-            seen += u128::from(*count);
-            seen >= wanted
+            cumulative_count += u128::from(*count);
+            cumulative_count >= rank
         });
         found.and_then(|bits| bits.checked_sub(1)).map_or(0, |shift| 1 << shift)
     }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_right_to_a_power_of_two() {
+    fn percentiles_are_rounded_down_to_a_power_of_two() {
         let mut h = Histogram::<()>::new();
         assert_eq!((h.percentile_stats().samples, h.percentile_stats().p50), (0, 0));
         h.record(0);

@@ -75,15 +75,15 @@ impl Meta {
 
     /// Decodes a page's content. Returns None if it is no meta page or is damaged.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let number = |at| array(bytes, at).map(u32::from_le_bytes);
-        let long = |at| array(bytes, at).map(u64::from_le_bytes);
-        let is_valid = number(0)? == MAGIC && number(4)? == VERSION && long(56)? == fnv1a(bytes.get(..56)?);
+        let read_u32 = |at| array(bytes, at).map(u32::from_le_bytes);
+        let read_u64 = |at| array(bytes, at).map(u64::from_le_bytes);
+        let is_valid = read_u32(0)? == MAGIC && read_u32(4)? == VERSION && read_u64(56)? == fnv1a(bytes.get(..56)?);
         let meta = Self {
-            page_size: number(8)?,
-            root: long(16)?,
-            freelist: long(32)?,
-            pages: long(40)?,
-            transaction: long(48)?,
+            page_size: read_u32(8)?,
+            root: read_u64(16)?,
+            freelist: read_u64(32)?,
+            pages: read_u64(40)?,
+            transaction: read_u64(48)?,
         };
         Some(meta).filter(|_| is_valid)
     }

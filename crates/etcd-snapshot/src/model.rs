@@ -64,8 +64,8 @@ impl Version {
 
     pub(crate) fn encode(self) -> Vec<u8> {
         let (main, sub) = self.revision;
-        let mark: &[u8] = if self.is_deleted { b"t" } else { b"" };
-        [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes(), mark].concat()
+        let tombstone: &[u8] = if self.is_deleted { b"t" } else { b"" };
+        [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes(), tombstone].concat()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {

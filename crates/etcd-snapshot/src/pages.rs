@@ -90,9 +90,9 @@ impl<F: Read + Seek> Pages<F> {
         if pages > self.count - id || pages * self.page_size > limit {
             return Err(ReadError::Damaged);
         }
-        let first = bytes.len();
+        let first_page_size = bytes.len();
         bytes.resize((pages * self.page_size) as usize, 0);
-        self.file.read_exact(&mut bytes[first..])?;
+        self.file.read_exact(&mut bytes[first_page_size..])?;
         Page::new(bytes.into())
     }
 }
@@ -131,8 +131,8 @@ impl Page {
         if self.header.page_type == page_type::BRANCH {
             return array(&self.bytes, start + 8).map(u64::from_le_bytes).map(Entry::Page);
         }
-        let number = |at| array(&self.bytes, start + at).map(u32::from_le_bytes);
-        let (flags, position, key_size, value_size) = (number(0)?, number(4)?, number(8)?, number(12)?);
+        let read_u32 = |at| array(&self.bytes, start + at).map(u32::from_le_bytes);
+        let (flags, position, key_size, value_size) = (read_u32(0)?, read_u32(4)?, read_u32(8)?, read_u32(12)?);
         let key = start.checked_add(position as usize)?;
         let value = key.checked_add(key_size as usize)?;
         let end = value.checked_add(value_size as usize)?;
@@ -153,23 +153,23 @@ pub(crate) struct Walk {
 struct Level {
     page: Page,
     /// The number of entries that are not visited yet.
-    left: usize,
+    unvisited: usize,
 }
 
 impl Level {
     fn new(page: Page) -> Self {
-        Self { left: page.header.count.into(), page }
+        Self { unvisited: page.header.count.into(), page }
     }
 }
 
 impl Walk {
     pub(crate) fn next<F: Read + Seek>(&mut self, pages: &mut Pages<F>) -> Result<Option<Element>, ReadError> {
         while let Some(level) = self.levels.last_mut() {
-            let Some(index) = level.left.checked_sub(1) else {
+            let Some(index) = level.unvisited.checked_sub(1) else {
                 self.levels.pop();
                 continue;
             };
-            level.left = index;
+            level.unvisited = index;
             match level.page.entry(index).ok_or(ReadError::Damaged)? {
                 Entry::Element(element) => return Ok(Some(element)),
                 Entry::Page(id) => self.enter(pages, id)?,
@@ -180,8 +180,8 @@ impl Walk {
 
     fn enter<F: Read + Seek>(&mut self, pages: &mut Pages<F>, id: u64) -> Result<(), ReadError> {
         let page = pages.read(id)?;
-        let taken = 1 + u64::from(page.header.overflow);
-        self.remaining = self.remaining.checked_sub(taken).ok_or(ReadError::Damaged)?;
+        let page_count = 1 + u64::from(page.header.overflow);
+        self.remaining = self.remaining.checked_sub(page_count).ok_or(ReadError::Damaged)?;
         if self.levels.len() == MAX_DEPTH {
             return Err(ReadError::Damaged);
         }

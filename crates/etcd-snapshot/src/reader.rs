@@ -113,11 +113,11 @@ impl<F: Read + Seek> Iterator for LatestKeys<'_, F> {
     type Item = Result<KeyValue, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let read = self.read();
-        if read.is_err() {
+        let result = self.read();
+        if result.is_err() {
             self.walk.end();
         }
-        read.transpose()
+        result.transpose()
     }
 }
 
@@ -125,9 +125,9 @@ fn verify_checksum<F: Read + Seek>(file: &mut F, size: u64) -> Result<(), ReadEr
     file.seek(SeekFrom::Start(0))?;
     let mut checksum = Sha256::new();
     io::copy(&mut file.by_ref().take(size), &mut checksum)?;
-    let mut written = [0; CHECKSUM_SIZE as usize];
-    file.read_exact(&mut written)?;
-    if checksum.finalize()[..] == written { Ok(()) } else { Err(ReadError::Checksum) }
+    let mut stored_checksum = [0; CHECKSUM_SIZE as usize];
+    file.read_exact(&mut stored_checksum)?;
+    if checksum.finalize()[..] == stored_checksum { Ok(()) } else { Err(ReadError::Checksum) }
 }
 
 /// Returns a walk through the bucket with this name.

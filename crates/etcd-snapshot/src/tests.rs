@@ -96,7 +96,7 @@ fn a_snapshot_has_all_buckets_in_order() {
 }
 
 #[test]
-fn deleted_keys_are_left_out() {
+fn deleted_keys_are_omitted() {
     let deleted = |key: &str| KeyValue { key: key.to_owned().into(), ..KeyValue::default() };
     let file = database(&[
         (2, 0, kv("a", b"1", 2)),
@@ -118,12 +118,12 @@ fn keys_must_be_written_in_order() {
     writer.put(&kv("a", b"", 5)).unwrap();
     assert!(matches!(writer.put(&kv("a", b"", 4)), Err(WriteError::Order)));
     assert!(matches!(writer.finish(4), Err(WriteError::Order)));
-    let disordered = database(&[(3, 0, kv("a", b"", 3)), (2, 0, kv("b", b"", 2))]);
-    assert!(matches!(read(&disordered), Err(ReadError::Damaged)));
+    let unordered = database(&[(3, 0, kv("a", b"", 3)), (2, 0, kv("b", b"", 2))]);
+    assert!(matches!(read(&unordered), Err(ReadError::Damaged)));
 }
 
 #[test]
-fn a_changed_byte_of_a_snapshot_is_found() {
+fn a_corrupted_byte_in_a_snapshot_is_detected() {
     let mut file = snapshot(&[kv("a", b"1", 2), kv("b", b"2", 3)], 3);
     for at in 0..file.len() {
         file[at] ^= 1 << (at % 8);
@@ -134,7 +134,7 @@ fn a_changed_byte_of_a_snapshot_is_found() {
 }
 
 #[test]
-fn a_changed_byte_of_a_database_does_no_harm() {
+fn a_corrupted_byte_in_a_database_causes_no_panic_or_extra_keys() {
     let mut file = snapshot(&many_keys(), 40);
     file.truncate(file.len() - CHECKSUM_SIZE);
     for at in 0..file.len() {
@@ -176,7 +176,7 @@ fn database_with_root(entries: &[u64]) -> Vec<u8> {
 }
 
 #[test]
-fn a_walk_through_a_damaged_tree_ends() {
+fn a_walk_through_a_damaged_tree_terminates() {
     assert!(matches!(read(&database_with_root(&[3])), Err(ReadError::NotEtcd)));
     for entries in [&[2][..], &[2; 250], &[3; 250], &[0], &[4], &[u64::MAX]] {
         assert!(matches!(read(&database_with_root(entries)), Err(ReadError::Damaged)), "{entries:?}");
@@ -199,9 +199,9 @@ mod fuzz {
             mutate::bytes(&mut input, &other, &mut run.random);
             input.resize(input.len().next_multiple_of(PAGE_SIZE), 0);
             let watched = Watched::new("a database of etcd", &input);
-            let answer = told(read(&input));
+            let outcome = told(read(&input));
             drop(watched);
-            run.learn(input, &answer);
+            run.learn(input, &outcome);
         }
         run.report("databases of etcd", 3);
     }

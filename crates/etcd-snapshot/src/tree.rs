@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 /// The page with the list of free pages, which is empty. The two meta pages are before it.
 const FREELIST: u64 = 2;
 /// The first page of the trees.
-const FIRST: u64 = 3;
+const FIRST_TREE_PAGE: u64 = 3;
 /// Smaller buckets are stored in their parent, as bbolt does.
 const MAX_INLINE: usize = PAGE_SIZE / 4;
 
@@ -20,8 +20,8 @@ impl<F: Read + Write + Seek> PageWriter<F> {
     /// Starts an empty file.
     pub(crate) fn new(file: F) -> io::Result<Self> {
         let mut out = BufWriter::with_capacity(1 << 20, file);
-        out.write_all(&[0; FIRST as usize * PAGE_SIZE])?;
-        Ok(Self { out, next: FIRST })
+        out.write_all(&[0; FIRST_TREE_PAGE as usize * PAGE_SIZE])?;
+        Ok(Self { out, next: FIRST_TREE_PAGE })
     }
 
     /// Writes the first pages and returns the file, whose position is at its end.
@@ -151,21 +151,21 @@ impl Tree {
     ) -> io::Result<()> {
         let node = &self.levels[level];
         if !node.elements.is_empty() && node.size() + HEADER_SIZE + key.len() + value.len() > PAGE_SIZE {
-            self.complete(pages, level)?;
+            self.flush_node(pages, level)?;
         }
         self.levels[level].push(key, value, target);
         Ok(())
     }
 
     /// Writes the last node of a level, and adds it to the level above.
-    fn complete<F: Write>(&mut self, pages: &mut PageWriter<F>, level: usize) -> io::Result<()> {
+    fn flush_node<F: Write>(&mut self, pages: &mut PageWriter<F>, level: usize) -> io::Result<()> {
         let node = std::mem::take(&mut self.levels[level]);
         let id = pages.append(&node)?;
-        let first = node.elements.first().map_or(0, |element| element.key_size);
+        let first_key_size = node.elements.first().map_or(0, |element| element.key_size);
         if level + 1 == self.levels.len() {
             self.levels.push(Node::default());
         }
-        self.add(pages, level + 1, &node.data[..first], &[], Target::Page(id))
+        self.add(pages, level + 1, &node.data[..first_key_size], &[], Target::Page(id))
     }
 
     /// Writes the rest of the tree and returns its root page.
@@ -173,7 +173,7 @@ impl Tree {
         let mut level = 0;
         // The last level can grow by one while the others are completed.
         while level + 1 < self.levels.len() {
-            self.complete(pages, level)?;
+            self.flush_node(pages, level)?;
             level += 1;
         }
         pages.append(&self.levels[level])

@@ -108,10 +108,10 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
         for (id, ttl) in leases {
             lease_tree.insert(&mut pages, &id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec(), 0)?;
         }
-        let mut filled = BTreeMap::from([(KEY, keys), (LEASE, lease_tree), (META, meta_tree(&mut pages, revision)?)]);
+        let mut trees = BTreeMap::from([(KEY, keys), (LEASE, lease_tree), (META, meta_tree(&mut pages, revision)?)]);
         let mut root = Tree::new();
         for name in BUCKETS {
-            let bucket = filled.remove(name).unwrap_or_else(Tree::new).finish_bucket(&mut pages)?;
+            let bucket = trees.remove(name).unwrap_or_else(Tree::new).finish_bucket(&mut pages)?;
             root.insert(&mut pages, name.as_bytes(), &bucket, BUCKET_FLAG)?;
         }
         let root = root.finish(&mut pages)?;

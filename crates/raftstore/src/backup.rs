@@ -62,7 +62,7 @@ pub fn rows(chunk: &[u8]) -> impl Iterator<Item = Result<KeyValue, Error>> {
 pub struct StoreBuilder {
     db: DB,
     path: PathBuf,
-    raise: Revision,
+    revision_bump: Revision,
     /// The generation of the new rows. Those of earlier ones are the data of another cluster, which is replaced.
     generation: u32,
     batch: WriteBatch,
@@ -70,20 +70,27 @@ pub struct StoreBuilder {
 }
 
 impl StoreBuilder {
-    /// Creates the database. `raise` will be added to every revision.
+    /// Creates the database. `revision_bump` will be added to every revision.
     ///
     /// # Errors
     /// `Write`.
-    pub fn create(data_dir: &Path, raise: Revision) -> Result<Self, Error> {
-        Self::open(data_dir, raise, 0)
+    pub fn create(data_dir: &Path, revision_bump: Revision) -> Result<Self, Error> {
+        Self::open(data_dir, revision_bump, 0)
     }
 
     /// Replaces the data in a directory. Until [`Self::finish`] succeeds, the old data stays.
-    pub(crate) fn open(data_dir: &Path, raise: Revision, generation: u32) -> Result<Self, Error> {
-        let failed = |reason: String| Error::Write { path: data_dir.to_owned(), reason };
-        std::fs::create_dir_all(data_dir).map_err(|error| failed(error.to_string()))?;
-        let db = column_families::open(data_dir).map_err(|error| failed(error.to_string()))?;
-        Ok(Self { db, path: data_dir.to_owned(), raise, generation, batch: WriteBatch::default(), batch_bytes: 0 })
+    pub(crate) fn open(data_dir: &Path, revision_bump: Revision, generation: u32) -> Result<Self, Error> {
+        let write_error = |reason: String| Error::Write { path: data_dir.to_owned(), reason };
+        std::fs::create_dir_all(data_dir).map_err(|error| write_error(error.to_string()))?;
+        let db = column_families::open(data_dir).map_err(|error| write_error(error.to_string()))?;
+        Ok(Self {
+            db,
+            path: data_dir.to_owned(),
+            revision_bump,
+            generation,
+            batch: WriteBatch::default(),
+            batch_bytes: 0,
+        })
     }
 
     /// Adds a key.
@@ -91,7 +98,7 @@ impl StoreBuilder {
     /// # Errors
     /// `Damaged` if the key's revisions are invalid, or `Write`.
     pub fn add(&mut self, kv: KeyValue) -> Result<(), Error> {
-        let kv = raised(kv, self.raise)?;
+        let kv = raise_revisions(kv, self.revision_bump)?;
         let row = encode_value(&kv);
         self.batch_bytes += kv.key.len() + row.len();
         // All families are created when the database is opened.
@@ -106,7 +113,7 @@ impl StoreBuilder {
     /// # Errors
     /// `Damaged` if the revision is too large, or `Write`.
     pub fn finish(mut self, cluster: &str, revision: Revision) -> Result<(), Error> {
-        let revision = revision.checked_add(self.raise).ok_or(Error::Damaged)?;
+        let revision = revision.checked_add(self.revision_bump).ok_or(Error::Damaged)?;
         // The state replaces the log up to this entry, as after a purge. So members that join receive the state first.
         let last = log_id(FIRST_TERM, 1);
         // The member's address is unknown here. It updates its own record when it starts.
@@ -155,10 +162,10 @@ impl StoreBuilder {
 }
 
 /// Raises all revisions of a key, including the one in its value.
-fn raised(mut kv: KeyValue, by: Revision) -> Result<KeyValue, Error> {
+fn raise_revisions(mut kv: KeyValue, bump: Revision) -> Result<KeyValue, Error> {
     let old = kv.mod_revision.to_string();
-    kv.mod_revision = kv.mod_revision.checked_add(by).ok_or(Error::Damaged)?;
-    kv.create_revision = kv.create_revision.checked_add(by).ok_or(Error::Damaged)?;
+    kv.mod_revision = kv.mod_revision.checked_add(bump).ok_or(Error::Damaged)?;
+    kv.create_revision = kv.create_revision.checked_add(bump).ok_or(Error::Damaged)?;
     if let Some(offset) = kv.revision_offset {
         let (before, rest) = kv.value.split_at_checked(offset as usize).ok_or(Error::Damaged)?;
         let after = rest.strip_prefix(old.as_bytes()).ok_or(Error::Damaged)?;
@@ -191,12 +198,15 @@ mod tests {
 
     #[test]
     fn snapshot_revisions_are_raised_in_values_too() {
-        let kv = raised(key("{\"v\":\"42\"}", Some(6)), 1_000).unwrap();
+        let kv = raise_revisions(key("{\"v\":\"42\"}", Some(6)), 1_000).unwrap();
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (1_007, 1_042, 3));
         assert_eq!(kv.value, "{\"v\":\"1042\"}");
-        assert_eq!(raised(key("42", None), 1_000).unwrap().value, "42", "other values are unchanged");
-        for (value, offset, by) in [("43", Some(0), 1), ("42", Some(3), 1), ("42", None, Revision::MAX)] {
-            assert!(matches!(raised(key(value, offset), by), Err(Error::Damaged)), "{value} {offset:?} {by}");
+        assert_eq!(raise_revisions(key("42", None), 1_000).unwrap().value, "42", "other values are unchanged");
+        for (value, offset, bump) in [("43", Some(0), 1), ("42", Some(3), 1), ("42", None, Revision::MAX)] {
+            assert!(
+                matches!(raise_revisions(key(value, offset), bump), Err(Error::Damaged)),
+                "{value} {offset:?} {bump}"
+            );
         }
     }
 

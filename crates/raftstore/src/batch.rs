@@ -38,9 +38,9 @@ impl std::fmt::Display for Batch {
 pub(crate) struct Undecodable(#[from] postcard::Error);
 
 /// Encodes one proposal.
-pub(crate) fn encode(ticket: ProposalId, txn: &Txn) -> Bytes {
+pub(crate) fn encode(id: ProposalId, txn: &Txn) -> Bytes {
     let wire = WireProposal {
-        ticket,
+        ticket: id,
         term: txn.term,
         guards: txn.guards.iter().map(WireGuard::from).collect(),
         ops: txn.ops.iter().map(WireOp::from).collect(),
@@ -193,11 +193,11 @@ mod tests {
 
     #[test]
     fn concatenated_proposals_decode_in_order() {
-        let tickets = [ProposalId { run: 1 << 40, number: 0 }, ProposalId { run: 3, number: 300 }];
+        let ids = [ProposalId { run: 1 << 40, number: 0 }, ProposalId { run: 3, number: 300 }];
         let encoded: Vec<u8> =
-            [encode(tickets[0], &txn("a")), encode(tickets[1], &txn("b"))].iter().flatten().copied().collect();
+            [encode(ids[0], &txn("a")), encode(ids[1], &txn("b"))].iter().flatten().copied().collect();
         let decoded = Batch(encoded.into()).decode().unwrap();
-        assert_eq!(decoded, vec![(tickets[0], txn("a")), (tickets[1], txn("b"))]);
+        assert_eq!(decoded, vec![(ids[0], txn("a")), (ids[1], txn("b"))]);
     }
 
     #[test]

@@ -152,7 +152,7 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, rocksdb::Error> {
     DB::open_cf_descriptors_read_only(&db, path, families, false)
 }
 
-fn family_options(of: Family, cache: &Cache) -> Options {
+fn family_options(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     // Rows are read in order, at start and for members that return. Neighbouring rows are similar, so large
@@ -160,21 +160,21 @@ fn family_options(of: Family, cache: &Cache) -> Options {
     table.set_block_size(64 << 10);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    let mut family = Options::default();
+    let mut options = Options::default();
     // More than an equal share: all families are flushed when they reach `WRITE_BUFFERS` together.
-    family.set_write_buffer_size(WRITE_BUFFERS / 2);
-    family.set_max_write_buffer_number(2);
-    family.set_arena_block_size(64 << 10);
-    family.set_target_file_size_base(8 << 20);
-    family.set_max_bytes_for_level_base(64 << 20);
+    options.set_write_buffer_size(WRITE_BUFFERS / 2);
+    options.set_max_write_buffer_number(2);
+    options.set_arena_block_size(64 << 10);
+    options.set_target_file_size_base(8 << 20);
+    options.set_max_bytes_for_level_base(64 << 20);
     // Rows of the log and events are added and removed in order. Their files move down a level unchanged and
     // are deleted whole, which level 0 does not allow. Files of the other families are merged; merging more of
     // them at a time is cheaper.
-    let in_order = matches!(of, Family::Log | Family::Events);
-    family.set_level_zero_file_num_compaction_trigger(if in_order { 1 } else { 8 });
-    family.set_compression_type(DBCompressionType::Lz4);
-    family.set_block_based_table_factory(&table);
-    family
+    let in_order = matches!(family, Family::Log | Family::Events);
+    options.set_level_zero_file_num_compaction_trigger(if in_order { 1 } else { 8 });
+    options.set_compression_type(DBCompressionType::Lz4);
+    options.set_block_based_table_factory(&table);
+    options
 }
 
 /// Encodes a small record. Writing to memory cannot fail for types without maps of unknown length.
@@ -182,8 +182,8 @@ pub(crate) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
     postcard::to_stdvec(record).unwrap_or_default()
 }
 
-pub(crate) fn decode<'a, T: Deserialize<'a>>(row: &'a [u8], what: &'static str) -> Result<T, CorruptRow> {
-    postcard::from_bytes(row).map_err(|_| CorruptRow(what))
+pub(crate) fn decode<'a, T: Deserialize<'a>>(row: &'a [u8], row_kind: &'static str) -> Result<T, CorruptRow> {
+    postcard::from_bytes(row).map_err(|_| CorruptRow(row_kind))
 }
 
 pub(crate) fn state_key(generation: u32, key: &[u8]) -> Bytes {

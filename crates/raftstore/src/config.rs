@@ -99,14 +99,14 @@ pub enum StartError {
         reason: String,
     },
     /// The data directory belongs to another cluster or member.
-    #[error("{path} holds the data of {found}, not of {wanted}: choose another data directory or the right cluster")]
+    #[error("{path} holds the data of {found}, not of {expected}: choose another data directory or the right cluster")]
     WrongCluster {
         /// The data directory.
         path: PathBuf,
         /// The cluster and member that the data belongs to.
         found: String,
         /// The configured cluster and member.
-        wanted: String,
+        expected: String,
     },
     /// The data directory of a witness is used for another member, or the reverse.
     #[error("{path} holds the data of {found}: choose another data directory, or start {found} again")]

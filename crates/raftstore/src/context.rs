@@ -19,10 +19,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Time that a request which was certainly not sent waits for a leader.
-pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum delay before a refused request is sent again if the known leader has not changed.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The leader, its address and its term.
 #[derive(Debug, Clone)]
@@ -74,7 +74,7 @@ impl MemberContext {
     }
 
     /// Returns true if the cluster has a member with this id.
-    pub(crate) fn knows(&self, id: MemberId) -> bool {
+    pub(crate) fn has_member(&self, id: MemberId) -> bool {
         self.raft.server_metrics().borrow_watched().membership_config.get_node(&id).is_some()
     }
 
@@ -123,9 +123,9 @@ impl MemberContext {
         }
     }
 
-    /// Waits for a change of leadership after a refused request, at most `RETRY`.
+    /// Waits for a change of leadership after a refused request, at most `RETRY_DELAY`.
     pub(crate) async fn wait_for_leadership_change(&self) {
         let mut changes = self.leadership.subscribe();
-        let _ = tokio::time::timeout(RETRY, changes.changed()).await;
+        let _ = tokio::time::timeout(RETRY_DELAY, changes.changed()).await;
     }
 }

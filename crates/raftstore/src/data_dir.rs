@@ -79,11 +79,15 @@ fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
 /// RocksDB first reads which tables there are, and then which write-ahead logs. If the owner flushes in between, it
 /// deletes a log whose rows are only in a new table. Without this check, they would be missing without an error.
 fn open_complete(data_dir: &Path, open: impl FnOnce(&Path) -> Result<DB, rocksdb::Error>) -> Result<DB, StartError> {
-    let failed = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
-    let logs = || write_ahead_logs(data_dir).map_err(|error| failed(error.to_string()));
+    let open_error = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
+    let logs = || write_ahead_logs(data_dir).map_err(|error| open_error(error.to_string()));
     let before = logs()?;
-    let db = open(data_dir).map_err(|error| failed(error.to_string()))?;
-    if before.is_subset(&logs()?) { Ok(db) } else { Err(failed("its files were replaced meanwhile; try again".into())) }
+    let db = open(data_dir).map_err(|error| open_error(error.to_string()))?;
+    if before.is_subset(&logs()?) {
+        Ok(db)
+    } else {
+        Err(open_error("its files were replaced meanwhile; try again".into()))
+    }
 }
 
 fn write_ahead_logs(data_dir: &Path) -> io::Result<BTreeSet<PathBuf>> {
@@ -117,13 +121,13 @@ mod tests {
     use tempfile::TempDir;
 
     #[test]
-    fn rows_that_the_owner_moves_while_they_are_read_are_not_missed() {
+    fn a_flush_while_the_database_is_being_opened_is_detected() {
         let dir = TempDir::new().unwrap();
         // Each start moves the rows of the last one from its log to a table.
         let run = || column_families::open(dir.path()).unwrap().put(meta::VOTE, b"1").unwrap();
         run();
-        let read = open_complete(dir.path(), open_read_only).unwrap();
-        assert_eq!(read.get(meta::VOTE).unwrap().as_deref(), Some(&b"1"[..]));
+        let db = open_complete(dir.path(), open_read_only).unwrap();
+        assert_eq!(db.get(meta::VOTE).unwrap().as_deref(), Some(&b"1"[..]));
         let while_running = |path: &Path| {
             run();
             open_read_only(path)

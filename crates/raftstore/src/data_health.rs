@@ -44,10 +44,10 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 const READ_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// A member that does not apply the compared revision within this time is compared the next time.
-const APPLY_WAIT: Duration = Duration::from_secs(5);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout of a request for a checksum.
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
+const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a comparison of the servers' data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -99,8 +99,8 @@ impl DataHealth {
     pub(crate) async fn wait_for_difference(&self) -> String {
         let mut difference = self.difference.subscribe();
         // This only fails without a sender, which is part of `self`.
-        let known = difference.wait_for(Option::is_some).await.map(|reason| reason.clone());
-        known.ok().flatten().unwrap_or_default()
+        let reason = difference.wait_for(Option::is_some).await.map(|reason| reason.clone());
+        reason.ok().flatten().unwrap_or_default()
     }
 
     /// Refuses all requests from now on. `difference` tells how the data differs from that of the others.
@@ -126,7 +126,7 @@ impl DataHealth {
         let Some(disk) = self.disk.upgrade() else { return };
         // Reading takes long, and the database cannot be closed meanwhile. So it ends when this task is stopped.
         let stop = CancellationToken::new();
-        let _ending = stop.clone().drop_guard();
+        let _stop_on_drop = stop.clone().drop_guard();
         if let Ok(Err(error)) = run_blocking(move || disk.verify(|| stop.is_cancelled())).await {
             tracing::error!(%error, "the store's disk returns damaged data: save a snapshot, then replace the disk");
             self.report(format!("the store's disk returns damaged data: {error}"));
@@ -139,7 +139,7 @@ impl DataHealth {
     }
 
     /// Shows in the metrics whether this leader has found servers that differ without a majority.
-    fn show_undecided(&self, is_undecided: bool) {
+    fn set_undecided_metric(&self, is_undecided: bool) {
         self.metrics.damaged.set(i64::from(is_undecided || self.health.borrow().is_err()));
     }
 }
@@ -151,17 +151,17 @@ pub(crate) fn recorded_difference(db: &DB) -> io::Result<Option<String>> {
 }
 
 /// Compares the members' data while this member leads, and reads its own disk, until the member stops.
-pub(crate) async fn watch_data(core: Arc<MemberContext>) {
+pub(crate) async fn watch_data(context: Arc<MemberContext>) {
     let mut read_at = Instant::now() + READ_INTERVAL;
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;
-        if !core.leads() {
-            core.data.show_undecided(false);
-        } else if let Err(error) = compare(&core).await {
+        if !context.leads() {
+            context.data.set_undecided_metric(false);
+        } else if let Err(error) = compare(&context).await {
             tracing::debug!(%error, "cannot compare the members' data");
         }
         if Instant::now() >= read_at {
-            core.data.read_disk().await;
+            context.data.read_disk().await;
             read_at = Instant::now() + READ_INTERVAL;
         }
     }
@@ -172,32 +172,35 @@ pub(crate) async fn watch_data(core: Arc<MemberContext>) {
 ///
 /// # Errors
 /// `NoLeader` if this member does not lead, or if its own data is known to be damaged.
-pub(crate) async fn compare(core: &MemberContext) -> Result<DataComparison, Error> {
-    if !core.leads() {
+pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, Error> {
+    if !context.leads() {
         return Err(Error::NoLeader("only the leader compares the members' data".into()));
     }
-    core.data.check()?;
-    let revision = core.replica.state().revision;
-    let own = checksum_at(core, revision).await?;
+    context.data.check()?;
+    let revision = context.replica.state().revision;
+    let own_checksum = checksum_at(context, revision).await?;
     // A majority has already decided about the damaged ones.
-    let known = reports::current(core).damaged;
-    let is_compared = |server: &MemberInfo| server.id != core.id && !known.contains(&server.id);
-    let others: Vec<MemberInfo> = servers(core).into_iter().filter(is_compared).collect();
-    let asked = others.iter().map(|member| ask_checksum(core, member, revision, None));
-    let answers = futures::future::join_all(asked).await;
-    let answers = others.iter().zip(answers).filter_map(|(member, sum)| Some((member.id, sum?)));
-    let sums: Vec<(MemberId, u32)> = std::iter::once((core.id, own)).chain(answers).collect();
-    let Some(agreed) = agreed_checksum(&sums, others.len() + 1) else {
-        return Ok(DataComparison { undecided: report_undecided(core, revision, &sums), ..DataComparison::default() });
+    let already_damaged = reports::current(context).damaged;
+    let is_compared = |server: &MemberInfo| server.id != context.id && !already_damaged.contains(&server.id);
+    let others: Vec<MemberInfo> = servers(context).into_iter().filter(is_compared).collect();
+    let requests = others.iter().map(|member| request_checksum(context, member, revision, None));
+    let responses = futures::future::join_all(requests).await;
+    let responses = others.iter().zip(responses).filter_map(|(member, sum)| Some((member.id, sum?)));
+    let sums: Vec<(MemberId, u32)> = std::iter::once((context.id, own_checksum)).chain(responses).collect();
+    let Some(majority_checksum) = find_majority_checksum(&sums, others.len() + 1) else {
+        return Ok(DataComparison {
+            undecided: report_undecided(context, revision, &sums),
+            ..DataComparison::default()
+        });
     };
-    core.reports.set_undecided(Vec::new());
-    core.data.show_undecided(false);
-    let damaged: Vec<MemberId> = sums.iter().filter(|(_, sum)| *sum != agreed).map(|(id, _)| *id).collect();
+    context.reports.set_undecided(Vec::new());
+    context.data.set_undecided_metric(false);
+    let damaged: Vec<MemberId> = sums.iter().filter(|(_, sum)| *sum != majority_checksum).map(|(id, _)| *id).collect();
     for member in others.iter().filter(|member| damaged.contains(&member.id)) {
-        ask_checksum(core, member, revision, Some(agreed)).await;
+        request_checksum(context, member, revision, Some(majority_checksum)).await;
     }
-    if damaged.contains(&core.id) {
-        core.data.refuse_requests(&difference_at(revision)).await;
+    if damaged.contains(&context.id) {
+        context.data.refuse_requests(&difference_at(revision)).await;
     }
     if !damaged.is_empty() {
         tracing::error!(members = ?damaged, revision, "the data of some members is damaged");
@@ -206,20 +209,20 @@ pub(crate) async fn compare(core: &MemberContext) -> Result<DataComparison, Erro
 }
 
 /// Returns the servers that vote. Only their data counts: others are still receiving it.
-fn servers(core: &MemberContext) -> Vec<MemberInfo> {
-    members(core).into_iter().filter(|member| member.voter && !member.member.is_witness()).collect()
+fn servers(context: &MemberContext) -> Vec<MemberInfo> {
+    members(context).into_iter().filter(|member| member.voter && !member.member.is_witness()).collect()
 }
 
 /// Reports that the checksums of servers differ while no majority tells whose data is damaged. Returns these servers,
 /// or none if all checksums are equal.
-fn report_undecided(core: &MemberContext, revision: Revision, sums: &[(MemberId, u32)]) -> Vec<MemberId> {
+fn report_undecided(context: &MemberContext, revision: Revision, sums: &[(MemberId, u32)]) -> Vec<MemberId> {
     if sums.windows(2).all(|pair| pair[0].1 == pair[1].1) {
         // Too few servers have answered to know more than before.
         return Vec::new();
     }
     let mut undecided: Vec<MemberId> = sums.iter().map(|(id, _)| *id).collect();
     undecided.sort_unstable();
-    let names = undecided.iter().filter_map(|id| core.member(*id)).map(|member| member.name().to_owned());
+    let names = undecided.iter().filter_map(|id| context.member(*id)).map(|member| member.name().to_owned());
     let names: Vec<String> = names.collect();
     tracing::error!(
         servers = names.join(", "),
@@ -227,22 +230,27 @@ fn report_undecided(core: &MemberContext, revision: Revision, sums: &[(MemberId,
         "the data of these servers differs, and it is unknown whose is damaged: start all servers; if it stays so, \
          save a snapshot on each with `kybern snapshot save --local FILE`, and compare them with `kybern snapshot diff`"
     );
-    core.reports.set_undecided(undecided.clone());
-    core.data.show_undecided(true);
+    context.reports.set_undecided(undecided.clone());
+    context.data.set_undecided_metric(true);
     undecided
 }
 
 /// Returns the checksum that more than half of all servers have.
-fn agreed_checksum(sums: &[(MemberId, u32)], servers: usize) -> Option<u32> {
+fn find_majority_checksum(sums: &[(MemberId, u32)], servers: usize) -> Option<u32> {
     let count = |sum: u32| sums.iter().filter(|(_, other)| *other == sum).count();
     sums.iter().map(|(_, sum)| *sum).find(|sum| 2 * count(*sum) > servers)
 }
 
 /// Refuses all requests from now on if this member's state differs from that of the majority.
-pub(crate) async fn check_agreed(core: &MemberContext, revision: Revision, own: u32, agreed: u32) {
+pub(crate) async fn check_majority_checksum(
+    context: &MemberContext,
+    revision: Revision,
+    own_checksum: u32,
+    majority_checksum: u32,
+) {
     // An older version also sends the checksum of the leader of two servers, which is no majority.
-    if own != agreed && servers(core).len() > 2 {
-        core.data.refuse_requests(&difference_at(revision)).await;
+    if own_checksum != majority_checksum && servers(context).len() > 2 {
+        context.data.refuse_requests(&difference_at(revision)).await;
     }
 }
 
@@ -252,34 +260,35 @@ fn difference_at(revision: Revision) -> String {
 
 /// Compares the entries that this member has applied with those of a leader, once for each leader. If they differ, this
 /// member refuses all requests from now on.
-pub(crate) async fn check_log(core: &MemberContext, request: &AppendEntriesRequest<Types>) {
-    let (leader, compared) = (request.vote.leader_id, &core.data.compared_term);
+pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRequest<Types>) {
+    let (leader, compared_term) = (request.vote.leader_id, &context.data.compared_term);
     // A witness has no state.
-    if core.is_witness || compared.load(Ordering::Relaxed) >= leader.term {
+    if context.is_witness || compared_term.load(Ordering::Relaxed) >= leader.term {
         return;
     }
-    let is_alone = core.voters() == [core.id];
-    let sent: Vec<LogId> = request.prev_log_id.into_iter().chain(request.entries.iter().map(|e| e.log_id)).collect();
-    let comparison = core.raft.with_raft_state(move |state| {
-        let known = state.vote_ref();
-        if leader.term < known.leader_id.term {
+    let is_alone = context.voters() == [context.id];
+    let leader_entries: Vec<LogId> =
+        request.prev_log_id.into_iter().chain(request.entries.iter().map(|e| e.log_id)).collect();
+    let comparison = context.raft.with_raft_state(move |state| {
+        let vote = state.vote_ref();
+        if leader.term < vote.leader_id.term {
             // Raft refuses the entries of a former leader.
             return LogComparison::Incomplete;
         }
         // An image from the time when this member was alone does not know the others, so it elects itself.
-        if is_alone && known.committed && leader.term == known.leader_id.term && leader != known.leader_id {
+        if is_alone && vote.committed && leader.term == vote.leader_id.term && leader != vote.leader_id {
             return LogComparison::Different;
         }
-        compare_log(&sent, state.local_committed().copied(), |index| state.log_ids.get(index))
+        compare_log(&leader_entries, state.local_committed().copied(), |index| state.log_ids.get(index))
     });
     // An error means that the member stops.
     let comparison = comparison.await.unwrap_or(LogComparison::Incomplete);
     if comparison != LogComparison::Incomplete {
-        compared.fetch_max(leader.term, Ordering::Relaxed);
+        compared_term.fetch_max(leader.term, Ordering::Relaxed);
     }
     if comparison == LogComparison::Different {
         let difference = "it has writes that the others lack, as after the return of an old disk image";
-        core.data.refuse_requests(difference).await;
+        context.data.refuse_requests(difference).await;
     }
 }
 
@@ -294,15 +303,21 @@ enum LogComparison {
     Incomplete,
 }
 
-/// Compares consecutive entries that a leader has sent. `own` returns the entries of this member, which has applied
+/// Compares consecutive entries that a leader has sent. `local_entry` returns the entries of this member, which has applied
 /// those up to `applied`.
-fn compare_log(sent: &[LogId], applied: Option<LogId>, own: impl Fn(u64) -> Option<LogId>) -> LogComparison {
+fn compare_log(
+    leader_entries: &[LogId],
+    applied: Option<LogId>,
+    local_entry: impl Fn(u64) -> Option<LogId>,
+) -> LogComparison {
     let Some(applied) = applied else { return LogComparison::Equal };
-    for entry in sent {
-        match own(entry.index) {
+    for entry in leader_entries {
+        match local_entry(entry.index) {
             // All entries before an equal one are equal too.
-            Some(own) if own == *entry && entry.index >= applied.index => return LogComparison::Equal,
-            Some(own) if own != *entry && entry.index <= applied.index => return LogComparison::Different,
+            Some(local_entry) if local_entry == *entry && entry.index >= applied.index => return LogComparison::Equal,
+            Some(local_entry) if local_entry != *entry && entry.index <= applied.index => {
+                return LogComparison::Different;
+            }
             // Entries that a snapshot has replaced are unknown.
             _ => {}
         }
@@ -311,29 +326,29 @@ fn compare_log(sent: &[LogId], applied: Option<LogId>, own: impl Fn(u64) -> Opti
 }
 
 /// Returns the checksum of this member's state at a revision.
-pub(crate) async fn checksum_at(core: &MemberContext, revision: Revision) -> Result<u32, Error> {
-    core.replica.wait_for(revision, APPLY_WAIT).await?;
-    let state = core.replica.state_at(revision)?;
+pub(crate) async fn checksum_at(context: &MemberContext, revision: Revision) -> Result<u32, Error> {
+    context.replica.wait_for(revision, APPLY_TIMEOUT).await?;
+    let state = context.replica.state_at(revision)?;
     run_blocking(move || state.checksum()).await.map_err(|_| Error::Stopped)
 }
 
 /// Asks a member for the checksum of its state. If it differs from `agreed`, the member refuses all requests from then
 /// on. Returns `None` if it did not answer, or does not know this request.
-async fn ask_checksum(
-    core: &MemberContext,
+async fn request_checksum(
+    context: &MemberContext,
     member: &MemberInfo,
     revision: Revision,
     agreed: Option<u32>,
 ) -> Option<u32> {
-    let asking = async {
-        let mut client = core.peers.client(&member.member.peer, ChannelKind::Bulk, Some(member.id)).await?;
+    let call = async {
+        let mut client = context.peers.client(&member.member.peer, ChannelKind::Bulk, Some(member.id)).await?;
         client.checksum(wire::ChecksumRequest { revision, agreed }).await
     };
-    match tokio::time::timeout(ANSWER_WAIT, asking).await {
-        Ok(Ok(answer)) => Some(answer.into_inner().checksum),
+    match tokio::time::timeout(CHECKSUM_TIMEOUT, call).await {
+        Ok(Ok(response)) => Some(response.into_inner().checksum),
         Ok(Err(status)) => {
             tracing::debug!(%status, member = member.id, "cannot get a member's checksum");
-            core.peers.disconnect(&member.member.peer, ChannelKind::Bulk);
+            context.peers.disconnect(&member.member.peer, ChannelKind::Bulk);
             None
         }
         Err(_) => None,
@@ -346,7 +361,7 @@ mod tests {
     use crate::types::log_id;
 
     #[test]
-    fn only_a_majority_of_all_servers_decides_whose_data_is_damaged() {
+    fn only_a_majority_of_all_servers_decides_which_data_is_damaged() {
         // The first checksum is that of the leader.
         let cases: [(&[u32], usize, Option<u32>); 9] = [
             (&[1, 1, 2], 3, Some(1)),
@@ -359,18 +374,19 @@ mod tests {
             (&[1, 1], 2, Some(1)),
             (&[1], 1, Some(1)),
         ];
-        for (sums, servers, agreed) in cases {
+        for (sums, servers, expected) in cases {
             let sums: Vec<(MemberId, u32)> = (1..).zip(sums.iter().copied()).collect();
-            assert_eq!(agreed_checksum(&sums, servers), agreed, "{sums:?} of {servers}");
+            assert_eq!(find_majority_checksum(&sums, servers), expected, "{sums:?} of {servers}");
         }
     }
 
     #[test]
-    fn applied_entries_are_compared_with_those_of_a_leader() {
+    fn applied_entries_are_compared_with_the_leaders_entries() {
         use LogComparison::{Different, Equal, Incomplete};
         // Entries 0 to 3 are purged, those up to 6 are applied.
-        let own = |index: u64| [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].into_iter().find(|(at, _)| *at == index);
-        let own = |index| own(index).map(|(index, term)| log_id(term, index));
+        let local_entry =
+            |index: u64| [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].into_iter().find(|(at, _)| *at == index);
+        let local_entry = |index| local_entry(index).map(|(index, term)| log_id(term, index));
         let cases: [(&[(u64, u64)], LogComparison); 8] = [
             (&[], Incomplete),
             (&[(1, 1), (2, 1)], Incomplete),
@@ -382,10 +398,10 @@ mod tests {
             (&[(7, 3)], Incomplete),
             (&[(9, 3)], Incomplete),
         ];
-        for (sent, expected) in cases {
-            let ids: Vec<LogId> = sent.iter().map(|(index, term)| log_id(*term, *index)).collect();
-            assert_eq!(compare_log(&ids, Some(log_id(2, 6)), own), expected, "{sent:?}");
+        for (leader_entries, expected) in cases {
+            let ids: Vec<LogId> = leader_entries.iter().map(|(index, term)| log_id(*term, *index)).collect();
+            assert_eq!(compare_log(&ids, Some(log_id(2, 6)), local_entry), expected, "{leader_entries:?}");
         }
-        assert_eq!(compare_log(&[], None, own), Equal, "a new member has applied nothing");
+        assert_eq!(compare_log(&[], None, local_entry), Equal, "a new member has applied nothing");
     }
 }

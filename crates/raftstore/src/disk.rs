@@ -39,7 +39,7 @@ impl RowChange {
     }
 }
 
-type Done = Box<dyn FnOnce() + Send>;
+type Callback = Box<dyn FnOnce() + Send>;
 
 /// The point at which rows survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub(crate) enum Durability {
 pub(crate) struct WriteJob {
     pub(crate) rows: Vec<RowChange>,
     pub(crate) durability: Durability,
-    done: Option<Done>,
+    done: Option<Callback>,
 }
 
 /// Passes jobs to the writer.
@@ -97,7 +97,7 @@ impl Database {
         jobs: impl Fn(WriteJob) + Send + Sync + 'static,
     ) -> (Self, Writer) {
         let db = Arc::new(db);
-        let writer = Writer { db: db.clone(), metrics, forgotten: PendingDrops::default() };
+        let writer = Writer { db: db.clone(), metrics, pending_drops: PendingDrops::default() };
         let database = Self {
             db,
             jobs: Some(Box::new(jobs)),
@@ -202,25 +202,25 @@ impl Drop for Database {
 pub(crate) struct Writer {
     db: Arc<DB>,
     metrics: Metrics,
-    forgotten: PendingDrops,
+    pending_drops: PendingDrops,
 }
 
 impl Writer {
     /// Writes a job together with those that wait behind it, and runs their callbacks.
-    pub(crate) fn write(&mut self, first: WriteJob, mut waiting: impl FnMut() -> Option<WriteJob>) {
+    pub(crate) fn write(&mut self, first: WriteJob, mut next_job: impl FnMut() -> Option<WriteJob>) {
         let (mut logged, mut applied) = (WriteBatch::default(), WriteBatch::default());
         let mut sync = false;
-        let mut done = Vec::new();
+        let mut callbacks = Vec::new();
         let mut next = Some(first);
         let mut size = 0;
         while let Some(job) = next.take() {
             sync |= job.durability == Durability::Synced;
             size += job.rows.iter().map(RowChange::size).sum::<usize>();
             let batch = if job.durability == Durability::Applied { &mut applied } else { &mut logged };
-            job.rows.into_iter().for_each(|row| add(&self.db, batch, &mut self.forgotten, row));
-            done.extend(job.done);
+            job.rows.into_iter().for_each(|row| add_to_batch(&self.db, batch, &mut self.pending_drops, row));
+            callbacks.extend(job.done);
             if size < MERGE_LIMIT {
-                next = waiting();
+                next = next_job();
             }
         }
         if sync || !logged.is_empty() {
@@ -230,7 +230,7 @@ impl Writer {
             write(&self.db, logged, &options);
             if sync {
                 self.metrics.synced(started.elapsed());
-                self.forgotten.drop_tables(&self.db);
+                self.pending_drops.drop_tables(&self.db);
             }
         }
         // Written after the log: SST files must not hold a state whose entries a crash could lose.
@@ -239,7 +239,7 @@ impl Writer {
             options.disable_wal(true);
             write(&self.db, applied, &options);
         }
-        done.into_iter().for_each(|done| done());
+        callbacks.into_iter().for_each(|callback| callback());
     }
 }
 
@@ -265,7 +265,7 @@ impl PendingDrops {
     }
 }
 
-fn add(db: &DB, batch: &mut WriteBatch, forgotten: &mut PendingDrops, row: RowChange) {
+fn add_to_batch(db: &DB, batch: &mut WriteBatch, pending_drops: &mut PendingDrops, row: RowChange) {
     let family = match &row {
         RowChange::Put(family, ..)
         | RowChange::Delete(family, _)
@@ -278,7 +278,7 @@ fn add(db: &DB, batch: &mut WriteBatch, forgotten: &mut PendingDrops, row: RowCh
         RowChange::Put(_, key, value) => batch.put_cf(handle, key, value),
         RowChange::Delete(_, key) => batch.delete_cf(handle, key),
         RowChange::DeleteRange(_, from, to) => batch.delete_range_cf(handle, from, to),
-        RowChange::DropUpTo(_, upto) => drop(forgotten.0.insert(family, upto)),
+        RowChange::DropUpTo(_, upto) => drop(pending_drops.0.insert(family, upto)),
     }
 }
 

@@ -49,7 +49,7 @@ impl Default for DiskReserve {
 impl DiskReserve {
     /// Returns true if the disk is full. A disk that was full needs an eighth more than the reserve, so that
     /// compactions do not change the result back and forth.
-    fn is_short(self, disk: DiskUsage, was_full: bool) -> bool {
+    fn is_disk_full(self, disk: DiskUsage, was_full: bool) -> bool {
         let reserve = self.size(disk);
         disk.available < if was_full { reserve.saturating_add(reserve / 8) } else { reserve }
     }
@@ -103,15 +103,15 @@ enum DiskState {
     Free,
     Full,
     /// The member does not respond, so it stores nothing.
-    Silent,
+    Unreachable,
 }
 
 impl FullDisks {
-    fn of(voters: &[(MemberId, DiskState)]) -> Self {
-        let with = |standing| voters.iter().filter(move |(_, s)| *s == standing).map(|(id, _)| *id);
-        let mut members: Vec<MemberId> = with(DiskState::Full).collect();
+    fn from_voters(voters: &[(MemberId, DiskState)]) -> Self {
+        let members_with = |state| voters.iter().filter(move |(_, s)| *s == state).map(|(id, _)| *id);
+        let mut members: Vec<MemberId> = members_with(DiskState::Full).collect();
         members.sort_unstable();
-        let refuses_data = !members.is_empty() && with(DiskState::Free).count() <= voters.len() / 2;
+        let refuses_data = !members.is_empty() && members_with(DiskState::Free).count() <= voters.len() / 2;
         Self { members, refuses_data }
     }
 }
@@ -130,7 +130,7 @@ pub(crate) struct DiskSpace {
     /// The last report of every other member, with its time.
     reports: Mutex<HashMap<MemberId, (Instant, bool)>>,
     /// Notified when a member's report differs from its last one.
-    reported: Notify,
+    report_changed: Notify,
 }
 
 impl DiskSpace {
@@ -145,7 +145,7 @@ impl DiskSpace {
             full_disks: watch::Sender::default(),
             health: watch::Sender::new(Ok(())),
             reports: Mutex::default(),
-            reported: Notify::new(),
+            report_changed: Notify::new(),
         };
         space.measure();
         space
@@ -176,26 +176,26 @@ impl DiskSpace {
     pub(crate) fn report(&self, member: MemberId, full: bool) {
         let before = self.reports.lock().insert(member, (Instant::now(), full));
         if before.is_some_and(|(_, was_full)| was_full) != full {
-            self.reported.notify_one();
+            self.report_changed.notify_one();
         }
     }
 
     /// Stores the state of the members' disks, as received from the leader or as determined by it.
-    pub(crate) fn update(&self, now: FullDisks) {
-        self.full_disks.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);
+    pub(crate) fn update(&self, full_disks: FullDisks) {
+        self.full_disks.send_if_modified(|current| std::mem::replace(current, full_disks.clone()) != full_disks);
         // If the disks of a quorum are full, this member serves reads and deletions as well as any other.
-        let health = if self.is_full() && !now.refuses_data {
+        let health = if self.is_full() && !full_disks.refuses_data {
             Err(format!("the disk of {} is full", self.dir.display()))
         } else {
             Ok(())
         };
-        self.health.send_if_modified(|known| std::mem::replace(known, health.clone()) != health);
+        self.health.send_if_modified(|current| std::mem::replace(current, health.clone()) != health);
     }
 
     /// Updates this member's health from its own disk and the leader's last report.
     fn refresh(&self) {
-        let known = self.full_disks.borrow().clone();
-        self.update(known);
+        let full_disks = self.full_disks.borrow().clone();
+        self.update(full_disks);
     }
 
     fn measure(&self) {
@@ -203,27 +203,27 @@ impl DiskSpace {
             Ok(disk) => disk,
             Err(error) => return tracing::debug!(%error, "cannot measure the free space of the store's disk"),
         };
-        let before = self.is_full();
-        let full = self.reserve.is_short(disk, before);
+        let was_full = self.is_full();
+        let full = self.reserve.is_disk_full(disk, was_full);
         self.full.store(full, Ordering::Relaxed);
         self.metrics.disk_available.set(i64::try_from(disk.available).unwrap_or(i64::MAX));
         self.metrics.disk_full.set(i64::from(full));
         let (dir, free) = (self.dir.display(), disk.available >> 20);
-        if full && !before {
+        if full && !was_full {
             tracing::warn!(%dir, "the store's disk is full: {free} MiB are available; free some space");
-        } else if before && !full {
+        } else if was_full && !full {
             tracing::info!(%dir, "the store's disk has free space again: {free} MiB");
         }
     }
 
-    /// Returns the state of a voter's disk. `led_for` is the time that this member has led: at first, a member
+    /// Returns the state of a voter's disk. `time_as_leader` is the time that this member has led: at first, a member
     /// without a report counts as free.
-    fn disk_state(&self, member: MemberId, led_for: Duration) -> DiskState {
+    fn disk_state(&self, member: MemberId, time_as_leader: Duration) -> DiskState {
         match self.reports.lock().get(&member) {
             Some((at, true)) if at.elapsed() < DEAD_AFTER => DiskState::Full,
             Some((at, false)) if at.elapsed() < DEAD_AFTER => DiskState::Free,
-            _ if led_for < DEAD_AFTER => DiskState::Free,
-            _ => DiskState::Silent,
+            _ if time_as_leader < DEAD_AFTER => DiskState::Free,
+            _ => DiskState::Unreachable,
         }
     }
 
@@ -234,26 +234,26 @@ impl DiskSpace {
 }
 
 /// Measures the disk, and decides as leader, until the member stops.
-pub(crate) async fn watch_disks(core: Arc<MemberContext>) {
-    let mut leadership = core.leadership.subscribe();
-    let mut led_since: Option<(u64, Instant)> = None;
+pub(crate) async fn watch_disks(context: Arc<MemberContext>) {
+    let mut leadership = context.leadership.subscribe();
+    let mut leader_since: Option<(u64, Instant)> = None;
     loop {
-        core.space.measure();
-        let now = *leadership.borrow_and_update();
-        led_since = match led_since {
-            _ if !now.leading => None,
-            Some((term, since)) if term == now.term => Some((term, since)),
-            _ => Some((now.term, Instant::now())),
+        context.space.measure();
+        let current = *leadership.borrow_and_update();
+        leader_since = match leader_since {
+            _ if !current.leading => None,
+            Some((term, since)) if term == current.term => Some((term, since)),
+            _ => Some((current.term, Instant::now())),
         };
-        match led_since {
-            Some((_, since)) => decide_as_leader(&core, since.elapsed()).await,
-            None => core.space.refresh(),
+        match leader_since {
+            Some((_, since)) => decide_as_leader(&context, since.elapsed()).await,
+            None => context.space.refresh(),
         }
-        let stands = !core.avoids_elections() || must_stand(&core).await;
-        core.raft.runtime_config().elect(stands);
+        let stands_for_election = !context.avoids_elections() || must_stand_for_election(&context).await;
+        context.raft.runtime_config().elect(stands_for_election);
         tokio::select! {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            () = core.space.reported.notified() => {}
+            () = context.space.report_changed.notified() => {}
             changed = leadership.changed() => if changed.is_err() { return },
         }
     }
@@ -261,35 +261,35 @@ pub(crate) async fn watch_disks(core: Arc<MemberContext>) {
 
 /// Decides about new data, and transfers leadership if this disk is full and another one is not, or if this member's
 /// data is damaged.
-async fn decide_as_leader(core: &MemberContext, led_for: Duration) {
-    let space = &core.space;
-    witness::note_replicated(core);
-    let voters = core.voters();
-    let own = if space.is_full() { DiskState::Full } else { DiskState::Free };
-    let standing = |id: MemberId| if id == core.id { own } else { space.disk_state(id, led_for) };
-    let now = FullDisks::of(&voters.into_iter().map(|id| (id, standing(id))).collect::<Vec<_>>());
-    if now.refuses_data && !space.refuses_data() {
-        tracing::warn!(members = ?now.members, "most disks are full: the cluster refuses new data until there is free space");
+async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
+    let space = &context.space;
+    witness::record_replicated(context);
+    let voters = context.voters();
+    let own_state = if space.is_full() { DiskState::Full } else { DiskState::Free };
+    let disk_state = |id: MemberId| if id == context.id { own_state } else { space.disk_state(id, time_as_leader) };
+    let full_disks = FullDisks::from_voters(&voters.into_iter().map(|id| (id, disk_state(id))).collect::<Vec<_>>());
+    if full_disks.refuses_data && !space.refuses_data() {
+        tracing::warn!(members = ?full_disks.members, "most disks are full: the cluster refuses new data until there is free space");
     }
-    space.update(now);
-    if core.data.is_damaged() {
-        transfer_leadership(core, |_| true).await;
-    } else if own == DiskState::Full {
-        transfer_leadership(core, |id| space.is_known_free(id)).await;
+    space.update(full_disks);
+    if context.data.is_damaged() {
+        transfer_leadership(context, |_| true).await;
+    } else if own_state == DiskState::Full {
+        transfer_leadership(context, |id| space.is_known_free(id)).await;
     }
 }
 
 /// Returns true if this member must stand for election although it avoids that: it is alone, or no other member leads.
-async fn must_stand(core: &MemberContext) -> bool {
-    let alone = core.voters() == [core.id];
-    let heard = core.raft.with_raft_state(|state| state.vote_last_modified()).await;
-    alone || heard.ok().flatten().is_none_or(|at| at.elapsed() >= FORCED_ELECTION_DELAY)
+async fn must_stand_for_election(context: &MemberContext) -> bool {
+    let is_only_voter = context.voters() == [context.id];
+    let last_vote_update = context.raft.with_raft_state(|state| state.vote_last_modified()).await;
+    is_only_voter || last_vote_update.ok().flatten().is_none_or(|at| at.elapsed() >= FORCED_ELECTION_DELAY)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use DiskState::{Free, Full, Silent};
+    use DiskState::{Free, Full, Unreachable};
 
     #[test]
     fn new_data_needs_a_quorum_with_free_disks() {
@@ -299,25 +299,29 @@ mod tests {
             (&[Free, Full, Free], &[2], false),
             (&[Free, Full, Full], &[2, 3], true),
             (&[Full, Full, Full], &[1, 2, 3], true),
-            (&[Free, Silent, Full], &[3], true),
-            (&[Free, Silent, Free], &[], false),
+            (&[Free, Unreachable, Full], &[3], true),
+            (&[Free, Unreachable, Free], &[], false),
             // There is no quorum, but not because of full disks.
-            (&[Free, Silent, Silent], &[], false),
+            (&[Free, Unreachable, Unreachable], &[], false),
             (&[Free, Full, Full, Free, Free], &[2, 3], false),
         ];
-        for (standings, members, refuses_data) in cases {
-            let voters: Vec<_> = (1..).zip(standings.iter().copied()).collect();
-            assert_eq!(FullDisks::of(&voters), FullDisks { members: members.into(), refuses_data }, "{standings:?}");
+        for (states, members, refuses_data) in cases {
+            let voters: Vec<_> = (1..).zip(states.iter().copied()).collect();
+            assert_eq!(
+                FullDisks::from_voters(&voters),
+                FullDisks { members: members.into(), refuses_data },
+                "{states:?}"
+            );
         }
     }
 
     #[test]
     fn a_disk_that_was_full_needs_more_than_the_reserve() {
         let reserve = DiskReserve { bytes: 800, percent: 10 };
-        let short = |total, available, was_full| reserve.is_short(DiskUsage { total, available }, was_full);
-        assert!(short(100_000, 799, false) && !short(100_000, 800, false));
-        assert!(short(100_000, 899, true) && !short(100_000, 900, true));
-        assert!(short(1_000, 99, false) && !short(1_000, 100, false), "a tenth of a small disk");
+        let is_full = |total, available, was_full| reserve.is_disk_full(DiskUsage { total, available }, was_full);
+        assert!(is_full(100_000, 799, false) && !is_full(100_000, 800, false));
+        assert!(is_full(100_000, 899, true) && !is_full(100_000, 900, true));
+        assert!(is_full(1_000, 99, false) && !is_full(1_000, 100, false), "a tenth of a small disk");
     }
 
     #[test]

@@ -17,16 +17,16 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Delay after a failed proposal.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Number of deletions proposed at a time.
-const BATCH: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 /// The task checks the deadlines at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Number of deadlines below which a search for stale ones is not worthwhile.
-const MIN_SEARCH: usize = 1_024;
+const MIN_PRUNE_SIZE: usize = 1_024;
 
 type Deadline = Reverse<(Instant, Bytes, Revision)>;
 
@@ -36,7 +36,7 @@ pub(crate) struct Deadlines {
     heap: Mutex<BinaryHeap<Deadline>>,
     /// Number of deadlines that were left after the last search for stale ones.
     live_count: AtomicUsize,
-    earlier: Notify,
+    earliest_changed: Notify,
 }
 
 impl Deadlines {
@@ -48,7 +48,7 @@ impl Deadlines {
         }
         let now = Instant::now();
         let mut heap = self.heap.lock();
-        let first = heap.peek().map(|Reverse((at, _, _))| *at);
+        let earliest = heap.peek().map(|Reverse((at, _, _))| *at);
         for kv in keys {
             // A time to live beyond the clock's range never ends.
             if let Some(at) = now.checked_add(Duration::from_secs(kv.ttl)) {
@@ -56,8 +56,8 @@ impl Deadlines {
             }
         }
         self.drop_stale(&mut heap, view);
-        if heap.peek().map(|Reverse((at, _, _))| *at) != first {
-            self.earlier.notify_one();
+        if heap.peek().map(|Reverse((at, _, _))| *at) != earliest {
+            self.earliest_changed.notify_one();
         }
     }
 
@@ -65,7 +65,7 @@ impl Deadlines {
     /// leader removes expired keys, so a key that is renewed constantly would otherwise fill the memory of the
     /// other members.
     fn drop_stale(&self, heap: &mut BinaryHeap<Deadline>, view: &dyn View) {
-        if heap.len() < 2 * self.live_count.load(Ordering::Relaxed).max(MIN_SEARCH) {
+        if heap.len() < 2 * self.live_count.load(Ordering::Relaxed).max(MIN_PRUNE_SIZE) {
             return;
         }
         heap.retain(|Reverse((_, key, revision))| is_current(view, key, *revision));
@@ -81,7 +81,7 @@ impl Deadlines {
         let now = Instant::now();
         let mut heap = self.heap.lock();
         let mut due = Vec::new();
-        while due.len() < BATCH
+        while due.len() < BATCH_SIZE
             && let Some(Reverse((_, key, revision))) = pop_if(&mut heap, |at| at <= now)
         {
             if is_current(view, &key, revision) {
@@ -100,9 +100,9 @@ fn is_current(view: &dyn View, key: &[u8], revision: Revision) -> bool {
     view.get(key).is_some_and(|kv| kv.mod_revision == revision)
 }
 
-fn pop_if(heap: &mut BinaryHeap<Deadline>, wanted: impl Fn(Instant) -> bool) -> Option<Deadline> {
+fn pop_if(heap: &mut BinaryHeap<Deadline>, predicate: impl Fn(Instant) -> bool) -> Option<Deadline> {
     let Reverse((at, _, _)) = heap.peek()?;
-    if wanted(*at) { heap.pop() } else { None }
+    if predicate(*at) { heap.pop() } else { None }
 }
 
 /// Deletes expired keys while this member leads. Ends when the store is dropped or stopped.
@@ -112,19 +112,19 @@ pub(crate) async fn run<S: Store>(
     mut leadership: tokio::sync::watch::Receiver<Leadership>,
 ) {
     loop {
-        let leads = *leadership.borrow_and_update();
-        if leads.leading {
+        let current = *leadership.borrow_and_update();
+        if current.leading {
             let Some(store) = store.upgrade() else { return };
-            if propose_due(&*store, &deadlines, leads.term).await == Err(Error::Stopped) {
+            if propose_due(&*store, &deadlines, current.term).await == Err(Error::Stopped) {
                 return;
             }
         }
         // A member that does not lead ignores its deadlines until it leads.
-        let next = if leads.leading { deadlines.next() } else { None };
+        let next = if current.leading { deadlines.next() } else { None };
         let next = next.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {
             () = tokio::time::sleep_until(next) => {}
-            () = deadlines.earlier.notified() => {}
+            () = deadlines.earliest_changed.notified() => {}
             changed = leadership.changed() => if changed.is_err() { return },
         }
     }
@@ -141,11 +141,11 @@ async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> R
             let guards = vec![Guard::Revision(key.clone(), *revision)];
             store.txn(Txn { guards, ops: vec![Op::Delete(key.clone())], term })
         });
-        let failed = futures::future::join_all(proposals).await.into_iter().find_map(Result::err);
-        if let Some(error) = failed {
+        let first_error = futures::future::join_all(proposals).await.into_iter().find_map(Result::err);
+        if let Some(error) = first_error {
             // Keys whose deletion succeeded are no longer in the view, and are skipped at the next attempt.
             tracing::debug!(%error, keys = due.len(), "cannot delete expired keys");
-            deadlines.put_back(due, Instant::now() + RETRY);
+            deadlines.put_back(due, Instant::now() + RETRY_DELAY);
             return Err(error);
         }
     }
@@ -161,7 +161,7 @@ mod tests {
 
     /// As on a member that never leads, expired keys are not removed.
     #[test]
-    fn a_key_that_is_renewed_all_the_time_has_few_deadlines() {
+    fn a_constantly_renewed_key_does_not_accumulate_deadlines() {
         let mut state = State::default();
         let replica = Replica::new(state.clone(), &[], Retention::default());
         let renewal = |key: &'static str| Txn {
@@ -179,7 +179,7 @@ mod tests {
             replica.publish(state.clone(), commit.as_slice());
         }
         let heap = replica.deadlines().heap.lock();
-        assert!(heap.len() <= 2 * MIN_SEARCH, "{}", heap.len());
+        assert!(heap.len() <= 2 * MIN_PRUNE_SIZE, "{}", heap.len());
         assert!(heap.iter().any(|Reverse((_, key, _))| key == "quiet"), "current deadlines stay");
     }
 }

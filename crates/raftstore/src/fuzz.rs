@@ -22,7 +22,7 @@ use openraft::raft::AppendEntriesRequest;
 use prost::Message;
 
 /// Number of inputs in a short run.
-const SHORT: u64 = 20_000;
+const SHORT_RUN_INPUTS: u64 = 20_000;
 
 type Reader = fn(&[u8]) -> String;
 
@@ -37,21 +37,21 @@ const APPEND: Reader = |bytes| {
         // Decoded entries are applied later, which must be able to fail too.
         for entry in read.iter().flat_map(|r| &r.entries) {
             if let EntryPayload::Normal(batch) = &entry.payload {
-                transactions(batch);
+                decode_and_apply(batch);
             }
         }
         read
     })
 };
-const BATCH: Reader = |bytes| transactions(&Batch(Bytes::copy_from_slice(bytes)));
+const BATCH: Reader = |bytes| decode_and_apply(&Batch(Bytes::copy_from_slice(bytes)));
 
-fn transactions(batch: &Batch) -> String {
-    let read = batch.decode();
+fn decode_and_apply(batch: &Batch) -> String {
+    let decoded = batch.decode();
     let mut state = State::default();
-    for (_, txn) in read.iter().flatten() {
+    for (_, txn) in decoded.iter().flatten() {
         drop(apply(&mut state, txn, 1));
     }
-    told(read)
+    told(decoded)
 }
 
 const CHUNK: Reader = |bytes| {
@@ -86,7 +86,7 @@ fn seeds() -> Vec<Sample<Reader>> {
         entries: vec![entry.clone()],
         leader_commit: Some(log_id(3, 3)),
     });
-    let ask = wire::VoteRequest { vote: Some(ballot), last_log: None, transfer: false, pre: true };
+    let vote_request = wire::VoteRequest { vote: Some(ballot), last_log: None, transfer: false, pre: true };
     let matched = wire::append_response::Result::Matched(wire::Matched { id: Some(wire::LogId { term: 3, index: 4 }) });
     let header = Some(wire::SnapshotHeader::default());
     let chunk = wire::SnapshotChunk { header, rows, last: true, checksum: Some(1) };
@@ -97,7 +97,7 @@ fn seeds() -> Vec<Sample<Reader>> {
             |b| message(b, append_response_from_wire),
             wire::AppendResponse { result: Some(matched), disk_full: true, ..Default::default() }.encode_to_vec(),
         ),
-        ("a vote", |b| message(b, |m: wire::VoteRequest| vote_request_from_wire(&m)), ask.encode_to_vec()),
+        ("a vote", |b| message(b, |m: wire::VoteRequest| vote_request_from_wire(&m)), vote_request.encode_to_vec()),
         (
             "its answer",
             |b| message(b, |m: wire::VoteResponse| vote_response_from_wire(&m)),
@@ -113,17 +113,17 @@ fn seeds() -> Vec<Sample<Reader>> {
 }
 
 #[test]
-fn messages_of_members_are_decoded_or_rejected() {
-    let mut run = Run::new(SHORT, seeds());
+fn peer_messages_and_rows_are_decoded_or_rejected() {
+    let mut run = Run::new(SHORT_RUN_INPUTS, seeds());
     while run.should_continue() {
         let (mut input, other) = (run.pick(), run.pick());
         mutate::bytes(&mut input.bytes, &other.bytes, &mut run.random);
-        let answer = {
+        let outcome = {
             let _watched = Watched::new(input.what, &input.bytes);
             (input.read)(&input.bytes)
         };
-        let answer = format!("{}: {answer}", input.what);
-        run.learn(input, &answer);
+        let outcome = format!("{}: {outcome}", input.what);
+        run.learn(input, &outcome);
     }
     run.report("members", 10);
 }

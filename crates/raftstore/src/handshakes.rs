@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stalled_handshakes_give_way_to_new_ones() {
+    async fn a_new_handshake_evicts_the_oldest_at_the_limit() {
         let mut pending = PendingHandshakes::new(2);
         let (_stalled, oldest) = start(&mut pending);
         let slow = start(&mut pending);

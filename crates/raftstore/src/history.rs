@@ -28,17 +28,17 @@ impl Default for Retention {
 
 /// Bytes that stay in memory once the watchers of the store have read the window: enough for a watcher that
 /// falls behind. Values that only the window refers to would otherwise use much of a busy member's memory.
-const FOLLOWED_BYTES: usize = 8 << 20;
+const SHRUNK_WINDOW_BYTES: usize = 8 << 20;
 
 /// Bytes charged for each event besides its previous value: the event, its key and its share of the window.
 const EVENT_OVERHEAD: usize = 300;
 
 /// Interval of revisions at which a state is kept for `view_at`. States in between are rebuilt by undoing
 /// events.
-const KEEP_EVERY: Revision = 1_024;
+const STATE_CACHE_INTERVAL: Revision = 1_024;
 
 /// Maximum number of kept states: evenly spaced ones and recently requested ones.
-const KEEP_MOST: usize = 48;
+const MAX_CACHED_STATES: usize = 48;
 
 struct WindowEntry {
     commit: Commit,
@@ -77,17 +77,17 @@ impl History {
             self.bytes += bytes;
             self.window.push_back(WindowEntry { commit: commit.clone(), at, bytes });
         }
-        let last_kept = self.states.keys().next_back().copied().unwrap_or(0);
-        if state.revision >= last_kept + KEEP_EVERY {
-            self.keep(state.clone());
+        let last_cached = self.states.keys().next_back().copied().unwrap_or(0);
+        if state.revision >= last_cached + STATE_CACHE_INTERVAL {
+            self.cache_state(state.clone());
         }
         self.current = state;
         self.evict();
     }
 
-    /// Keeps at most [`FOLLOWED_BYTES`] from now on.
+    /// Keeps at most [`SHRUNK_WINDOW_BYTES`] from now on.
     pub(crate) fn shrink(&mut self) {
-        self.retention.bytes = self.retention.bytes.min(FOLLOWED_BYTES);
+        self.retention.bytes = self.retention.bytes.min(SHRUNK_WINDOW_BYTES);
         self.evict();
     }
 
@@ -100,7 +100,7 @@ impl History {
     /// empty.
     pub(crate) fn oldest(&mut self) -> Revision {
         self.evict();
-        self.window.front().map_or(self.current.revision + 1, |kept| kept.commit.revision)
+        self.window.front().map_or(self.current.revision + 1, |entry| entry.commit.revision)
     }
 
     /// Returns the commits from revision `from` on.
@@ -115,10 +115,10 @@ impl History {
         if from > self.current.revision + 1 {
             return Err(Error::Future(self.current.revision));
         }
-        let is_deletion = |kept: &WindowEntry| kept.commit.events.iter().any(|event| event.current.is_none());
+        let is_deletion = |entry: &WindowEntry| entry.commit.events.iter().any(|event| event.current.is_none());
         let is_dropped =
             is_on(KnownBug::CompactionDropsDeletion) && from == oldest && self.window.front().is_some_and(is_deletion);
-        Ok(self.window.range((from - oldest) as usize + usize::from(is_dropped)..).map(|kept| &kept.commit))
+        Ok(self.window.range((from - oldest) as usize + usize::from(is_dropped)..).map(|entry| &entry.commit))
     }
 
     /// Returns the state at a revision: takes the nearest kept state above it and undoes the events in between.
@@ -144,13 +144,13 @@ impl History {
             state.undo(&self.window[index].commit.events);
         }
         let state = Arc::new(state);
-        self.keep(state.clone());
+        self.cache_state(state.clone());
         Ok(state)
     }
 
-    fn keep(&mut self, state: Arc<State>) {
+    fn cache_state(&mut self, state: Arc<State>) {
         self.states.insert(state.revision, state);
-        if self.states.len() > KEEP_MOST {
+        if self.states.len() > MAX_CACHED_STATES {
             let mut odd = false;
             self.states.retain(|_, _| {
                 odd = !odd;
@@ -161,18 +161,18 @@ impl History {
 
     fn evict(&mut self) {
         let now = Instant::now();
-        let over = |history: &Self| {
+        let is_over_limit = |history: &Self| {
             history.bytes > history.retention.bytes
-                || history.window.front().is_some_and(|kept| now.duration_since(kept.at) > history.retention.age)
+                || history.window.front().is_some_and(|entry| now.duration_since(entry.at) > history.retention.age)
         };
         let mut evicted = false;
-        while over(self) {
-            let Some(kept) = self.window.pop_front() else { break };
-            self.bytes -= kept.bytes;
+        while is_over_limit(self) {
+            let Some(entry) = self.window.pop_front() else { break };
+            self.bytes -= entry.bytes;
             evicted = true;
         }
         if evicted {
-            let first = self.window.front().map_or(self.current.revision, |kept| kept.commit.revision - 1);
+            let first = self.window.front().map_or(self.current.revision, |entry| entry.commit.revision - 1);
             self.states = self.states.split_off(&first);
         }
     }

@@ -19,23 +19,24 @@ pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(3);
 /// Follows Raft's metrics until the member stops. `lease` is the time for which a quorum's acknowledgement is
 /// valid.
 pub(crate) async fn watch_leadership(
-    core: Arc<MemberContext>,
-    known: watch::Sender<Arc<Vec<MemberInfo>>>,
+    context: Arc<MemberContext>,
+    members_sender: watch::Sender<Arc<Vec<MemberInfo>>>,
     lease: Duration,
 ) {
     // `roles` changes with votes, roles and members. `progress` changes with every entry, and is at least as
     // new.
-    let (mut roles, mut progress) = (core.raft.server_metrics(), core.raft.data_metrics());
+    let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.data_metrics());
     let mut config = roles.borrow_watched().membership_config.clone();
-    publish_members(&core, &known);
+    publish_members(&context, &members_sender);
     loop {
-        let (leadership, until) = observe(&roles.borrow_and_update(), &progress.borrow_and_update(), lease);
+        let (leadership, lease_expiry) = observe(&roles.borrow_and_update(), &progress.borrow_and_update(), lease);
         // This member is elected but does not lead yet, or no longer leads: the next entry or heartbeat may
         // change that.
-        let settling = !leadership.leading && leadership.leader == Some(core.id);
-        core.metrics.term.set(leadership.term as i64);
-        core.metrics.leading.set(i64::from(leadership.leading));
-        let changed = core.leadership.send_if_modified(|now| std::mem::replace(now, leadership) != leadership);
+        let is_unconfirmed_leader = !leadership.leading && leadership.leader == Some(context.id);
+        context.metrics.term.set(leadership.term as i64);
+        context.metrics.leading.set(i64::from(leadership.leading));
+        let changed =
+            context.leadership.send_if_modified(|current| std::mem::replace(current, leadership) != leadership);
         if changed {
             tracing::info!(
                 term = leadership.term,
@@ -44,36 +45,36 @@ pub(crate) async fn watch_leadership(
                 "leadership changed"
             );
         }
-        let config_now = roles.borrow_watched().membership_config.clone();
-        if !Arc::ptr_eq(&config, &config_now) {
-            config = config_now;
-            publish_members(&core, &known);
+        let new_config = roles.borrow_watched().membership_config.clone();
+        if !Arc::ptr_eq(&config, &new_config) {
+            config = new_config;
+            publish_members(&context, &members_sender);
             // Wakes the callers that wait for a leader: they may know its id already, but not its address.
-            core.leadership.send_modify(|_| {});
+            context.leadership.send_modify(|_| {});
         }
         let expired = async {
-            match until {
-                Some(until) => tokio::time::sleep_until(until).await,
+            match lease_expiry {
+                Some(lease_expiry) => tokio::time::sleep_until(lease_expiry).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             changed = roles.changed() => if changed.is_err() { break },
-            changed = progress.changed(), if settling => if changed.is_err() { break },
+            changed = progress.changed(), if is_unconfirmed_leader => if changed.is_err() { break },
             () = expired => {}
         }
     }
-    core.leadership.send_replace(Leadership::default());
-    abort_after_failure(&core).await;
+    context.leadership.send_replace(Leadership::default());
+    abort_after_failure(&context).await;
 }
 
 /// Aborts the process if Raft has failed, for example because it has read a damaged log. Without Raft this member would
 /// only wait. The next start reads the disk again, and names the damage.
-async fn abort_after_failure(core: &MemberContext) {
-    let ended = core.raft.metrics().borrow_watched().running_state.clone();
+async fn abort_after_failure(context: &MemberContext) {
+    let running_state = context.raft.metrics().borrow_watched().running_state.clone();
     // Raft cannot publish the reason after a panic.
-    let ended = if ended.is_ok() { core.raft.with_raft_state(|_| ()).await } else { ended };
-    if let Err(fatal @ (Fatal::StorageError(_) | Fatal::Panicked)) = ended {
+    let running_state = if running_state.is_ok() { context.raft.with_raft_state(|_| ()).await } else { running_state };
+    if let Err(fatal @ (Fatal::StorageError(_) | Fatal::Panicked)) = running_state {
         tracing::error!(%fatal, "Raft has failed: aborting the process");
         std::process::abort();
     }
@@ -81,36 +82,36 @@ async fn abort_after_failure(core: &MemberContext) {
 
 /// Returns true if a member has acknowledged this leader recently.
 pub(crate) fn is_alive(metrics: &RaftMetrics<Types>, id: MemberId) -> bool {
-    let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|at| at.elapsed()));
-    id == metrics.id || acknowledged.is_some_and(|ago| ago < DEAD_AFTER)
+    let since_last_ack = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|at| at.elapsed()));
+    id == metrics.id || since_last_ack.is_some_and(|elapsed| elapsed < DEAD_AFTER)
 }
 
-/// Transfers leadership to the most up-to-date running server for which `may` returns true, so that the others need
+/// Transfers leadership to the most up-to-date running server for which `is_eligible` returns true, so that the others need
 /// not wait for an election timeout. Waits for the transfer, at most `TRANSFER_TIMEOUT`.
-pub(crate) async fn transfer_leadership(core: &MemberContext, may: impl Fn(MemberId) -> bool) {
+pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: impl Fn(MemberId) -> bool) {
     const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-    if !core.leadership.borrow().leading {
+    if !context.leadership.borrow().leading {
         return;
     }
-    let metrics = core.raft.metrics().borrow_watched().clone();
+    let metrics = context.raft.metrics().borrow_watched().clone();
     let config = &metrics.membership_config;
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
-    let is_other = |id: &MemberId| *id != core.id && is_alive(&metrics, *id);
-    let others = config.voter_ids().filter(|id| is_other(id) && is_server(id) && may(*id));
+    let is_other = |id: &MemberId| *id != context.id && is_alive(&metrics, *id);
+    let others = config.voter_ids().filter(|id| is_other(id) && is_server(id) && is_eligible(*id));
     let matched = |id: &MemberId| metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-    let Some(next) = others.max_by_key(|id| matched(id).map(|log| log.index)) else { return };
-    if core.raft.trigger().transfer_leader(next).await.is_ok() {
-        let mut changes = core.leadership.subscribe();
-        let gone = changes.wait_for(|now| !now.leading);
-        let _ = tokio::time::timeout(TRANSFER_TIMEOUT, gone).await;
+    let Some(successor) = others.max_by_key(|id| matched(id).map(|log| log.index)) else { return };
+    if context.raft.trigger().transfer_leader(successor).await.is_ok() {
+        let mut changes = context.leadership.subscribe();
+        let stepped_down = changes.wait_for(|current| !current.leading);
+        let _ = tokio::time::timeout(TRANSFER_TIMEOUT, stepped_down).await;
     }
 }
 
 /// Publishes the list of members.
-fn publish_members(core: &MemberContext, known: &watch::Sender<Arc<Vec<MemberInfo>>>) {
-    let members = members(core);
-    core.peers.set_members(&members);
-    known.send_replace(Arc::new(members));
+fn publish_members(context: &MemberContext, members_sender: &watch::Sender<Arc<Vec<MemberInfo>>>) {
+    let members = members(context);
+    context.peers.set_members(&members);
+    members_sender.send_replace(Arc::new(members));
 }
 
 /// Returns the leadership according to the metrics, and the time at which it must be checked again if they do
@@ -127,10 +128,10 @@ fn observe(
     let term = vote.leader_id.term;
     let leader = vote.committed.then_some(vote.leader_id.voted_for).filter(|_| roles.current_leader.is_some());
     let first_committed = progress.cluster_committed.is_some_and(|id| id.leader_id.term == term);
-    let alone = roles.membership_config.voter_ids().eq([roles.id]);
+    let is_only_voter = roles.membership_config.voter_ids().eq([roles.id]);
     let remaining = progress.last_quorum_acked.and_then(|acked| lease.checked_sub(acked.elapsed()));
-    let fresh = alone || remaining.is_some_and(|left| !left.is_zero());
-    let leading = leader == Some(roles.id) && roles.state.is_leader() && first_committed && fresh;
-    let until = remaining.filter(|_| leading && !alone).map(|left| Instant::now() + left);
-    (Leadership { term, leading, leader }, until)
+    let has_lease = is_only_voter || remaining.is_some_and(|left| !left.is_zero());
+    let leading = leader == Some(roles.id) && roles.state.is_leader() && first_committed && has_lease;
+    let lease_expiry = remaining.filter(|_| leading && !is_only_voter).map(|left| Instant::now() + left);
+    (Leadership { term, leading, leader }, lease_expiry)
 }

@@ -24,8 +24,8 @@ const CACHE_BYTES: usize = 8 << 20;
 const READ_BYTES: usize = 2 << 20;
 
 /// The log counts as grown when its new entries reach this fraction (1/n) of its limit, or this size in bytes.
-const GROWTH: u64 = 4;
-const MAX_GROWTH: u64 = 8 << 20;
+const GROWTH_DIVISOR: u64 = 4;
+const MAX_GROWTH_BYTES: u64 = 8 << 20;
 
 /// The Raft log. Clones share it.
 #[derive(Clone)]
@@ -55,7 +55,7 @@ impl Log {
         let vote = read_meta(&disk, meta::VOTE)?;
         let purged: Option<LogId> = read_meta(&disk, meta::PURGED)?;
         // Purged rows may still be in the database.
-        let last = newest(&disk)?.filter(|id| purged.is_none_or(|p| id.index > p.index)).or(purged);
+        let last = read_last_log_id(&disk)?.filter(|id| purged.is_none_or(|p| id.index > p.index)).or(purged);
         let flushed = last.map_or(0, |id| id.index);
         let state = State { vote, purged, last, cache: VecDeque::new(), cache_bytes: 0, flushed, growth: 0 };
         Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, grown: Arc::default() })
@@ -91,12 +91,12 @@ impl Log {
             start = start.max(state.purged.map_or(0, |id| id.index + 1));
             let skip = state.cache.partition_point(|entry| entry.log_id.index < start);
             let mut budget = limit;
-            let within = |entry: &&Entry| {
+            let is_within_limits = |entry: &&Entry| {
                 let fits = budget > 0;
                 budget = budget.saturating_sub(size(entry));
                 fits && entry.log_id.index < end
             };
-            state.cache.range(skip..).take_while(within).cloned().collect()
+            state.cache.range(skip..).take_while(is_within_limits).cloned().collect()
         };
         let first_cached = match cached.first() {
             Some(entry) => entry.log_id.index,
@@ -150,8 +150,8 @@ impl State {
         }
     }
 
-    fn remove_entries(&mut self, gone: impl Fn(u64) -> bool) {
-        self.cache.retain(|entry| !gone(entry.log_id.index));
+    fn remove_entries(&mut self, should_remove: impl Fn(u64) -> bool) {
+        self.cache.retain(|entry| !should_remove(entry.log_id.index));
         self.cache_bytes = self.cache.iter().map(size).sum();
     }
 }
@@ -170,7 +170,7 @@ fn read_meta<T: serde::de::DeserializeOwned>(disk: &Database, key: &'static [u8]
     row.map(|row| decode(&row, "meta")).transpose().map_err(io::Error::other)
 }
 
-fn newest(disk: &Database) -> io::Result<Option<LogId>> {
+fn read_last_log_id(disk: &Database) -> io::Result<Option<LogId>> {
     let family = disk.family(Family::Log)?;
     let Some(row) = disk.db().iterator_cf(family, IteratorMode::End).next() else { return Ok(None) };
     let (key, value) = row.map_err(io::Error::other)?;
@@ -254,7 +254,7 @@ impl RaftLogStorage<Types> for Log {
                 rows.push(RowChange::Put(Family::Log, key(last), encode_entry(&entry)));
                 state.push(entry);
             }
-            if state.growth >= (self.limits.bytes / GROWTH).min(MAX_GROWTH) {
+            if state.growth >= (self.limits.bytes / GROWTH_DIVISOR).min(MAX_GROWTH_BYTES) {
                 state.growth = 0;
                 self.grown.notify_one();
             }
@@ -277,12 +277,12 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let first_gone = last.map_or(0, |id| id.index + 1);
-        self.disk.sync(vec![RowChange::DeleteRange(Family::Log, key(first_gone), key(u64::MAX))]).await?;
+        let first_removed = last.map_or(0, |id| id.index + 1);
+        self.disk.sync(vec![RowChange::DeleteRange(Family::Log, key(first_removed), key(u64::MAX))]).await?;
         let mut state = self.state.lock();
-        state.remove_entries(|index| index >= first_gone);
+        state.remove_entries(|index| index >= first_removed);
         state.last = state.last.min(last.or(state.purged));
-        state.flushed = state.flushed.min(first_gone.saturating_sub(1));
+        state.flushed = state.flushed.min(first_removed.saturating_sub(1));
         Ok(())
     }
 
@@ -303,7 +303,7 @@ impl RaftLogStorage<Types> for Log {
 }
 
 impl From<CorruptRow> for io::Error {
-    fn from(damaged: CorruptRow) -> Self {
-        io::Error::new(io::ErrorKind::InvalidData, damaged)
+    fn from(error: CorruptRow) -> Self {
+        io::Error::new(io::ErrorKind::InvalidData, error)
     }
 }

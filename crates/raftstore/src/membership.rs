@@ -24,25 +24,25 @@ use tokio::time::Instant;
 pub(crate) const ALLOCATED: &[u8] = b"\0store/members-allocated";
 
 /// Prefix of a key for each removed member, which ends with its id.
-const REMOVED: &str = "\0store/members-removed/";
+const REMOVED_PREFIX: &str = "\0store/members-removed/";
 
 /// Timeout of a membership change.
-const CHANGE_WAIT: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time that a new member has to receive the log before it must repeat its request. It keeps the received entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time that a member has to reach the leader.
-pub(crate) const RPC_WAIT: Duration = Duration::from_secs(20);
+pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time in which a member names its run.
-const IDENTIFY_WAIT: Duration = Duration::from_secs(2);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time after which a new leader has heard from all members that run.
-const FIRST_HEARTBEATS: Duration = Duration::from_secs(1);
+const FIRST_HEARTBEATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before a request is repeated to a member that could not handle it.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reasons for which the leader does not admit a member.
 #[derive(Debug, thiserror::Error)]
@@ -65,8 +65,8 @@ impl From<String> for JoinError {
 }
 
 /// Returns all members, ordered by id.
-pub(crate) fn members(core: &MemberContext) -> Vec<MemberInfo> {
-    let config = core.raft.server_metrics().borrow_watched().membership_config.clone();
+pub(crate) fn members(context: &MemberContext) -> Vec<MemberInfo> {
+    let config = context.raft.server_metrics().borrow_watched().membership_config.clone();
     members_of(&config)
 }
 
@@ -79,35 +79,36 @@ pub(crate) fn members_of(config: &Membership) -> Vec<MemberInfo> {
 }
 
 /// Allocates an id that no member has or ever had.
-pub(crate) async fn allocate_id(core: &MemberContext) -> Result<MemberId, Error> {
-    let count = Op::Add { key: Bytes::from_static(ALLOCATED), delta: 1, max: i64::MAX };
-    match propose(core, &Txn { ops: vec![count], ..Txn::default() }).await? {
+pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Error> {
+    let increment = Op::Add { key: Bytes::from_static(ALLOCATED), delta: 1, max: i64::MAX };
+    match propose(context, &Txn { ops: vec![increment], ..Txn::default() }).await? {
         crate::model::TxnOutcome::Applied { changed, .. } => {
-            let counted = changed.into_iter().flatten().next().and_then(|kv| String::from_utf8(kv.value.into()).ok());
-            let counted = counted.and_then(|text| text.parse::<u64>().ok());
-            counted.map(|n| FIRST_MEMBER + n).ok_or_else(|| Error::Unknown("the member counter is damaged".into()))
+            let count = changed.into_iter().flatten().next().and_then(|kv| String::from_utf8(kv.value.into()).ok());
+            let count = count.and_then(|text| text.parse::<u64>().ok());
+            count.map(|n| FIRST_MEMBER + n).ok_or_else(|| Error::Unknown("the member counter is damaged".into()))
         }
         crate::model::TxnOutcome::GuardFailed { .. } => Err(Error::Unknown("the member counter is full".into())),
     }
 }
 
 /// Checks that no other process runs as the member that asks to join. `run` is that of the caller; old versions send 0.
-pub(crate) async fn check_copy(core: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
-    let Some(known) = core.member(id).filter(|_| run != 0) else { return Ok(()) };
-    let found = if id == core.id { Some(core.pending.run()) } else { find_run(core, id, &known.peer).await };
-    if found.is_some_and(|found| found != run) { Err(JoinError::Copied) } else { Ok(()) }
+pub(crate) async fn check_copy(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
+    let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
+    let active_run =
+        if id == context.id { Some(context.pending.run()) } else { find_run(context, id, &member.peer).await };
+    if active_run.is_some_and(|active_run| active_run != run) { Err(JoinError::Copied) } else { Ok(()) }
 }
 
 /// Returns the run of the member at an address. `None` if it does not answer, or does not know this request.
-async fn find_run(core: &MemberContext, id: MemberId, address: &str) -> Option<u64> {
-    let asking = async {
-        let mut client = core.peers.client(address, ChannelKind::Control, Some(id)).await?;
+async fn find_run(context: &MemberContext, id: MemberId, address: &str) -> Option<u64> {
+    let call = async {
+        let mut client = context.peers.client(address, ChannelKind::Control, Some(id)).await?;
         client.identify(wire::IdentifyRequest {}).await
     };
-    match tokio::time::timeout(IDENTIFY_WAIT, asking).await {
-        Ok(Ok(answer)) => Some(answer.into_inner().run),
+    match tokio::time::timeout(IDENTIFY_TIMEOUT, call).await {
+        Ok(Ok(response)) => Some(response.into_inner().run),
         Ok(Err(_)) | Err(_) => {
-            core.peers.disconnect(address, ChannelKind::Control);
+            context.peers.disconnect(address, ChannelKind::Control);
             None
         }
     }
@@ -115,43 +116,43 @@ async fn find_run(core: &MemberContext, id: MemberId, address: &str) -> Option<u
 
 /// Adds a member to the cluster; runs on the leader. The member starts as a learner and becomes a voter when it
 /// has caught up. For a known member, its addresses are updated.
-pub(crate) async fn add_member(core: &MemberContext, id: MemberId, member: Member) -> Result<(), JoinError> {
-    let _one_at_a_time = core.membership.lock().await;
-    let known = members(core);
-    let (own, others): (Vec<_>, Vec<_>) = known.into_iter().partition(|m| m.id == id);
-    let (votes, is_recorded) = (own.iter().any(|m| m.voter), own.iter().any(|m| m.member == member));
-    if votes && is_recorded {
+pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Member) -> Result<(), JoinError> {
+    let _membership_lock = context.membership.lock().await;
+    let all_members = members(context);
+    let (existing, others): (Vec<_>, Vec<_>) = all_members.into_iter().partition(|m| m.id == id);
+    let (is_voter, is_recorded) = (existing.iter().any(|m| m.voter), existing.iter().any(|m| m.member == member));
+    if is_voter && is_recorded {
         return Ok(());
     }
-    let was_removed = own.is_empty() && core.replica.state().map.contains_key(&removed_key(id));
+    let was_removed = existing.is_empty() && context.replica.state().map.contains_key(&removed_key(id));
     if was_removed && !is_on(KnownBug::RemovedMemberReturns) {
         return Err(JoinError::Removed);
     }
-    if !votes {
+    if !is_voter {
         witness::check_join(&others, &member)?;
-        check_data(core, &member)?;
+        check_data(context, &member)?;
     }
-    let written = if is_recorded {
-        core.raft.metrics().borrow_watched().last_log_index.unwrap_or_default()
+    let required_index = if is_recorded {
+        context.raft.metrics().borrow_watched().last_log_index.unwrap_or_default()
     } else {
         let nodes = BTreeMap::from([(id, member.clone())]);
-        change(core, || ChangeMembers::SetNodes(nodes.clone())).await?
+        change(context, || ChangeMembers::SetNodes(nodes.clone())).await?
     };
-    if !votes {
-        wait_for_log(core, id, &member, written).await?;
-        let metrics = core.raft.metrics().borrow_watched().clone();
+    if !is_voter {
+        wait_for_log(context, id, &member, required_index).await?;
+        let metrics = context.raft.metrics().borrow_watched().clone();
         for former in others.iter().filter(|former| replaces(&member, former, is_alive(&metrics, former.id))) {
-            remove_known_member(core, former).await?;
+            remove_known_member(context, former).await?;
         }
-        change(core, || ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
+        change(context, || ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await?;
     }
     tracing::info!(member = id, "member added");
     Ok(())
 }
 
 /// Fails if a new server could get a copy of damaged data.
-fn check_data(core: &MemberContext, joining: &Member) -> Result<(), String> {
-    if joining.is_witness() || core.reports.undecided(|id| core.knows(id)).is_empty() {
+fn check_data(context: &MemberContext, joining: &Member) -> Result<(), String> {
+    if joining.is_witness() || context.reports.undecided(|id| context.has_member(id)).is_empty() {
         return Ok(());
     }
     Err("the data of the servers differs, and it is unknown whose is damaged; see `kybern doctor` on a server".into())
@@ -165,17 +166,17 @@ fn replaces(member: &Member, former: &MemberInfo, is_alive: bool) -> bool {
 }
 
 fn removed_key(id: MemberId) -> Bytes {
-    format!("{REMOVED}{id}").into()
+    format!("{REMOVED_PREFIX}{id}").into()
 }
 
 /// Waits until a member has the log up to an entry. As a voter it is needed for a quorum immediately: a small cluster
 /// would stop for good if the leader could not reach it.
-async fn wait_for_log(core: &MemberContext, id: MemberId, member: &Member, index: u64) -> Result<(), String> {
-    let has_it = |now: &RaftMetrics<Types>| has_log(now, &core.reports, id, index);
-    let caught_up = core.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(has_it, "a new member to catch up").await;
+async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, index: u64) -> Result<(), String> {
+    let is_caught_up = |metrics: &RaftMetrics<Types>| has_log(metrics, &context.reports, id, index);
+    let caught_up = context.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "a new member to catch up").await;
     let address = &member.peer;
-    let failed = |_| format!("member {id} is still catching up, or the leader cannot reach it at {address}");
-    caught_up.map(drop).map_err(failed)
+    let timeout_error = |_| format!("member {id} is still catching up, or the leader cannot reach it at {address}");
+    caught_up.map(drop).map_err(timeout_error)
 }
 
 /// Returns true if a new member has the log up to an entry, and all entries that a witness may have dropped: if the
@@ -188,10 +189,10 @@ fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index:
 }
 
 /// Removes a member from the cluster; runs on the leader. The id is never reused.
-pub(crate) async fn remove_member(core: &MemberContext, id: MemberId) -> Result<(), String> {
-    let _one_at_a_time = core.membership.lock().await;
-    match members(core).into_iter().find(|m| m.id == id) {
-        Some(known) => remove_known_member(core, &known).await,
+pub(crate) async fn remove_member(context: &MemberContext, id: MemberId) -> Result<(), String> {
+    let _membership_lock = context.membership.lock().await;
+    match members(context).into_iter().find(|m| m.id == id) {
+        Some(member) => remove_known_member(context, &member).await,
         None => Ok(()),
     }
 }
@@ -199,9 +200,9 @@ pub(crate) async fn remove_member(core: &MemberContext, id: MemberId) -> Result<
 /// Checks that a quorum of the remaining members is alive, and that one of them has the cluster's data.
 fn check_removal(metrics: &RaftMetrics<Types>, id: MemberId) -> Result<(), String> {
     let config = &metrics.membership_config;
-    let left: Vec<MemberId> = config.voter_ids().filter(|other| *other != id).collect();
-    let alive: Vec<MemberId> = left.iter().copied().filter(|other| is_alive(metrics, *other)).collect();
-    if alive.len() <= left.len() / 2 {
+    let remaining_voters: Vec<MemberId> = config.voter_ids().filter(|other| *other != id).collect();
+    let alive: Vec<MemberId> = remaining_voters.iter().copied().filter(|other| is_alive(metrics, *other)).collect();
+    if alive.len() <= remaining_voters.len() / 2 {
         return Err(format!("cannot remove member {id}: the cluster would have no quorum"));
     }
     if !alive.iter().any(|other| config.get_node(other).is_some_and(|member| !member.is_witness())) {
@@ -210,23 +211,24 @@ fn check_removal(metrics: &RaftMetrics<Types>, id: MemberId) -> Result<(), Strin
     Ok(())
 }
 
-async fn remove_known_member(core: &MemberContext, known: &MemberInfo) -> Result<(), String> {
-    let id = known.id;
+async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Result<(), String> {
+    let id = member.id;
     let ids = BTreeSet::from([id]);
-    if known.voter {
-        let is_allowed = |now: &RaftMetrics<Types>| check_removal(now, id).is_ok();
-        let waited = core.raft.wait(Some(FIRST_HEARTBEATS)).metrics(is_allowed, "the other members").await;
-        if waited.is_err() {
-            check_removal(&core.raft.metrics().borrow_watched(), id)?;
+    if member.voter {
+        let is_allowed = |metrics: &RaftMetrics<Types>| check_removal(metrics, id).is_ok();
+        let wait_result =
+            context.raft.wait(Some(FIRST_HEARTBEATS_TIMEOUT)).metrics(is_allowed, "the other members").await;
+        if wait_result.is_err() {
+            check_removal(&context.raft.metrics().borrow_watched(), id)?;
         }
     }
     // A counter, because it is also accepted when all disks are full.
     let record = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
-    propose(core, &Txn { ops: vec![record], ..Txn::default() }).await.map_err(|error| error.to_string())?;
-    if known.voter {
-        change(core, || ChangeMembers::RemoveVoters(ids.clone())).await?;
+    propose(context, &Txn { ops: vec![record], ..Txn::default() }).await.map_err(|error| error.to_string())?;
+    if member.voter {
+        change(context, || ChangeMembers::RemoveVoters(ids.clone())).await?;
     } else {
-        change(core, || ChangeMembers::RemoveNodes(ids.clone())).await?;
+        change(context, || ChangeMembers::RemoveNodes(ids.clone())).await?;
     }
     tracing::info!(member = id, "member removed");
     Ok(())
@@ -234,13 +236,13 @@ async fn remove_known_member(core: &MemberContext, known: &MemberInfo) -> Result
 
 /// Changes the membership. Waits for a change in progress to finish, such as one that a former leader started.
 /// Returns the log index of the change.
-async fn change(core: &MemberContext, changes: impl Fn() -> ChangeMembers<MemberId, Member>) -> Result<u64, String> {
-    let deadline = Instant::now() + CHANGE_WAIT;
+async fn change(context: &MemberContext, changes: impl Fn() -> ChangeMembers<MemberId, Member>) -> Result<u64, String> {
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
-        match core.raft.change_membership(changes(), false).await {
-            Ok(done) => return Ok(done.log_id.index),
+        match context.raft.change_membership(changes(), false).await {
+            Ok(response) => return Ok(response.log_id.index),
             Err(error) if !in_progress(&error) || Instant::now() >= deadline => return Err(error.to_string()),
-            Err(_) => core.wait_for_leadership_change().await,
+            Err(_) => context.wait_for_leadership_change().await,
         }
     }
 }
@@ -250,17 +252,17 @@ async fn change(core: &MemberContext, changes: impl Fn() -> ChangeMembers<Member
 /// A change has two steps. Between them, a quorum needs a majority of the old voters and one of the new ones, so the
 /// cluster can stop although most members run. The leader takes the second step, unless it fails before, or the member
 /// that asked for the change does.
-pub(crate) async fn complete_changes(core: Arc<MemberContext>) {
+pub(crate) async fn complete_changes(context: Arc<MemberContext>) {
     // It is also notified when the members change.
-    let mut leadership = core.leadership.subscribe();
+    let mut leadership = context.leadership.subscribe();
     loop {
         leadership.mark_unchanged();
-        if core.leads()
-            && new_voters(&core).is_some()
-            && let Err(reason) = complete_change(&core).await
+        if context.leads()
+            && new_voters(&context).is_some()
+            && let Err(reason) = complete_change(&context).await
         {
             tracing::debug!(reason, "cannot complete a change of the voters yet");
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
         if leadership.changed().await.is_err() {
@@ -269,24 +271,24 @@ pub(crate) async fn complete_changes(core: Arc<MemberContext>) {
     }
 }
 
-async fn complete_change(core: &MemberContext) -> Result<(), String> {
+async fn complete_change(context: &MemberContext) -> Result<(), String> {
     // Its holder completes a change itself.
-    let _one_at_a_time = core.membership.lock().await;
-    let Some(voters) = new_voters(core) else { return Ok(()) };
-    if !voters.contains(&core.id) {
+    let _membership_lock = context.membership.lock().await;
+    let Some(voters) = new_voters(context) else { return Ok(()) };
+    if !voters.contains(&context.id) {
         // If the leader removed itself, all writes would wait for an election.
-        transfer_leadership(core, |id| voters.contains(&id)).await;
+        transfer_leadership(context, |id| voters.contains(&id)).await;
     }
-    if core.leads() {
-        change(core, || ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
+    if context.leads() {
+        change(context, || ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
         tracing::info!(?voters, "completed an interrupted change of the voters");
     }
     Ok(())
 }
 
 /// Returns the new voters while a change of the voters is not complete.
-fn new_voters(core: &MemberContext) -> Option<BTreeSet<MemberId>> {
-    let config = core.raft.server_metrics().borrow_watched().membership_config.clone();
+fn new_voters(context: &MemberContext) -> Option<BTreeSet<MemberId>> {
+    let config = context.raft.server_metrics().borrow_watched().membership_config.clone();
     match &config.get_joint_config()[..] {
         [_, .., new] => Some(new.clone()),
         _ => None,
@@ -306,8 +308,8 @@ fn in_progress(error: &ChangeError) -> bool {
 }
 
 /// Returns the leader's id and address as a hint for a member that asked the wrong one.
-pub(crate) fn leader_hint(core: &MemberContext) -> wire::Elsewhere {
-    match core.route() {
+pub(crate) fn leader_hint(context: &MemberContext) -> wire::Elsewhere {
+    match context.route() {
         Some(Route::Remote(leader)) => wire::Elsewhere { leader: leader.id, address: leader.address },
         Some(Route::Local(_)) | None => wire::Elsewhere::default(),
     }
@@ -323,76 +325,81 @@ enum LeaderResponse {
 }
 
 impl From<Option<wire::Elsewhere>> for LeaderResponse {
-    fn from(elsewhere: Option<wire::Elsewhere>) -> Self {
-        elsewhere.map_or(Self::Done, Self::Redirect)
+    fn from(hint: Option<wire::Elsewhere>) -> Self {
+        hint.map_or(Self::Done, Self::Redirect)
     }
 }
 
-/// Asks the cluster to admit this member, starting with the members at `addresses`. Gives up after `wait`.
+/// Asks the cluster to admit this member, starting with the members at `addresses`. Gives up after `timeout`.
 pub(crate) async fn join(
-    core: &MemberContext,
+    context: &MemberContext,
     member: &Member,
     addresses: &[String],
-    wait: Duration,
+    timeout: Duration,
 ) -> Result<(), Error> {
     let request = wire::JoinRequest {
-        cluster: core.cluster.clone(),
-        id: core.id,
+        cluster: context.cluster.clone(),
+        id: context.id,
         member: Some(wire::Member { peer: member.peer.clone(), meta: member.meta.clone().into_iter().collect() }),
-        run: core.pending.run(),
+        run: context.pending.run(),
     };
-    let ask = |address: String| {
+    let send = |address: String| {
         let request = request.clone();
         async move {
-            let mut client = core.peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
+            let mut client =
+                context.peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
             match client.join(request).await {
-                Ok(answer) => Ok(answer.into_inner().elsewhere.into()),
+                Ok(response) => Ok(response.into_inner().elsewhere.into()),
                 Err(status) if status.code() == tonic::Code::PermissionDenied => {
-                    core.is_removed.store(true, Ordering::Relaxed);
+                    context.is_removed.store(true, Ordering::Relaxed);
                     Ok(LeaderResponse::Refused(status.message().to_owned()))
                 }
                 Err(status) => Err(status.message().to_owned()),
             }
         }
     };
-    ask_leader(addresses, wait, ask).await
+    send_to_leader(addresses, timeout, send).await
 }
 
 /// Asks the leader to remove a member.
 pub(crate) async fn leave(peers: &Peers, id: MemberId, addresses: &[String]) -> Result<(), Error> {
-    let ask = |address: String| async move {
+    let send = |address: String| async move {
         let mut client = peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
-        let answer = client.remove(wire::RemoveRequest { id }).await.map_err(|status| status.message().to_owned())?;
-        let answer = answer.into_inner();
-        Ok(if answer.refused.is_empty() { answer.elsewhere.into() } else { LeaderResponse::Refused(answer.refused) })
+        let response = client.remove(wire::RemoveRequest { id }).await.map_err(|status| status.message().to_owned())?;
+        let response = response.into_inner();
+        Ok(if response.refused.is_empty() {
+            response.elsewhere.into()
+        } else {
+            LeaderResponse::Refused(response.refused)
+        })
     };
-    ask_leader(addresses, RPC_WAIT, ask).await
+    send_to_leader(addresses, RPC_TIMEOUT, send).await
 }
 
 /// Sends a request to one member after the other, following their leader hints, until the leader responds. Gives up
-/// after `wait`.
-async fn ask_leader<F, Fut>(addresses: &[String], wait: Duration, ask: F) -> Result<(), Error>
+/// after `timeout`.
+async fn send_to_leader<F, Fut>(addresses: &[String], timeout: Duration, send: F) -> Result<(), Error>
 where
     F: Fn(String) -> Fut,
     Fut: Future<Output = Result<LeaderResponse, String>>,
 {
-    let deadline = Instant::now() + wait;
-    let mut turn = addresses.iter().cycle();
+    let deadline = Instant::now() + timeout;
+    let mut candidates = addresses.iter().cycle();
     let mut hint: Option<String> = None;
     loop {
         let is_hinted = hint.is_some();
-        let Some(address) = hint.take().or_else(|| turn.next().cloned()) else {
+        let Some(address) = hint.take().or_else(|| candidates.next().cloned()) else {
             return Err(Error::NoLeader("no member's address is known".into()));
         };
-        let reason = match ask(address.clone()).await {
+        let reason = match send(address.clone()).await {
             Ok(LeaderResponse::Done) => return Ok(()),
             Ok(LeaderResponse::Refused(reason)) => return Err(Error::NoLeader(reason)),
             // Outdated addresses can lead in a circle.
-            Ok(LeaderResponse::Redirect(elsewhere)) if elsewhere.leader != 0 && is_hinted => {
+            Ok(LeaderResponse::Redirect(redirect)) if redirect.leader != 0 && is_hinted => {
                 "the leader is not at the address that the members know".to_owned()
             }
-            Ok(LeaderResponse::Redirect(elsewhere)) if elsewhere.leader != 0 => {
-                hint = Some(elsewhere.address);
+            Ok(LeaderResponse::Redirect(redirect)) if redirect.leader != 0 => {
+                hint = Some(redirect.address);
                 continue;
             }
             Ok(LeaderResponse::Redirect(_)) => "no member leads yet".to_owned(),
@@ -402,7 +409,7 @@ where
         if Instant::now() >= deadline {
             return Err(Error::NoLeader(reason));
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -440,34 +447,35 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_interrupted_change_of_the_voters_is_completed() {
+    async fn an_interrupted_voter_change_is_completed() {
         let dir = TempDir::new().unwrap();
         let store = RaftStore::start(config(dir.path()), &mut Registry::default()).await.unwrap();
         store.init_cluster().await.unwrap();
-        let raft = &store.core.raft;
-        let known = raft.server_metrics().borrow_watched().membership_config.clone();
-        let nodes: BTreeMap<MemberId, Member> = known.nodes().map(|(id, member)| (*id, member.clone())).collect();
+        let raft = &store.context.raft;
+        let membership = raft.server_metrics().borrow_watched().membership_config.clone();
+        let nodes: BTreeMap<MemberId, Member> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
         // The old and the new voters are the same here, so that one member is enough.
         let voters = BTreeSet::from([FIRST_MEMBER]);
         let first_step = openraft::Membership::new(vec![voters.clone(), voters], nodes).unwrap();
-        let begun = raft.append_membership(first_step, EntryPayload::Blank, []).await.unwrap().log_id;
-        let is_complete = |now: &RaftMetrics<Types>| {
-            let config = &now.membership_config;
-            config.log_id().is_some_and(|at| at > begun) && config.get_joint_config().len() == 1
+        let first_step_id = raft.append_membership(first_step, EntryPayload::Blank, []).await.unwrap().log_id;
+        let is_complete = |metrics: &RaftMetrics<Types>| {
+            let config = &metrics.membership_config;
+            config.log_id().is_some_and(|at| at > first_step_id) && config.get_joint_config().len() == 1
         };
         raft.wait(Some(Duration::from_secs(30))).metrics(is_complete, "the second step").await.unwrap();
         store.shutdown().await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn redirects_in_a_circle_end() {
-        let ask = |address: String| async move { Ok(LeaderResponse::Redirect(wire::Elsewhere { leader: 1, address })) };
-        let asked = ask_leader(&["10.0.0.1:2380".to_owned()], RPC_WAIT, ask).await;
-        assert!(matches!(&asked, Err(Error::NoLeader(why)) if why.contains("not at the address")), "{asked:?}");
+    async fn a_redirect_loop_ends_with_an_error() {
+        let send =
+            |address: String| async move { Ok(LeaderResponse::Redirect(wire::Elsewhere { leader: 1, address })) };
+        let result = send_to_leader(&["10.0.0.1:2380".to_owned()], RPC_TIMEOUT, send).await;
+        assert!(matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("not at the address")), "{result:?}");
     }
 
     #[test]
-    fn a_new_member_needs_what_a_witness_may_have_dropped() {
+    fn a_new_member_needs_the_entries_that_a_witness_may_have_dropped() {
         let replication = Some(BTreeMap::from([(1, Some(log_id(1, 9))), (2, Some(log_id(1, 7))), (3, None)]));
         let metrics = RaftMetrics { replication, ..RaftMetrics::new_initial(1) };
         let reports = Reports::default();

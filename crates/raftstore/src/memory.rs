@@ -24,7 +24,7 @@ pub struct MemoryStore {
     leadership: watch::Sender<Leadership>,
     /// Serialises transactions. It holds the state machine's state; the replica holds the published copy.
     writer: Mutex<State>,
-    expiring: std::sync::Once,
+    expiry_task: std::sync::Once,
     weak_self: Weak<Self>,
 }
 
@@ -37,12 +37,12 @@ impl MemoryStore {
 
     /// Creates an empty store with the given retention.
     pub fn with_retention(retention: Retention) -> Arc<Self> {
-        Arc::new_cyclic(|me| Self {
+        Arc::new_cyclic(|weak_self| Self {
             replica: Replica::new(State::default(), &[], retention),
             leadership: watch::Sender::new(SINGLE_MEMBER),
             writer: Mutex::new(State::default()),
-            expiring: std::sync::Once::new(),
-            weak_self: me.clone(),
+            expiry_task: std::sync::Once::new(),
+            weak_self: weak_self.clone(),
         })
     }
 
@@ -57,14 +57,14 @@ impl MemoryStore {
         self.replica.stop();
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         !self.leadership.borrow().leading
     }
 
-    fn expire(&self) {
-        let (me, leadership) = (self.weak_self.clone(), self.leadership.subscribe());
+    fn start_expiry_task(&self) {
+        let (store, leadership) = (self.weak_self.clone(), self.leadership.subscribe());
         let deadlines = self.replica.deadlines().clone();
-        self.expiring.call_once(|| drop(tokio::spawn(expire::run(me, deadlines, leadership))));
+        self.expiry_task.call_once(|| drop(tokio::spawn(expire::run(store, deadlines, leadership))));
     }
 }
 
@@ -79,7 +79,7 @@ impl Store for MemoryStore {
     }
 
     async fn read_barrier(&self) -> Result<Revision, Error> {
-        if self.stopped() {
+        if self.is_stopped() {
             return Err(Error::Stopped);
         }
         self.replica.notify_progress();
@@ -91,7 +91,7 @@ impl Store for MemoryStore {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error> {
-        if self.stopped() {
+        if self.is_stopped() {
             return Err(Error::Stopped);
         }
         if txn.size() > MAX_TXN_BYTES {
@@ -106,7 +106,7 @@ impl Store for MemoryStore {
             (outcome, commit)
         };
         if commit.is_some_and(|c| c.events.iter().any(|e| e.current.as_ref().is_some_and(|kv| kv.ttl > 0))) {
-            self.expire();
+            self.start_expiry_task();
         }
         outcome
     }

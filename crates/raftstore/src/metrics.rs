@@ -65,8 +65,8 @@ impl Metrics {
         metrics
     }
 
-    pub(crate) fn synced(&self, took: Duration) {
-        self.fsync.observe(took.as_secs_f64());
+    pub(crate) fn synced(&self, duration: Duration) {
+        self.fsync.observe(duration.as_secs_f64());
     }
 
     pub(crate) fn proposed(&self, transactions: usize) {

@@ -55,7 +55,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 /// Time for which a member that finds no leader asks the others whether it still belongs to the cluster.
-const REMOVAL_CHECK: Duration = Duration::from_secs(2);
+const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The disk and the network of a member. Simulations replace them.
 pub(crate) struct Platform<A> {
@@ -71,7 +71,7 @@ pub(crate) struct Platform<A> {
 
 /// A running member.
 pub struct RaftStore {
-    pub(crate) core: Arc<MemberContext>,
+    pub(crate) context: Arc<MemberContext>,
     barrier: ReadBarrier,
     members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     advertise: Member,
@@ -122,30 +122,30 @@ impl RaftStore {
     {
         let Platform { disk, metrics, connector, address, accept } = platform;
         let identity = load_identity(&config, &disk).await?;
-        let (proposals, proposed) = queue();
+        let (proposals, proposal_receiver) = queue();
         let log = Log::open(disk.clone(), config.log).map_err(|error| damaged(&config.data_dir, error))?;
         let peers = Peers::new(connector, &identity.cluster, identity.member).map_err(StartError::Invalid)?;
-        let core = Arc::new(start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers)).await?);
-        let (barrier, barriers) = read_barrier();
-        let known = watch::Sender::new(Arc::new(membership::members(&core)));
-        let members = known.subscribe();
+        let context = Arc::new(start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers)).await?);
+        let (barrier, barrier_receiver) = read_barrier();
+        let members_sender = watch::Sender::new(Arc::new(membership::members(&context)));
+        let members = members_sender.subscribe();
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
-        tasks.spawn(server::serve(core.clone(), accept(), stop.clone()));
-        tasks.spawn(propose::run(core.clone(), proposed));
-        tasks.spawn(barrier::run(core.clone(), barriers));
-        tasks.spawn(leadership::watch_leadership(core.clone(), known, config.timing.election_max));
-        tasks.spawn(membership::complete_changes(core.clone()));
-        tasks.spawn(disk_space::watch_disks(core.clone()));
-        tasks.spawn(purge::follow(core.clone(), log));
-        tasks.spawn(data_health::watch_data(core.clone()));
-        if core.is_witness {
-            tasks.spawn(witness::hand_over(core.clone()));
+        tasks.spawn(server::serve(context.clone(), accept(), stop.clone()));
+        tasks.spawn(propose::run(context.clone(), proposal_receiver));
+        tasks.spawn(barrier::run(context.clone(), barrier_receiver));
+        tasks.spawn(leadership::watch_leadership(context.clone(), members_sender, config.timing.election_max));
+        tasks.spawn(membership::complete_changes(context.clone()));
+        tasks.spawn(disk_space::watch_disks(context.clone()));
+        tasks.spawn(purge::run(context.clone(), log));
+        tasks.spawn(data_health::watch_data(context.clone()));
+        if context.is_witness {
+            tasks.spawn(witness::hand_over(context.clone()));
         }
         let (advertise, tasks) = (config.advertise.with_features(), Mutex::new(tasks));
-        let store = Arc::new(Self { core, barrier, members, advertise, address, stop, tasks });
-        let deadlines = store.core.replica.deadlines().clone();
-        let expiry = expire::run(Arc::downgrade(&store), deadlines, store.core.leadership.subscribe());
+        let store = Arc::new(Self { context, barrier, members, advertise, address, stop, tasks });
+        let deadlines = store.context.replica.deadlines().clone();
+        let expiry = expire::run(Arc::downgrade(&store), deadlines, store.context.leadership.subscribe());
         store.tasks.lock().spawn(expiry);
         Ok(store)
     }
@@ -155,7 +155,7 @@ impl RaftStore {
     /// # Errors
     /// `Stopped`.
     pub async fn is_initialized(&self) -> Result<bool, Error> {
-        self.core.raft.is_initialized().await.map_err(|_| Error::Stopped)
+        self.context.raft.is_initialized().await.map_err(|_| Error::Stopped)
     }
 
     /// Creates a cluster with this member as its only voter, and waits until it leads. Has no effect if the
@@ -164,14 +164,14 @@ impl RaftStore {
     /// # Errors
     /// `NoLeader` if it could not elect itself, or is a witness.
     pub async fn init_cluster(&self) -> Result<(), Error> {
-        if self.core.is_witness {
+        if self.context.is_witness {
             return Err(Error::NoLeader("a witness cannot create a cluster".into()));
         }
         if !self.is_initialized().await? {
-            let founder = BTreeMap::from([(self.core.id, self.advertise.clone())]);
-            let founded = self.core.raft.initialize(founder).await;
-            founded.map_err(|error| Error::NoLeader(error.to_string()))?;
-            self.core.raft.trigger().elect(false).await.map_err(|_| Error::Stopped)?;
+            let initial_members = BTreeMap::from([(self.context.id, self.advertise.clone())]);
+            let result = self.context.raft.initialize(initial_members).await;
+            result.map_err(|error| Error::NoLeader(error.to_string()))?;
+            self.context.raft.trigger().elect(false).await.map_err(|_| Error::Stopped)?;
         }
         self.catch_up().await
     }
@@ -183,20 +183,20 @@ impl RaftStore {
     /// # Errors
     /// `NoLeader` with the reason if no leader admitted it in time.
     pub async fn join(&self, addresses: &[String]) -> Result<(), Error> {
-        self.ask_to_join(addresses, membership::RPC_WAIT).await?;
+        self.request_join(addresses, membership::RPC_TIMEOUT).await?;
         self.catch_up().await
     }
 
-    async fn ask_to_join(&self, addresses: &[String], wait: Duration) -> Result<(), Error> {
-        let core = &self.core;
-        core.is_removed.store(false, Ordering::Relaxed);
-        if core.leads() {
-            let added = membership::add_member(core, core.id, self.advertise.clone()).await;
+    async fn request_join(&self, addresses: &[String], timeout: Duration) -> Result<(), Error> {
+        let context = &self.context;
+        context.is_removed.store(false, Ordering::Relaxed);
+        if context.leads() {
+            let added = membership::add_member(context, context.id, self.advertise.clone()).await;
             return added.map_err(|error| Error::NoLeader(error.to_string()));
         }
-        let others = self.members().into_iter().filter(|m| m.id != core.id).map(|m| m.member.peer);
-        let asked: Vec<String> = addresses.iter().cloned().chain(others).collect();
-        membership::join(core, &self.advertise, &asked, wait).await
+        let others = self.members().into_iter().filter(|m| m.id != context.id).map(|m| m.member.peer);
+        let candidates: Vec<String> = addresses.iter().cloned().chain(others).collect();
+        membership::join(context, &self.advertise, &candidates, timeout).await
     }
 
     /// Tries once to make this member part of the cluster, and continues where an earlier run stopped. Creates
@@ -211,27 +211,27 @@ impl RaftStore {
             return self.init_cluster().await;
         }
         // The only voter elects itself, whatever address the others would use. Then it can update its own record.
-        if self.core.voters() == [self.core.id] {
+        if self.context.voters() == [self.context.id] {
             self.catch_up().await?;
         }
         let peers = peers.unwrap_or_default();
-        let as_it_is = |m: &MemberInfo| m.id == self.core.id && m.voter && m.member == self.advertise;
-        if !self.members().iter().any(as_it_is) {
+        let is_current_record = |m: &MemberInfo| m.id == self.context.id && m.voter && m.member == self.advertise;
+        if !self.members().iter().any(is_current_record) {
             return self.join(peers).await;
         }
         match self.catch_up().await {
             // The others may have removed this member while it was stopped.
-            Err(Error::NoLeader(_)) if self.core.voters() != [self.core.id] => {}
-            done => return done,
+            Err(Error::NoLeader(_)) if self.context.voters() != [self.context.id] => {}
+            result => return result,
         }
-        self.ask_to_join(peers, REMOVAL_CHECK).await?;
+        self.request_join(peers, REMOVAL_CHECK_TIMEOUT).await?;
         self.catch_up().await
     }
 
     /// Returns true if the cluster has refused to admit this member for good: it was removed, or another machine runs
     /// with a copy of its data. It can only return with a new data directory.
     pub fn is_removed(&self) -> bool {
-        self.core.is_removed.load(Ordering::Relaxed)
+        self.context.is_removed.load(Ordering::Relaxed)
     }
 
     /// Waits until this member has caught up with the cluster. Before that its views may be older than those it
@@ -248,7 +248,7 @@ impl RaftStore {
     /// # Errors
     /// Those of [`Store::txn`].
     pub async fn allocate_id(&self) -> Result<MemberId, Error> {
-        membership::allocate_id(&self.core).await
+        membership::allocate_id(&self.context).await
     }
 
     /// Removes a member from the cluster permanently. Any member can handle the request.
@@ -257,19 +257,19 @@ impl RaftStore {
     /// `NoLeader` with the reason if it failed.
     pub async fn remove_member(&self, id: MemberId) -> Result<(), Error> {
         // If the leader removed itself, all writes would wait for an election.
-        if id == self.core.id {
-            leadership::transfer_leadership(&self.core, |_| true).await;
+        if id == self.context.id {
+            leadership::transfer_leadership(&self.context, |_| true).await;
         }
-        if self.core.leads() {
-            return membership::remove_member(&self.core, id).await.map_err(Error::NoLeader);
+        if self.context.leads() {
+            return membership::remove_member(&self.context, id).await.map_err(Error::NoLeader);
         }
         let addresses: Vec<String> = self.members().iter().map(|m| m.member.peer.clone()).collect();
-        membership::leave(&self.core.peers, id, &addresses).await
+        membership::leave(&self.context.peers, id, &addresses).await
     }
 
     /// Returns all members, as this member knows them.
     pub fn members(&self) -> Vec<MemberInfo> {
-        membership::members(&self.core)
+        membership::members(&self.context)
     }
 
     /// Returns a receiver for the list of members.
@@ -279,30 +279,30 @@ impl RaftStore {
 
     /// Returns a receiver for the members whose disks are full. It is up to date after a read barrier.
     pub fn full_disks(&self) -> watch::Receiver<FullDisks> {
-        self.core.space.full_disks()
+        self.context.space.full_disks()
     }
 
     /// Returns a receiver for the state of this member's disk. An error means that the disk is full while
     /// others have free space: clients should use those members.
     pub fn disk_health(&self) -> watch::Receiver<Result<(), String>> {
-        self.core.space.health()
+        self.context.space.health()
     }
 
     /// Returns what the members report about themselves. It is up to date after a read barrier.
     pub fn reports(&self) -> MemberReports {
-        reports::current(&self.core)
+        reports::current(&self.context)
     }
 
     /// Returns a receiver for the state of this member's data. It is an error if the data differs from that of the
     /// other members, or if the disk returns damaged rows.
     pub fn data_health(&self) -> watch::Receiver<Result<(), String>> {
-        self.core.data.health()
+        self.context.data.health()
     }
 
     /// Waits until the data is known to differ from that of the other members, and returns the reason. From then on all
     /// requests are refused, also after a restart.
     pub async fn wait_for_damage(&self) -> String {
-        self.core.data.wait_for_difference().await
+        self.context.data.wait_for_difference().await
     }
 
     /// Compares the data of all servers, as the leader does from time to time.
@@ -310,17 +310,17 @@ impl RaftStore {
     /// # Errors
     /// `NoLeader` if this member does not lead.
     pub async fn compare_data(&self) -> Result<DataComparison, Error> {
-        data_health::compare(&self.core).await
+        data_health::compare(&self.context).await
     }
 
     /// Returns this member's id.
     pub fn id(&self) -> MemberId {
-        self.core.id
+        self.context.id
     }
 
     /// Returns the cluster's id.
     pub fn cluster(&self) -> &str {
-        &self.core.cluster
+        &self.context.cluster
     }
 
     /// Returns the address of the peer port.
@@ -331,48 +331,48 @@ impl RaftStore {
     /// Returns the current revision and a checksum of the state, which is the same on all members at one
     /// revision.
     pub fn checksum(&self) -> (Revision, u32) {
-        let state = self.core.replica.state();
+        let state = self.context.replica.state();
         (state.revision, state.checksum())
     }
 
     /// Returns all keys at the current revision, for a backup. Writes do not wait for it.
     pub fn snapshot(&self) -> StoreSnapshot {
-        StoreSnapshot::new(&self.core.replica.state())
+        StoreSnapshot::new(&self.context.replica.state())
     }
 
     /// Stops the member: transfers leadership, answers all waiting callers and closes the database.
     pub async fn shutdown(&self) {
-        leadership::transfer_leadership(&self.core, |_| true).await;
+        leadership::transfer_leadership(&self.context, |_| true).await;
         self.stop.cancel();
-        self.core.pending.stop();
-        self.core.replica.stop();
-        if self.core.raft.shutdown().await.is_err() {
+        self.context.pending.stop();
+        self.context.replica.stop();
+        if self.context.raft.shutdown().await.is_err() {
             tracing::warn!("Raft ended before it was stopped");
         }
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
-        self.core.leadership.send_replace(Leadership::default());
+        self.context.leadership.send_replace(Leadership::default());
         // Answers the callers that arrived during the shutdown.
-        self.core.pending.stop();
+        self.context.pending.stop();
     }
 }
 
 impl Drop for RaftStore {
     fn drop(&mut self) {
         self.stop.cancel();
-        self.core.pending.stop();
-        self.core.replica.stop();
+        self.context.pending.stop();
+        self.context.replica.stop();
     }
 }
 
 #[async_trait::async_trait]
 impl Store for RaftStore {
     fn view(&self) -> Arc<dyn View> {
-        self.core.replica.state()
+        self.context.replica.state()
     }
 
     fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error> {
-        self.core.replica.view_at(revision)
+        self.context.replica.view_at(revision)
     }
 
     async fn read_barrier(&self) -> Result<Revision, Error> {
@@ -380,38 +380,38 @@ impl Store for RaftStore {
     }
 
     async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
-        self.core.replica.wait_for(revision, timeout).await
+        self.context.replica.wait_for(revision, timeout).await
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error> {
-        propose(&self.core, &txn).await
+        propose(&self.context, &txn).await
     }
 
     fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
-        self.core.replica.watch(prefix, from)
+        self.context.replica.watch(prefix, from)
     }
 
     fn oldest(&self) -> Revision {
-        self.core.replica.oldest()
+        self.context.replica.oldest()
     }
 
     fn release_window(&self) {
-        self.core.replica.release_window();
+        self.context.replica.release_window();
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.core.leadership.subscribe()
+        self.context.leadership.subscribe()
     }
 }
 
 pub(crate) fn open(data_dir: &Path) -> Result<rocksdb::DB, StartError> {
-    let failed = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
-    std::fs::create_dir_all(data_dir).map_err(|error| failed(error.to_string()))?;
+    let open_error = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
+    std::fs::create_dir_all(data_dir).map_err(|error| open_error(error.to_string()))?;
     column_families::open(data_dir).map_err(|error| match error.kind() {
         rocksdb::ErrorKind::Corruption => damaged(data_dir, error),
         // RocksDB's manifest refers to a file that is missing.
         _ if error.as_ref().contains("No such file") => damaged(data_dir, error),
-        _ => failed(error.to_string()),
+        _ => open_error(error.to_string()),
     })
 }
 
@@ -430,8 +430,9 @@ fn has_data(data_dir: &Path) -> bool {
 
 fn open_disk(config: &Config, metrics: &Metrics) -> Result<Arc<Database>, StartError> {
     let disk = Database::start(open(&config.data_dir)?, metrics.clone());
-    let failed = |error: std::io::Error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() };
-    disk.map(Arc::new).map_err(failed)
+    let open_error =
+        |error: std::io::Error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() };
+    disk.map(Arc::new).map_err(open_error)
 }
 
 pub(crate) fn read_identity(db: &rocksdb::DB, data_dir: &Path) -> Result<Option<Identity>, StartError> {

@@ -12,10 +12,10 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use tokio::sync::oneshot;
 
-pub(crate) type Answer = Result<TxnOutcome, Error>;
+pub(crate) type TxnResult = Result<TxnOutcome, Error>;
 
 struct PendingProposal {
-    answer: oneshot::Sender<Answer>,
+    answer: oneshot::Sender<TxnResult>,
     /// The term in which it was proposed, or `None` if it certainly was not.
     term: Option<u64>,
 }
@@ -52,7 +52,7 @@ impl Pending {
     }
 
     /// Returns a new proposal id and the receiver of its result.
-    pub(crate) fn register(&self) -> (ProposalId, oneshot::Receiver<Answer>) {
+    pub(crate) fn register(&self) -> (ProposalId, oneshot::Receiver<TxnResult>) {
         let (answer, receiver) = oneshot::channel();
         let mut inner = self.inner.lock();
         let number = inner.next;
@@ -62,8 +62,8 @@ impl Pending {
     }
 
     /// Returns true if this member issued the id in this run.
-    pub(crate) fn is_ours(&self, ticket: ProposalId) -> bool {
-        ticket.run == self.run
+    pub(crate) fn is_ours(&self, id: ProposalId) -> bool {
+        id.run == self.run
     }
 
     /// Marks a transaction as proposed in a term, which makes its outcome uncertain. Returns false if the
@@ -93,8 +93,8 @@ impl Pending {
     }
 
     /// Answers a caller. Has no effect if the caller was answered before or has given up.
-    pub(crate) fn resolve(&self, ticket: ProposalId, answer: Answer) {
-        if let Some(waiting) = self.inner.lock().waiting.remove(&ticket.number) {
+    pub(crate) fn resolve(&self, id: ProposalId, answer: TxnResult) {
+        if let Some(waiting) = self.inner.lock().waiting.remove(&id.number) {
             let _ = waiting.answer.send(answer);
         }
     }
@@ -107,7 +107,8 @@ impl Pending {
             return;
         }
         inner.term = term;
-        let lost = inner.waiting.extract_if(|_, waiting| waiting.term.is_some_and(|sent| sent < term));
+        let lost =
+            inner.waiting.extract_if(|_, waiting| waiting.term.is_some_and(|proposed_term| proposed_term < term));
         for (_, waiting) in lost {
             let _ =
                 waiting.answer.send(Err(Error::NoLeader("the leader was lost before it committed the write".into())));
@@ -124,8 +125,8 @@ impl Pending {
     }
 
     /// Removes a caller that has given up. Returns true if its transaction may have been proposed.
-    pub(crate) fn cancel(&self, ticket: ProposalId) -> bool {
-        self.inner.lock().waiting.remove(&ticket.number).is_none_or(|waiting| waiting.term.is_some())
+    pub(crate) fn cancel(&self, id: ProposalId) -> bool {
+        self.inner.lock().waiting.remove(&id.number).is_none_or(|waiting| waiting.term.is_some())
     }
 
     /// Answers all callers because the member stops.
@@ -143,7 +144,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn runs_with_the_same_data_have_different_ids() {
+    fn every_run_gets_a_different_id() {
         let runs: HashSet<u64> = (0..1_000).map(|_| new_run()).collect();
         assert_eq!(runs.len(), 1_000);
     }

@@ -5,7 +5,7 @@
 //! leader's log or sent to the leader, and is queued again only if the leader certainly refused it.
 
 use crate::batch::{Batch, encode};
-use crate::context::{LEADER_WAIT, MemberContext, Route};
+use crate::context::{LEADER_TIMEOUT, MemberContext, Route};
 use crate::forward;
 use crate::known_bugs::{KnownBug, is_on};
 use crate::model::{MAX_TXN_BYTES, Txn, TxnOutcome};
@@ -21,19 +21,19 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 /// A caller receives a result within this time, even if the outcome is unknown.
-const ANSWER_WAIT: Duration = Duration::from_secs(15);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of queued proposals. Further callers wait for a free slot.
-const QUEUE: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 
 /// Limits of a log entry: number of proposals, and size in bytes.
-const GROUP_COUNT: usize = 1_024;
-const GROUP_BYTES: usize = 1 << 20;
+const MAX_GROUP_PROPOSALS: usize = 1_024;
+const MAX_GROUP_BYTES: usize = 1 << 20;
 
 /// An encoded transaction of a local caller, or several transactions that another member forwarded.
 pub(crate) struct Proposal {
     batch: Bytes,
-    since: Instant,
+    queued_at: Instant,
     from: Origin,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct ProposalQueue(mpsc::Sender<Proposal>);
 
 /// Creates a proposal queue and the receiver for [`run`].
 pub(crate) fn queue() -> (ProposalQueue, mpsc::Receiver<Proposal>) {
-    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     (ProposalQueue(sender), receiver)
 }
 
@@ -59,9 +59,9 @@ impl ProposalQueue {
         self.0.send(item).await.map_err(|_| Error::Stopped)
     }
 
-    /// Queues a caller's proposal. Fails after [`ANSWER_WAIT`] if the queue stays full.
-    async fn push_in_time(&self, item: Proposal) -> Result<(), Error> {
-        let deadline = item.since + ANSWER_WAIT;
+    /// Queues a caller's proposal. Fails after [`RESULT_TIMEOUT`] if the queue stays full.
+    async fn push_with_timeout(&self, item: Proposal) -> Result<(), Error> {
+        let deadline = item.queued_at + RESULT_TIMEOUT;
         let pushed = tokio::time::timeout_at(deadline, self.push(item)).await;
         pushed.unwrap_or_else(|_| Err(Error::NoLeader("the proposal queue is full".into())))
     }
@@ -77,48 +77,48 @@ impl ProposalQueue {
     /// Queues proposals that another member forwarded. Returns true if they were committed, false if they were
     /// certainly not proposed, and an error if the outcome is unknown.
     pub(crate) async fn push_forwarded(&self, batch: Bytes, term: u64) -> Result<bool, Error> {
-        let (reply, answer) = oneshot::channel();
-        self.push(Proposal { batch, since: Instant::now(), from: Origin::Member { term, reply } }).await?;
-        answer.await.map_err(|_| Error::Unknown("the leader changed".into()))
+        let (reply, receiver) = oneshot::channel();
+        self.push(Proposal { batch, queued_at: Instant::now(), from: Origin::Member { term, reply } }).await?;
+        receiver.await.map_err(|_| Error::Unknown("the leader changed".into()))
     }
 }
 
 /// Removes a caller from the pending ones when its future is dropped.
 struct CancelOnDrop<'a> {
     pending: &'a Pending,
-    ticket: crate::batch::ProposalId,
+    id: crate::batch::ProposalId,
 }
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        self.pending.cancel(self.ticket);
+        self.pending.cancel(self.id);
     }
 }
 
 /// Proposes a transaction and waits for its result.
 #[tracing::instrument(name = "propose", level = "debug", skip_all, fields(ops = txn.ops.len()))]
-pub(crate) async fn propose(core: &MemberContext, txn: &Txn) -> Result<TxnOutcome, Error> {
+pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOutcome, Error> {
     let size = txn.size();
     if size > MAX_TXN_BYTES {
         return Err(Error::TooLarge(size));
     }
-    core.data.check()?;
+    context.data.check()?;
     // Only the leader knows whether a quorum has free space.
-    let is_refused = txn.adds_data() && core.leadership.borrow().leading && core.space.refuses_data();
+    let is_refused = txn.adds_data() && context.leadership.borrow().leading && context.space.refuses_data();
     if is_refused && !is_on(KnownBug::RefusedWriteApplied) {
         return Err(Error::NoSpace);
     }
-    core.metrics.proposal();
-    let (ticket, answer) = core.pending.register();
-    let waiting = CancelOnDrop { pending: &core.pending, ticket };
-    let since = Instant::now();
-    let from = Origin::Caller(ticket.number);
-    core.queue.push_in_time(Proposal { batch: encode(ticket, txn), since, from }).await?;
-    match tokio::time::timeout_at(since + ANSWER_WAIT, answer).await {
+    context.metrics.proposal();
+    let (id, answer) = context.pending.register();
+    let guard = CancelOnDrop { pending: &context.pending, id };
+    let queued_at = Instant::now();
+    let from = Origin::Caller(id.number);
+    context.queue.push_with_timeout(Proposal { batch: encode(id, txn), queued_at, from }).await?;
+    match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, answer).await {
         // Only with the known bug: other refused writes were not proposed.
         Ok(_) if is_refused => Err(Error::NoSpace),
         Ok(answer) => answer.unwrap_or(Err(Error::Stopped)),
-        Err(_) if waiting.pending.cancel(ticket) => Err(Error::Unknown("no response in time".into())),
+        Err(_) if guard.pending.cancel(id) => Err(Error::Unknown("no response in time".into())),
         Err(_) => Err(Error::NoLeader("not proposed in time".into())),
     }
 }
@@ -134,8 +134,8 @@ impl ProposalGroup {
         let first = queue.recv().await?;
         let mut bytes = first.batch.len();
         let mut items = vec![first];
-        while items.len() < GROUP_COUNT
-            && bytes < GROUP_BYTES
+        while items.len() < MAX_GROUP_PROPOSALS
+            && bytes < MAX_GROUP_BYTES
             && let Ok(item) = queue.try_recv()
         {
             bytes += item.batch.len();
@@ -165,13 +165,13 @@ impl ProposalGroup {
             Origin::Caller(number) => pending.mark_proposed(*number, term),
             Origin::Member { .. } => true,
         });
-        let (kept, refused): (Vec<_>, Vec<_>) = self.items.into_iter().partition(|item| item.is_for_term(term));
+        let (accepted, refused): (Vec<_>, Vec<_>) = self.items.into_iter().partition(|item| item.is_for_term(term));
         refused.into_iter().for_each(Proposal::refuse);
-        (!kept.is_empty()).then_some(Self { items: kept })
+        (!accepted.is_empty()).then_some(Self { items: accepted })
     }
 
     /// Keeps the proposals of this member's callers: forwarded proposals are not forwarded again.
-    fn callers(self) -> Option<Self> {
+    fn retain_local(self) -> Option<Self> {
         let (callers, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| matches!(item.from, Origin::Caller(_)));
         others.into_iter().for_each(Proposal::refuse);
@@ -179,7 +179,7 @@ impl ProposalGroup {
     }
 
     /// Notifies the other members after the group was committed. Local callers are answered by apply.
-    fn committed(self) {
+    fn notify_committed(self) {
         for item in self.items {
             if let Origin::Member { reply, .. } = item.from {
                 let _ = reply.send(true);
@@ -190,7 +190,7 @@ impl ProposalGroup {
     /// Handles a group that was certainly not proposed: notifies the other members and returns the local
     /// proposals for another attempt.
     pub(crate) fn unclaim(self, pending: &Pending) -> Option<Self> {
-        let callers = self.callers()?;
+        let callers = self.retain_local()?;
         pending.mark_unproposed(callers.numbers());
         Some(callers)
     }
@@ -213,7 +213,7 @@ impl ProposalGroup {
     /// Fails the proposals that have waited long enough, and returns the others for another attempt.
     pub(crate) fn fail_overdue(self, pending: &Pending) -> Option<Self> {
         let (overdue, others): (Vec<_>, Vec<_>) =
-            self.items.into_iter().partition(|item| item.since.elapsed() >= LEADER_WAIT);
+            self.items.into_iter().partition(|item| item.queued_at.elapsed() >= LEADER_TIMEOUT);
         Self { items: overdue }.fail(pending, &Error::NoLeader("no leader accepts proposals".into()));
         (!others.is_empty()).then_some(Self { items: others })
     }
@@ -236,15 +236,15 @@ impl ProposalGroup {
     }
 
     fn deadline(&self) -> Instant {
-        self.items.first().map_or_else(Instant::now, |item| item.since) + LEADER_WAIT
+        self.items.first().map_or_else(Instant::now, |item| item.queued_at) + LEADER_TIMEOUT
     }
 }
 
 impl Proposal {
-    fn is_for_term(&self, leading: u64) -> bool {
+    fn is_for_term(&self, leader_term: u64) -> bool {
         match self.from {
             Origin::Caller(_) => true,
-            Origin::Member { term, .. } => term == leading,
+            Origin::Member { term, .. } => term == leader_term,
         }
     }
 
@@ -256,53 +256,53 @@ impl Proposal {
 }
 
 /// Proposes groups until every [`ProposalQueue`] is dropped or the member stops.
-pub(crate) async fn run(core: Arc<MemberContext>, mut queue: mpsc::Receiver<Proposal>) {
-    let forwarder = Arc::new(forward::Forwarder::new(core.clone()));
+pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<Proposal>) {
+    let forwarder = Arc::new(forward::Forwarder::new(context.clone()));
     while let Some(group) = ProposalGroup::next(&mut queue).await {
-        propose_group(&core, &forwarder, group).await;
+        propose_group(&context, &forwarder, group).await;
     }
 }
 
 /// Proposes a group in the local log, forwards it to the leader, or fails it.
-async fn propose_group(core: &Arc<MemberContext>, forwarder: &Arc<forward::Forwarder>, group: ProposalGroup) {
+async fn propose_group(context: &Arc<MemberContext>, forwarder: &Arc<forward::Forwarder>, group: ProposalGroup) {
     let deadline = group.deadline();
     let mut group = Some(group);
     while let Some(next) = group.take() {
-        match core.leader(deadline).await {
-            Ok(Route::Local(term)) => group = propose_here(core, next, term).await,
+        match context.leader(deadline).await {
+            Ok(Route::Local(term)) => group = propose_here(context, next, term).await,
             Ok(Route::Remote(leader)) => {
-                let Some(callers) = next.callers() else { return };
+                let Some(callers) = next.retain_local() else { return };
                 return forwarder.forward(callers, leader).await;
             }
-            Err(error) => return next.fail(&core.pending, &error),
+            Err(error) => return next.fail(&context.pending, &error),
         }
         if let Some(refused) = &group {
             if Instant::now() >= refused.deadline() {
                 let error = Error::NoLeader("the leader has lost its quorum".into());
-                return group.into_iter().for_each(|g| g.fail(&core.pending, &error));
+                return group.into_iter().for_each(|g| g.fail(&context.pending, &error));
             }
-            core.wait_for_leadership_change().await;
+            context.wait_for_leadership_change().await;
         }
     }
 }
 
 /// Proposes a group in this leader's log. Returns the group if it was certainly not proposed.
-async fn propose_here(core: &MemberContext, group: ProposalGroup, term: u64) -> Option<ProposalGroup> {
-    let group = group.claim(&core.pending, term)?;
-    core.metrics.proposed(group.len());
+async fn propose_here(context: &MemberContext, group: ProposalGroup, term: u64) -> Option<ProposalGroup> {
+    let group = group.claim(&context.pending, term)?;
+    context.metrics.proposed(group.len());
     let (responder, result) = ProgressResponder::complete_only();
-    let write = core.raft.write(Batch(group.batch())).with_leader(leader_of(term)).responder(responder);
+    let write = context.raft.write(Batch(group.batch())).with_leader(leader_of(term)).responder(responder);
     if let Err(fatal) = write.await {
         tracing::error!(%fatal, "Raft has stopped");
         return None;
     }
     match result.await {
         Ok(Ok(_)) => {
-            group.committed();
+            group.notify_committed();
             None
         }
         Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_))) => {
-            group.unclaim(&core.pending)
+            group.unclaim(&context.pending)
         }
         // The entry was discarded, or Raft has stopped. Apply answers the callers if the entry is committed.
         Ok(Err(_)) | Err(_) => None,
@@ -314,30 +314,30 @@ mod tests {
     use super::*;
 
     fn item(from: Origin) -> Proposal {
-        Proposal { batch: Bytes::new(), since: Instant::now(), from }
+        Proposal { batch: Bytes::new(), queued_at: Instant::now(), from }
     }
 
     #[test]
     fn abandoned_proposals_are_not_retried() {
         let pending = Pending::new(1);
-        let ((waits, _answer), (gone, _)) = (pending.register(), pending.register());
-        pending.cancel(gone);
-        let items = [waits, gone].map(|ticket| item(Origin::Caller(ticket.number))).into();
-        let left = ProposalGroup { items }.retain_waiting(&pending, 1).expect("one still waits");
-        assert_eq!(left.numbers().collect::<Vec<_>>(), [waits.number]);
-        assert!(!pending.cancel(waits), "it is certainly not proposed");
-        assert!(left.retain_waiting(&pending, 1).is_none());
+        let ((waiting, _receiver), (cancelled, _)) = (pending.register(), pending.register());
+        pending.cancel(cancelled);
+        let items = [waiting, cancelled].map(|id| item(Origin::Caller(id.number))).into();
+        let remaining = ProposalGroup { items }.retain_waiting(&pending, 1).expect("one still waits");
+        assert_eq!(remaining.numbers().collect::<Vec<_>>(), [waiting.number]);
+        assert!(!pending.cancel(waiting), "it is certainly not proposed");
+        assert!(remaining.retain_waiting(&pending, 1).is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_is_answered_in_time_though_the_queue_is_full() {
-        let (queue, _proposed) = queue();
-        for number in 0..QUEUE as u64 {
+    async fn a_proposal_times_out_if_the_queue_stays_full() {
+        let (queue, _receiver) = queue();
+        for number in 0..QUEUE_CAPACITY as u64 {
             queue.push(item(Origin::Caller(number))).await.unwrap();
         }
-        let asked = Instant::now();
-        let refused = queue.push_in_time(item(Origin::Caller(0))).await;
-        assert!(matches!(refused, Err(Error::NoLeader(_))), "certainly not proposed: {refused:?}");
-        assert!(asked.elapsed() < ANSWER_WAIT + Duration::from_secs(1), "{:?}", asked.elapsed());
+        let start = Instant::now();
+        let result = queue.push_with_timeout(item(Origin::Caller(0))).await;
+        assert!(matches!(result, Err(Error::NoLeader(_))), "certainly not proposed: {result:?}");
+        assert!(start.elapsed() < RESULT_TIMEOUT + Duration::from_secs(1), "{:?}", start.elapsed());
     }
 }

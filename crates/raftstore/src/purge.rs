@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for a snapshot, which is only a pointer copy. After a timeout the next attempt purges more.
-const SNAPSHOT_WAIT: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval at which a witness checks whether servers have caught up.
 const REPLICATED_INTERVAL: Duration = Duration::from_secs(60);
@@ -22,53 +22,54 @@ const REPLICATED_INTERVAL: Duration = Duration::from_secs(60);
 const REPLICATED_STEP: u64 = 1_000;
 
 /// Purges the log at the start and whenever it has grown, until the member stops.
-pub(crate) async fn follow(core: Arc<MemberContext>, log: Log) {
+pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
     loop {
-        if let Err(error) = purge(&core, &log).await {
+        if let Err(error) = purge(&context, &log).await {
             tracing::warn!(%error, "cannot purge the log: it exceeds its limit until the next attempt");
         }
-        wait_for_surplus(&core, &log).await;
+        wait_for_purgeable_entries(&context, &log).await;
     }
 }
 
 /// Waits until the log has grown. On a witness, also until servers have got entries that it kept for them.
-async fn wait_for_surplus(core: &MemberContext, log: &Log) {
-    if !core.is_witness {
+async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
+    if !context.is_witness {
         return log.grown().await;
     }
-    let needed = core.reports.replicated().unwrap_or_default() + REPLICATED_STEP;
-    let is_reached = || core.reports.replicated() >= Some(needed);
+    let needed = context.reports.replicated().unwrap_or_default() + REPLICATED_STEP;
+    let is_reached = || context.reports.replicated() >= Some(needed);
     while tokio::time::timeout(REPLICATED_INTERVAL, log.grown()).await.is_err() && !is_reached() {}
 }
 
-async fn purge(core: &MemberContext, log: &Log) -> io::Result<()> {
+async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     let (disk, limit) = (log.disk(), log.limit());
-    let replicated = core.reports.replicated().filter(|_| core.is_witness);
-    let surplus = run_blocking(move || surplus(&disk, limit, replicated)).await??;
-    let upto = surplus.filter(|upto| Some(*upto) > log.purged());
-    if core.is_witness {
+    let replicated = context.reports.replicated().filter(|_| context.is_witness);
+    let purgeable = run_blocking(move || last_purgeable_index(&disk, limit, replicated)).await??;
+    let upto = purgeable.filter(|upto| Some(*upto) > log.purged());
+    if context.is_witness {
         let (disk, purged) = (log.disk(), upto.max(log.purged()));
-        let kept = run_blocking(move || kept_bytes(&disk, purged)).await??;
-        core.reports.set_own_log(kept, limit);
+        let log_bytes = run_blocking(move || kept_bytes(&disk, purged)).await??;
+        context.reports.set_own_log(log_bytes, limit);
     }
     let Some(upto) = upto else { return Ok(()) };
     // Raft only purges entries that a snapshot contains.
-    core.raft.trigger().snapshot().await.map_err(io::Error::other)?;
-    let metrics = core.raft.wait(Some(SNAPSHOT_WAIT));
-    let holds_it = metrics.metrics(|now| now.snapshot.index() >= Some(upto), "a snapshot to purge the log");
-    holds_it.await.map_err(io::Error::other)?;
-    core.raft.trigger().purge_log(upto).await.map_err(io::Error::other)
+    context.raft.trigger().snapshot().await.map_err(io::Error::other)?;
+    let metrics = context.raft.wait(Some(SNAPSHOT_TIMEOUT));
+    let snapshot_built =
+        metrics.metrics(|current| current.snapshot.index() >= Some(upto), "a snapshot to purge the log");
+    snapshot_built.await.map_err(io::Error::other)?;
+    context.raft.trigger().purge_log(upto).await.map_err(io::Error::other)
 }
 
 /// Returns the last entry that neither a returning member nor this one needs after a crash: returning members do not
 /// need entries beyond the limit, nor those up to `replicated`.
-pub(crate) fn surplus(disk: &Database, limit: u64, replicated: Option<u64>) -> io::Result<Option<u64>> {
+pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Option<u64>) -> io::Result<Option<u64>> {
     disk.flush()?;
     let tables = disk.db().live_files().map_err(io::Error::other)?;
-    let of = |family: Family| tables.iter().filter(move |table| table.column_family_name == family.name());
+    let tables_of = |family: Family| tables.iter().filter(move |table| table.column_family_name == family.name());
     // Most rows in level 0 are duplicates of those in lower levels.
-    let objects = of(Family::State).filter(|table| table.level > 0).map(|table| table.size as u64).sum();
-    let first_kept = first_kept(of(Family::Log), limit.max(objects))?;
+    let state_bytes = tables_of(Family::State).filter(|table| table.level > 0).map(|table| table.size as u64).sum();
+    let first_kept = first_kept(tables_of(Family::Log), limit.max(state_bytes))?;
     let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated) else { return Ok(None) };
     // Later changes of the state are only in the log.
     let Some(row) = disk.read_table(meta::APPLIED)? else { return Ok(None) };
@@ -97,10 +98,10 @@ fn first_kept<'a>(log: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Re
         tables.extend(first.map(|first| (first, table.size as u64)));
     }
     tables.sort_unstable();
-    let mut kept = 0;
-    let mut reaches = |size| {
-        kept += size;
-        kept >= limit
+    let mut total_bytes = 0;
+    let mut reaches_limit = |size| {
+        total_bytes += size;
+        total_bytes >= limit
     };
-    Ok(tables.into_iter().rev().find(|(_, size)| reaches(*size)).map(|(first, _)| first))
+    Ok(tables.into_iter().rev().find(|(_, size)| reaches_limit(*size)).map(|(first, _)| first))
 }

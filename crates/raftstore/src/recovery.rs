@@ -49,19 +49,19 @@ impl StoppedMember {
     /// # Errors
     /// If there is no data, if it is damaged or that of a witness, or if a running member uses it.
     pub fn open(data_dir: &Path) -> Result<Self, StartError> {
-        let empty = || StartError::Uninitialized(data_dir.to_owned());
+        let uninitialized = || StartError::Uninitialized(data_dir.to_owned());
         // Opening a directory without a database would create one.
-        RaftStore::identity(data_dir)?.ok_or_else(empty)?;
+        RaftStore::identity(data_dir)?.ok_or_else(uninitialized)?;
         let db = open(data_dir)?;
-        let identity = read_server_identity(&db, data_dir)?.ok_or_else(empty)?;
+        let identity = read_server_identity(&db, data_dir)?.ok_or_else(uninitialized)?;
         let damage = recorded_difference(&db).map_err(|error| damaged(data_dir, error))?;
         let disk = Database::start(db, Metrics::new(&mut Registry::default()));
         let disk = disk.map_err(|error| damaged(data_dir, error))?;
         let LoadedState { state, applied, .. } = load(&disk, 0).map_err(|error| damaged(data_dir, error))?;
         let generation = applied.generation;
-        let newest = apply_log(disk.db(), state, applied).map_err(|error| damaged(data_dir, error))?;
-        let (state, membership, last) = newest;
-        let last = last.ok_or_else(empty)?;
+        let replayed = apply_log(disk.db(), state, applied).map_err(|error| damaged(data_dir, error))?;
+        let (state, membership, last) = replayed;
+        let last = last.ok_or_else(uninitialized)?;
         Ok(Self {
             path: data_dir.to_owned(),
             cluster: identity.cluster,
@@ -104,7 +104,7 @@ impl StoppedMember {
         Arc::new(self.state.clone())
     }
 
-    /// Makes the directory that of a new cluster's only member, with the keys for which `keep` returns true. `raise` is
+    /// Makes the directory that of a new cluster's only member, with the keys for which `keep` returns true. `revision_bump` is
     /// added to every revision. The new cluster's id must be visible ASCII. If this fails, the old data stays.
     ///
     /// # Errors
@@ -112,10 +112,10 @@ impl StoppedMember {
     pub fn recover(
         self,
         cluster: &str,
-        raise: Revision,
+        revision_bump: Revision,
         keep: impl Fn(&KeyValue) -> bool,
     ) -> Result<(), backup::Error> {
-        let mut builder = StoreBuilder::open(&self.path, raise, self.generation + 1)?;
+        let mut builder = StoreBuilder::open(&self.path, revision_bump, self.generation + 1)?;
         for kv in self.state.map.values().filter(|kv| keep(kv)) {
             builder.add(KeyValue::clone(kv))?;
         }

@@ -44,7 +44,7 @@ impl Replica {
         let written = commits.iter().flat_map(|c| c.events.iter()).filter_map(|e| e.current.as_ref());
         self.deadlines.add_all(written, &*state);
         self.hub.publish(state, commits);
-        self.revision.send_if_modified(|seen| std::mem::replace(seen, revision) != revision);
+        self.revision.send_if_modified(|current| std::mem::replace(current, revision) != revision);
     }
 
     /// Publishes a state without its events (an installed snapshot), which ends every watch.
@@ -110,8 +110,8 @@ impl Replica {
     /// # Errors
     /// `Future` with the revision reached if the timeout passes.
     pub(crate) async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
-        let mut seen = self.revision.subscribe();
-        let reached = tokio::time::timeout(timeout, seen.wait_for(|now| *now >= revision)).await;
+        let mut revisions = self.revision.subscribe();
+        let reached = tokio::time::timeout(timeout, revisions.wait_for(|current| *current >= revision)).await;
         self.notify_progress();
         match reached {
             Ok(Ok(_)) => Ok(()),

@@ -46,7 +46,7 @@ pub(crate) struct Reports {
     received: Mutex<BTreeMap<MemberId, MemberReport>>,
     /// As follower: the reports of all members, as received from the leader. A new leader keeps the undecided servers
     /// until it has compared the data itself.
-    known: Mutex<MemberReports>,
+    cluster_reports: Mutex<MemberReports>,
     /// Every server has the log up to this index. 0 means unknown.
     replicated: AtomicU64,
     /// As witness: the size of the log and its limit, in bytes.
@@ -68,17 +68,17 @@ impl Reports {
 
     /// Stores the reports of all members, as received from the leader.
     pub(crate) fn update(&self, reports: MemberReports) {
-        *self.known.lock() = reports;
+        *self.cluster_reports.lock() = reports;
     }
 
     /// As leader, stores which servers differ without a majority.
     pub(crate) fn set_undecided(&self, servers: Vec<MemberId>) {
-        self.known.lock().undecided = servers;
+        self.cluster_reports.lock().undecided = servers;
     }
 
     /// Returns the servers that differ without a majority. The removal of all but one of them decides it.
     pub(crate) fn undecided(&self, is_member: impl Fn(MemberId) -> bool) -> Vec<MemberId> {
-        let mut servers = self.known.lock().undecided.clone();
+        let mut servers = self.cluster_reports.lock().undecided.clone();
         servers.retain(|id| is_member(*id));
         if servers.len() > 1 { servers } else { Vec::new() }
     }
@@ -107,15 +107,15 @@ impl Reports {
 }
 
 /// Returns the reports of all members. A follower's are as old as its last read barrier.
-pub(crate) fn current(core: &MemberContext) -> MemberReports {
-    if !core.leads() {
-        return core.reports.known.lock().clone();
+pub(crate) fn current(context: &MemberContext) -> MemberReports {
+    if !context.leads() {
+        return context.reports.cluster_reports.lock().clone();
     }
-    let undecided = core.reports.undecided(|id| core.knows(id));
-    let mut members = core.reports.received.lock().clone();
-    members.retain(|id, _| core.knows(*id));
-    if core.data.is_damaged() {
-        members.insert(core.id, MemberReport { is_damaged: true, witness_log: None });
+    let undecided = context.reports.undecided(|id| context.has_member(id));
+    let mut members = context.reports.received.lock().clone();
+    members.retain(|id, _| context.has_member(*id));
+    if context.data.is_damaged() {
+        members.insert(context.id, MemberReport { is_damaged: true, witness_log: None });
     }
     MemberReports {
         damaged: members.iter().filter(|(_, report)| report.is_damaged).map(|(id, _)| *id).collect(),
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_removal_of_a_server_decides_whose_data_counts() {
+    fn removing_all_but_one_undecided_server_resolves_the_conflict() {
         let reports = Reports::default();
         reports.set_undecided(vec![1, 2, 4]);
         assert_eq!(reports.undecided(|_| true), [1, 2, 4]);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_says_when_its_log_is_too_short() {
+    fn a_witness_reports_when_its_log_is_too_short() {
         let reports = Reports::default();
         assert_eq!(reports.own_log(None), None, "this member is no witness");
         reports.set_own_log(5, 10);

@@ -9,7 +9,7 @@ use crate::log::Log;
 use crate::metrics::Metrics;
 use crate::model::{Op, Txn};
 use crate::pending::Pending;
-use crate::purge::surplus;
+use crate::purge::last_purgeable_index;
 use crate::replica::Replica;
 use crate::state_machine::applier::Applier;
 use crate::state_machine::load::load;
@@ -75,10 +75,10 @@ async fn acknowledged_entries_survive_a_reopen() {
     }
     let (mut log, mut applier) = open(dir.path());
     assert_eq!(log.read_vote().await.unwrap(), Some(vote(2)));
-    let ends = log.get_log_state().await.unwrap();
-    assert_eq!((ends.last_purged_log_id, ends.last_log_id), (Some(log_id(2, 3)), Some(log_id(3, 8))));
-    let kept: Vec<_> = log.try_get_log_entries(..).await.unwrap().iter().map(|entry| entry.log_id).collect();
-    assert_eq!(kept, [log_id(2, 4), log_id(2, 5), log_id(2, 6), log_id(2, 7), log_id(3, 8)]);
+    let log_state = log.get_log_state().await.unwrap();
+    assert_eq!((log_state.last_purged_log_id, log_state.last_log_id), (Some(log_id(2, 3)), Some(log_id(3, 8))));
+    let remaining: Vec<_> = log.try_get_log_entries(..).await.unwrap().iter().map(|entry| entry.log_id).collect();
+    assert_eq!(remaining, [log_id(2, 4), log_id(2, 5), log_id(2, 6), log_id(2, 7), log_id(3, 8)]);
     let (applied, membership) = applier.applied_state().await.unwrap();
     assert_eq!((applied, *membership.log_id()), (Some(log_id(2, 4)), Some(log_id(2, 4))));
 }
@@ -104,7 +104,7 @@ async fn checksum(applier: &mut Applier) -> u32 {
 }
 
 /// Copies the files as a crash would leave them, without the data that RocksDB writes when it is closed.
-fn crashed(dir: &TempDir) -> TempDir {
+fn copy_as_after_crash(dir: &TempDir) -> TempDir {
     let copy = TempDir::new().unwrap();
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let file = file.unwrap();
@@ -114,7 +114,7 @@ fn crashed(dir: &TempDir) -> TempDir {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_takes_back_no_more_than_the_log_has() {
+async fn state_lost_in_a_crash_is_rebuilt_from_the_log() {
     let dir = TempDir::new().unwrap();
     let (mut log, mut applier) = open(dir.path());
     let value = Bytes::from(vec![7; 10_000]);
@@ -122,14 +122,14 @@ async fn a_crash_takes_back_no_more_than_the_log_has() {
     apply(&mut log, &mut applier, 0..40).await;
     log.disk().flush().unwrap();
     apply(&mut log, &mut applier, 40..100).await;
-    let whole = checksum(&mut applier).await;
+    let expected_checksum = checksum(&mut applier).await;
 
-    let left = crashed(&dir);
-    let (mut log, mut applier) = open(left.path());
+    let crashed_dir = copy_as_after_crash(&dir);
+    let (mut log, mut applier) = open(crashed_dir.path());
     assert_eq!(applier.applied_state().await.unwrap().0, Some(log_id(1, 39)), "the state of the last flush");
     assert_eq!(load(&log.disk(), usize::MAX).unwrap().commits.len(), 40, "the window matches the state");
     apply(&mut log, &mut applier, 40..100).await;
-    assert_eq!(checksum(&mut applier).await, whole);
+    assert_eq!(checksum(&mut applier).await, expected_checksum);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -146,22 +146,30 @@ async fn an_update_is_written_to_the_write_ahead_log_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_that_a_crash_needs_again_are_not_purged() {
+async fn entries_needed_after_a_crash_are_not_purged() {
     let dir = TempDir::new().unwrap();
     let (mut log, mut applier) = open(dir.path());
     for from in [0, 100, 200] {
         log.blocking_append((from..from + 100).map(|index| put(index, &Bytes::new()))).await.unwrap();
         log.disk().flush().unwrap();
     }
-    assert_eq!(surplus(&log.disk(), 1, None).unwrap(), None, "nothing is applied yet");
+    assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), None, "nothing is applied yet");
     apply(&mut log, &mut applier, 0..50).await;
-    assert_eq!(surplus(&log.disk(), 1, None).unwrap(), Some(49));
+    assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), Some(49));
     apply(&mut log, &mut applier, 50..300).await;
-    assert_eq!(surplus(&log.disk(), 1, None).unwrap(), Some(199), "only the newest file stays");
-    assert_eq!(surplus(&log.disk(), 1 << 20, None).unwrap(), None, "the log is smaller than the limit");
-    assert_eq!(surplus(&log.disk(), 1 << 20, Some(120)).unwrap(), Some(120), "every server has these entries");
-    assert_eq!(surplus(&log.disk(), 1, Some(120)).unwrap(), Some(199), "the limit counts nevertheless");
-    assert_eq!(surplus(&log.disk(), 1 << 20, Some(1_000)).unwrap(), Some(299), "later entries are not applied");
+    assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), Some(199), "only the newest file stays");
+    assert_eq!(last_purgeable_index(&log.disk(), 1 << 20, None).unwrap(), None, "the log is smaller than the limit");
+    assert_eq!(
+        last_purgeable_index(&log.disk(), 1 << 20, Some(120)).unwrap(),
+        Some(120),
+        "every server has these entries"
+    );
+    assert_eq!(last_purgeable_index(&log.disk(), 1, Some(120)).unwrap(), Some(199), "the limit counts nevertheless");
+    assert_eq!(
+        last_purgeable_index(&log.disk(), 1 << 20, Some(1_000)).unwrap(),
+        Some(299),
+        "later entries are not applied"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,40 +188,40 @@ async fn a_witness_follows_the_log_without_a_state() {
 }
 
 #[tokio::test]
-async fn cutting_the_log_waits_for_no_disk() {
+async fn purging_the_log_does_not_wait_for_the_disk() {
     let dir = TempDir::new().unwrap();
     let disk =
         Database::start(column_families::open(dir.path()).unwrap(), Metrics::new(&mut Registry::default())).unwrap();
     let disk = Arc::new(disk);
     let mut log = Log::open(disk.clone(), LogLimits::default()).unwrap();
     log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
-    let (release, held) = std::sync::mpsc::channel::<()>();
+    let (release, blocker) = std::sync::mpsc::channel::<()>();
     disk.write_synced(Vec::new(), move || {
-        held.recv().ok();
+        blocker.recv().ok();
     });
     tokio::time::timeout(Duration::from_secs(5), log.purge(log_id(1, 6))).await.unwrap().unwrap();
-    let kept: Vec<u64> = log.try_get_log_entries(..).await.unwrap().iter().map(|e| e.log_id.index).collect();
-    assert_eq!(kept, [7, 8, 9], "purged entries are not returned, even while they are on disk");
+    let remaining: Vec<u64> = log.try_get_log_entries(..).await.unwrap().iter().map(|e| e.log_id.index).collect();
+    assert_eq!(remaining, [7, 8, 9], "purged entries are not returned, even while they are on disk");
     drop(release);
 }
 
 #[tokio::test]
-async fn a_log_that_was_cut_to_its_end_is_empty_after_a_reopen() {
+async fn a_fully_purged_log_is_empty_after_a_reopen() {
     let dir = with_ten_entries().await;
     {
         let (mut log, _applier) = open(dir.path());
         log.purge(log_id(1, 9)).await.unwrap();
     }
     let (mut log, _applier) = open(dir.path());
-    let ends = log.get_log_state().await.unwrap();
-    assert_eq!((ends.last_purged_log_id, ends.last_log_id), (Some(log_id(1, 9)), Some(log_id(1, 9))));
+    let log_state = log.get_log_state().await.unwrap();
+    assert_eq!((log_state.last_purged_log_id, log_state.last_log_id), (Some(log_id(1, 9)), Some(log_id(1, 9))));
     assert!(log.try_get_log_entries(..).await.unwrap().is_empty());
     log.blocking_append([blank(1, 10)]).await.unwrap();
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
-async fn tables_of_forgotten_rows_are_dropped_at_the_next_sync() {
+async fn sst_files_of_dropped_rows_are_deleted_at_the_next_sync() {
     let dir = TempDir::new().unwrap();
     let disk =
         Database::start(column_families::open(dir.path()).unwrap(), Metrics::new(&mut Registry::default())).unwrap();
@@ -249,14 +257,14 @@ async fn with_ten_entries() -> TempDir {
 }
 
 #[tokio::test]
-async fn a_torn_end_is_cut_off_and_the_rest_is_whole() {
+async fn a_truncated_last_record_is_dropped_and_the_rest_is_intact() {
     let dir = with_ten_entries().await;
     let wal = newest_wal(dir.path());
     let length = std::fs::metadata(&wal).unwrap().len();
     std::fs::OpenOptions::new().write(true).open(&wal).unwrap().set_len(length - 3).unwrap();
     let (mut log, _applier) = open(dir.path());
-    let kept: Vec<u64> = log.try_get_log_entries(..).await.unwrap().iter().map(|e| e.log_id.index).collect();
-    assert_eq!(kept, (0..9).collect::<Vec<_>>());
+    let remaining: Vec<u64> = log.try_get_log_entries(..).await.unwrap().iter().map(|e| e.log_id.index).collect();
+    assert_eq!(remaining, (0..9).collect::<Vec<_>>());
 }
 
 /// Set for the process of the next test: its data directory.
@@ -270,28 +278,28 @@ fn write_to_a_failing_disk() {
     // Every write to this database fails.
     let db = DB::open_cf_for_read_only(&Options::default(), dir, Family::ALL.map(Family::name), false).unwrap();
     let disk = Database::start(db, Metrics::new(&mut Registry::default())).unwrap();
-    let (acknowledged, answer) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let row = RowChange::Put(Family::Meta, Bytes::from_static(meta::VOTE), Bytes::new());
-    disk.write_synced(vec![row], move || acknowledged.send(()).unwrap_or_default());
-    println!("ANSWER {:?}", answer.recv());
+    disk.write_synced(vec![row], move || sender.send(()).unwrap_or_default());
+    println!("ANSWER {:?}", receiver.recv());
 }
 
 #[test]
 fn a_failed_write_is_not_acknowledged_and_ends_the_process() {
     let dir = TempDir::new().unwrap();
     drop(column_families::open(dir.path()).unwrap());
-    let ended = std::process::Command::new(std::env::current_exe().unwrap())
+    let child = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "storage_suite::write_to_a_failing_disk", "--nocapture"])
         .env(FAILING_DISK, dir.path())
         .output()
         .unwrap();
-    let output = String::from_utf8_lossy(&ended.stdout);
+    let output = String::from_utf8_lossy(&child.stdout);
     assert!(output.contains("running 1 test") && !output.contains("ANSWER"), "{output}");
-    assert_eq!(ended.status.signal(), Some(nix::sys::signal::Signal::SIGABRT as i32));
+    assert_eq!(child.status.signal(), Some(nix::sys::signal::Signal::SIGABRT as i32));
 }
 
 #[tokio::test]
-async fn damage_that_a_start_does_not_read_is_found_later() {
+async fn verify_finds_damage_in_rows_that_startup_does_not_read() {
     let dir = TempDir::new().unwrap();
     let open = || {
         let db = column_families::open(dir.path()).unwrap();
@@ -305,13 +313,13 @@ async fn damage_that_a_start_does_not_read_is_found_later() {
         disk.sync((0..100).map(row).collect()).await.unwrap();
         disk.flush().unwrap();
         disk.verify(|| false).unwrap();
-        let mut asked = 0;
+        let mut calls = 0;
         let stop = || {
-            asked += 1;
-            asked == 3
+            calls += 1;
+            calls == 3
         };
         disk.verify(stop).unwrap();
-        assert_eq!(asked, 3, "it ends when the member stops");
+        assert_eq!(calls, 3, "it ends when the member stops");
     }
     let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let tables: Vec<_> = files.filter(|path| path.extension().is_some_and(|x| x == "sst")).collect();

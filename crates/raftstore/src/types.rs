@@ -51,7 +51,7 @@ impl Member {
 
     /// Returns true if the member's version has a feature.
     pub(crate) fn supports(&self, feature: &str) -> bool {
-        self.meta.get(FEATURES).is_some_and(|all| all.split(',').any(|one| one == feature))
+        self.meta.get(FEATURES).is_some_and(|features| features.split(',').any(|name| name == feature))
     }
 
     /// Returns the name of the member in messages.

@@ -50,13 +50,13 @@ impl WatchHub {
     /// Creates a hub from the commits that led to a state.
     pub(crate) fn new(state: Arc<State>, commits: &[Commit], retention: Retention) -> Arc<Self> {
         let published = AtomicU64::new(state.revision);
-        let nudged = AtomicU64::new(state.revision);
+        let notified_revision = AtomicU64::new(state.revision);
         let history = History::with_commits(state, commits, retention);
         let inner = Inner { history, watchers: BTreeMap::new(), stopped: false };
         Arc::new(Self {
             inner: Mutex::new(inner),
             published,
-            notified_revision: nudged,
+            notified_revision,
             notify_scheduled: AtomicBool::new(false),
         })
     }
@@ -154,9 +154,9 @@ impl WatchHub {
         }
         let limit = items.len() + QUEUE_LIMIT;
         let queue =
-            Arc::new(Queue { state: Mutex::new(QueueState { items, ended: None, limit }), wake: Notify::new() });
+            Arc::new(Queue { state: Mutex::new(QueueState { items, close_reason: None, limit }), wake: Notify::new() });
         inner.watchers.entry(prefix.clone()).or_default().push(queue.clone());
-        Ok(Subscription { hub: self.clone(), queue, prefix, seen: from - 1 })
+        Ok(Subscription { hub: self.clone(), queue, prefix, delivered_revision: from - 1 })
     }
 
     fn unsubscribe(&self, prefix: &Bytes, queue: &Arc<Queue>) {
@@ -185,9 +185,9 @@ impl Inner {
         }
     }
 
-    fn end_all(&mut self, why: &Error) {
+    fn end_all(&mut self, error: &Error) {
         for queue in std::mem::take(&mut self.watchers).into_values().flatten() {
-            queue.end(why.clone());
+            queue.end(error.clone());
         }
     }
 }
@@ -213,16 +213,16 @@ fn prefixes_of<'a>(watchers: &'a BTreeMap<Bytes, Vec<Arc<Queue>>>, key: &[u8], f
 /// Returns the events of a commit under a prefix, or `None` if there are none. If all events match, they are
 /// shared.
 fn matching(commit: &Commit, prefix: &[u8]) -> Option<Arc<[Event]>> {
-    let hits = commit.events.iter().filter(|event| event.key.starts_with(prefix));
-    match hits.clone().count() {
+    let events = commit.events.iter().filter(|event| event.key.starts_with(prefix));
+    match events.clone().count() {
         0 => None,
         n if n == commit.events.len() => Some(commit.events.clone()),
-        _ => Some(hits.cloned().collect()),
+        _ => Some(events.cloned().collect()),
     }
 }
 
 /// The events of a revision for one watcher.
-type Queued = (Revision, Arc<[Event]>);
+type QueuedEvents = (Revision, Arc<[Event]>);
 
 /// One watcher's queue.
 struct Queue {
@@ -231,8 +231,8 @@ struct Queue {
 }
 
 struct QueueState {
-    items: VecDeque<Queued>,
-    ended: Option<Error>,
+    items: VecDeque<QueuedEvents>,
+    close_reason: Option<Error>,
     limit: usize,
 }
 
@@ -240,30 +240,30 @@ impl Queue {
     fn push(&self, revision: Revision, events: Arc<[Event]>) {
         {
             let mut state = self.state.lock();
-            if state.ended.is_some() {
+            if state.close_reason.is_some() {
                 return;
             }
             if state.items.len() < state.limit {
                 state.items.push_back((revision, events));
             } else if !is_on(KnownBug::SlowWatcherSkipsEvents) {
                 state.items = VecDeque::new();
-                state.ended = Some(Error::Lagged);
+                state.close_reason = Some(Error::Lagged);
             }
         }
         self.wake.notify_one();
     }
 
-    fn end(&self, why: Error) {
+    fn end(&self, error: Error) {
         {
             let mut state = self.state.lock();
             // Queued events were received in order, so they are still delivered before the error.
-            state.ended.get_or_insert(why);
+            state.close_reason.get_or_insert(error);
         }
         self.wake.notify_one();
     }
 
     /// Returns the next item, `None` if the queue is empty, or an error once the watch has ended.
-    fn pop(&self) -> Result<Option<Queued>, Error> {
+    fn pop(&self) -> Result<Option<QueuedEvents>, Error> {
         let mut state = self.state.lock();
         if let Some(item) = state.items.pop_front() {
             return Ok(Some(item));
@@ -272,7 +272,7 @@ impl Queue {
             state.items.shrink_to(0);
             state.limit = QUEUE_LIMIT;
         }
-        state.ended.clone().map_or(Ok(None), Err)
+        state.close_reason.clone().map_or(Ok(None), Err)
     }
 }
 
@@ -282,7 +282,7 @@ pub(crate) struct Subscription {
     queue: Arc<Queue>,
     prefix: Bytes,
     /// All events up to this revision have been returned.
-    seen: Revision,
+    delivered_revision: Revision,
 }
 
 #[async_trait::async_trait]
@@ -290,16 +290,16 @@ impl Watch for Subscription {
     async fn next(&mut self) -> Result<WatchItem, Error> {
         loop {
             let published = self.hub.published.load(Ordering::Acquire);
-            if is_on(KnownBug::ProgressBeforeEvents) && published > self.seen {
-                self.seen = published;
+            if is_on(KnownBug::ProgressBeforeEvents) && published > self.delivered_revision {
+                self.delivered_revision = published;
                 return Ok(WatchItem::Progress(published));
             }
             if let Some((revision, events)) = self.queue.pop()? {
-                self.seen = revision;
+                self.delivered_revision = revision;
                 return Ok(WatchItem::Events(revision, events));
             }
-            if published > self.seen {
-                self.seen = published;
+            if published > self.delivered_revision {
+                self.delivered_revision = published;
                 return Ok(WatchItem::Progress(published));
             }
             self.queue.wake.notified().await;
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn every_prefix_of_a_key_is_found_and_no_other() {
+    fn prefixes_of_returns_exactly_the_watched_prefixes_of_a_key() {
         let prefixes = ["", "/", "/a", "/a/", "/a/b", "/a/b/c", "/ab", "/b", "a", "/a/a", "/a/b/d"];
         let watchers = watchers(&prefixes);
         for key in ["", "/", "/a", "/a/b", "/a/b/c/d", "/a/b/z", "/ab", "/abc", "/b", "/c", "a", "zz", "/a/"] {

@@ -56,9 +56,9 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
 }
 
 /// As leader, notes for the witness up to which entry every server has the log.
-pub(crate) fn note_replicated(core: &MemberContext) {
-    if let Some(index) = replicated_to_servers(&core.raft.metrics().borrow_watched()) {
-        core.reports.raise_replicated(index);
+pub(crate) fn record_replicated(context: &MemberContext) {
+    if let Some(index) = replicated_to_servers(&context.raft.metrics().borrow_watched()) {
+        context.reports.raise_replicated(index);
     }
 }
 
@@ -80,47 +80,47 @@ fn replicated_to_servers(metrics: &RaftMetrics<Types>) -> Option<u64> {
 }
 
 /// Hands leadership over whenever this witness leads and a server has every entry. Ends when the member stops.
-pub(crate) async fn hand_over(core: Arc<MemberContext>) {
-    let (mut roles, mut progress) = (core.raft.server_metrics(), core.raft.metrics());
-    let mut led_since: Option<Instant> = None;
+pub(crate) async fn hand_over(context: Arc<MemberContext>) {
+    let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.metrics());
+    let mut leader_since: Option<Instant> = None;
     loop {
-        let leads = roles.borrow_and_update().state.is_leader();
-        if !leads {
-            led_since = None;
+        let is_leader = roles.borrow_and_update().state.is_leader();
+        if !is_leader {
+            leader_since = None;
             if roles.changed().await.is_err() {
                 return;
             }
             continue;
         }
-        let since = *led_since.get_or_insert_with(Instant::now);
-        let successor = complete_server(&progress.borrow_and_update());
-        let ended = match successor {
+        let since = *leader_since.get_or_insert_with(Instant::now);
+        let successor = caught_up_server(&progress.borrow_and_update());
+        let is_stopped = match successor {
             Some(id) => {
                 tracing::info!(to = id, "the witness hands leadership over");
-                let transferred = core.raft.trigger().transfer_leader(id).await.is_ok();
+                let transferred = context.raft.trigger().transfer_leader(id).await.is_ok();
                 let _ = tokio::time::timeout(TRANSFER_RETRY, roles.changed()).await;
                 !transferred
             }
             None => {
                 if since.elapsed() >= WARN_AFTER {
                     tracing::warn!("no server has received all entries yet; if this persists, start the other servers");
-                    led_since = Some(Instant::now());
+                    leader_since = Some(Instant::now());
                 }
                 progress.changed().await.is_err()
             }
         };
-        if ended {
+        if is_stopped {
             return;
         }
     }
 }
 
 /// Returns a server that votes and has every entry of this leader.
-fn complete_server(metrics: &RaftMetrics<Types>) -> Option<MemberId> {
+fn caught_up_server(metrics: &RaftMetrics<Types>) -> Option<MemberId> {
     let (config, matched) = (&metrics.membership_config, metrics.replication.as_ref()?);
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
-    let is_complete = |id: &MemberId| matched.get(id).copied().flatten().index() == metrics.last_log_index;
-    config.voter_ids().find(|id| is_server(id) && is_complete(id))
+    let is_caught_up = |id: &MemberId| matched.get(id).copied().flatten().index() == metrics.last_log_index;
+    config.voter_ids().find(|id| is_server(id) && is_caught_up(id))
 }
 
 #[cfg(test)]
@@ -134,23 +134,29 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_joins_two_servers_that_know_witnesses() {
+    fn a_witness_needs_two_servers_that_support_witnesses() {
         let server = |id| member(id, Member::default().with_features());
         let witness = |id| member(id, Member::default().with_features().into_witness());
-        let refused =
+        let join_error =
             |others: &[MemberInfo], joining: &MemberInfo| check_join(others, &joining.member).err().unwrap_or_default();
-        assert_eq!(refused(&[server(1), server(2)], &witness(3)), "");
-        assert!(refused(&[server(1)], &witness(2)).contains("needs 2 servers"));
+        assert_eq!(join_error(&[server(1), server(2)], &witness(3)), "");
+        assert!(join_error(&[server(1)], &witness(2)).contains("needs 2 servers"));
         let learner = MemberInfo { voter: false, ..server(2) };
-        assert!(refused(&[server(1), learner], &witness(3)).contains("needs 2 servers"));
-        assert!(refused(&[server(1), server(2)], &witness(2)).contains("needs 2 servers"), "it replaces server 2");
-        assert!(refused(&[server(1), server(2), witness(3)], &witness(4)).contains("already has a witness, 3:1"));
-        let anew = MemberInfo { id: 4, ..witness(3) };
-        assert_eq!(refused(&[server(1), server(2), witness(3)], &anew), "", "it is at the address of the former one");
+        assert!(join_error(&[server(1), learner], &witness(3)).contains("needs 2 servers"));
+        assert!(join_error(&[server(1), server(2)], &witness(2)).contains("needs 2 servers"), "it replaces server 2");
+        assert!(join_error(&[server(1), server(2), witness(3)], &witness(4)).contains("already has a witness, 3:1"));
+        let reinstalled = MemberInfo { id: 4, ..witness(3) };
+        assert_eq!(
+            join_error(&[server(1), server(2), witness(3)], &reinstalled),
+            "",
+            "it is at the address of the former one"
+        );
         let old = member(2, Member::default());
-        assert!(refused(&[server(1), old.clone()], &witness(3)).contains("the version of 2:1 does not support"));
-        assert_eq!(refused(&[server(1)], &old), "");
-        assert!(refused(&[server(1), server(3), witness(4)], &old).contains("does not support the cluster's witness"));
+        assert!(join_error(&[server(1), old.clone()], &witness(3)).contains("the version of 2:1 does not support"));
+        assert_eq!(join_error(&[server(1)], &old), "");
+        assert!(
+            join_error(&[server(1), server(3), witness(4)], &old).contains("does not support the cluster's witness")
+        );
     }
 
     /// The metrics of a leader with three voters, of which the last is a witness, and a new member.
@@ -169,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_may_drop_the_committed_entries_of_all_servers() {
+    fn a_witness_may_drop_committed_entries_that_every_server_has() {
         let replicated = |matched| replicated_to_servers(&metrics(matched));
         assert_eq!(replicated([Some(9), Some(5), Some(2), Some(6)]), Some(5), "the witness itself does not count");
         assert_eq!(replicated([Some(9), Some(9), Some(9), Some(9)]), Some(8), "entry 9 is not committed");
@@ -180,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_witness_hands_over_to_a_server_with_every_entry() {
-        assert_eq!(complete_server(&metrics([None, Some(8), Some(9), Some(9)])), None, "the new member has no vote");
-        assert_eq!(complete_server(&metrics([None, Some(9), Some(9), None])), Some(2));
+        assert_eq!(caught_up_server(&metrics([None, Some(8), Some(9), Some(9)])), None, "the new member has no vote");
+        assert_eq!(caught_up_server(&metrics([None, Some(9), Some(9), None])), Some(2));
     }
 }

@@ -41,7 +41,7 @@ impl RaftStore {
     /// Answers the messages to this member from now on. Call it when the member has caught up.
     pub fn set_message_handler(&self, handler: Arc<dyn MessageHandler>) {
         // The first one stays.
-        let _ = self.core.message_handler.set(handler);
+        let _ = self.context.message_handler.set(handler);
     }
 
     /// Passes a message on to the program of the witness, and returns its answer.
@@ -49,19 +49,19 @@ impl RaftStore {
     /// # Errors
     /// See [`MessageError`].
     pub async fn ask_witness(&self, content: Bytes) -> Result<Bytes, MessageError> {
-        let core = &self.core;
-        let witness = members(core).into_iter().find(|member| member.member.is_witness());
+        let context = &self.context;
+        let witness = members(context).into_iter().find(|member| member.member.is_witness());
         let witness = witness.ok_or(MessageError::NoWitness)?;
-        let asking = async {
-            let mut client = core.peers.client(&witness.member.peer, ChannelKind::Bulk, Some(witness.id)).await?;
+        let call = async {
+            let mut client = context.peers.client(&witness.member.peer, ChannelKind::Bulk, Some(witness.id)).await?;
             client.ask_witness(wire::WitnessMessage { content }).await
         };
-        let answer: Result<_, Status> = asking.await;
-        answer.map(|answer| answer.into_inner().content).map_err(|status| match status.code() {
+        let response: Result<_, Status> = call.await;
+        response.map(|response| response.into_inner().content).map_err(|status| match status.code() {
             Code::Unimplemented => MessageError::Unsupported,
             Code::InvalidArgument => MessageError::Refused(status.message().to_owned()),
             _ => {
-                core.peers.disconnect(&witness.member.peer, ChannelKind::Bulk);
+                context.peers.disconnect(&witness.member.peer, ChannelKind::Bulk);
                 MessageError::Unavailable(status.message().to_owned())
             }
         })
@@ -69,7 +69,7 @@ impl RaftStore {
 }
 
 /// Answers a message to this member.
-pub(crate) async fn answer(core: &MemberContext, message: Bytes) -> Result<Bytes, Status> {
-    let handler = core.message_handler.get().ok_or_else(|| Status::unavailable("it has not caught up yet"))?;
+pub(crate) async fn handle_message(context: &MemberContext, message: Bytes) -> Result<Bytes, Status> {
+    let handler = context.message_handler.get().ok_or_else(|| Status::unavailable("it has not caught up yet"))?;
     handler.handle(message).await.map_err(Status::invalid_argument)
 }

@@ -1,11 +1,11 @@
 //! Checks a whole history.
 
 use super::replay::Log;
-use super::{Answer, History, Request, operations, watches};
+use super::{History, Request, Response, operations, watches};
 use crate::store::Error;
 
 /// Number of violations that a report lists.
-const LISTED: usize = 10;
+const MAX_LISTED_VIOLATIONS: usize = 10;
 
 /// The size of a correct history.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct Summary {
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The history is incomplete.
-    Void(String),
+    Inconclusive(String),
     /// The store has broken guarantees.
     Violations(Vec<String>),
 }
@@ -32,10 +32,10 @@ pub(crate) enum Failure {
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Void(reason) => write!(f, "void: {reason}"),
+            Self::Inconclusive(reason) => write!(f, "void: {reason}"),
             Self::Violations(all) => {
                 writeln!(f, "{} violations", all.len())?;
-                all.iter().take(LISTED).try_for_each(|violation| writeln!(f, "  {violation}"))
+                all.iter().take(MAX_LISTED_VIOLATIONS).try_for_each(|violation| writeln!(f, "  {violation}"))
             }
         }
     }
@@ -46,7 +46,7 @@ pub(crate) fn check(history: &History) -> Result<Summary, Failure> {
     let mut violations = Vec::new();
     let log = match Log::new(history, &mut violations) {
         Ok(log) => log,
-        Err(gap) if violations.is_empty() => return Err(Failure::Void(gap)),
+        Err(gap) if violations.is_empty() => return Err(Failure::Inconclusive(gap)),
         Err(_) => return Err(Failure::Violations(violations)),
     };
     operations::check(history, &log, &mut violations);
@@ -58,10 +58,10 @@ fn summary(history: &History) -> Summary {
     let items = history.watches.iter().map(|watch| watch.items.len()).sum();
     let mut summary = Summary { items, ..Summary::default() };
     for operation in &history.operations {
-        match (&operation.request, &operation.answer) {
-            (_, Some(Answer::Written(Ok(_)))) => summary.writes += 1,
-            (Request::Write(_), None | Some(Answer::Written(Err(Error::Unknown(_))))) => summary.unknown += 1,
-            (_, Some(Answer::Keys(Ok(_)))) => summary.reads += 1,
+        match (&operation.request, &operation.response) {
+            (_, Some(Response::Written(Ok(_)))) => summary.writes += 1,
+            (Request::Write(_), None | Some(Response::Written(Err(Error::Unknown(_))))) => summary.unknown += 1,
+            (_, Some(Response::Keys(Ok(_)))) => summary.reads += 1,
             _ => {}
         }
     }

@@ -1,6 +1,6 @@
 //! Clients that write, read and watch at random, and record what they experience.
 
-use super::{Answer, KEYS, MARKERS, Operation, Recorder, Request, WatchRecord};
+use super::{KEYS, MARKERS, Operation, Recorder, Request, Response, WatchRecord};
 use crate::model::{Guard, Op, Revision, Txn, TxnOutcome, WatchItem};
 use crate::store::{Error, Watch};
 use crate::types::MemberId;
@@ -18,16 +18,16 @@ use tokio_util::sync::CancellationToken;
 const SHARED_KEYS: usize = 8;
 
 /// Longest value in bytes.
-const MAX_VALUE: usize = 200;
+const MAX_VALUE_BYTES: usize = 200;
 
 /// Time after which a client gives up on a request. The outcome is unknown then.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One request in so many goes to another member than the last one, although that has answered.
-const CHANGE: usize = 10;
+const SWITCH_MEMBER_ONE_IN: usize = 10;
 
 /// One write in so many is followed by a read from any member, which must see it.
-const READ_AFTER_WRITE: usize = 2;
+const READ_AFTER_WRITE_ONE_IN: usize = 2;
 
 /// Time after which a client gives up on such a read. It does not wait long for a member that is cut off.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const WATCH_RETRY: Duration = Duration::from_millis(100);
 const WATCH_TIME: Duration = Duration::from_secs(5);
 
 /// Longest pause of a slow watcher.
-const SLOWNESS: usize = 6_000;
+const MAX_WATCHER_PAUSE_MILLIS: usize = 6_000;
 
 /// The way to a member.
 pub(crate) trait Endpoint: Clone + Send + Sync + 'static {
@@ -47,7 +47,7 @@ pub(crate) trait Endpoint: Clone + Send + Sync + 'static {
     fn member(&self) -> MemberId;
 
     /// Sends a request. Returns `None` if no answer arrives.
-    fn call(&self, request: Request) -> impl Future<Output = Option<Answer>> + Send;
+    fn call(&self, request: Request) -> impl Future<Output = Option<Response>> + Send;
 
     /// Opens a watch. Returns `None` if the member cannot be reached.
     fn watch(
@@ -63,11 +63,11 @@ pub(crate) struct Client {
     random: Random,
     marker: Bytes,
     /// Number of transactions so far.
-    written: usize,
+    txn_count: usize,
     /// The last known revision of each key.
-    known: BTreeMap<Bytes, Revision>,
+    key_revisions: BTreeMap<Bytes, Revision>,
     /// The newest known revision of the store.
-    newest: Revision,
+    newest_revision: Revision,
     /// The member that has answered the last request.
     member: Option<MemberId>,
     /// Longest pause between two requests.
@@ -78,7 +78,16 @@ impl Client {
     pub(crate) fn new(recorder: Arc<Recorder>, number: usize, seed: u64, pause: Duration) -> Self {
         let marker = format!("{MARKERS}{number}").into();
         let random = Random::new(seed ^ ((number as u64 + 1) << 32));
-        Self { recorder, random, marker, written: 0, known: BTreeMap::new(), newest: 1, member: None, pause }
+        Self {
+            recorder,
+            random,
+            marker,
+            txn_count: 0,
+            key_revisions: BTreeMap::new(),
+            newest_revision: 1,
+            member: None,
+            pause,
+        }
     }
 
     /// Sends random requests until it is stopped. `members` returns the members that run.
@@ -93,11 +102,11 @@ impl Client {
             }
             let member = self.choose(&members).clone();
             let request = self.request();
-            let answer = self.send(&member, request).await;
-            self.member = answer.is_some().then(|| member.member());
-            if matches!(answer, Some(Answer::Written(Ok(_)))) && self.random.one_in(READ_AFTER_WRITE) {
-                let any = self.random.of(&members).clone();
-                self.send_within(READ_TIMEOUT, &any, Request::Read(KEYS.into())).await;
+            let response = self.send(&member, request).await;
+            self.member = response.is_some().then(|| member.member());
+            if matches!(response, Some(Response::Written(Ok(_)))) && self.random.one_in(READ_AFTER_WRITE_ONE_IN) {
+                let reader = self.random.of(&members).clone();
+                self.send_within(READ_TIMEOUT, &reader, Request::Read(KEYS.into())).await;
             }
         }
     }
@@ -106,65 +115,67 @@ impl Client {
     /// clients go on while a member is cut off.
     fn choose<'a, E: Endpoint>(&mut self, members: &'a [E]) -> &'a E {
         let last = members.iter().find(|member| Some(member.member()) == self.member);
-        let stays = !self.random.one_in(CHANGE);
+        let stays = !self.random.one_in(SWITCH_MEMBER_ONE_IN);
         last.filter(|_| stays).unwrap_or_else(|| self.random.of(members))
     }
 
     /// Sends a request, and records its outcome.
-    pub(crate) async fn send(&mut self, member: &impl Endpoint, request: Request) -> Option<Answer> {
+    pub(crate) async fn send(&mut self, member: &impl Endpoint, request: Request) -> Option<Response> {
         self.send_within(REQUEST_TIMEOUT, member, request).await
     }
 
-    async fn send_within(&mut self, time: Duration, member: &impl Endpoint, request: Request) -> Option<Answer> {
+    async fn send_within(&mut self, timeout: Duration, member: &impl Endpoint, request: Request) -> Option<Response> {
         let called = self.recorder.now();
-        let answer = tokio::time::timeout(time, member.call(request.clone())).await.ok().flatten();
+        let response = tokio::time::timeout(timeout, member.call(request.clone())).await.ok().flatten();
         let returned = self.recorder.now();
-        self.learn(answer.as_ref());
-        let operation = Operation { member: member.member(), called, returned, request, answer: answer.clone() };
+        self.record_revisions(response.as_ref());
+        let operation = Operation { member: member.member(), called, returned, request, response: response.clone() };
         self.recorder.operation(operation);
-        answer
+        response
     }
 
     /// Returns a transaction that only writes this client's marker.
-    pub(crate) fn mark(&mut self) -> Request {
+    pub(crate) fn marker_request(&mut self) -> Request {
         self.transaction(Vec::new(), Vec::new())
     }
 
-    fn learn(&mut self, answer: Option<&Answer>) {
-        let found: Vec<_> = match answer {
-            Some(Answer::Written(Ok(TxnOutcome::Applied { changed, .. }))) => changed.iter().flatten().collect(),
-            Some(Answer::Written(Ok(TxnOutcome::GuardFailed { current, .. }))) => current.iter().collect(),
-            Some(Answer::Keys(Ok(listing))) => {
-                self.newest = self.newest.max(listing.revision);
+    fn record_revisions(&mut self, response: Option<&Response>) {
+        let found: Vec<_> = match response {
+            Some(Response::Written(Ok(TxnOutcome::Applied { changed, .. }))) => changed.iter().flatten().collect(),
+            Some(Response::Written(Ok(TxnOutcome::GuardFailed { current, .. }))) => current.iter().collect(),
+            Some(Response::Keys(Ok(listing))) => {
+                self.newest_revision = self.newest_revision.max(listing.revision);
                 listing.keys.iter().collect()
             }
             _ => return,
         };
         for kv in found {
-            self.newest = self.newest.max(kv.mod_revision);
-            self.known.insert(kv.key.clone(), kv.mod_revision);
+            self.newest_revision = self.newest_revision.max(kv.mod_revision);
+            self.key_revisions.insert(kv.key.clone(), kv.mod_revision);
         }
     }
 
     fn request(&mut self) -> Request {
         let key = self.key();
-        let known = self.known.get(&key).copied().unwrap_or(1);
+        let known_revision = self.key_revisions.get(&key).copied().unwrap_or(1);
         let prefix = if self.random.one_in(2) { key.clone() } else { Bytes::from_static(KEYS.as_bytes()) };
         match self.random.below(20) {
             0..=4 => Request::Read(prefix),
             5..=6 => Request::ReadStale(prefix),
-            7 => Request::ReadAt(prefix, (self.newest + 3).saturating_sub(self.random.below(100) as u64).max(1)),
-            8..=10 => self.change(vec![Guard::Revision(key.clone(), known)], &[key]),
-            11 => self.change(vec![Guard::Absent(key.clone())], &[key]),
-            12 => self.change(vec![Guard::Present(key.clone())], &[key]),
+            7 => {
+                Request::ReadAt(prefix, (self.newest_revision + 3).saturating_sub(self.random.below(100) as u64).max(1))
+            }
+            8..=10 => self.put_keys(vec![Guard::Revision(key.clone(), known_revision)], &[key]),
+            11 => self.put_keys(vec![Guard::Absent(key.clone())], &[key]),
+            12 => self.put_keys(vec![Guard::Present(key.clone())], &[key]),
             13..=14 => self.transaction(Vec::new(), vec![Op::Delete(key)]),
-            15 => self.transaction(vec![Guard::Revision(key.clone(), known)], vec![Op::Delete(key)]),
-            16 => self.expiring(),
+            15 => self.transaction(vec![Guard::Revision(key.clone(), known_revision)], vec![Op::Delete(key)]),
+            16 => self.put_expiring_key(),
             17 => {
                 let other = format!("{KEYS}pair").into();
-                self.change(Vec::new(), &[key, other])
+                self.put_keys(Vec::new(), &[key, other])
             }
-            _ => self.change(Vec::new(), &[key]),
+            _ => self.put_keys(Vec::new(), &[key]),
         }
     }
 
@@ -173,12 +184,12 @@ impl Client {
     }
 
     fn value(&mut self) -> String {
-        let length = self.random.below(MAX_VALUE);
-        format!("{}-{}", self.written, "v".repeat(length))
+        let length = self.random.below(MAX_VALUE_BYTES);
+        format!("{}-{}", self.txn_count, "v".repeat(length))
     }
 
     /// Writes keys, with the revision at the beginning of every second value.
-    fn change(&mut self, guards: Vec<Guard>, keys: &[Bytes]) -> Request {
+    fn put_keys(&mut self, guards: Vec<Guard>, keys: &[Bytes]) -> Request {
         let revision_offset = self.random.one_in(2).then_some(0);
         let put = |key: &Bytes, value: String| Op::Put {
             key: key.clone(),
@@ -192,15 +203,15 @@ impl Client {
     }
 
     /// Writes a new key that the store deletes after a second.
-    fn expiring(&mut self) -> Request {
-        let key = format!("{KEYS}expiring/{}/{}", String::from_utf8_lossy(&self.marker), self.written);
+    fn put_expiring_key(&mut self) -> Request {
+        let key = format!("{KEYS}expiring/{}/{}", String::from_utf8_lossy(&self.marker), self.txn_count);
         let (key, value) = (key.into(), self.value().into());
         self.transaction(Vec::new(), vec![Op::Put { key, value, revision_offset: None, lease: 0, ttl: Some(1) }])
     }
 
     fn transaction(&mut self, guards: Vec<Guard>, mut ops: Vec<Op>) -> Request {
-        self.written += 1;
-        let (key, value) = (self.marker.clone(), self.written.to_string().into());
+        self.txn_count += 1;
+        let (key, value) = (self.marker.clone(), self.txn_count.to_string().into());
         ops.push(Op::Put { key, value, revision_offset: None, lease: 0, ttl: None });
         Request::Write(Txn { guards, ops, term: 0 })
     }
@@ -208,14 +219,14 @@ impl Client {
 
 /// Watches a prefix on one member from the first revision on, and continues whenever the watch ends. Returns when it
 /// has reached the revision in `until`. A slow watcher pauses from time to time.
-pub(crate) async fn follow<E: Endpoint>(
+pub(crate) async fn watch_continuously<E: Endpoint>(
     find_member: impl Fn() -> Option<E> + Send,
     prefix: &'static str,
-    slowness: Option<Random>,
+    pause_random: Option<Random>,
     recorder: Arc<Recorder>,
     until: watch::Receiver<Revision>,
 ) {
-    let mut watcher = Watcher { find_member, prefix, slowness, recorder, until };
+    let mut watcher = Watcher { find_member, prefix, pause_random, recorder, until };
     let mut next = 2;
     while next <= *watcher.until.borrow() {
         match watcher.watch(next, usize::MAX).await {
@@ -242,7 +253,7 @@ struct Watcher<F> {
     find_member: F,
     prefix: &'static str,
     /// Decides when a slow watcher pauses.
-    slowness: Option<Random>,
+    pause_random: Option<Random>,
     recorder: Arc<Recorder>,
     /// The last revision of the history. Until it is known, the highest number.
     until: watch::Receiver<Revision>,
@@ -251,13 +262,13 @@ struct Watcher<F> {
 impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
     /// Watches from a revision on, and reads at most so many items. Returns the last revision that it has seen, and the
     /// error that refused or ended the watch.
-    async fn watch(&mut self, from: Revision, most: usize) -> (Option<Revision>, Option<Error>) {
+    async fn watch(&mut self, from: Revision, max_items: usize) -> (Option<Revision>, Option<Error>) {
         let Some(member) = (self.find_member)() else { return (None, None) };
         let Some(opened) = member.watch(self.prefix.into(), from).await else { return (None, None) };
         let (member, prefix) = (member.member(), self.prefix.into());
         let mut record = WatchRecord { member, prefix, from, items: Vec::new(), error: None };
         match opened {
-            Ok(watch) => self.read(watch, most, &mut record).await,
+            Ok(watch) => self.read(watch, max_items, &mut record).await,
             Err(error) => record.error = Some(error),
         }
         let (last, error) = (record.items.last().map(|(_, item)| revision(item)), record.error.clone());
@@ -266,10 +277,10 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
     }
 
     /// Reads items until the watch ends or has reached the revision in `until`, or until its time is over.
-    async fn read(&mut self, mut watch: Box<dyn Watch>, most: usize, record: &mut WatchRecord) {
+    async fn read(&mut self, mut watch: Box<dyn Watch>, max_items: usize, record: &mut WatchRecord) {
         let end = Instant::now() + WATCH_TIME;
-        let mut seen = record.from - 1;
-        while record.items.len() < most && seen < *self.until.borrow_and_update() {
+        let mut last_revision = record.from - 1;
+        while record.items.len() < max_items && last_revision < *self.until.borrow_and_update() {
             let item = tokio::select! {
                 biased;
                 item = watch.next() => item,
@@ -278,11 +289,11 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
                     Err(_) => return,
                 },
                 // The events must pile up for a slow watcher.
-                () = tokio::time::sleep_until(end), if self.slowness.is_none() => return,
+                () = tokio::time::sleep_until(end), if self.pause_random.is_none() => return,
             };
             match item {
                 Ok(item) => {
-                    seen = revision(&item);
+                    last_revision = revision(&item);
                     record.items.push((self.recorder.now(), item));
                 }
                 Err(error) => {
@@ -292,10 +303,10 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
             }
             // At the end of a history, every watcher hurries.
             let is_slow = *self.until.borrow() == Revision::MAX;
-            if let Some(random) = self.slowness.as_mut().filter(|_| is_slow)
+            if let Some(random) = self.pause_random.as_mut().filter(|_| is_slow)
                 && random.one_in(20)
             {
-                tokio::time::sleep(Duration::from_millis(random.below(SLOWNESS) as u64)).await;
+                tokio::time::sleep(Duration::from_millis(random.below(MAX_WATCHER_PAUSE_MILLIS) as u64)).await;
             }
         }
     }

@@ -18,7 +18,7 @@ mod tests;
 mod watches;
 
 pub(crate) use check::{Failure, Summary, check};
-pub(crate) use client::{Client, Endpoint, follow};
+pub(crate) use client::{Client, Endpoint, watch_continuously};
 pub(crate) use session::Session;
 
 use crate::model::{KeyValue, Revision, Txn, TxnOutcome, WatchItem, prefix_end};
@@ -38,7 +38,7 @@ pub(crate) const KEYS: &str = "k/";
 pub(crate) const MARKERS: &str = "marker/";
 
 /// Number of keys in a page of a list.
-const PAGE: usize = 3;
+const PAGE_SIZE: usize = 3;
 
 /// A request of a client.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub(crate) enum Request {
 
 /// An answer of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Written(Result<TxnOutcome, Error>),
     Keys(Result<Listing, Error>),
 }
@@ -71,12 +71,12 @@ pub(crate) struct Listing {
 }
 
 /// Handles a request.
-pub(crate) async fn execute(store: &dyn Store, request: Request) -> Answer {
+pub(crate) async fn execute(store: &dyn Store, request: Request) -> Response {
     match request {
-        Request::Write(txn) => Answer::Written(store.txn(txn).await),
-        Request::Read(prefix) => Answer::Keys(store.read_barrier().await.map(|_| list(&*store.view(), &prefix))),
-        Request::ReadStale(prefix) => Answer::Keys(Ok(list(&*store.view(), &prefix))),
-        Request::ReadAt(prefix, revision) => Answer::Keys(store.view_at(revision).map(|view| list(&*view, &prefix))),
+        Request::Write(txn) => Response::Written(store.txn(txn).await),
+        Request::Read(prefix) => Response::Keys(store.read_barrier().await.map(|_| list(&*store.view(), &prefix))),
+        Request::ReadStale(prefix) => Response::Keys(Ok(list(&*store.view(), &prefix))),
+        Request::ReadAt(prefix, revision) => Response::Keys(store.view_at(revision).map(|view| list(&*view, &prefix))),
     }
 }
 
@@ -86,7 +86,7 @@ fn list(view: &dyn View, prefix: &[u8]) -> Listing {
     let mut keys: Vec<KeyValue> = Vec::new();
     let mut start = prefix.to_vec();
     loop {
-        let (page, more) = view.range(&start, &end, PAGE);
+        let (page, more) = view.range(&start, &end, PAGE_SIZE);
         keys.extend(page);
         match keys.last() {
             Some(last) if more => start = [&last.key[..], b"\0"].concat(),
@@ -112,7 +112,7 @@ pub(crate) struct Operation {
     pub(crate) returned: Moment,
     pub(crate) request: Request,
     /// `None` if no answer arrived.
-    pub(crate) answer: Option<Answer>,
+    pub(crate) response: Option<Response>,
 }
 
 /// A watch from its start to its end.
@@ -136,19 +136,19 @@ pub(crate) struct History {
 
 /// Records a history.
 pub(crate) struct Recorder {
-    begun: Instant,
+    started_at: Instant,
     order: AtomicU64,
     history: Mutex<History>,
 }
 
 impl Recorder {
     pub(crate) fn new() -> Self {
-        Self { begun: Instant::now(), order: AtomicU64::new(0), history: Mutex::default() }
+        Self { started_at: Instant::now(), order: AtomicU64::new(0), history: Mutex::default() }
     }
 
     /// Returns the current moment.
     pub(crate) fn now(&self) -> Moment {
-        Moment { order: self.order.fetch_add(1, Ordering::SeqCst), at: self.begun.elapsed() }
+        Moment { order: self.order.fetch_add(1, Ordering::SeqCst), at: self.started_at.elapsed() }
     }
 
     pub(crate) fn operation(&self, operation: Operation) {

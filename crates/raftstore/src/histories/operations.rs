@@ -1,7 +1,7 @@
 //! Checks the clients' operations: linearizability, and that each is applied once and wholly, or not at all.
 
 use super::replay::{Keys, Log, apply};
-use super::{Answer, History, Listing, MARKERS, Moment, Operation, Request};
+use super::{History, Listing, MARKERS, Moment, Operation, Request, Response};
 use crate::model::{KeyValue, Op, Revision, Txn, TxnOutcome};
 use crate::store::Error;
 use crate::types::MemberId;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Prefix of the keys that the store writes itself.
-const INTERNAL: u8 = 0;
+const INTERNAL_PREFIX: u8 = 0;
 
 /// The place of an operation in the order of all operations: that of its revision. Reads follow the write.
 #[derive(Debug, Clone, Copy)]
@@ -35,15 +35,15 @@ type Marker = (Bytes, Bytes);
 pub(super) fn check(history: &History, log: &Log, violations: &mut Vec<String>) {
     let applied = applied_markers(log, violations);
     check_log(history, log, &applied, violations);
-    let mut placed = Vec::new();
+    let mut positions = Vec::new();
     for operation in &history.operations {
-        match check_answer(operation, log, &applied) {
-            Ok(Some(position)) => placed.push((operation, position)),
+        match check_response(operation, log, &applied) {
+            Ok(Some(position)) => positions.push((operation, position)),
             Ok(None) => {}
             Err(reason) => violations.push(format!("{reason}: {operation:?}")),
         }
     }
-    check_order(&placed, violations);
+    check_order(&positions, violations);
     check_stale_reads(history, violations);
 }
 
@@ -71,22 +71,22 @@ fn marker(txn: &Txn) -> Option<Marker> {
 
 /// Checks that every revision is the whole effect of one client's transaction, or made by the store itself.
 fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>, violations: &mut Vec<String>) {
-    let mut called: BTreeMap<Revision, Duration> = BTreeMap::new();
+    let mut call_times: BTreeMap<Revision, Duration> = BTreeMap::new();
     for operation in &history.operations {
         let Request::Write(txn) = &operation.request else { continue };
         let Some(revision) = marker(txn).and_then(|marker| applied.get(&marker)) else { continue };
-        called.insert(*revision, operation.called.at);
+        call_times.insert(*revision, operation.called.at);
         let before = log.keys_at(revision - 1);
         if before.and_then(|keys| apply(keys, txn, *revision).ok()).as_ref() != log.keys_at(*revision) {
             violations.push(format!("K10: revision {revision} is not the effect of {txn:?}"));
         }
     }
-    for (revision, commit) in log.after(0).filter(|(revision, _)| !called.contains_key(revision)) {
-        for event in commit.events.iter().filter(|event| event.key.first() != Some(&INTERNAL)) {
+    for (revision, commit) in log.after(0).filter(|(revision, _)| !call_times.contains_key(revision)) {
+        for event in commit.events.iter().filter(|event| event.key.first() != Some(&INTERNAL_PREFIX)) {
             match &event.previous {
                 Some(kv) if event.current.is_none() && kv.ttl > 0 => {
-                    let written = called.get(&kv.mod_revision).copied().unwrap_or_default();
-                    if commit.seen < written + Duration::from_secs(kv.ttl) {
+                    let written_at = call_times.get(&kv.mod_revision).copied().unwrap_or_default();
+                    if commit.delivered_at < written_at + Duration::from_secs(kv.ttl) {
                         violations.push(format!("K8: revision {revision} deletes a key too early: {event:?}"));
                     }
                 }
@@ -97,34 +97,34 @@ fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>,
 }
 
 /// Checks an answer. Returns the operation's position, or `None` if it had no effect.
-fn check_answer(
+fn check_response(
     operation: &Operation,
     log: &Log,
     applied: &BTreeMap<Marker, Revision>,
 ) -> Result<Option<Position>, String> {
-    match (&operation.request, &operation.answer) {
-        (Request::Write(txn), answer) => {
+    match (&operation.request, &operation.response) {
+        (Request::Write(txn), response) => {
             let applied = marker(txn).and_then(|marker| applied.get(&marker)).copied();
-            match answer {
-                Some(Answer::Written(answer)) => check_write(txn, answer, applied, log),
-                Some(Answer::Keys(_)) => Err("K2: a write was answered like a read".to_owned()),
+            match response {
+                Some(Response::Written(response)) => check_write(txn, response, applied, log),
+                Some(Response::Keys(_)) => Err("K2: a write was answered like a read".to_owned()),
                 None => Ok(applied.map(Position::Write)),
             }
         }
         (_, None) => Ok(None),
-        (_, Some(Answer::Written(_))) => Err("K2: a read was answered like a write".to_owned()),
-        (request, Some(Answer::Keys(answer))) => check_read(request, answer, log),
+        (_, Some(Response::Written(_))) => Err("K2: a read was answered like a write".to_owned()),
+        (request, Some(Response::Keys(response))) => check_read(request, response, log),
     }
 }
 
 /// Checks the answer to a write that was applied at a revision, or not at all.
 fn check_write(
     txn: &Txn,
-    answer: &Result<TxnOutcome, Error>,
+    response: &Result<TxnOutcome, Error>,
     applied: Option<Revision>,
     log: &Log,
 ) -> Result<Option<Position>, String> {
-    match answer {
+    match response {
         Ok(TxnOutcome::Applied { revision, changed, previous }) => {
             if applied != Some(*revision) {
                 return Err(format!("K1: an acknowledged write is lost, it was applied at {applied:?}"));
@@ -160,23 +160,23 @@ fn key(op: &Op) -> &Bytes {
     }
 }
 
-fn check_read(request: &Request, answer: &Result<Listing, Error>, log: &Log) -> Result<Option<Position>, String> {
-    let (prefix, asked) = match request {
+fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -> Result<Option<Position>, String> {
+    let (prefix, requested_revision) = match request {
         Request::Read(prefix) | Request::ReadStale(prefix) => (prefix, None),
         Request::ReadAt(prefix, revision) => (prefix, Some(*revision)),
         Request::Write(_) => return Ok(None),
     };
-    let listing = match (answer, asked) {
+    let listing = match (response, requested_revision) {
         (Ok(listing), _) => listing,
-        (Err(Error::Compacted(oldest)), Some(asked)) if *oldest <= asked => {
+        (Err(Error::Compacted(oldest)), Some(requested_revision)) if *oldest <= requested_revision => {
             return Err("K7: the revision was not compacted".to_owned());
         }
-        (Err(Error::Future(current)), Some(asked)) if *current >= asked => {
+        (Err(Error::Future(current)), Some(requested_revision)) if *current >= requested_revision => {
             return Err("K7: the revision exists".to_owned());
         }
         (Err(_), _) => return Ok(None),
     };
-    if asked.is_some_and(|asked| asked != listing.revision) {
+    if requested_revision.is_some_and(|requested_revision| requested_revision != listing.revision) {
         return Err("K7: another revision was asked for".to_owned());
     }
     let keys = log.keys_at(listing.revision).ok_or("K4: the revision does not exist")?;
@@ -188,10 +188,10 @@ fn check_read(request: &Request, answer: &Result<Listing, Error>, log: &Log) -> 
 }
 
 /// Checks that no operation comes before one that had ended when it began.
-fn check_order(placed: &[(&Operation, Position)], violations: &mut Vec<String>) {
-    let mut by_call: Vec<_> = placed.iter().collect();
+fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String>) {
+    let mut by_call: Vec<_> = positions.iter().collect();
     by_call.sort_by_key(|(operation, _)| operation.called);
-    let mut ended: Vec<_> = placed.iter().filter(|(operation, _)| has_ended(operation)).collect();
+    let mut ended: Vec<_> = positions.iter().filter(|(operation, _)| has_ended(operation)).collect();
     ended.sort_by_key(|(operation, _)| operation.returned);
     let mut ended = ended.into_iter().peekable();
     let mut latest: Option<&(&Operation, Position)> = None;
@@ -211,28 +211,28 @@ fn check_order(placed: &[(&Operation, Position)], violations: &mut Vec<String>) 
 
 /// Returns true if the client knows that the operation has ended.
 pub(super) fn has_ended(operation: &Operation) -> bool {
-    !matches!(operation.answer, None | Some(Answer::Written(Err(Error::Unknown(_)))))
+    !matches!(operation.response, None | Some(Response::Written(Err(Error::Unknown(_)))))
 }
 
 /// Checks that no member returns an older state than before, also after a restart.
 fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
     let mut members: BTreeMap<MemberId, Vec<(&Operation, Revision)>> = BTreeMap::new();
     for operation in &history.operations {
-        if let Some(served) = served_revision(operation) {
-            members.entry(operation.member).or_default().push((operation, served));
+        if let Some(member_revision) = served_revision(operation) {
+            members.entry(operation.member).or_default().push((operation, member_revision));
         }
     }
     for mut operations in members.into_values() {
         operations.sort_by_key(|(operation, _)| operation.returned);
         let mut highest: Vec<(Moment, Revision)> = Vec::with_capacity(operations.len());
-        for (operation, served) in &operations {
+        for (operation, member_revision) in &operations {
             let before = highest.last().map_or(0, |(_, revision)| *revision);
-            highest.push((operation.returned, before.max(*served)));
+            highest.push((operation.returned, before.max(*member_revision)));
         }
-        for (operation, served) in operations {
+        for (operation, member_revision) in operations {
             let earlier = highest.partition_point(|(returned, _)| *returned < operation.called);
             let before = earlier.checked_sub(1).map_or(0, |last| highest[last].1);
-            if served < before {
+            if member_revision < before {
                 violations.push(format!("K3: the member had already returned revision {before}: {operation:?}"));
             }
         }
@@ -241,10 +241,10 @@ fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
 
 /// Returns the revision of the state that an answer is from.
 fn served_revision(operation: &Operation) -> Option<Revision> {
-    match (&operation.request, operation.answer.as_ref()?) {
+    match (&operation.request, operation.response.as_ref()?) {
         (Request::ReadAt(..), _) => None,
-        (_, Answer::Keys(Ok(listing))) => Some(listing.revision),
-        (_, Answer::Written(Ok(TxnOutcome::Applied { revision, .. } | TxnOutcome::GuardFailed { revision, .. }))) => {
+        (_, Response::Keys(Ok(listing))) => Some(listing.revision),
+        (_, Response::Written(Ok(TxnOutcome::Applied { revision, .. } | TxnOutcome::GuardFailed { revision, .. }))) => {
             Some(*revision)
         }
         _ => None,

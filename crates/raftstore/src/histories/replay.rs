@@ -17,7 +17,7 @@ pub(super) type Keys = OrdMap<Bytes, KeyValue>;
 pub(super) struct Commit {
     pub(super) events: Arc<[Event]>,
     /// Time at which the first watch delivered them.
-    pub(super) seen: Duration,
+    pub(super) delivered_at: Duration,
 }
 
 /// All changes of a history, and the keys at every revision.
@@ -36,14 +36,14 @@ impl Log {
         for (moment, item) in watches.flat_map(|watch| &watch.items) {
             let WatchItem::Events(revision, events) = item else { continue };
             match merged.entry(*revision) {
-                Entry::Vacant(new) => {
-                    new.insert(Commit { events: events.clone(), seen: moment.at });
+                Entry::Vacant(vacant) => {
+                    vacant.insert(Commit { events: events.clone(), delivered_at: moment.at });
                 }
-                Entry::Occupied(mut known) => {
-                    if known.get().events != *events {
+                Entry::Occupied(mut existing) => {
+                    if existing.get().events != *events {
                         violations.push(format!("K9: the members have different events at revision {revision}"));
                     }
-                    known.get_mut().seen = known.get().seen.min(moment.at);
+                    existing.get_mut().delivered_at = existing.get().delivered_at.min(moment.at);
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! The clients of one cluster, from the first request to the last revision.
 
-use super::{Answer, Client, Endpoint, History, KEYS, Recorder, follow};
+use super::{Client, Endpoint, History, KEYS, Recorder, Response, watch_continuously};
 use crate::model::{Revision, TxnOutcome};
 use crate::types::MemberId;
 use kybern_fuzz::Random;
@@ -11,10 +11,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Time after which all keys with a time to live are gone.
-const EXPIRY: Duration = Duration::from_secs(4);
+const EXPIRY_WAIT: Duration = Duration::from_secs(4);
 
 /// Time in which a cluster without faults accepts a write and delivers all events.
-const RECOVERY: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Clients and watches that run in the background.
 pub(crate) struct Session<F> {
@@ -55,8 +55,8 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
                     let other = members.get(id as usize % members.len().max(1));
                     members.iter().find(|member| member.member() == id).or(other).cloned()
                 };
-                let slowness = is_slow.then(|| Random::new(random.number()));
-                watches.spawn(follow(find, prefix, slowness, recorder.clone(), until.subscribe()));
+                let pause_random = is_slow.then(|| Random::new(random.number()));
+                watches.spawn(watch_continuously(find, prefix, pause_random, recorder.clone(), until.subscribe()));
             }
         }
         Self { recorder, find_members, clients, watches, count, pause, stop, until }
@@ -67,25 +67,25 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
     pub(crate) async fn finish(self) -> Result<(History, Revision), String> {
         self.stop.cancel();
         self.clients.join_all().await;
-        tokio::time::sleep(EXPIRY).await;
+        tokio::time::sleep(EXPIRY_WAIT).await;
         let client = Client::new(self.recorder.clone(), self.count, 0, self.pause);
-        let written = tokio::time::timeout(RECOVERY, write(client, &self.find_members)).await;
+        let written = tokio::time::timeout(RECOVERY_TIMEOUT, write_until_applied(client, &self.find_members)).await;
         let last = written.map_err(|_| "the cluster accepts no writes without faults")?;
         self.until.send_replace(last);
-        let watched = tokio::time::timeout(RECOVERY, self.watches.join_all()).await;
+        let watched = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
         watched.map_err(|_| format!("W12: a watch does not reach revision {last}"))?;
         Ok((self.recorder.history(), last))
     }
 }
 
 /// Writes until a write succeeds, and returns its revision.
-async fn write<E: Endpoint>(mut client: Client, find_members: &(impl Fn() -> Vec<E> + Send)) -> Revision {
+async fn write_until_applied<E: Endpoint>(mut client: Client, find_members: &(impl Fn() -> Vec<E> + Send)) -> Revision {
     loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let Some(member) = find_members().pop() else { continue };
-        let request = client.mark();
-        let answer = client.send(&member, request).await;
-        if let Some(Answer::Written(Ok(TxnOutcome::Applied { revision, .. }))) = answer {
+        let request = client.marker_request();
+        let response = client.send(&member, request).await;
+        if let Some(Response::Written(Ok(TxnOutcome::Applied { revision, .. }))) = response {
             return revision;
         }
     }

@@ -1,7 +1,7 @@
 //! Tests the checks themselves with correct histories and with wrong ones.
 
 use super::exhaustive::is_linearizable;
-use super::{Answer, Failure, History, Moment, Operation, Request, WatchRecord, check, list};
+use super::{Failure, History, Moment, Operation, Request, Response, WatchRecord, check, list};
 use crate::model::{Event, Guard, Op, Txn, WatchItem};
 use crate::state_machine::apply::apply;
 use crate::state_machine::state::State;
@@ -13,37 +13,37 @@ use std::time::Duration;
 
 /// Writes a correct history, one operation after the other.
 #[derive(Default)]
-struct Script {
+struct HistoryBuilder {
     state: State,
     history: History,
     events: Vec<(Moment, WatchItem)>,
     moments: u64,
 }
 
-impl Script {
+impl HistoryBuilder {
     /// Returns a later moment. Moments are ten seconds apart.
-    fn later(&mut self) -> Moment {
+    fn next_moment(&mut self) -> Moment {
         self.moments += 10;
         Moment { order: self.moments, at: Duration::from_secs(self.moments) }
     }
 
     fn run(&mut self, request: Request) {
-        let called = self.later();
-        let answer = match &request {
+        let called = self.next_moment();
+        let response = match &request {
             Request::Write(txn) => {
                 let (outcome, commit) = apply(&mut self.state, txn, 1);
                 if let Some(commit) = commit {
-                    let moment = self.later();
+                    let moment = self.next_moment();
                     self.events.push((moment, WatchItem::Events(commit.revision, commit.events)));
                 }
-                Answer::Written(outcome)
+                Response::Written(outcome)
             }
             Request::Read(prefix) | Request::ReadStale(prefix) | Request::ReadAt(prefix, _) => {
-                Answer::Keys(Ok(list(&self.state, prefix)))
+                Response::Keys(Ok(list(&self.state, prefix)))
             }
         };
-        let returned = self.later();
-        self.history.operations.push(Operation { member: 1, called, returned, request, answer: Some(answer) });
+        let returned = self.next_moment();
+        self.history.operations.push(Operation { member: 1, called, returned, request, response: Some(response) });
     }
 
     fn write(&mut self, guards: Vec<Guard>, mut ops: Vec<Op>) {
@@ -57,12 +57,12 @@ impl Script {
 
     /// Returns the history with a watch of everything, and one of the clients' keys.
     fn finish(mut self) -> History {
-        let of_keys = |(moment, item): &(Moment, WatchItem)| {
+        let client_key_events = |(moment, item): &(Moment, WatchItem)| {
             let WatchItem::Events(revision, events) = item else { return None };
             let events: Arc<[Event]> = events.iter().filter(|event| event.key.starts_with(b"k/")).cloned().collect();
             (!events.is_empty()).then_some((*moment, WatchItem::Events(*revision, events)))
         };
-        let keys = self.events.iter().filter_map(of_keys).collect();
+        let keys = self.events.iter().filter_map(client_key_events).collect();
         for (prefix, items) in [("", self.events), ("k/", keys)] {
             self.history.watches.push(WatchRecord { member: 1, prefix: prefix.into(), from: 2, items, error: None });
         }
@@ -76,33 +76,33 @@ fn put(key: &str, value: &str, ttl: Option<u64>) -> Op {
 }
 
 /// Revisions 2 to 6: `k/a` is written twice, `k/b` expires, `k/a` is deleted.
-fn correct() -> History {
-    let mut script = Script::default();
-    script.write(Vec::new(), vec![put("k/a", "1", None)]);
-    script.write(vec![Guard::Revision("k/a".into(), 2)], vec![put("k/a", "2", None), put("k/b", "1", Some(1))]);
-    script.read();
-    script.write(vec![Guard::Absent("k/a".into())], vec![put("k/a", "3", None)]);
-    let (_, expired) = apply(&mut script.state, &Txn { ops: vec![Op::Delete("k/b".into())], ..Txn::default() }, 1);
-    let (moment, expired) = (script.later(), expired.expect("k/b exists"));
-    script.events.push((moment, WatchItem::Events(expired.revision, expired.events)));
-    script.write(Vec::new(), vec![Op::Delete("k/a".into())]);
-    script.read();
-    script.write(Vec::new(), Vec::new());
-    script.finish()
+fn correct_history() -> History {
+    let mut builder = HistoryBuilder::default();
+    builder.write(Vec::new(), vec![put("k/a", "1", None)]);
+    builder.write(vec![Guard::Revision("k/a".into(), 2)], vec![put("k/a", "2", None), put("k/b", "1", Some(1))]);
+    builder.read();
+    builder.write(vec![Guard::Absent("k/a".into())], vec![put("k/a", "3", None)]);
+    let (_, expired) = apply(&mut builder.state, &Txn { ops: vec![Op::Delete("k/b".into())], ..Txn::default() }, 1);
+    let (moment, expired) = (builder.next_moment(), expired.expect("k/b exists"));
+    builder.events.push((moment, WatchItem::Events(expired.revision, expired.events)));
+    builder.write(Vec::new(), vec![Op::Delete("k/a".into())]);
+    builder.read();
+    builder.write(Vec::new(), Vec::new());
+    builder.finish()
 }
 
 #[test]
 fn a_correct_history_is_accepted() {
-    let summary = check(&correct()).expect("no violations");
+    let summary = check(&correct_history()).expect("no violations");
     assert_eq!((summary.writes, summary.unknown, summary.reads, summary.items), (5, 0, 2, 9));
-    assert!(is_linearizable(&correct().operations.iter().take(4).collect::<Vec<_>>()));
+    assert!(is_linearizable(&correct_history().operations.iter().take(4).collect::<Vec<_>>()));
 }
 
 /// Changes the events of one item of a watch.
-fn change(history: &mut History, watch: usize, item: usize, by: impl Fn(&mut Vec<Event>)) {
+fn change(history: &mut History, watch: usize, item: usize, edit: impl Fn(&mut Vec<Event>)) {
     let (_, WatchItem::Events(_, events)) = &mut history.watches[watch].items[item] else { panic!("no events") };
     let mut changed = events.to_vec();
-    by(&mut changed);
+    edit(&mut changed);
     *events = changed.into();
 }
 
@@ -111,7 +111,7 @@ fn every_kind_of_violation_is_found() {
     type Change = fn(&mut History);
     let changes: &[(&str, &str, Change)] = &[
         ("K1", "an acknowledged write is lost", |h| drop(h.watches[0].items.pop())),
-        ("K2", "a read returns an old state", |h| h.operations[5].answer = h.operations[2].answer.clone()),
+        ("K2", "a read returns an old state", |h| h.operations[5].response = h.operations[2].response.clone()),
         ("K2", "a failed guard holds", |h| h.operations[3].request = h.operations[0].request.clone()),
         ("K3", "a stale read goes back", |h| {
             let (called, returned) = (h.operations[6].returned, h.operations[6].returned);
@@ -121,7 +121,7 @@ fn every_kind_of_violation_is_found() {
         }),
         ("K5", "a version is wrong", |h| change(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)),
         ("K6", "a key is missing in a list", |h| {
-            let Some(Answer::Keys(Ok(listing))) = &mut h.operations[2].answer else { panic!("no list") };
+            let Some(Response::Keys(Ok(listing))) = &mut h.operations[2].response else { panic!("no list") };
             listing.keys.pop();
         }),
         ("K7", "a revision counts as compacted", |h| h.watches[1].error = Some(Error::Compacted(2))),
@@ -131,7 +131,7 @@ fn every_kind_of_violation_is_found() {
             change(h, 2, 0, |e| drop(e.pop()));
         }),
         ("K10", "a failed write was applied", |h| {
-            h.operations[0].answer = Some(Answer::Written(Err(Error::NoLeader(String::new()))));
+            h.operations[0].response = Some(Response::Written(Err(Error::NoLeader(String::new()))));
         }),
         ("K10", "half of a write was applied", |h| change(h, 0, 1, |e| drop(e.remove(0)))),
         ("K10", "nobody made a write", |h| drop(h.operations.remove(0))),
@@ -151,76 +151,76 @@ fn every_kind_of_violation_is_found() {
         }),
         ("W10", "a watch begins too early", |h| h.watches[1].from = 4),
     ];
-    for (guarantee, what, change) in changes {
-        let mut history = correct();
+    for (guarantee, description, change) in changes {
+        let mut history = correct_history();
         change(&mut history);
         match check(&history) {
             Err(Failure::Violations(all)) => {
-                assert!(all.iter().any(|violation| violation.contains(guarantee)), "{what}: {all:#?}");
+                assert!(all.iter().any(|violation| violation.contains(guarantee)), "{description}: {all:#?}");
             }
-            other => panic!("{what}: {other:?}"),
+            other => panic!("{description}: {other:?}"),
         }
     }
 }
 
 #[test]
-fn a_history_with_a_gap_is_void() {
-    let mut history = correct();
+fn a_history_with_a_gap_is_inconclusive() {
+    let mut history = correct_history();
     history.watches[0].items.remove(1);
-    assert!(matches!(check(&history), Err(Failure::Void(_))));
+    assert!(matches!(check(&history), Err(Failure::Inconclusive(_))));
 }
 
 /// Returns a correct history of a few operations that overlap, with some answers lost.
-fn overlapping(random: &mut Random) -> History {
-    let mut script = Script::default();
+fn overlapping_history(random: &mut Random) -> History {
+    let mut builder = HistoryBuilder::default();
     for _ in 0..6 {
         let key = *random.of(&["k/a", "k/b"]);
         match random.below(5) {
-            0 | 1 => script.read(),
-            2 => script.write(vec![Guard::Absent(key.into())], vec![put(key, "1", None)]),
-            3 => script.write(Vec::new(), vec![Op::Delete(key.into())]),
-            _ => script.write(Vec::new(), vec![put(key, "2", None)]),
+            0 | 1 => builder.read(),
+            2 => builder.write(vec![Guard::Absent(key.into())], vec![put(key, "1", None)]),
+            3 => builder.write(Vec::new(), vec![Op::Delete(key.into())]),
+            _ => builder.write(Vec::new(), vec![put(key, "2", None)]),
         }
     }
-    let mut history = script.finish();
+    let mut history = builder.finish();
     for operation in &mut history.operations {
         operation.called.order -= random.below(operation.called.order.min(60) as usize) as u64;
         operation.returned.order += random.below(60) as u64;
         if random.one_in(6) {
-            operation.answer = None;
+            operation.response = None;
         }
     }
     history
 }
 
 /// Moves an operation to another time, or exchanges two answers.
-fn disturb(history: &mut History, random: &mut Random) {
+fn corrupt(history: &mut History, random: &mut Random) {
     let (one, other) = (random.below(history.operations.len()), random.below(history.operations.len()));
     if random.one_in(2) {
         let (called, returned) = (history.operations[other].called, history.operations[other].returned);
         history.operations[one].called = called;
         history.operations[one].returned = returned;
     } else {
-        let answer = history.operations[other].answer.clone();
-        history.operations[one].answer = answer;
+        let response = history.operations[other].response.clone();
+        history.operations[one].response = response;
     }
 }
 
 #[test]
-fn whatever_is_accepted_has_an_order() {
+fn every_accepted_history_is_linearizable() {
     let mut random = Random::new(1);
-    let mut refused = 0;
+    let mut rejected_count = 0;
     for _ in 0..1_000 {
-        let mut history = overlapping(&mut random);
+        let mut history = overlapping_history(&mut random);
         if let Err(failure) = check(&history) {
             panic!("a correct history was refused: {failure}\n{history:#?}");
         }
         assert!(is_linearizable(&history.operations.iter().collect::<Vec<_>>()), "{history:#?}");
-        disturb(&mut history, &mut random);
+        corrupt(&mut history, &mut random);
         match check(&history) {
             Ok(_) => assert!(is_linearizable(&history.operations.iter().collect::<Vec<_>>()), "{history:#?}"),
-            Err(_) => refused += 1,
+            Err(_) => rejected_count += 1,
         }
     }
-    assert!(refused > 150, "only {refused} wrong histories");
+    assert!(rejected_count > 150, "only {rejected_count} wrong histories");
 }

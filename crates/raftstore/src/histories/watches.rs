@@ -26,16 +26,18 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
         }
         _ => {}
     }
-    let mut seen = watch.from - 1;
+    let mut last_revision = watch.from - 1;
     for (_, item) in &watch.items {
-        seen = match item {
+        last_revision = match item {
             // The store deletes expired keys also after the end of the history.
             WatchItem::Events(revision, _) if *revision > log.last() => return Ok(()),
             WatchItem::Events(revision, events) => {
-                if *revision <= seen {
-                    return Err(format!("W1, W2, W6, W10: events of revision {revision} follow revision {seen}"));
+                if *revision <= last_revision {
+                    return Err(format!(
+                        "W1, W2, W6, W10: events of revision {revision} follow revision {last_revision}"
+                    ));
                 }
-                check_gap(watch, log, (seen, revision - 1))?;
+                check_gap(watch, log, (last_revision, revision - 1))?;
                 let expected = log.after(revision - 1).next().filter(|(found, _)| found == revision);
                 let expected = expected.map(|(_, commit)| matching(commit, &watch.prefix)).unwrap_or_default();
                 if !events.iter().eq(expected) {
@@ -44,10 +46,10 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
                 *revision
             }
             WatchItem::Progress(revision) => {
-                if *revision < seen {
-                    return Err(format!("W6: progress {revision} follows revision {seen}"));
+                if *revision < last_revision {
+                    return Err(format!("W6: progress {revision} follows revision {last_revision}"));
                 }
-                check_gap(watch, log, (seen, *revision))?;
+                check_gap(watch, log, (last_revision, *revision))?;
                 *revision
             }
         };

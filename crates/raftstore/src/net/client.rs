@@ -30,11 +30,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for opening a replication stream. openraft's own limit is that of a heartbeat.
-const OPEN_STREAM: Duration = Duration::from_secs(2);
+const OPEN_STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 type RpcError = RPCError<Types>;
 type BoxFuture<'a, T> = futures::future::BoxFuture<'a, T>;
-type Appended = Result<StreamAppendResult<Types>, RpcError>;
+type AppendResult = Result<StreamAppendResult<Types>, RpcError>;
 
 /// Creates connections to members for openraft.
 pub(crate) struct Network {
@@ -59,7 +59,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 impl Network {
-    fn link(&self, target: MemberId, node: &Member, lane: ChannelKind) -> PeerLink {
+    fn link(&self, target: MemberId, node: &Member, channel_kind: ChannelKind) -> PeerLink {
         let content = match (self.is_witness, node.is_witness()) {
             (true, _) => SnapshotContent::Missing,
             (false, true) => SnapshotContent::Position,
@@ -72,9 +72,9 @@ impl Network {
             data: self.data.clone(),
             target,
             address: node.peer.clone(),
-            lane,
+            channel_kind,
             content,
-            single: RequestStream::default(),
+            single_requests: RequestStream::default(),
         }
     }
 }
@@ -97,17 +97,17 @@ pub(crate) struct PeerLink {
     data: Arc<DataHealth>,
     target: MemberId,
     address: String,
-    lane: ChannelKind,
+    channel_kind: ChannelKind,
     content: SnapshotContent,
     /// The stream for single requests.
-    single: RequestStream<wire::AppendRequest, wire::AppendResponse>,
+    single_requests: RequestStream<wire::AppendRequest, wire::AppendResponse>,
 }
 
 fn unreachable(error: &NotConnected) -> RpcError {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-fn network(error: &(impl std::error::Error + 'static)) -> RpcError {
+fn network_error(error: &(impl std::error::Error + 'static)) -> RpcError {
     RPCError::Network(NetworkError::new(error))
 }
 
@@ -117,64 +117,70 @@ impl PeerLink {
         self.peers.address_of(self.target).unwrap_or_else(|| self.address.clone())
     }
 
-    async fn connect(&self, lane: ChannelKind) -> Result<Client, NotConnected> {
-        self.peers.client(&self.address(), lane, Some(self.target)).await
+    async fn connect(&self, channel_kind: ChannelKind) -> Result<Client, NotConnected> {
+        self.peers.client(&self.address(), channel_kind, Some(self.target)).await
     }
 
-    async fn client(&self, lane: ChannelKind) -> Result<Client, RpcError> {
-        self.connect(lane).await.map_err(|e| unreachable(&e))
+    async fn client(&self, channel_kind: ChannelKind) -> Result<Client, RpcError> {
+        self.connect(channel_kind).await.map_err(|e| unreachable(&e))
     }
 
     /// Drops the failed connection, so that the next request opens a new one. openraft only pauses before
     /// retrying unreachable members, so a member that is stopping must be reported as unreachable: otherwise it
     /// would receive thousands of requests a second.
-    fn failed(&self, lane: ChannelKind, status: &tonic::Status) -> RpcError {
-        self.peers.disconnect(&self.address(), lane);
+    fn handle_failure(&self, channel_kind: ChannelKind, status: &tonic::Status) -> RpcError {
+        self.peers.disconnect(&self.address(), channel_kind);
         match status.code() {
             tonic::Code::Unavailable => RPCError::Unreachable(Unreachable::new(status)),
-            _ => network(status),
+            _ => network_error(status),
         }
     }
 
-    async fn append_one(&self, request: AppendEntriesRequest<Types>) -> Appended {
+    async fn append_one(&self, request: AppendEntriesRequest<Types>) -> AppendResult {
         let replicated = self.reports.replicated().unwrap_or_default();
         let request = wire::AppendRequest { replicated, ..append_to_wire(request) };
-        let asked = self.single.ask(request, |asked| async { self.connect(self.lane).await?.replicate(asked).await });
-        self.appended(asked.await.map_err(|s| self.failed(self.lane, &s))?)
+        let asked = self
+            .single_requests
+            .send(request, |asked| async { self.connect(self.channel_kind).await?.replicate(asked).await });
+        self.handle_append_response(asked.await.map_err(|s| self.handle_failure(self.channel_kind, &s))?)
     }
 
-    fn appended(&self, response: wire::AppendResponse) -> Appended {
+    fn handle_append_response(&self, response: wire::AppendResponse) -> AppendResult {
         self.space.report(self.target, response.disk_full);
         self.reports.record(self.target, &response);
-        append_response_from_wire(response).map_err(|e| network(&e))
+        append_response_from_wire(response).map_err(|e| network_error(&e))
     }
 
     /// Sends many requests on one stream. They are answered in order.
-    async fn replicate<'s, S>(&'s self, input: S) -> Result<BoxStream<'s, Appended>, RpcError>
+    async fn replicate<'s, S>(&'s self, input: S) -> Result<BoxStream<'s, AppendResult>, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + 'static,
     {
-        let mut client = self.client(self.lane).await?;
+        let mut client = self.client(self.channel_kind).await?;
         let opening = client.replicate(input.map(append_to_wire));
-        let responses = match tokio::time::timeout(OPEN_STREAM, opening).await {
-            Ok(opened) => opened.map_err(|s| self.failed(self.lane, &s))?.into_inner(),
-            Err(elapsed) => return Err(network(&elapsed)),
+        let responses = match tokio::time::timeout(OPEN_STREAM_TIMEOUT, opening).await {
+            Ok(opened) => opened.map_err(|s| self.handle_failure(self.channel_kind, &s))?.into_inner(),
+            Err(elapsed) => return Err(network_error(&elapsed)),
         };
         Ok(responses
             .map(move |response| match response {
-                Ok(response) => self.appended(response),
-                Err(status) => Err(self.failed(self.lane, &status)),
+                Ok(response) => self.handle_append_response(response),
+                Err(status) => Err(self.handle_failure(self.channel_kind, &status)),
             })
             .boxed())
     }
 
-    async fn request_vote(&self, request: VoteRequest<Types>, pre: bool) -> Result<VoteResponse<Types>, RpcError> {
+    async fn request_vote(
+        &self,
+        request: VoteRequest<Types>,
+        is_pre_vote: bool,
+    ) -> Result<VoteResponse<Types>, RpcError> {
         let mut client = self.client(ChannelKind::Control).await?;
         let response = client
-            .vote(vote_request_to_wire(&request, pre))
+            .vote(vote_request_to_wire(&request, is_pre_vote))
             .await
-            .map_err(|s| self.failed(ChannelKind::Control, &s))?;
-        vote_response_from_wire(&response.into_inner()).map_err(|e| network(&e))
+            .map_err(|s| self.handle_failure(ChannelKind::Control, &s))?;
+        vote_response_from_wire(&response.into_inner()).map_err(|e| network_error(&e))
     }
 
     async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, RpcError> {
@@ -191,8 +197,8 @@ impl PeerLink {
         let rows = rows.map(|rows| wire::SnapshotChunk { rows, ..Default::default() });
         let last = async { wire::SnapshotChunk { last: true, checksum: checksum(state).await, ..Default::default() } };
         let chunks = futures::stream::iter(std::iter::once(first).chain(rows)).chain(futures::stream::once(last));
-        let response = client.snapshot(chunks).await.map_err(|s| self.failed(ChannelKind::Bulk, &s))?;
-        let vote = vote_from_wire(response.into_inner().vote).map_err(|e| network(&e))?;
+        let response = client.snapshot(chunks).await.map_err(|s| self.handle_failure(ChannelKind::Bulk, &s))?;
+        let vote = vote_from_wire(response.into_inner().vote).map_err(|e| network_error(&e))?;
         Ok(SnapshotResponse::new(vote))
     }
 }
@@ -218,13 +224,13 @@ impl RaftNetworkV2<Types> for PeerLink {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let link: &'s Self = self;
         Box::pin(async move {
-            match link.lane {
+            match link.channel_kind {
                 // Heartbeats share one stream. openraft would open a new one for each, which costs more than
                 // the request.
                 ChannelKind::Control => Ok(input.then(|request| link.append_one(request)).boxed()),
@@ -282,8 +288,11 @@ impl RaftNetworkV2<Types> for PeerLink {
             to: *request.to_node_id(),
             last_log: request.last_log_id().map(log_id_to_wire),
         };
-        let response =
-            client.transfer_leader(message).await.map_err(|s| self.failed(ChannelKind::Control, &s))?.into_inner();
+        let response = client
+            .transfer_leader(message)
+            .await
+            .map_err(|s| self.handle_failure(ChannelKind::Control, &s))?
+            .into_inner();
         if response.refused.is_empty() {
             return Ok(Ok(()));
         }

@@ -100,12 +100,12 @@ pub(crate) fn append_response_from_wire(
     })
 }
 
-pub(crate) fn vote_request_to_wire(request: &VoteRequest<Types>, pre: bool) -> wire::VoteRequest {
+pub(crate) fn vote_request_to_wire(request: &VoteRequest<Types>, is_pre_vote: bool) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id_to_wire),
         transfer: request.leadership_transfer,
-        pre,
+        pre: is_pre_vote,
     }
 }
 

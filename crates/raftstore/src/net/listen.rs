@@ -14,10 +14,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
 /// Timeout of a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent handshakes.
-const HANDSHAKES: usize = 256;
+const MAX_HANDSHAKES: usize = 256;
 
 /// A connection whose client certificate has been verified.
 pub(crate) struct TlsConnection(TlsStream<TcpStream>);
@@ -32,7 +32,7 @@ pub(crate) fn accept(
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(async move {
-        let mut handshakes = PendingHandshakes::new(HANDSHAKES);
+        let mut handshakes = PendingHandshakes::new(MAX_HANDSHAKES);
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -45,8 +45,8 @@ pub(crate) fn accept(
             };
             let (acceptor, sender) = (acceptor.clone(), sender.clone());
             handshakes.spawn(async move {
-                match tokio::time::timeout(HANDSHAKE, handshake(&acceptor, stream)).await {
-                    Ok(Ok(secured)) => drop(sender.send(Ok(secured)).await),
+                match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream)).await {
+                    Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
                     Ok(Err(error)) => tracing::warn!(%from, %error, "the TLS handshake on the peer port failed"),
                     Err(_) => tracing::warn!(%from, "the TLS handshake on the peer port timed out"),
                 }

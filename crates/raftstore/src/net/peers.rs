@@ -100,9 +100,9 @@ impl Peers {
     }
 
     /// Stores the address that a known member has named, until the list of members changes.
-    pub(crate) fn note_address(&self, id: MemberId, address: &str) {
-        if let Some(known) = self.members.lock().get_mut(&id) {
-            address.clone_into(known);
+    pub(crate) fn set_address(&self, id: MemberId, address: &str) {
+        if let Some(stored_address) = self.members.lock().get_mut(&id) {
+            address.clone_into(stored_address);
         }
     }
 
@@ -116,28 +116,28 @@ impl Peers {
     pub(crate) async fn client(
         &self,
         address: &str,
-        lane: ChannelKind,
+        kind: ChannelKind,
         target: Option<MemberId>,
     ) -> Result<Client, NotConnected> {
-        let channel = self.channel(address, lane).await?;
+        let channel = self.channel(address, kind).await?;
         let (cluster, caller) = (self.cluster.clone(), self.caller.clone());
-        let labels = RequestMetadata { cluster, caller, target: target.map(MetadataValue::from) };
-        let client = PeerClient::with_interceptor(channel, labels);
+        let metadata = RequestMetadata { cluster, caller, target: target.map(MetadataValue::from) };
+        let client = PeerClient::with_interceptor(channel, metadata);
         Ok(client.max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
     }
 
     /// Drops a failed connection, so that the next request opens a new one.
-    pub(crate) fn disconnect(&self, address: &str, lane: ChannelKind) {
-        self.channels.lock().remove(&(address.to_owned(), lane));
+    pub(crate) fn disconnect(&self, address: &str, kind: ChannelKind) {
+        self.channels.lock().remove(&(address.to_owned(), kind));
     }
 
-    async fn channel(&self, address: &str, lane: ChannelKind) -> Result<Channel, NotConnected> {
-        let key = (address.to_owned(), lane);
+    async fn channel(&self, address: &str, kind: ChannelKind) -> Result<Channel, NotConnected> {
+        let key = (address.to_owned(), kind);
         if let Some(channel) = self.channels.lock().get(&key) {
             return Ok(channel.clone());
         }
-        let not = |reason: String| NotConnected { address: address.to_owned(), reason };
-        let channel = self.connect(address).await.map_err(not)?;
+        let not_connected = |reason: String| NotConnected { address: address.to_owned(), reason };
+        let channel = self.connect(address).await.map_err(not_connected)?;
         Ok(self.channels.lock().entry(key).or_insert(channel).clone())
     }
 

@@ -8,45 +8,51 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 /// A stream that is reused for the next request.
-pub(crate) struct RequestStream<Q, A>(Mutex<Option<Open<Q, A>>>);
+pub(crate) struct RequestStream<Req, Resp>(Mutex<Option<OpenStream<Req, Resp>>>);
 
-struct Open<Q, A> {
-    questions: mpsc::Sender<Q>,
-    answers: Streaming<A>,
+struct OpenStream<Req, Resp> {
+    requests: mpsc::Sender<Req>,
+    responses: Streaming<Resp>,
 }
 
-impl<Q, A> Default for RequestStream<Q, A> {
+impl<Req, Resp> Default for RequestStream<Req, Resp> {
     fn default() -> Self {
         Self(Mutex::new(None))
     }
 }
 
-impl<Q, A> RequestStream<Q, A> {
+impl<Req, Resp> RequestStream<Req, Resp> {
     /// Sends a request on the open stream, or on a new one that `open` creates. If the caller stops waiting,
     /// the stream is dropped, so that no later request receives the wrong response.
     ///
     /// # Errors
     /// The error that broke the stream. The next request opens a new one.
-    pub(crate) async fn ask<F>(&self, question: Q, open: impl FnOnce(ReceiverStream<Q>) -> F) -> Result<A, Status>
+    pub(crate) async fn send<F>(
+        &self,
+        request: Req,
+        open: impl FnOnce(ReceiverStream<Req>) -> F,
+    ) -> Result<Resp, Status>
     where
-        F: Future<Output = Result<Response<Streaming<A>>, Status>>,
+        F: Future<Output = Result<Response<Streaming<Resp>>, Status>>,
     {
-        let kept = self.0.lock().take();
-        let asked = match kept {
+        let open_stream = self.0.lock().take();
+        let asked = match open_stream {
             // A stream that has ended meanwhile returns the request.
-            Some(kept) => kept.questions.try_send(question).map(|()| kept).map_err(|e| e.into_inner()),
-            None => Err(question),
+            Some(open_stream) => {
+                open_stream.requests.try_send(request).map(|()| open_stream).map_err(|e| e.into_inner())
+            }
+            None => Err(request),
         };
         let mut stream = match asked {
-            Ok(kept) => kept,
-            Err(question) => {
-                let (questions, asked) = mpsc::channel(1);
-                questions.try_send(question).map_err(|_| Status::internal("no room for a first question"))?;
-                Open { questions, answers: open(asked.into()).await?.into_inner() }
+            Ok(open_stream) => open_stream,
+            Err(request) => {
+                let (requests, asked) = mpsc::channel(1);
+                requests.try_send(request).map_err(|_| Status::internal("no room for a first question"))?;
+                OpenStream { requests, responses: open(asked.into()).await?.into_inner() }
             }
         };
-        let answer = stream.answers.message().await?.ok_or_else(|| Status::unavailable("the stream has ended"))?;
+        let response = stream.responses.message().await?.ok_or_else(|| Status::unavailable("the stream has ended"))?;
         *self.0.lock() = Some(stream);
-        Ok(answer)
+        Ok(response)
     }
 }

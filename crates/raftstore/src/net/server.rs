@@ -11,7 +11,7 @@ use crate::batch::Batch;
 use crate::blocking::run_blocking;
 use crate::column_families::decode;
 use crate::context::MemberContext;
-use crate::data_health::{check_agreed, check_log, checksum_at};
+use crate::data_health::{check_log, check_majority_checksum, checksum_at};
 use crate::disk_space::FullDisks;
 use crate::leadership::transfer_leadership;
 use crate::membership::{JoinError, add_member, check_copy, leader_hint, remove_member};
@@ -47,17 +47,18 @@ type Reply<T> = Result<Response<T>, Status>;
 
 /// Serves the other members until cancelled.
 pub(crate) async fn serve<C: Connection + Connected + 'static>(
-    core: Arc<MemberContext>,
+    context: Arc<MemberContext>,
     connections: impl Stream<Item = std::io::Result<C>> + Send,
     stop: CancellationToken,
 ) {
-    let (id, cluster) = (core.id, core.cluster.clone());
-    let service =
-        PeerServer::new(Service { core }).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE);
+    let (id, cluster) = (context.id, context.cluster.clone());
+    let service = PeerServer::new(Service { context })
+        .max_decoding_message_size(MAX_MESSAGE)
+        .max_encoding_message_size(MAX_MESSAGE);
     let service = tonic::service::interceptor::InterceptedService::new(service, move |request: Request<()>| {
         check_target(request.metadata(), &cluster, id).map(|()| request)
     });
-    let served = tonic::transport::Server::builder()
+    let server = tonic::transport::Server::builder()
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
         // Entries come in large messages. Large frames reduce their number.
@@ -67,7 +68,7 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
         .add_service(service)
         .serve_with_incoming(connections);
     tokio::select! {
-        served = served => if let Err(error) = served {
+        result = server => if let Err(error) = result {
             tracing::error!(%error, "the server on the peer port failed");
         },
         () = stop.cancelled() => {}
@@ -76,12 +77,13 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
 
 /// Rejects requests from another cluster, and requests for the former owner of this address.
 fn check_target(metadata: &MetadataMap, cluster: &str, id: u64) -> Result<(), Status> {
-    let is = |name, wanted: &str| metadata.get(name).is_none_or(|value| value.as_bytes() == wanted.as_bytes());
-    if metadata.get(CLUSTER).is_none() || !is(CLUSTER, cluster) {
+    let is_absent_or =
+        |name, expected: &str| metadata.get(name).is_none_or(|value| value.as_bytes() == expected.as_bytes());
+    if metadata.get(CLUSTER).is_none() || !is_absent_or(CLUSTER, cluster) {
         let reason = "this member belongs to another cluster, as after a recovery or a restore";
         return Err(Status::failed_precondition(reason));
     }
-    if !is(TARGET, &id.to_string()) {
+    if !is_absent_or(TARGET, &id.to_string()) {
         return Err(Status::failed_precondition("another member is at this address"));
     }
     Ok(())
@@ -89,10 +91,10 @@ fn check_target(metadata: &MetadataMap, cluster: &str, id: u64) -> Result<(), St
 
 #[derive(Clone)]
 struct Service {
-    core: Arc<MemberContext>,
+    context: Arc<MemberContext>,
 }
 
-fn stopped(error: impl std::fmt::Display) -> Status {
+fn unavailable_status(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
@@ -100,7 +102,7 @@ impl Service {
     /// Returns true if this member leads the caller. A member that was removed while it ran does not know that, and
     /// must not get answers: it no longer receives the log.
     fn leads(&self, caller: Option<u64>) -> bool {
-        self.core.leads() && caller.is_none_or(|id| self.core.knows(id))
+        self.context.leads() && caller.is_none_or(|id| self.context.has_member(id))
     }
 
     /// Returns the read index if this member leads the caller and a quorum confirms it.
@@ -108,9 +110,9 @@ impl Service {
         if !self.leads(caller) {
             return Ok(wire::ReadIndexResponse::default());
         }
-        let index = barrier::confirmed_read_index(&self.core).await.map_err(stopped)?;
-        let FullDisks { members, refuses_data } = self.core.space.full_disks().borrow().clone();
-        let MemberReports { damaged, undecided, witness_log } = reports::current(&self.core);
+        let index = barrier::confirmed_read_index(&self.context).await.map_err(unavailable_status)?;
+        let FullDisks { members, refuses_data } = self.context.space.full_disks().borrow().clone();
+        let MemberReports { damaged, undecided, witness_log } = reports::current(&self.context);
         Ok(wire::ReadIndexResponse {
             leads: true,
             index,
@@ -126,10 +128,11 @@ impl Service {
     /// elections, it stands for election now, and hands leadership over when the other one has caught up. A witness can
     /// only help while its log has the missing entries.
     async fn help_candidate(&self, last_log: Option<LogId>) -> Result<(), Status> {
-        let purged = self.core.raft.data_metrics().borrow_watched().purged.index();
-        let can_help = if self.core.is_witness { purged <= last_log.index() } else { self.core.avoids_elections() };
+        let purged = self.context.raft.data_metrics().borrow_watched().purged.index();
+        let can_help =
+            if self.context.is_witness { purged <= last_log.index() } else { self.context.avoids_elections() };
         if can_help {
-            self.core.raft.trigger().elect(true).await.map_err(stopped)?;
+            self.context.raft.trigger().elect(true).await.map_err(unavailable_status)?;
         }
         Ok(())
     }
@@ -137,31 +140,32 @@ impl Service {
     /// Waits for the leader's last entries, which arrive on another connection than the transfer request.
     /// Without them this member would not stand for election, and the cluster would have no leader for a while.
     async fn wait_for_log(&self, last: Option<&LogId>) {
-        let has_it = |now: &RaftMetrics<Types>| now.last_log_index >= last.map(|id| id.index);
-        let waited = self.core.raft.wait(Some(TRANSFER_WAIT)).metrics(has_it, "the leader's last entry").await;
-        if let Err(error) = waited {
+        let is_caught_up = |metrics: &RaftMetrics<Types>| metrics.last_log_index >= last.map(|id| id.index);
+        let wait_result =
+            self.context.raft.wait(Some(TRANSFER_WAIT)).metrics(is_caught_up, "the leader's last entry").await;
+        if let Err(error) = wait_result {
             tracing::debug!(%error, "the leader's last entries did not arrive in time");
         }
     }
 
     async fn receive_snapshot(&self, mut stream: Streaming<wire::SnapshotChunk>) -> Result<(Vote, Snapshot), Status> {
-        let broken = || Status::invalid_argument("the snapshot is incomplete or malformed");
-        let header = stream.message().await?.and_then(|chunk| chunk.header).ok_or_else(broken)?;
-        let mut assembly = SnapshotAssembler::new(header.revision);
+        let malformed = || Status::invalid_argument("the snapshot is incomplete or malformed");
+        let header = stream.message().await?.and_then(|chunk| chunk.header).ok_or_else(malformed)?;
+        let mut assembler = SnapshotAssembler::new(header.revision);
         let checksum = loop {
-            let chunk = stream.message().await?.ok_or_else(broken)?;
+            let chunk = stream.message().await?.ok_or_else(malformed)?;
             // A leader that does not know witnesses sends the rows to them too.
-            if !self.core.is_witness {
-                assembly.add(&chunk.rows).map_err(|_| broken())?;
+            if !self.context.is_witness {
+                assembler.add(&chunk.rows).map_err(|_| malformed())?;
             }
             if chunk.last {
-                break chunk.checksum.filter(|_| !self.core.is_witness);
+                break chunk.checksum.filter(|_| !self.context.is_witness);
             }
         };
-        let state = verify(assembly.finish(), checksum).await?;
+        let state = verify(assembler.finish(), checksum).await?;
         let meta = SnapshotMeta {
             last_log_id: header.applied.as_ref().map(log_id_from_wire),
-            last_membership: decode(&header.membership, "membership").map_err(|_| broken())?,
+            last_membership: decode(&header.membership, "membership").map_err(|_| malformed())?,
         };
         Ok((vote_from_wire(header.vote)?, Snapshot { meta, snapshot: state }))
     }
@@ -175,9 +179,9 @@ fn caller(metadata: &MetadataMap) -> Option<u64> {
 /// Returns the state if it has this checksum. Old versions do not send one.
 async fn verify(state: State, checksum: Option<u32>) -> Result<State, Status> {
     let Some(expected) = checksum else { return Ok(state) };
-    let checked = run_blocking(move || (state.checksum() == expected).then_some(state));
-    let intact = checked.await.map_err(stopped)?;
-    intact.ok_or_else(|| Status::data_loss("the snapshot does not have the checksum of the leader's state"))
+    let verification = run_blocking(move || (state.checksum() == expected).then_some(state));
+    let verified_state = verification.await.map_err(unavailable_status)?;
+    verified_state.ok_or_else(|| Status::data_loss("the snapshot does not have the checksum of the leader's state"))
 }
 
 #[tonic::async_trait]
@@ -187,111 +191,112 @@ impl Peer for Service {
 
     async fn replicate(&self, request: Request<Streaming<wire::AppendRequest>>) -> Reply<Self::ReplicateStream> {
         // A failed or malformed stream ends. The leader opens another one.
-        let reports = self.core.reports.clone();
-        let valid = move |message: Result<wire::AppendRequest, Status>| {
+        let reports = self.context.reports.clone();
+        let decode_request = move |message: Result<wire::AppendRequest, Status>| {
             let message = message.ok()?;
             reports.raise_replicated(message.replicated);
             append_from_wire(message).ok()
         };
-        let requests = request.into_inner().scan((), move |(), message| std::future::ready(valid(message)));
-        let core = self.core.clone();
+        let requests = request.into_inner().scan((), move |(), message| std::future::ready(decode_request(message)));
+        let context = self.context.clone();
         let requests = requests.then(move |request| {
-            let core = core.clone();
+            let context = context.clone();
             async move {
-                check_log(&core, &request).await;
+                check_log(&context, &request).await;
                 request
             }
         });
-        let (responses, core) = (self.core.raft.stream_append(requests), self.core.clone());
-        let answer = move |result| {
-            let purged = || core.raft.data_metrics().borrow_watched().purged.index();
-            let witness_log = core.is_witness.then(purged).and_then(|purged| core.reports.own_log(purged));
+        let (responses, context) = (self.context.raft.stream_append(requests), self.context.clone());
+        let to_response = move |result| {
+            let purged = || context.raft.data_metrics().borrow_watched().purged.index();
+            let witness_log = context.is_witness.then(purged).and_then(|purged| context.reports.own_log(purged));
             wire::AppendResponse {
-                damaged: core.data.is_damaged(),
+                damaged: context.data.is_damaged(),
                 witness_log: witness_log.map(wire::WitnessLog::from),
-                ..append_response_to_wire(result, core.space.is_full())
+                ..append_response_to_wire(result, context.space.is_full())
             }
         };
-        Ok(Response::new(responses.map(move |result| result.map(&answer).map_err(stopped)).boxed()))
+        Ok(Response::new(responses.map(move |result| result.map(&to_response).map_err(unavailable_status)).boxed()))
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Reply<wire::VoteResponse> {
         let request = request.into_inner();
-        let ask = vote_request_from_wire(&request)?;
-        let raft = &self.core.raft;
-        let last_log = ask.last_log_id;
-        let answer = if request.pre { raft.pre_vote(ask).await } else { raft.vote(ask).await };
-        let answer = answer.map_err(stopped)?;
-        if !answer.vote_granted && answer.last_log_id > last_log {
+        let vote_request = vote_request_from_wire(&request)?;
+        let raft = &self.context.raft;
+        let last_log = vote_request.last_log_id;
+        let response = if request.pre { raft.pre_vote(vote_request).await } else { raft.vote(vote_request).await };
+        let response = response.map_err(unavailable_status)?;
+        if !response.vote_granted && response.last_log_id > last_log {
             self.help_candidate(last_log).await?;
         }
-        Ok(Response::new(vote_response_to_wire(&answer)))
+        Ok(Response::new(vote_response_to_wire(&response)))
     }
 
     async fn snapshot(&self, request: Request<Streaming<wire::SnapshotChunk>>) -> Reply<wire::SnapshotResponse> {
         let (vote, snapshot) = self.receive_snapshot(request.into_inner()).await?;
-        let installed = self.core.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        let installed = self.context.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable_status)?;
         Ok(Response::new(wire::SnapshotResponse { vote: Some(vote_to_wire(&installed.vote)) }))
     }
 
     async fn transfer_leader(&self, request: Request<wire::TransferRequest>) -> Reply<wire::TransferResponse> {
         let request = request.into_inner();
         let last_log = request.last_log.as_ref().map(log_id_from_wire);
-        if request.to == self.core.id {
+        if request.to == self.context.id {
             self.wait_for_log(last_log.as_ref()).await;
         }
         let transfer = TransferLeaderRequest::new(vote_from_wire(request.vote)?, request.to, last_log);
-        let answer = self.core.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
-        let refused = answer.err().map(|error| error.to_string()).unwrap_or_default();
+        let result = self.context.raft.handle_transfer_leader(transfer).await.map_err(unavailable_status)?;
+        let refused = result.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(wire::TransferResponse { refused }))
     }
 
     async fn read_index(&self, request: Request<Streaming<wire::ReadIndexRequest>>) -> Reply<Self::ReadIndexStream> {
         let (service, caller) = (self.clone(), caller(request.metadata()));
-        let answers = request.into_inner().then(move |asked| {
+        let responses = request.into_inner().then(move |message| {
             let service = service.clone();
             async move {
-                asked?;
+                message?;
                 service.confirmed_index(caller).await
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn propose(&self, request: Request<wire::ProposeRequest>) -> Reply<wire::ProposeResponse> {
-        let is_led = self.leads(caller(request.metadata()));
+        let is_callers_leader = self.leads(caller(request.metadata()));
         let request = request.into_inner();
-        if !is_led {
+        if !is_callers_leader {
             return Ok(Response::new(wire::ProposeResponse { proposed: false, full: false }));
         }
-        if self.core.space.refuses_data() && Batch(request.batch.clone()).adds_data() {
+        if self.context.space.refuses_data() && Batch(request.batch.clone()).adds_data() {
             return Ok(Response::new(wire::ProposeResponse { proposed: false, full: true }));
         }
-        let proposed = self.core.queue.push_forwarded(request.batch, request.term).await.map_err(stopped)?;
+        let proposed =
+            self.context.queue.push_forwarded(request.batch, request.term).await.map_err(unavailable_status)?;
         Ok(Response::new(wire::ProposeResponse { proposed, full: false }))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Reply<wire::JoinResponse> {
         let request = request.into_inner();
         let member = request.member.ok_or_else(|| Status::invalid_argument("no member"))?;
-        if request.cluster != self.core.cluster {
+        if request.cluster != self.context.cluster {
             return Err(Status::failed_precondition("the caller belongs to another cluster"));
         }
-        let elsewhere = leader_hint(&self.core);
+        let elsewhere = leader_hint(&self.context);
         if elsewhere.leader != 0 {
             return Ok(Response::new(wire::JoinResponse { elsewhere: Some(elsewhere) }));
         }
         let member = Member { peer: member.peer, meta: member.meta.into_iter().collect() };
-        let joined = match check_copy(&self.core, request.id, request.run).await {
-            Ok(()) if !self.core.leads() => {
+        let result = match check_copy(&self.context, request.id, request.run).await {
+            Ok(()) if !self.context.leads() => {
                 // Without its vote there may be no leader, and without a leader no entry with its new address.
-                self.core.peers.note_address(request.id, &member.peer);
+                self.context.peers.set_address(request.id, &member.peer);
                 return Ok(Response::new(wire::JoinResponse { elsewhere: Some(elsewhere) }));
             }
-            Ok(()) => add_member(&self.core, request.id, member).await,
-            Err(copied) => Err(copied),
+            Ok(()) => add_member(&self.context, request.id, member).await,
+            Err(error) => Err(error),
         };
-        match joined {
+        match result {
             Ok(()) => Ok(Response::new(wire::JoinResponse { elsewhere: None })),
             Err(JoinError::Refused(reason)) => Err(Status::unavailable(reason)),
             Err(refused) => Err(Status::permission_denied(refused.to_string())),
@@ -299,34 +304,34 @@ impl Peer for Service {
     }
 
     async fn identify(&self, _: Request<wire::IdentifyRequest>) -> Reply<wire::IdentifyResponse> {
-        Ok(Response::new(wire::IdentifyResponse { run: self.core.pending.run() }))
+        Ok(Response::new(wire::IdentifyResponse { run: self.context.pending.run() }))
     }
 
     async fn remove(&self, request: Request<wire::RemoveRequest>) -> Reply<wire::RemoveResponse> {
         let id = request.into_inner().id;
         // If the leader removed itself, all writes would wait for an election.
-        if id == self.core.id {
-            transfer_leadership(&self.core, |_| true).await;
+        if id == self.context.id {
+            transfer_leadership(&self.context, |_| true).await;
         }
-        if !self.core.leads() {
-            let elsewhere = Some(leader_hint(&self.core));
+        if !self.context.leads() {
+            let elsewhere = Some(leader_hint(&self.context));
             return Ok(Response::new(wire::RemoveResponse { elsewhere, refused: String::new() }));
         }
-        let refused = remove_member(&self.core, id).await.err().unwrap_or_default();
+        let refused = remove_member(&self.context, id).await.err().unwrap_or_default();
         Ok(Response::new(wire::RemoveResponse { elsewhere: None, refused }))
     }
 
     async fn checksum(&self, request: Request<wire::ChecksumRequest>) -> Reply<wire::ChecksumResponse> {
         let wire::ChecksumRequest { revision, agreed } = request.into_inner();
-        let checksum = checksum_at(&self.core, revision).await.map_err(stopped)?;
+        let checksum = checksum_at(&self.context, revision).await.map_err(unavailable_status)?;
         if let Some(agreed) = agreed {
-            check_agreed(&self.core, revision, checksum, agreed).await;
+            check_majority_checksum(&self.context, revision, checksum, agreed).await;
         }
         Ok(Response::new(wire::ChecksumResponse { checksum }))
     }
 
     async fn ask_witness(&self, request: Request<wire::WitnessMessage>) -> Reply<wire::WitnessMessage> {
-        let content = witness_messages::answer(&self.core, request.into_inner().content).await?;
+        let content = witness_messages::handle_message(&self.context, request.into_inner().content).await?;
         Ok(Response::new(wire::WitnessMessage { content }))
     }
 }

@@ -17,14 +17,14 @@ pub struct Progress {
 impl RaftStore {
     /// Returns this member's progress.
     pub fn progress(&self) -> Progress {
-        let applied = *self.core.applied.borrow();
-        let committed = self.core.raft.data_metrics().borrow_watched().cluster_committed;
+        let applied = *self.context.applied.borrow();
+        let committed = self.context.raft.data_metrics().borrow_watched().cluster_committed;
         Progress { committed: committed.map_or(0, |id| id.index).max(applied), applied }
     }
 
     /// Transfers the leadership to another voter, and waits for the transfer. Returns false if this member still leads.
     pub async fn transfer_leadership(&self, to: MemberId) -> bool {
-        transfer_leadership(&self.core, |id| id == to).await;
-        !self.core.leadership.borrow().leading
+        transfer_leadership(&self.context, |id| id == to).await;
+        !self.context.leadership.borrow().leading
     }
 }

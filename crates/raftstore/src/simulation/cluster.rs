@@ -5,7 +5,7 @@ use super::invariants::{Disks, Invariants};
 use super::network::{Network, SimulatedConnector};
 use crate::config::{Config, ElectionTiming, LogLimits};
 use crate::disk_space::{DiskReserve, DiskUsage};
-use crate::histories::{Answer, Endpoint, Request, execute};
+use crate::histories::{Endpoint, Request, Response, execute};
 use crate::history::Retention;
 use crate::metrics::Metrics;
 use crate::model::{Revision, WatchItem};
@@ -27,7 +27,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 /// Interval at which the members' reports are checked.
-const STEP: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delay before a member tries again to join.
 const JOIN_RETRY: Duration = Duration::from_millis(300);
@@ -49,7 +49,7 @@ pub(super) struct Run {
     pub(super) is_witness: bool,
     pub(super) store: Arc<RaftStore>,
     pub(super) disk: Arc<Disk>,
-    life: CancellationToken,
+    crash_token: CancellationToken,
     /// True when it belongs to the cluster and may serve clients.
     is_ready: Arc<AtomicBool>,
 }
@@ -61,7 +61,7 @@ impl Run {
 
     /// Returns true for a server that leads. A witness only hands over.
     pub(super) fn leads(&self) -> bool {
-        self.store.core.leads()
+        self.store.context.leads()
     }
 }
 
@@ -80,10 +80,10 @@ pub(super) struct Cluster {
     pub(super) stopped: BTreeMap<MemberId, Rows>,
     disks: Disks,
     /// The last checked revision of each member.
-    checked: BTreeMap<MemberId, Revision>,
+    checked_revisions: BTreeMap<MemberId, Revision>,
     directory: PathBuf,
     /// Number of databases so far.
-    databases: usize,
+    database_count: usize,
     retention: Retention,
 }
 
@@ -103,25 +103,29 @@ impl Cluster {
             witnesses: BTreeSet::new(),
             stopped: BTreeMap::new(),
             disks: Disks::new(),
-            checked: BTreeMap::new(),
+            checked_revisions: BTreeMap::new(),
             directory: std::env::var_os(super::DIRECTORY).expect("a directory").into(),
-            databases: 0,
+            database_count: 0,
         }
     }
 
     /// Starts a member with the rows on its disk. It joins the cluster by itself.
     pub(super) async fn start(&mut self, id: MemberId, rows: Rows) {
-        self.databases += 1;
-        let path = self.directory.join(self.databases.to_string());
+        self.database_count += 1;
+        let path = self.directory.join(self.database_count.to_string());
         let metrics = Metrics::new(&mut Registry::default());
         let random = Random::new(self.random.number());
         let (disk, database) = Disk::open(id, rows, (&path, metrics.clone()), random, self.invariants.clone());
-        let life = CancellationToken::new();
-        let incoming = self.network.listen(&address(id), id, life.clone());
+        let crash_token = CancellationToken::new();
+        let incoming = self.network.listen(&address(id), id, crash_token.clone());
         let platform = Platform {
             disk: database,
             metrics,
-            connector: Arc::new(SimulatedConnector { network: self.network.clone(), member: id, life: life.clone() }),
+            connector: Arc::new(SimulatedConnector {
+                network: self.network.clone(),
+                member: id,
+                crash_token: crash_token.clone(),
+            }),
             address: ([127, 0, 0, 1], 2380).into(),
             accept: move || UnboundedReceiverStream::new(incoming),
         };
@@ -145,11 +149,11 @@ impl Cluster {
             disk_probe: Arc::new(move |_| Ok(usage(probe.is_full()))),
         };
         let store = RaftStore::start_on(platform, config).await.expect("the member starts");
-        let run = Run { id, is_witness, store, disk: disk.clone(), life, is_ready: Arc::default() };
+        let run = Run { id, is_witness, store, disk: disk.clone(), crash_token, is_ready: Arc::default() };
         self.disks.insert(id, disk);
-        self.checked.remove(&id);
+        self.checked_revisions.remove(&id);
         self.runs.lock().insert(id, run.clone());
-        let others = (id != RaftStore::FIRST_MEMBER || self.databases > 1).then(|| self.addresses());
+        let others = (id != RaftStore::FIRST_MEMBER || self.database_count > 1).then(|| self.addresses());
         tokio::spawn(async move {
             let join = async {
                 while run.store.ensure_member(others.as_deref()).await.is_err() && !run.store.is_removed() {
@@ -159,7 +163,7 @@ impl Cluster {
             };
             tokio::select! {
                 biased;
-                () = run.life.cancelled() => {}
+                () = run.crash_token.cancelled() => {}
                 () = join => {}
             }
         });
@@ -172,7 +176,7 @@ impl Cluster {
     /// Ends a member without warning, and loses some of what it has not synced.
     pub(super) fn crash(&mut self, id: MemberId) {
         let Some(run) = self.runs.lock().remove(&id) else { return };
-        run.life.cancel();
+        run.crash_token.cancel();
         self.stopped.insert(id, run.disk.crash(&mut self.random));
         // Nobody hears the rest of this run any more. This only ends its tasks.
         tokio::spawn(async move { run.store.shutdown().await });
@@ -203,44 +207,44 @@ impl Cluster {
     }
 
     /// Runs a future, and checks the invariants meanwhile.
-    pub(super) async fn during<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub(super) async fn with_checks<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         loop {
             tokio::select! {
                 biased;
-                done = &mut future => return done,
-                () = tokio::time::sleep(STEP) => self.check(),
+                output = &mut future => return output,
+                () = tokio::time::sleep(CHECK_INTERVAL) => self.check(),
             }
         }
     }
 
     /// Lets time pass.
-    pub(super) async fn wait(&mut self, time: Duration) {
-        self.during(tokio::time::sleep(time)).await;
+    pub(super) async fn wait(&mut self, duration: Duration) {
+        self.with_checks(tokio::time::sleep(duration)).await;
     }
 
     /// Waits until a condition is true. Returns false if that takes too long.
-    pub(super) async fn wait_for(&mut self, most: Duration, condition: impl Fn(&Self) -> bool) -> bool {
-        let end = tokio::time::Instant::now() + most;
+    pub(super) async fn wait_for(&mut self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
+        let deadline = tokio::time::Instant::now() + timeout;
         while !condition(self) {
-            if tokio::time::Instant::now() >= end {
+            if tokio::time::Instant::now() >= deadline {
                 return false;
             }
-            self.wait(STEP).await;
+            self.wait(CHECK_INTERVAL).await;
         }
         true
     }
 
     fn check(&mut self) {
         for run in self.running() {
-            let metrics = run.store.core.raft.metrics().borrow_watched().clone();
-            self.invariants.lock().observed(&metrics, &self.disks);
+            let metrics = run.store.context.raft.metrics().borrow_watched().clone();
+            self.invariants.lock().check_metrics(&metrics, &self.disks);
             if run.is_witness {
                 continue;
             }
             let revision = run.store.view().revision();
-            if self.checked.insert(run.id, revision) != Some(revision) {
-                self.invariants.lock().has_state(run.id, run.store.checksum());
+            if self.checked_revisions.insert(run.id, revision) != Some(revision) {
+                self.invariants.lock().check_state(run.id, run.store.checksum());
             }
         }
     }
@@ -263,35 +267,39 @@ impl Endpoint for Run {
         self.id
     }
 
-    async fn call(&self, request: Request) -> Option<Answer> {
+    async fn call(&self, request: Request) -> Option<Response> {
         tokio::select! {
             biased;
-            () = self.life.cancelled() => None,
-            answer = execute(&*self.store, request) => Some(answer),
+            () = self.crash_token.cancelled() => None,
+            response = execute(&*self.store, request) => Some(response),
         }
     }
 
     async fn watch(&self, prefix: Bytes, from: Revision) -> Option<Result<Box<dyn Watch>, Error>> {
-        if self.life.is_cancelled() {
+        if self.crash_token.is_cancelled() {
             return None;
         }
         let watch = self.store.watch(prefix, from);
-        Some(watch.map(|watch| Box::new(MortalWatch { watch, life: self.life.clone() }) as Box<dyn Watch>))
+        Some(
+            watch.map(|watch| {
+                Box::new(WatchUntilCrash { watch, crash_token: self.crash_token.clone() }) as Box<dyn Watch>
+            }),
+        )
     }
 }
 
 /// A watch that ends when its member crashes.
-struct MortalWatch {
+struct WatchUntilCrash {
     watch: Box<dyn Watch>,
-    life: CancellationToken,
+    crash_token: CancellationToken,
 }
 
 #[async_trait::async_trait]
-impl Watch for MortalWatch {
+impl Watch for WatchUntilCrash {
     async fn next(&mut self) -> Result<WatchItem, Error> {
         tokio::select! {
             biased;
-            () = self.life.cancelled() => Err(Error::Stopped),
+            () = self.crash_token.cancelled() => Err(Error::Stopped),
             item = self.watch.next() => item,
         }
     }

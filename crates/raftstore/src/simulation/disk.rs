@@ -97,7 +97,7 @@ pub(super) struct Disk {
     /// False after the crash: the member's tasks may still end, but nobody sees what they write.
     is_alive: AtomicBool,
     /// Additional time of each write, in milliseconds.
-    slowness: AtomicU64,
+    write_delay_millis: AtomicU64,
     is_full: AtomicBool,
 }
 
@@ -120,8 +120,10 @@ impl Disk {
         }
         db.write(batch).expect("a write");
         let state = State { written: rows.clone(), durable: rows, unsynced: Vec::new() };
-        let (is_alive, slowness, is_full) = (AtomicBool::new(true), AtomicU64::new(0), AtomicBool::new(false));
-        let disk = Arc::new(Self { member, state: Mutex::new(state), invariants, is_alive, slowness, is_full });
+        let (is_alive, write_delay_millis, is_full) =
+            (AtomicBool::new(true), AtomicU64::new(0), AtomicBool::new(false));
+        let disk =
+            Arc::new(Self { member, state: Mutex::new(state), invariants, is_alive, write_delay_millis, is_full });
 
         let (sender, mut jobs) = mpsc::unbounded_channel::<WriteJob>();
         let send = move |job| {
@@ -129,12 +131,13 @@ impl Disk {
             let _ = sender.send(job);
         };
         let (mut database, mut writer) = Database::with_queue(db, metrics, send);
-        let flushed = disk.clone();
-        database.flushed = Some(Box::new(move || flushed.flushed()));
+        let flush_observer = disk.clone();
+        database.flushed = Some(Box::new(move || flush_observer.flushed()));
         let model = disk.clone();
         tokio::spawn(async move {
             while let Some(first) = jobs.recv().await {
-                let micros = 200 + random.below(3_000) as u64 + 1_000 * model.slowness.load(Ordering::Relaxed);
+                let micros =
+                    200 + random.below(3_000) as u64 + 1_000 * model.write_delay_millis.load(Ordering::Relaxed);
                 tokio::time::sleep(Duration::from_micros(micros)).await;
                 let mut group = VecDeque::from([first]);
                 while !random.one_in(3)
@@ -188,10 +191,10 @@ impl Disk {
     pub(super) fn crash(&self, random: &mut Random) -> Rows {
         self.is_alive.store(false, Ordering::Relaxed);
         let state = self.state.lock();
-        let mut left = state.durable.clone();
-        let survivors = random.below(state.unsynced.len() + 1);
-        state.unsynced[..survivors].iter().for_each(|change| left.apply(change));
-        left
+        let mut surviving_rows = state.durable.clone();
+        let surviving_count = random.below(state.unsynced.len() + 1);
+        state.unsynced[..surviving_count].iter().for_each(|change| surviving_rows.apply(change));
+        surviving_rows
     }
 
     /// Returns the rows that survive every crash.
@@ -206,7 +209,7 @@ impl Disk {
 
     /// Adds a delay in milliseconds to each write.
     pub(super) fn slow_down(&self, delay: u64) {
-        self.slowness.store(delay, Ordering::Relaxed);
+        self.write_delay_millis.store(delay, Ordering::Relaxed);
     }
 
     /// Sets whether the disk reports that it is full.

@@ -14,22 +14,22 @@ const MEMBERS: MemberId = 3;
 const CLIENTS: usize = 4;
 
 /// In one of so many seeds, the last member is a witness.
-const WITNESS_SHARE: u64 = 4;
+const WITNESS_ONE_IN: u64 = 4;
 
 /// Number of faults in a run. No kind happens twice, so a run has most of them.
 const FAULTS: usize = 9;
 
 /// One fault in so many lasts while the next one happens.
-const LASTING: usize = 4;
+const OVERLAP_ONE_IN: usize = 4;
 
 /// Longest pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Time that a cluster without faults has to recover.
-const RECOVERY: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time in which members purge their log. It usually takes a few seconds.
-const PURGE: Duration = Duration::from_secs(30);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -89,7 +89,7 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
             let allocated = first.store.allocate_id().await.map_err(|error| error.to_string())?;
             assert_eq!(allocated, id);
         }
-        if id == MEMBERS && seed.is_multiple_of(WITNESS_SHARE) {
+        if id == MEMBERS && seed.is_multiple_of(WITNESS_ONE_IN) {
             cluster.witnesses.insert(id);
         }
         cluster.start(id, Rows::default()).await;
@@ -97,16 +97,16 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
     }
     let runs = cluster.runs.clone();
     let serves_clients = |run: &&Run| run.is_ready() && !run.is_witness;
-    let ready = move || runs.lock().values().filter(serves_clients).cloned().collect::<Vec<Run>>();
+    let ready_members = move || runs.lock().values().filter(serves_clients).cloned().collect::<Vec<Run>>();
     let members: Vec<MemberId> = (1..=MEMBERS).collect();
-    let session = Session::start(ready, &members, (CLIENTS, PAUSE), &mut cluster.random);
+    let session = Session::start(ready_members, &members, (CLIENTS, PAUSE), &mut cluster.random);
 
     let mut faults = ALL_FAULTS.to_vec();
     for _ in 0..FAULTS {
         let fault = faults.swap_remove(cluster.random.below(faults.len()));
         inject(&mut cluster, fault).await?;
         // Without members, nothing could happen.
-        if cluster.random.one_in(LASTING) && !cluster.running().is_empty() {
+        if cluster.random.one_in(OVERLAP_ONE_IN) && !cluster.running().is_empty() {
             continue;
         }
         heal(&mut cluster).await;
@@ -115,7 +115,7 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
     }
     heal(&mut cluster).await;
     recover(&mut cluster).await?;
-    let (history, last) = cluster.during(session.finish()).await?;
+    let (history, last) = cluster.with_checks(session.finish()).await?;
     compare(&mut cluster, last).await?;
     let violations = std::mem::take(&mut cluster.invariants.lock().violations);
     if !violations.is_empty() {
@@ -128,40 +128,40 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
     let running = cluster.running();
     let ids: Vec<MemberId> = running.iter().map(|run| run.id).collect();
-    let chosen = cluster.random.below(2 * running.len());
-    let Some(victim) = running.get(chosen).cloned().or_else(|| cluster.leader()) else { return Ok(()) };
+    let victim_index = cluster.random.below(2 * running.len());
+    let Some(victim) = running.get(victim_index).cloned().or_else(|| cluster.leader()) else { return Ok(()) };
     let others = ids.iter().copied().filter(|id| *id != victim.id);
-    let time = Duration::from_millis(200 + cluster.random.below(6_000) as u64);
+    let duration = Duration::from_millis(200 + cluster.random.below(6_000) as u64);
     match fault {
         Fault::Crash => cluster.crash(victim.id),
         Fault::CrashAll => ids.iter().for_each(|id| cluster.crash(*id)),
         Fault::Stop => {
-            cluster.during(victim.store.shutdown()).await;
+            cluster.with_checks(victim.store.shutdown()).await;
             cluster.crash(victim.id);
         }
         Fault::Partition => {
-            let most = if cluster.random.one_in(3) { 1 } else { ids.len() };
-            cluster.network.cut(others.take(most).flat_map(|id| [(id, victim.id), (victim.id, id)]));
+            let cut_count = if cluster.random.one_in(3) { 1 } else { ids.len() };
+            cluster.network.cut(others.take(cut_count).flat_map(|id| [(id, victim.id), (victim.id, id)]));
         }
         Fault::OneWay => {
-            let receives = cluster.random.one_in(2);
-            cluster.network.cut(others.map(|id| if receives { (victim.id, id) } else { (id, victim.id) }));
+            let blocks_outgoing = cluster.random.one_in(2);
+            cluster.network.cut(others.map(|id| if blocks_outgoing { (victim.id, id) } else { (id, victim.id) }));
         }
-        Fault::Loss => cluster.network.lose(5 + cluster.random.below(15)),
+        Fault::Loss => cluster.network.set_loss_rate(5 + cluster.random.below(15)),
         Fault::Latency => cluster.network.slow_down(10 + cluster.random.below(40)),
         Fault::Snapshot => {
-            require_snapshots(cluster).await;
+            force_snapshots(cluster).await;
             return Ok(());
         }
         Fault::OldMessages => send_old_messages(cluster).await,
         Fault::SlowDisk => {
-            let (delay, all) = (50 + cluster.random.below(500) as u64, cluster.random.one_in(2));
-            running.iter().filter(|run| all || run.id == victim.id).for_each(|run| run.disk.slow_down(delay));
+            let (delay, affects_all) = (50 + cluster.random.below(500) as u64, cluster.random.one_in(2));
+            running.iter().filter(|run| affects_all || run.id == victim.id).for_each(|run| run.disk.slow_down(delay));
         }
         Fault::FullDisks => running.iter().take(2).for_each(|run| run.disk.fill(true)),
         Fault::Replacement => return replace(cluster, victim.id).await,
     }
-    cluster.wait(time).await;
+    cluster.wait(duration).await;
     if cluster.random.one_in(2) {
         disconnect(cluster, victim.id);
     }
@@ -174,28 +174,28 @@ fn disconnect(cluster: &Cluster, id: MemberId) {
 }
 
 /// Makes a server need a snapshot, once or twice in a row, while its clients and their watches stay.
-async fn require_snapshots(cluster: &mut Cluster) {
+async fn force_snapshots(cluster: &mut Cluster) {
     heal(cluster).await;
     let servers = cluster.servers();
     let Some(victim) = servers.get(cluster.random.below(servers.len())) else { return };
-    let purged = |run: &Run| run.store.core.raft.metrics().borrow_watched().purged.map(|id| id.index);
+    let purged = |run: &Run| run.store.context.raft.metrics().borrow_watched().purged.map(|id| id.index);
     for _ in 0..=cluster.random.below(2) {
-        let last = victim.store.core.raft.metrics().borrow_watched().last_log_index;
+        let last = victim.store.context.raft.metrics().borrow_watched().last_log_index;
         let is_ahead = |run: &Run| run.id == victim.id || purged(run) > last;
         cluster.network.cut(cluster.running().iter().flat_map(|run| [(run.id, victim.id), (victim.id, run.id)]));
         // Otherwise, entries that are on their way would arrive after all.
         disconnect(cluster, victim.id);
-        cluster.wait_for(PURGE, |cluster| cluster.servers().iter().all(is_ahead)).await;
+        cluster.wait_for(PURGE_TIMEOUT, |cluster| cluster.servers().iter().all(is_ahead)).await;
         cluster.network.heal();
         if cluster.random.one_in(4) {
             // On a slow disk, the crash often comes while the snapshot is installed.
             victim.disk.slow_down(300);
-            let time = cluster.random.below(1_500) as u64;
-            cluster.wait(Duration::from_millis(time)).await;
+            let millis = cluster.random.below(1_500) as u64;
+            cluster.wait(Duration::from_millis(millis)).await;
             return cluster.crash(victim.id);
         }
         let newest = servers.iter().map(|run| run.store.view().revision()).max().unwrap_or_default();
-        let _ = cluster.during(victim.store.wait_for(newest, RECOVERY)).await;
+        let _ = cluster.with_checks(victim.store.wait_for(newest, RECOVERY_TIMEOUT)).await;
     }
 }
 
@@ -211,7 +211,11 @@ async fn heal(cluster: &mut Cluster) {
 /// Waits until all members run and serve clients.
 async fn recover(cluster: &mut Cluster) -> Result<(), String> {
     let is_ready = |cluster: &Cluster| cluster.running().iter().all(Run::is_ready);
-    if cluster.wait_for(RECOVERY, is_ready).await { Ok(()) } else { Err("the cluster does not recover".to_owned()) }
+    if cluster.wait_for(RECOVERY_TIMEOUT, is_ready).await {
+        Ok(())
+    } else {
+        Err("the cluster does not recover".to_owned())
+    }
 }
 
 /// Sends old messages again, which a slow network could have kept.
@@ -221,70 +225,70 @@ async fn send_old_messages(cluster: &mut Cluster) {
         if terms.is_empty() {
             return;
         }
-        let (term, most) = (*cluster.random.of(&terms), cluster.random.below(20));
+        let (term, max_entries) = (*cluster.random.of(&terms), cluster.random.below(20));
         let (append, vote) = {
             let invariants = cluster.invariants.lock();
-            (invariants.old_append(term, most), invariants.old_vote(term))
+            (invariants.old_append(term, max_entries), invariants.old_vote(term))
         };
         // Nobody sends messages to itself.
         let is_other = |sender: MemberId| sender != run.id;
         let send = async {
             if let Some(append) = append.filter(|append| is_other(append.vote.leader_id.voted_for)) {
-                let _ = run.store.core.raft.append_entries(append).await;
+                let _ = run.store.context.raft.append_entries(append).await;
             }
             if let Some(vote) = vote.filter(|vote| is_other(vote.vote.leader_id.voted_for)) {
-                let _ = run.store.core.raft.vote(vote).await;
+                let _ = run.store.context.raft.vote(vote).await;
             }
         };
         // A member without a working disk does not answer.
-        let _ = cluster.during(tokio::time::timeout(Duration::from_secs(1), send)).await;
+        let _ = cluster.with_checks(tokio::time::timeout(Duration::from_secs(1), send)).await;
     }
 }
 
 /// Replaces a member. Its former self must not come back.
-async fn replace(cluster: &mut Cluster, gone: MemberId) -> Result<(), String> {
+async fn replace(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> {
     heal(cluster).await;
     recover(cluster).await?;
-    let Some(other) = cluster.servers().into_iter().find(|run| run.id != gone) else { return Ok(()) };
-    let Ok(id) = cluster.during(other.store.allocate_id()).await else { return Ok(()) };
-    if cluster.witnesses.contains(&gone) {
+    let Some(other) = cluster.servers().into_iter().find(|run| run.id != old_id) else { return Ok(()) };
+    let Ok(id) = cluster.with_checks(other.store.allocate_id()).await else { return Ok(()) };
+    if cluster.witnesses.contains(&old_id) {
         // A cluster has at most one witness, so the old one leaves before the new one joins.
-        if cluster.during(other.store.remove_member(gone)).await.is_err() {
+        if cluster.with_checks(other.store.remove_member(old_id)).await.is_err() {
             return Ok(());
         }
         cluster.witnesses.insert(id);
     }
     cluster.start(id, Rows::default()).await;
     recover(cluster).await?;
-    if cluster.during(other.store.remove_member(gone)).await.is_err() {
+    if cluster.with_checks(other.store.remove_member(old_id)).await.is_err() {
         return Ok(());
     }
-    cluster.crash(gone);
-    let Some(rows) = cluster.stopped.remove(&gone) else { return Ok(()) };
-    cluster.start(gone, rows).await;
-    let is_known = |cluster: &Cluster| {
+    cluster.crash(old_id);
+    let Some(rows) = cluster.stopped.remove(&old_id) else { return Ok(()) };
+    cluster.start(old_id, rows).await;
+    let is_join_decided = |cluster: &Cluster| {
         let runs = cluster.runs.lock();
-        runs.get(&gone).is_none_or(|run| run.is_ready() || run.store.is_removed())
+        runs.get(&old_id).is_none_or(|run| run.is_ready() || run.store.is_removed())
     };
-    cluster.wait_for(RECOVERY, is_known).await;
-    let returned = cluster.runs.lock().get(&gone).is_some_and(Run::is_ready);
-    cluster.crash(gone);
-    cluster.stopped.remove(&gone);
-    if returned { Err(format!("the removed member {gone} is a member again")) } else { Ok(()) }
+    cluster.wait_for(RECOVERY_TIMEOUT, is_join_decided).await;
+    let has_rejoined = cluster.runs.lock().get(&old_id).is_some_and(Run::is_ready);
+    cluster.crash(old_id);
+    cluster.stopped.remove(&old_id);
+    if has_rejoined { Err(format!("the removed member {old_id} is a member again")) } else { Ok(()) }
 }
 
 /// Compares the data of all members at the last revision.
 async fn compare(cluster: &mut Cluster, last: Revision) -> Result<(), String> {
     let servers = cluster.servers();
     for run in &servers {
-        let reached = cluster.during(run.store.wait_for(last, RECOVERY)).await;
+        let reached = cluster.with_checks(run.store.wait_for(last, RECOVERY_TIMEOUT)).await;
         reached.map_err(|error| format!("member {} does not catch up: {error}", run.id))?;
-        cluster.invariants.lock().has_state(run.id, run.store.checksum());
+        cluster.invariants.lock().check_state(run.id, run.store.checksum());
     }
-    cluster.wait_for(RECOVERY, |cluster| cluster.running().iter().any(Run::leads)).await;
+    cluster.wait_for(RECOVERY_TIMEOUT, |cluster| cluster.running().iter().any(Run::leads)).await;
     let leader = servers.iter().find(|run| run.leads()).ok_or("the cluster has no leader after its recovery")?;
-    match cluster.during(leader.store.compare_data()).await {
-        Ok(compared) if compared == DataComparison::default() => Ok(()),
+    match cluster.with_checks(leader.store.compare_data()).await {
+        Ok(comparison) if comparison == DataComparison::default() => Ok(()),
         other => Err(format!("K9: the members compare their data: {other:?}")),
     }
 }

@@ -42,14 +42,14 @@ impl Invariants {
     /// Checks one row of the log or the vote before a member writes it. `rows` are those on its disk.
     pub(super) fn written(&mut self, member: MemberId, rows: &Rows, change: &RowChange) {
         match change {
-            RowChange::Put(Family::Log, key, row) => self.entry_written(member, rows, key, row),
+            RowChange::Put(Family::Log, key, row) => self.check_log_matching(member, rows, key, row),
             RowChange::Put(Family::Meta, key, row) if key == meta::VOTE => {
                 // A committed vote only says who leads: the member may have voted for another candidate.
                 let Some(vote) = decode::<Vote>(row, "meta").ok().filter(|vote| !vote.committed) else { return };
                 let (term, candidate) = (vote.leader_id.term, vote.leader_id.voted_for);
                 let first = *self.votes.entry((member, term)).or_insert(candidate);
                 if first != candidate {
-                    self.violated(format!("member {member} votes for {first} and {candidate} in term {term}"));
+                    self.add_violation(format!("member {member} votes for {first} and {candidate} in term {term}"));
                 }
             }
             _ => {}
@@ -57,18 +57,18 @@ impl Invariants {
     }
 
     /// Log matching: entries with the same index and term are equal, and so are all entries before them.
-    fn entry_written(&mut self, member: MemberId, rows: &Rows, key: &Bytes, row: &Bytes) {
+    fn check_log_matching(&mut self, member: MemberId, rows: &Rows, key: &Bytes, row: &Bytes) {
         let Ok(entry) = parse_index(key).and_then(|index| decode_entry(index, row)) else {
-            return self.violated(format!("member {member} writes a damaged entry"));
+            return self.add_violation(format!("member {member} writes a damaged entry"));
         };
         let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
         let previous = index.checked_sub(1).and_then(|before| rows.term_at(before));
         match self.entries.get_mut(&(term, index)) {
-            Some(known) => {
-                let differs = known.row != *row || known.previous.zip(previous).is_some_and(|(a, b)| a != b);
-                known.previous = known.previous.or(previous);
+            Some(existing) => {
+                let differs = existing.row != *row || existing.previous.zip(previous).is_some_and(|(a, b)| a != b);
+                existing.previous = existing.previous.or(previous);
                 if differs {
-                    self.violated(format!("member {member} has another entry {index} of term {term}"));
+                    self.add_violation(format!("member {member} has another entry {index} of term {term}"));
                 }
             }
             None => drop(self.entries.insert((term, index), WrittenEntry { previous, row: row.clone() })),
@@ -76,75 +76,85 @@ impl Invariants {
     }
 
     /// Checks what a running member reports.
-    pub(super) fn observed(&mut self, metrics: &RaftMetrics<Types>, disks: &Disks) {
+    pub(super) fn check_metrics(&mut self, metrics: &RaftMetrics<Types>, disks: &Disks) {
         let (member, term) = (metrics.id, metrics.current_term);
         let Some(disk) = disks.get(&member) else { return };
         let durable = disk.durable();
         if metrics.vote.leader_id.term > durable.vote().map_or(0, |vote| vote.leader_id.term) {
-            self.violated(format!("member {member} relies on a vote that is not on its disk: {}", metrics.vote));
+            self.add_violation(format!("member {member} relies on a vote that is not on its disk: {}", metrics.vote));
         }
         let (purged, applied) = (durable.purged().map(|id| id.index), durable.applied().map(|id| id.index));
         if purged > applied {
-            self.violated(format!("member {member} has purged entry {purged:?}, but its state is that of {applied:?}"));
+            self.add_violation(format!(
+                "member {member} has purged entry {purged:?}, but its state is that of {applied:?}"
+            ));
         }
         if metrics.state.is_leader() && metrics.vote.committed {
-            self.leads(member, term, &disk.written());
+            self.check_leader(member, term, &disk.written());
             if let Some(committed) = metrics.cluster_committed {
-                self.commits(committed, metrics, disks);
+                self.check_commit(committed, metrics, disks);
             }
         }
     }
 
     /// Election safety and leader completeness.
-    fn leads(&mut self, member: MemberId, term: u64, rows: &Rows) {
+    fn check_leader(&mut self, member: MemberId, term: u64, rows: &Rows) {
         match self.leaders.insert(term, member) {
-            Some(other) if other != member => self.violated(format!("{other} and {member} both lead in term {term}")),
+            Some(other) if other != member => {
+                self.add_violation(format!("{other} and {member} both lead in term {term}"))
+            }
             Some(_) => {}
             None => {
-                let earlier = self.committed.iter().rev().find(|(_, written)| **written < term);
-                if let Some((index, written)) = earlier.filter(|(index, written)| !rows.contains(**index, **written)) {
-                    let missing = format!("the leader {member} of term {term} lacks entry {index} of term {written}");
-                    self.violated(missing);
+                let earlier = self.committed.iter().rev().find(|(_, entry_term)| **entry_term < term);
+                if let Some((index, entry_term)) =
+                    earlier.filter(|(index, entry_term)| !rows.contains(**index, **entry_term))
+                {
+                    let message =
+                        format!("the leader {member} of term {term} lacks entry {index} of term {entry_term}");
+                    self.add_violation(message);
                 }
             }
         }
     }
 
     /// Committed entries never change, and are on the disks of a quorum.
-    fn commits(&mut self, committed: LogId, metrics: &RaftMetrics<Types>, disks: &Disks) {
+    fn check_commit(&mut self, committed: LogId, metrics: &RaftMetrics<Types>, disks: &Disks) {
         let (index, term) = (committed.index, committed.leader_id.term);
         match self.committed.insert(index, term) {
-            Some(other) if other != term => self.violated(format!("entry {index} is committed in {other} and {term}")),
+            Some(other) if other != term => {
+                self.add_violation(format!("entry {index} is committed in {other} and {term}"))
+            }
             Some(_) => {}
             // Older entries may have been committed with other members.
             None if metrics.membership_config.log_id().is_none_or(|config| config.index > index) => {}
             None => {
-                let has_it = |id: &&MemberId| disks.get(*id).is_some_and(|disk| disk.durable().contains(index, term));
+                let has_entry =
+                    |id: &&MemberId| disks.get(*id).is_some_and(|disk| disk.durable().contains(index, term));
                 let config = metrics.membership_config.get_joint_config();
-                if !config.iter().all(|voters| voters.iter().filter(has_it).count() > voters.len() / 2) {
-                    self.violated(format!("entry {index} of term {term} is committed without a quorum of disks"));
+                if !config.iter().all(|voters| voters.iter().filter(has_entry).count() > voters.len() / 2) {
+                    self.add_violation(format!("entry {index} of term {term} is committed without a quorum of disks"));
                 }
             }
         }
     }
 
     /// State machine safety: all members have the same keys at a revision.
-    pub(super) fn has_state(&mut self, member: MemberId, (revision, checksum): (Revision, u32)) {
+    pub(super) fn check_state(&mut self, member: MemberId, (revision, checksum): (Revision, u32)) {
         if *self.states.entry(revision).or_insert(checksum) != checksum {
-            self.violated(format!("member {member} has other keys at revision {revision}"));
+            self.add_violation(format!("member {member} has other keys at revision {revision}"));
         }
     }
 
-    fn violated(&mut self, what: String) {
-        self.violations.push(what);
+    fn add_violation(&mut self, message: String) {
+        self.violations.push(message);
     }
 
-    /// Returns an old message of a leader, which a slow network could deliver now: up to `most` entries of one term.
-    pub(super) fn old_append(&self, term: u64, most: usize) -> Option<AppendEntriesRequest<Types>> {
+    /// Returns an old message of a leader, which a slow network could deliver now: up to `max_entries` entries of one term.
+    pub(super) fn old_append(&self, term: u64, max_entries: usize) -> Option<AppendEntriesRequest<Types>> {
         let leader = *self.leaders.get(&term)?;
         let mut entries = self.entries.range((term, 0)..(term + 1, 0)).filter(|(_, entry)| entry.previous.is_some());
         let (&(_, first), oldest) = entries.next()?;
-        let following = self.entries.range((term, first)..(term + 1, 0)).take(most);
+        let following = self.entries.range((term, first)..(term + 1, 0)).take(max_entries);
         let decoded = following.map(|((_, index), entry)| decode_entry(*index, &entry.row).ok());
         Some(AppendEntriesRequest {
             vote: Vote { leader_id: RaftLeaderId::new(term, leader), committed: true },

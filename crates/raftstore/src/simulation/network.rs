@@ -28,7 +28,7 @@ type Cuts = BTreeSet<(MemberId, MemberId)>;
 struct Listener {
     member: MemberId,
     incoming: mpsc::UnboundedSender<io::Result<DuplexStream>>,
-    life: CancellationToken,
+    crash_token: CancellationToken,
 }
 
 /// The network of a simulation.
@@ -39,7 +39,7 @@ pub(super) struct Network {
     /// One message in this many breaks its connection. 0 means none.
     losses: Mutex<usize>,
     /// Factor of all delays.
-    slowness: AtomicUsize,
+    delay_factor: AtomicUsize,
     /// Ends all connections between two members, of which the first has the lower id.
     links: Mutex<BTreeMap<(MemberId, MemberId), CancellationToken>>,
 }
@@ -51,15 +51,15 @@ impl Network {
             listeners: Mutex::default(),
             cuts: watch::Sender::default(),
             losses: Mutex::new(0),
-            slowness: AtomicUsize::new(1),
+            delay_factor: AtomicUsize::new(1),
             links: Mutex::default(),
         })
     }
 
     /// Makes a member reachable at an address until its life ends.
-    pub(super) fn listen(&self, address: &str, member: MemberId, life: CancellationToken) -> Incoming {
+    pub(super) fn listen(&self, address: &str, member: MemberId, crash_token: CancellationToken) -> Incoming {
         let (incoming, accepted) = mpsc::unbounded_channel();
-        self.listeners.lock().insert(address.to_owned(), Listener { member, incoming, life });
+        self.listeners.lock().insert(address.to_owned(), Listener { member, incoming, crash_token });
         accepted
     }
 
@@ -69,13 +69,13 @@ impl Network {
     }
 
     /// Breaks one connection in so many messages.
-    pub(super) fn lose(&self, one_in: usize) {
+    pub(super) fn set_loss_rate(&self, one_in: usize) {
         *self.losses.lock() = one_in;
     }
 
     /// Multiplies all delays.
     pub(super) fn slow_down(&self, factor: usize) {
-        self.slowness.store(factor, Ordering::Relaxed);
+        self.delay_factor.store(factor, Ordering::Relaxed);
     }
 
     /// Returns the token that ends all connections between two members.
@@ -95,7 +95,7 @@ impl Network {
     /// Ends all faults.
     pub(super) fn heal(&self) {
         self.cuts.send_replace(Cuts::new());
-        self.lose(0);
+        self.set_loss_rate(0);
         self.slow_down(1);
     }
 
@@ -103,9 +103,9 @@ impl Network {
     async fn deliver(&self, from: MemberId, to: MemberId) -> bool {
         let (delay, losses) = {
             let (mut random, losses) = (self.random.lock(), *self.losses.lock());
-            let longest = if random.one_in(50) { 60_000 } else { 8_000 };
+            let max_delay = if random.one_in(50) { 60_000 } else { 8_000 };
             let is_lost = losses > 0 && random.one_in(losses);
-            let delay = 300 + random.below(longest * self.slowness.load(Ordering::Relaxed));
+            let delay = 300 + random.below(max_delay * self.delay_factor.load(Ordering::Relaxed));
             (Duration::from_micros(delay as u64), is_lost)
         };
         tokio::time::sleep(delay).await;
@@ -114,12 +114,17 @@ impl Network {
         !losses
     }
 
-    async fn connect(self: Arc<Self>, from: MemberId, life: CancellationToken, to: &str) -> io::Result<DuplexStream> {
+    async fn connect(
+        self: Arc<Self>,
+        from: MemberId,
+        crash_token: CancellationToken,
+        to: &str,
+    ) -> io::Result<DuplexStream> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let listener = self.listeners.lock().get(to).cloned().ok_or_else(refused)?;
         let to = listener.member;
         self.deliver(from, to).await;
-        if life.is_cancelled() || listener.life.is_cancelled() {
+        if crash_token.is_cancelled() || listener.crash_token.is_cancelled() {
             return Err(refused());
         }
         self.deliver(to, from).await;
@@ -133,8 +138,8 @@ impl Network {
             // Both directions end together, as after a reset.
             tokio::select! {
                 biased;
-                () = life.cancelled() => {}
-                () = listener.life.cancelled() => {}
+                () = crash_token.cancelled() => {}
+                () = listener.crash_token.cancelled() => {}
                 () = link.cancelled() => {}
                 () = self.relay(near_read, far_write, (from, to)) => {}
                 () = self.relay(far_read, near_write, (to, from)) => {}
@@ -170,14 +175,14 @@ impl Network {
 pub(super) struct SimulatedConnector {
     pub(super) network: Arc<Network>,
     pub(super) member: MemberId,
-    pub(super) life: CancellationToken,
+    pub(super) crash_token: CancellationToken,
 }
 
 #[async_trait::async_trait]
 impl Connector for SimulatedConnector {
     async fn connect(&self, address: &Uri) -> io::Result<Box<dyn Connection>> {
         let address = address.authority().map(ToString::to_string).unwrap_or_default();
-        let stream = self.network.clone().connect(self.member, self.life.clone(), &address).await?;
+        let stream = self.network.clone().connect(self.member, self.crash_token.clone(), &address).await?;
         Ok(Box::new(stream))
     }
 }

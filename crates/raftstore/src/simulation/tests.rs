@@ -17,7 +17,7 @@ const QUICK_BUGS: [KnownBug; 3] =
     [KnownBug::AcknowledgedBeforeSync, KnownBug::ProgressBeforeEvents, KnownBug::SlowWatcherSkipsEvents];
 
 /// Number of runs after which a known bug counts as not found.
-const MOST_RUNS: u64 = 100;
+const MAX_RUNS: u64 = 100;
 
 /// Seconds after which a run is killed. It usually needs one or two.
 const TIMEOUT: &str = "120";
@@ -27,10 +27,10 @@ const MINUTES: &str = "KYBERN_SOAK_MINUTES";
 const FIRST_SEED: &str = "KYBERN_SOAK_SEED";
 
 /// Begins the lines of a run that its parent reads.
-const MARK: &str = "SIMULATION ";
+const REPORT_PREFIX: &str = "SIMULATION ";
 
 /// Begins the report about an incomplete history, see [`crate::histories::Failure`].
-const VOID: &str = "void: ";
+const INCONCLUSIVE: &str = "void: ";
 
 /// The process of one seed. It is not a test of its own.
 #[test]
@@ -39,8 +39,8 @@ fn one_seed() {
     let seed = super::seed().expect("a seed");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     match runtime.block_on(faults::run(seed)) {
-        Ok(report) => println!("{MARK}{:?}, trace {:08x}", report.summary, report.trace),
-        Err(violations) => panic!("{MARK}{violations}"),
+        Ok(report) => println!("{REPORT_PREFIX}{:?}, trace {:08x}", report.summary, report.trace),
+        Err(violations) => panic!("{REPORT_PREFIX}{violations}"),
     }
 }
 
@@ -54,13 +54,13 @@ fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     if let Some(bug) = bug {
         command.env(known_bugs::VARIABLE, format!("{bug:?}"));
     }
-    let ended = command.output().expect("the program timeout");
-    let output = [ended.stdout, ended.stderr].concat();
+    let child = command.output().expect("the program timeout");
+    let output = [child.stdout, child.stderr].concat();
     let output = String::from_utf8_lossy(&output);
-    let report = output.split_once(MARK).map_or(&*output, |(_, report)| report);
+    let report = output.split_once(REPORT_PREFIX).map_or(&*output, |(_, report)| report);
     // After a success, only the time that the run took follows.
-    let lines = |most| report.lines().take(most).collect::<Vec<_>>().join("\n");
-    if ended.status.success() { Ok(lines(1)) } else { Err(format!("{}: {}", ended.status, lines(20))) }
+    let lines = |max_lines| report.lines().take(max_lines).collect::<Vec<_>>().join("\n");
+    if child.status.success() { Ok(lines(1)) } else { Err(format!("{}: {}", child.status, lines(20))) }
 }
 
 /// The results of many seeds.
@@ -68,7 +68,7 @@ fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
 struct Runs {
     count: usize,
     /// Runs whose history is incomplete.
-    void: usize,
+    inconclusive: usize,
     failures: Vec<String>,
 }
 
@@ -82,7 +82,11 @@ fn simulate_all(next: impl Fn() -> Option<u64> + Sync) -> Runs {
             runs.count += 1;
             if let Err(failure) = result {
                 println!("seed {seed}: {failure}");
-                if failure.contains(VOID) { runs.void += 1 } else { runs.failures.push(format!("{seed}: {failure}")) }
+                if failure.contains(INCONCLUSIVE) {
+                    runs.inconclusive += 1
+                } else {
+                    runs.failures.push(format!("{seed}: {failure}"))
+                }
             }
         }
     };
@@ -100,11 +104,11 @@ fn no_seed_breaks_a_guarantee() {
     let next = AtomicU64::new(1);
     let runs = simulate_all(|| Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed <= SEEDS));
     assert!(runs.failures.is_empty(), "{}", runs.failures.join("\n"));
-    assert!(runs.count == SEEDS as usize && runs.void <= runs.count / 4, "{runs:?}");
+    assert!(runs.count == SEEDS as usize && runs.inconclusive <= runs.count / 4, "{runs:?}");
 }
 
 #[test]
-fn a_seed_repeats_its_run() {
+fn the_same_seed_gives_the_same_run() {
     let (first, second) = (simulate(7, None).unwrap(), simulate(7, None).unwrap());
     assert!(first.contains("trace"), "{first}");
     assert_eq!(first, second);
@@ -113,8 +117,8 @@ fn a_seed_repeats_its_run() {
 
 /// Returns the number of runs until a bug is found, and the finding.
 fn find(bug: KnownBug) -> Option<(u64, String)> {
-    let find_with = |seed| simulate(seed, Some(bug)).err().filter(|finding| !finding.contains(VOID));
-    (1..=MOST_RUNS).find_map(|seed| Some((seed, find_with(seed)?)))
+    let find_with = |seed| simulate(seed, Some(bug)).err().filter(|finding| !finding.contains(INCONCLUSIVE));
+    (1..=MAX_RUNS).find_map(|seed| Some((seed, find_with(seed)?)))
 }
 
 fn find_all(bugs: &[KnownBug]) {
@@ -132,7 +136,7 @@ fn find_all(bugs: &[KnownBug]) {
     };
     on_all_processors(search);
     let missed = missed.into_inner();
-    assert!(missed.is_empty(), "not found in {MOST_RUNS} runs: {missed:?}");
+    assert!(missed.is_empty(), "not found in {MAX_RUNS} runs: {missed:?}");
 }
 
 #[test]
@@ -151,10 +155,10 @@ fn every_known_bug_is_found() {
 #[test]
 #[ignore = "takes as long as the variable says"]
 fn many_seeds() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let end = Instant::now() + Duration::from_secs(60 * number(MINUTES).unwrap_or(1));
-    let next = AtomicU64::new(number(FIRST_SEED).unwrap_or(1));
+    let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let end = Instant::now() + Duration::from_secs(60 * env_number(MINUTES).unwrap_or(1));
+    let next = AtomicU64::new(env_number(FIRST_SEED).unwrap_or(1));
     let runs = simulate_all(|| (Instant::now() < end).then(|| next.fetch_add(1, Ordering::Relaxed)));
-    println!("{} runs, {} void, {} failures", runs.count, runs.void, runs.failures.len());
+    println!("{} runs, {} void, {} failures", runs.count, runs.inconclusive, runs.failures.len());
     assert!(runs.failures.is_empty(), "{}", runs.failures.join("\n"));
 }

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Maximum number of transactions that are applied before the result is published to readers.
-const ROUND: usize = 1_024;
+const MAX_ROUND_COMMITS: usize = 1_024;
 
 /// Rows of an installed snapshot are written in batches of about this many bytes.
 const INSTALL_BYTES: usize = 1 << 20;
@@ -46,7 +46,7 @@ pub(crate) struct Applier {
     metrics: Metrics,
     state: State,
     applied: Applied,
-    trail: EventRetention,
+    event_retention: EventRetention,
     /// True on a witness, which has no state: it only follows the log's position and the membership.
     is_witness: bool,
 }
@@ -70,10 +70,10 @@ impl Applier {
         retention: Retention,
     ) -> Self {
         let index = watch::Sender::new(loaded.applied.last.map_or(0, |id| id.index));
-        let mut trail = EventRetention::new(retention);
-        loaded.commits.iter().for_each(|commit| trail.add(commit));
+        let mut event_retention = EventRetention::new(retention);
+        loaded.commits.iter().for_each(|commit| event_retention.add(commit));
         let LoadedState { state, applied, .. } = loaded;
-        Self { disk, replica, pending, index, metrics, state, applied, trail, is_witness: false }
+        Self { disk, replica, pending, index, metrics, state, applied, event_retention, is_witness: false }
     }
 
     /// Makes this the state machine of a witness.
@@ -96,14 +96,14 @@ impl Applier {
             EntryPayload::Normal(_) if self.is_witness => {}
             EntryPayload::Normal(batch) => {
                 let proposals = batch.decode().map_err(io::Error::other)?;
-                for (ticket, txn) in proposals {
+                for (proposal_id, txn) in proposals {
                     if is_on(KnownBug::CompactionDecidesGuards) && self.has_compacted_guard(&txn) {
                         continue;
                     }
                     let (outcome, commit) = apply(&mut self.state, &txn, term);
                     round.commits.extend(commit);
-                    if self.pending.is_ours(ticket) {
-                        round.outcomes.push((ticket, outcome));
+                    if self.pending.is_ours(proposal_id) {
+                        round.outcomes.push((proposal_id, outcome));
                     }
                 }
             }
@@ -132,8 +132,8 @@ impl Applier {
         if !round.commits.is_empty() {
             self.replica.publish(self.state.clone(), &round.commits);
         }
-        for (ticket, outcome) in round.outcomes {
-            self.pending.resolve(ticket, outcome);
+        for (proposal_id, outcome) in round.outcomes {
+            self.pending.resolve(proposal_id, outcome);
         }
         self.pending.fail_older_terms(last.leader_id.term);
         self.publish_index(last);
@@ -158,9 +158,9 @@ impl Applier {
                 });
             }
             rows.push(RowChange::Put(Family::Events, revision_key(commit.revision), encode_events(&commit.events)));
-            self.trail.add(commit);
+            self.event_retention.add(commit);
         }
-        if let Some(last) = self.trail.trim() {
+        if let Some(last) = self.event_retention.trim() {
             rows.push(RowChange::DropUpTo(Family::Events, revision_key(last)));
         }
         rows.push(self.applied_row());
@@ -213,7 +213,7 @@ impl RaftStateMachine<Types> for Applier {
             let (entry, responder) = item?;
             self.apply_entry(entry, &mut round)?;
             round.responders.extend(responder);
-            if round.commits.len() >= ROUND {
+            if round.commits.len() >= MAX_ROUND_COMMITS {
                 self.finish_round(std::mem::take(&mut round));
             }
         }
@@ -241,7 +241,7 @@ impl RaftStateMachine<Types> for Applier {
             RowChange::DeleteRange(Family::Events, revision_key(0), revision_key(Revision::MAX)),
         ];
         self.disk.sync(rows).await?;
-        self.trail.clear();
+        self.event_retention.clear();
         tracing::info!(revision = state.revision, keys = state.map.len(), "installed a snapshot");
         self.state = state.clone();
         self.replica.reset(state);

@@ -89,7 +89,7 @@ fn counter(kv: Option<&Arc<KeyValue>>) -> Option<i64> {
 }
 
 /// A counter operation exceeded its maximum.
-struct OverBound;
+struct CounterExceeded;
 
 type Before = Option<Arc<KeyValue>>;
 type After = Option<Arc<KeyValue>>;
@@ -102,7 +102,7 @@ struct StagedChange {
 }
 
 /// Number of staged changes up to which a linear search is fastest.
-const FEW: usize = 16;
+const MAX_LINEAR_SEARCH: usize = 16;
 
 /// A transaction's staged changes.
 struct Draft<'a> {
@@ -110,7 +110,7 @@ struct Draft<'a> {
     revision: Revision,
     modified: bool,
     staged: Vec<StagedChange>,
-    /// The positions in `staged` by key, as soon as there are more than [`FEW`].
+    /// The positions in `staged` by key, as soon as there are more than [`MAX_LINEAR_SEARCH`].
     positions: BTreeMap<Bytes, usize>,
 }
 
@@ -120,7 +120,7 @@ impl Draft<'_> {
     }
 
     fn position(&self, key: &[u8]) -> Option<usize> {
-        if self.staged.len() > FEW {
+        if self.staged.len() > MAX_LINEAR_SEARCH {
             self.positions.get(key).copied()
         } else {
             self.staged.iter().position(|s| s.key == key)
@@ -135,24 +135,29 @@ impl Draft<'_> {
     }
 
     /// Runs one operation and returns the key's state before and after it.
-    fn run(&mut self, op: &Op) -> Result<(Before, After), OverBound> {
+    fn run(&mut self, op: &Op) -> Result<(Before, After), CounterExceeded> {
         let before = self.current(op_key(op)).cloned();
         let after = match op {
-            Op::Put { key, value, revision_offset: stamp, lease, ttl } => {
-                let value = insert_revision(value, *stamp, self.revision);
-                let stamp = stamp.filter(|at| *at as usize <= value.len());
-                Some(self.written(before.as_deref(), key, value, Meta { stamp, lease: *lease, ttl: ttl.unwrap_or(0) }))
+            Op::Put { key, value, revision_offset: offset, lease, ttl } => {
+                let value = insert_revision(value, *offset, self.revision);
+                let offset = offset.filter(|at| *at as usize <= value.len());
+                Some(self.next_version(
+                    before.as_deref(),
+                    key,
+                    value,
+                    Meta { offset, lease: *lease, ttl: ttl.unwrap_or(0) },
+                ))
             }
             Op::Delete(_) if before.is_none() => return Ok((None, None)),
             Op::Delete(_) => None,
             Op::Add { key, delta, max } => {
-                let old = counter(before.as_ref()).ok_or(OverBound)?;
-                let new = old.checked_add(*delta).filter(|n| n <= max).ok_or(OverBound)?.max(0);
+                let old = counter(before.as_ref()).ok_or(CounterExceeded)?;
+                let new = old.checked_add(*delta).filter(|n| n <= max).ok_or(CounterExceeded)?.max(0);
                 if before.is_some() && new == old {
                     return Ok((before.clone(), before));
                 }
                 let value = Bytes::from(new.to_string());
-                Some(self.written(before.as_deref(), key, value, Meta { stamp: None, lease: 0, ttl: 0 }))
+                Some(self.next_version(before.as_deref(), key, value, Meta { offset: None, lease: 0, ttl: 0 }))
             }
         };
         self.stage(op_key(op), before.clone(), after.clone());
@@ -165,18 +170,18 @@ impl Draft<'_> {
             self.staged[position].after = after;
             return;
         }
-        let known = after.as_ref().or(before.as_ref()).map_or(key, |kv| &kv.key).clone();
-        self.staged.push(StagedChange { key: known, before, after });
+        let stored_key = after.as_ref().or(before.as_ref()).map_or(key, |kv| &kv.key).clone();
+        self.staged.push(StagedChange { key: stored_key, before, after });
         // Beginning with the first change above the limit, which also adds the earlier ones.
         let indexed = self.positions.len();
-        if self.staged.len() > FEW {
+        if self.staged.len() > MAX_LINEAR_SEARCH {
             let new = self.staged.iter().enumerate().skip(indexed);
             self.positions.extend(new.map(|(position, change)| (change.key.clone(), position)));
         }
     }
 
     /// Returns the key's next state. A new key is copied, because `key` may be a slice of a log buffer.
-    fn written(&self, before: Option<&KeyValue>, key: &Bytes, value: Bytes, meta: Meta) -> Arc<KeyValue> {
+    fn next_version(&self, before: Option<&KeyValue>, key: &Bytes, value: Bytes, meta: Meta) -> Arc<KeyValue> {
         Arc::new(KeyValue {
             key: before.map_or_else(|| Bytes::copy_from_slice(key), |kv| kv.key.clone()),
             value,
@@ -184,7 +189,7 @@ impl Draft<'_> {
             mod_revision: self.revision,
             version: before.map_or(1, |kv| kv.version + 1),
             lease: meta.lease,
-            revision_offset: meta.stamp,
+            revision_offset: meta.offset,
             ttl: meta.ttl,
         })
     }
@@ -192,7 +197,7 @@ impl Draft<'_> {
 
 /// The fields of a put besides the value.
 struct Meta {
-    stamp: Option<u32>,
+    offset: Option<u32>,
     lease: i64,
     ttl: u64,
 }
@@ -200,8 +205,8 @@ struct Meta {
 /// Returns a copy of the value with the revision's digits inserted at the offset, the only copy in memory. An
 /// offset outside the value is ignored: it is the caller's mistake, and all members must still produce the same
 /// state.
-fn insert_revision(value: &[u8], stamp: Option<u32>, revision: Revision) -> Bytes {
-    let Some((head, tail)) = stamp.and_then(|at| value.split_at_checked(at as usize)) else {
+fn insert_revision(value: &[u8], offset: Option<u32>, revision: Revision) -> Bytes {
+    let Some((head, tail)) = offset.and_then(|at| value.split_at_checked(at as usize)) else {
         return Bytes::copy_from_slice(value);
     };
     let digits = revision.to_string();
@@ -217,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_finds_its_own_changes_however_many_there_are() {
+    fn a_large_transaction_sees_its_own_changes() {
         let mut state = State::default();
         let put = |n: usize, value: &'static str| Op::Put {
             key: format!("k{n}").into(),
@@ -226,7 +231,7 @@ mod tests {
             lease: 0,
             ttl: None,
         };
-        let count = 3 * FEW;
+        let count = 3 * MAX_LINEAR_SEARCH;
         let ops = (0..count).map(|n| put(n, "old")).chain((0..count).map(|n| put(n, "new"))).collect();
         let (outcome, commit) = apply(&mut state, &Txn { ops, ..Txn::default() }, 1);
         let previous = match outcome {

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 const SEGMENT_REVISIONS: Revision = 1_024;
 
 /// A segment also holds at most this fraction (1/n) of the retained bytes, because values may be large.
-const PARTS: usize = 16;
+const SEGMENT_DIVISOR: usize = 16;
 
 /// Neighbouring rows.
 struct EventSegment {
-    begins: Revision,
+    first_revision: Revision,
     bytes: usize,
     /// Time at which the newest row was written.
     at: Instant,
@@ -23,7 +23,7 @@ struct EventSegment {
 /// The event rows on disk, oldest first.
 pub(crate) struct EventRetention {
     retention: Retention,
-    stretches: VecDeque<EventSegment>,
+    segments: VecDeque<EventSegment>,
     bytes: usize,
     /// Rows below this revision have been dropped.
     trimmed: Revision,
@@ -31,7 +31,7 @@ pub(crate) struct EventRetention {
 
 impl EventRetention {
     pub(crate) fn new(retention: Retention) -> Self {
-        Self { retention, stretches: VecDeque::new(), bytes: 0, trimmed: 0 }
+        Self { retention, segments: VecDeque::new(), bytes: 0, trimmed: 0 }
     }
 
     /// Counts the row of a commit.
@@ -39,14 +39,15 @@ impl EventRetention {
         let (at, bytes) = (Instant::now(), commit.events.iter().map(event_size).sum());
         self.bytes += bytes;
         let has_room = |last: &&mut EventSegment| {
-            commit.revision < last.begins + SEGMENT_REVISIONS && last.bytes < self.retention.bytes / PARTS
+            commit.revision < last.first_revision + SEGMENT_REVISIONS
+                && last.bytes < self.retention.bytes / SEGMENT_DIVISOR
         };
-        match self.stretches.back_mut().filter(has_room) {
+        match self.segments.back_mut().filter(has_room) {
             Some(last) => {
                 last.bytes += bytes;
                 last.at = at;
             }
-            None => self.stretches.push_back(EventSegment { begins: commit.revision, bytes, at }),
+            None => self.segments.push_back(EventSegment { first_revision: commit.revision, bytes, at }),
         }
     }
 
@@ -54,24 +55,24 @@ impl EventRetention {
     pub(crate) fn trim(&mut self) -> Option<Revision> {
         let now = Instant::now();
         // The newest segment stays, because rows are still added to it.
-        while self.stretches.len() > 1
-            && let Some(oldest) = self.stretches.front()
+        while self.segments.len() > 1
+            && let Some(oldest) = self.segments.front()
             && (self.bytes > self.retention.bytes || now.duration_since(oldest.at) > self.retention.age)
         {
             self.bytes -= oldest.bytes;
-            self.stretches.pop_front();
+            self.segments.pop_front();
         }
-        let begins = self.stretches.front()?.begins;
-        if begins <= self.trimmed {
+        let first_revision = self.segments.front()?.first_revision;
+        if first_revision <= self.trimmed {
             return None;
         }
-        self.trimmed = begins;
-        Some(begins - 1)
+        self.trimmed = first_revision;
+        Some(first_revision - 1)
     }
 
     /// Resets the count after a snapshot has replaced all rows.
     pub(crate) fn clear(&mut self) {
-        self.stretches.clear();
+        self.segments.clear();
         self.bytes = 0;
     }
 }
@@ -87,26 +88,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rows_leave_by_bytes_and_by_age() {
-        let each = event_size(&commit(1).events[0]);
-        let most = PARTS as Revision * SEGMENT_REVISIONS;
-        let retention = Retention { bytes: each * most as usize, age: Duration::from_secs(300) };
-        let mut trail = EventRetention::new(retention);
-        (0..most).for_each(|revision| trail.add(&commit(revision)));
-        assert_eq!(trail.trim(), None, "all of it fits");
-        trail.add(&commit(most));
-        assert_eq!(trail.trim(), Some(SEGMENT_REVISIONS - 1));
-        assert_eq!(trail.trim(), None, "rows are only returned once");
+    async fn rows_are_trimmed_by_size_and_by_age() {
+        let row_bytes = event_size(&commit(1).events[0]);
+        let capacity = SEGMENT_DIVISOR as Revision * SEGMENT_REVISIONS;
+        let retention = Retention { bytes: row_bytes * capacity as usize, age: Duration::from_secs(300) };
+        let mut rows = EventRetention::new(retention);
+        (0..capacity).for_each(|revision| rows.add(&commit(revision)));
+        assert_eq!(rows.trim(), None, "all of it fits");
+        rows.add(&commit(capacity));
+        assert_eq!(rows.trim(), Some(SEGMENT_REVISIONS - 1));
+        assert_eq!(rows.trim(), None, "rows are only returned once");
         tokio::time::advance(Duration::from_secs(301)).await;
-        trail.add(&commit(most + 1));
-        assert_eq!(trail.trim(), Some(most - 1), "rows are still added to the newest segment");
+        rows.add(&commit(capacity + 1));
+        assert_eq!(rows.trim(), Some(capacity - 1), "rows are still added to the newest segment");
     }
 
     #[test]
-    fn a_few_large_values_do_not_wait_for_many_revisions() {
-        let mut trail =
+    fn large_rows_are_trimmed_before_a_segment_has_all_its_revisions() {
+        let mut rows =
             EventRetention::new(Retention { bytes: 100 * event_size(&commit(1).events[0]), ..Retention::default() });
-        (1..=150).for_each(|revision| trail.add(&commit(revision)));
-        assert!(trail.trim() >= Some(50));
+        (1..=150).for_each(|revision| rows.add(&commit(revision)));
+        assert!(rows.trim() >= Some(50));
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct LoadedState {
 /// Loads the state of the valid generation, and removes the rows of an unfinished install.
 pub(crate) fn load(disk: &Database, window_bytes: usize) -> io::Result<LoadedState> {
     let (state, applied) = load_state(disk.db())?;
-    if has_unfinished(disk, applied.generation)? {
+    if has_unfinished_install(disk, applied.generation)? {
         let (from, to) = (state_key(applied.generation + 1, b""), state_key(u32::MAX, b""));
         disk.write_unsynced(vec![RowChange::DeleteRange(Family::State, from, to)]);
     }
@@ -70,7 +70,7 @@ pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Resu
 }
 
 /// Returns true if an install ended before its generation became valid.
-fn has_unfinished(disk: &Database, generation: u32) -> io::Result<bool> {
+fn has_unfinished_install(disk: &Database, generation: u32) -> io::Result<bool> {
     let from = state_key(generation + 1, b"");
     let mut rows = disk.db().iterator_cf(disk.family(Family::State)?, IteratorMode::From(&from, Direction::Forward));
     rows.next().transpose().map(|row| row.is_some()).map_err(io::Error::other)

@@ -7,16 +7,16 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 
 /// Size of a chunk in bytes. A larger value has its own chunk.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Returns the rows of a state in chunks. The state is a pointer copy, so writes do not wait for the transfer.
 ///
 /// Format of a row: length of the key, length of the value row (4 bytes each, big-endian), key, value row.
 pub(crate) fn snapshot_chunks(state: State) -> impl Iterator<Item = Bytes> + Send {
-    let mut after: Option<Bytes> = None;
+    let mut last_sent_key: Option<Bytes> = None;
     std::iter::from_fn(move || {
         let mut chunk = BytesMut::new();
-        let rest = match &after {
+        let rest = match &last_sent_key {
             Some(key) => state.map.range::<_, [u8]>((std::ops::Bound::Excluded(&key[..]), std::ops::Bound::Unbounded)),
             None => state.map.range::<_, [u8]>(..),
         };
@@ -24,11 +24,11 @@ pub(crate) fn snapshot_chunks(state: State) -> impl Iterator<Item = Bytes> + Sen
         for (key, kv) in rest {
             put_row(&mut chunk, kv);
             last = Some(key.clone());
-            if chunk.len() >= CHUNK {
+            if chunk.len() >= CHUNK_BYTES {
                 break;
             }
         }
-        after = Some(last?);
+        last_sent_key = Some(last?);
         Some(chunk.freeze())
     })
 }
@@ -97,7 +97,7 @@ mod tests {
     use crate::state_machine::apply::apply;
 
     #[test]
-    fn a_state_survives_its_chunks() {
+    fn a_state_round_trips_through_chunks() {
         let mut state = State::default();
         for n in 0..500 {
             let value = Bytes::from(vec![b'x'; n * 7]);
@@ -106,15 +106,15 @@ mod tests {
         }
         let chunks: Vec<Bytes> = snapshot_chunks(state.clone()).collect();
         assert!(chunks.len() > 2);
-        let mut assembly = SnapshotAssembler::new(state.revision);
-        chunks.iter().for_each(|chunk| assembly.add(chunk).unwrap());
-        let copy = assembly.finish();
+        let mut assembler = SnapshotAssembler::new(state.revision);
+        chunks.iter().for_each(|chunk| assembler.add(chunk).unwrap());
+        let copy = assembler.finish();
         assert_eq!(copy.checksum(), state.checksum());
         assert!(copy.map == state.map);
     }
 
     #[test]
-    fn a_torn_chunk_is_an_error() {
+    fn a_truncated_chunk_is_an_error() {
         let mut state = State::default();
         let op = Op::Put { key: "k".into(), value: "v".into(), revision_offset: None, lease: 0, ttl: None };
         apply(&mut state, &Txn { ops: vec![op], ..Txn::default() }, 1).0.unwrap();

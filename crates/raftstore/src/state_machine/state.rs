@@ -82,8 +82,8 @@ impl View for State {
 
     fn range(&self, start: &[u8], end: &[u8], limit: usize) -> (Vec<KeyValue>, bool) {
         let mut keys = self.iter(start, end);
-        let most = if limit == 0 { usize::MAX } else { limit };
-        let page = keys.by_ref().take(most).map(|kv| KeyValue::clone(kv)).collect();
+        let max_keys = if limit == 0 { usize::MAX } else { limit };
+        let page = keys.by_ref().take(max_keys).map(|kv| KeyValue::clone(kv)).collect();
         (page, keys.next().is_some())
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-const RAISE: Revision = 1_000_000_000;
+const REVISION_BUMP: Revision = 1_000_000_000;
 
 fn contents(view: &dyn View) -> Vec<KeyValue> {
     // Keys of the store itself sort before these.
@@ -25,14 +25,14 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
         put(&store, &format!("k{n}"), &"v".repeat(n * 30)).await;
     }
     delete(&store, "k7").await;
-    let stamped =
+    let put_with_revision =
         Op::Put { key: "stamped".into(), value: "<>".into(), revision_offset: Some(1), lease: 0, ttl: Some(3_600) };
-    store.txn(ops(vec![stamped])).await.unwrap();
+    store.txn(ops(vec![put_with_revision])).await.unwrap();
     let (before, snapshot) = (store.view(), old.nodes[1].store.snapshot());
     put(&store, "later", "1").await;
 
     let dir = Arc::new(TempDir::new().unwrap());
-    let mut builder = StoreBuilder::create(dir.path(), RAISE).unwrap();
+    let mut builder = StoreBuilder::create(dir.path(), REVISION_BUMP).unwrap();
     for chunk in snapshot.chunks {
         rows(&chunk).for_each(|kv| builder.add(kv.unwrap()).unwrap());
     }
@@ -45,21 +45,27 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     assert_eq!(first.store.members().iter().map(|m| m.member.peer.as_str()).collect::<Vec<_>>(), [peer.as_str()]);
     let restored: Arc<dyn Store> = first.store.clone();
     let view = restored.view();
-    assert_eq!(view.revision(), before.revision() + RAISE);
-    let (was, is) = (contents(before.as_ref()), contents(view.as_ref()));
-    assert_eq!((was.len(), is.len()), (200, 200), "199 keys and the stamped one");
-    for (was, is) in was.iter().zip(&is) {
-        assert_eq!((&is.key, is.mod_revision, is.version), (&was.key, was.mod_revision + RAISE, was.version));
-        if is.key == "stamped" {
-            assert_eq!((is.value.as_ref(), is.ttl), (format!("<{}>", is.mod_revision).as_bytes(), 3_600));
+    assert_eq!(view.revision(), before.revision() + REVISION_BUMP);
+    let (original, copy) = (contents(before.as_ref()), contents(view.as_ref()));
+    assert_eq!((original.len(), copy.len()), (200, 200), "199 keys and the stamped one");
+    for (original, copy) in original.iter().zip(&copy) {
+        assert_eq!(
+            (&copy.key, copy.mod_revision, copy.version),
+            (&original.key, original.mod_revision + REVISION_BUMP, original.version)
+        );
+        if copy.key == "stamped" {
+            assert_eq!((copy.value.as_ref(), copy.ttl), (format!("<{}>", copy.mod_revision).as_bytes(), 3_600));
         } else {
-            assert_eq!(is.value, was.value);
+            assert_eq!(copy.value, original.value);
         }
     }
-    for seen in [2, before.revision(), before.revision() + 1, before.revision() + 500] {
-        assert!(matches!(restored.watch("k".into(), seen), Err(Error::Compacted(_))), "a client lists again: {seen}");
+    for old_revision in [2, before.revision(), before.revision() + 1, before.revision() + 500] {
+        assert!(
+            matches!(restored.watch("k".into(), old_revision), Err(Error::Compacted(_))),
+            "a client lists again: {old_revision}"
+        );
     }
-    assert_eq!(put(&restored, "k0", "new").await, before.revision() + RAISE + 1);
+    assert_eq!(put(&restored, "k0", "new").await, before.revision() + REVISION_BUMP + 1);
 
     let id = first.store.allocate_id().await.unwrap();
     assert!(old.nodes.iter().all(|node| node.store.id() != id), "ids of old members are not used again");
@@ -95,10 +101,10 @@ async fn the_data_of_one_member_can_be_read_without_a_quorum() {
     delete(&store, "k7").await;
     let expected = store.view();
     drop(store);
-    let left = cluster.nodes.remove(2);
+    let survivor = cluster.nodes.remove(2);
     drop(cluster);
 
-    let peer = format!("127.0.0.1:{}", left.port);
+    let peer = format!("127.0.0.1:{}", survivor.port);
     let check = |data: MemberData| {
         assert_eq!((data.cluster.as_str(), &data.member.peer, data.get(b"k7")), ("test-cluster", &peer, None));
         let (revision, mut found) = (data.snapshot().revision, Vec::new());
@@ -107,8 +113,8 @@ async fn the_data_of_one_member_can_be_read_without_a_quorum() {
         }
         assert_eq!((revision, found), (expected.revision(), contents(expected.as_ref())));
     };
-    check(tokio::time::timeout(TIMEOUT, read_member(left.dir(), expected.revision())).await.unwrap());
-    let dir = left.kill();
+    check(tokio::time::timeout(TIMEOUT, read_member(survivor.dir(), expected.revision())).await.unwrap());
+    let dir = survivor.kill();
     check(MemberData::read(dir.path()).unwrap().unwrap());
     assert!(MemberData::read(TempDir::new().unwrap().path()).unwrap().is_none(), "an empty directory");
 }

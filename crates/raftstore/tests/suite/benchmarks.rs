@@ -11,31 +11,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const VALUE: usize = 1_024;
+const VALUE_BYTES: usize = 1_024;
 
 /// Returns the writes per second of `clients` that each write one value after the other, and the median
 /// latency.
-async fn writes(store: Arc<dyn Store>, clients: usize, span: Duration) -> (f64, Duration) {
-    let value = "x".repeat(VALUE);
-    let begun = Instant::now();
+async fn measure_writes(store: Arc<dyn Store>, clients: usize, duration: Duration) -> (f64, Duration) {
+    let value = "x".repeat(VALUE_BYTES);
+    let start = Instant::now();
     let clients = (0..clients).map(|client| {
         let (store, value) = (store.clone(), value.clone());
         tokio::spawn(async move {
-            let mut times = Vec::new();
-            while begun.elapsed() < span {
-                let asked = Instant::now();
-                store.txn(ops(vec![put_op(&format!("{client}/{}", times.len() % 100), &value)])).await.unwrap();
-                times.push(asked.elapsed());
+            let mut latencies = Vec::new();
+            while start.elapsed() < duration {
+                let request_start = Instant::now();
+                store.txn(ops(vec![put_op(&format!("{client}/{}", latencies.len() % 100), &value)])).await.unwrap();
+                latencies.push(request_start.elapsed());
             }
-            times
+            latencies
         })
     });
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     for client in futures::future::join_all(clients).await {
-        times.extend(client.unwrap());
+        latencies.extend(client.unwrap());
     }
-    times.sort_unstable();
-    (times.len() as f64 / begun.elapsed().as_secs_f64(), times[times.len() / 2])
+    latencies.sort_unstable();
+    (latencies.len() as f64 / start.elapsed().as_secs_f64(), latencies[latencies.len() / 2])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,28 +43,28 @@ async fn writes(store: Arc<dyn Store>, clients: usize, span: Duration) -> (f64, 
 async fn write_rates_and_barriers() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let span = Duration::from_secs(3);
+    let duration = Duration::from_secs(3);
     for (name, index) in [("leader", leader), ("follower", (leader + 1) % 3)] {
         let store: Arc<dyn Store> = cluster.nodes[index].store.clone();
         for clients in [1, 16, 64, 256] {
-            let (rate, median) = writes(store.clone(), clients, span).await;
+            let (rate, median) = measure_writes(store.clone(), clients, duration).await;
             println!("{name}: {clients} clients: {rate:.0} writes/s, median {median:?}");
         }
-        let begun = Instant::now();
+        let start = Instant::now();
         for _ in 0..100 {
             store.read_barrier().await.unwrap();
         }
-        println!("{name}: read barrier {:?}", begun.elapsed() / 100);
+        println!("{name}: read barrier {:?}", start.elapsed() / 100);
     }
     drop(cluster.nodes.remove((leader + 1) % 3));
     for node in &cluster.nodes {
-        let (rate, median) = writes(node.store.clone(), 1, span).await;
+        let (rate, median) = measure_writes(node.store.clone(), 1, duration).await;
         println!("one of three gone, member {}: 1 client: {rate:.0} writes/s, median {median:?}", node.store.id());
     }
 }
 
 /// Returns the CPU time of this process in seconds.
-fn cpu() -> f64 {
+fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
     let ticks: f64 = fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap();
@@ -74,15 +74,15 @@ fn cpu() -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: run on demand, in the release profile"]
 async fn idle_members() {
-    const SPAN: Duration = Duration::from_secs(10);
+    const DURATION: Duration = Duration::from_secs(10);
     let cluster = Cluster::new(3).await;
-    let (before, written_before) = (cpu(), written());
-    tokio::time::sleep(SPAN).await;
-    let share = (cpu() - before) / SPAN.as_secs_f64() / cluster.nodes.len() as f64;
-    println!("idle: {} bytes written by all members", written() - written_before);
+    let (before, written_before) = (cpu_seconds(), bytes_written());
+    tokio::time::sleep(DURATION).await;
+    let cpu_share = (cpu_seconds() - before) / DURATION.as_secs_f64() / cluster.nodes.len() as f64;
+    println!("idle: {} bytes written by all members", bytes_written() - written_before);
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let rss = status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default();
-    println!("idle: {:.2} % of a core per member; three members in one process: {rss}", share * 100.0);
+    println!("idle: {:.2} % of a core per member; three members in one process: {rss}", cpu_share * 100.0);
 }
 
 /// Returns about 4 KB of JSON that compresses to less than half its size, like most objects.
@@ -96,7 +96,7 @@ fn object(number: usize) -> String {
 }
 
 /// Returns megabytes on disk: SST files by family and level, other files by type.
-fn sizes(dir: &Path) -> BTreeMap<String, u64> {
+fn disk_usage_megabytes(dir: &Path) -> BTreeMap<String, u64> {
     let mut sizes = BTreeMap::new();
     let open = || DB::open_cf_for_read_only(&Options::default(), dir, ["default", "log", "state", "events"], false);
     // Opening fails if a file is deleted meanwhile.
@@ -117,7 +117,7 @@ fn sizes(dir: &Path) -> BTreeMap<String, u64> {
 
 /// Returns the bytes that this process has written to files, in whole pages. The file system's journal is not
 /// included.
-fn written() -> u64 {
+fn bytes_written() -> u64 {
     let io = std::fs::read_to_string("/proc/self/io").unwrap();
     io.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap().parse().unwrap()
 }
@@ -131,7 +131,7 @@ async fn disk_use() {
         let node = &cluster.nodes[0];
         println!("{clients} clients write 200 objects of {} bytes again and again", object(1).len());
         for round in 1..=6 {
-            let (before, cpu_before) = (written(), cpu());
+            let (before, cpu_before) = (bytes_written(), cpu_seconds());
             let clients = (0..clients).map(|client| {
                 let store = node.store.clone();
                 tokio::spawn(async move {
@@ -141,8 +141,13 @@ async fn disk_use() {
                 })
             });
             futures::future::join_all(clients).await;
-            let (bytes, cpu) = ((written() - before) / WRITES as u64, (cpu() - cpu_before) / WRITES as f64 * 1e6);
-            println!("{:>6} writes: {bytes} bytes and {cpu:.0} us each; MB: {:?}", round * WRITES, sizes(node.dir()));
+            let (bytes, cpu) =
+                ((bytes_written() - before) / WRITES as u64, (cpu_seconds() - cpu_before) / WRITES as f64 * 1e6);
+            println!(
+                "{:>6} writes: {bytes} bytes and {cpu:.0} us each; MB: {:?}",
+                round * WRITES,
+                disk_usage_megabytes(node.dir())
+            );
         }
     }
 }

@@ -152,23 +152,23 @@ impl Cluster {
         Self::with(size, |_| {}).await
     }
 
-    pub async fn with(size: usize, tune: impl Fn(&mut Config)) -> Self {
+    pub async fn with(size: usize, configure: impl Fn(&mut Config)) -> Self {
         let mut cluster = Self { nodes: Vec::new(), tls: Tls::new() };
         for _ in 0..size {
-            cluster.add(&tune).await;
+            cluster.add(&configure).await;
         }
         cluster
     }
 
     /// Starts a member and adds it to the cluster.
-    pub async fn add(&mut self, tune: impl Fn(&mut Config)) {
+    pub async fn add(&mut self, configure: impl Fn(&mut Config)) {
         let dir = Arc::new(TempDir::new().unwrap());
         let id = match self.nodes.first() {
             None => RaftStore::FIRST_MEMBER,
             Some(first) => first.store.allocate_id().await.unwrap(),
         };
         let mut config = config(dir.path(), Some(id), free_port(), &self.tls);
-        tune(&mut config);
+        configure(&mut config);
         let node = Node::start(dir, config).await;
         match self.nodes.first() {
             None => node.store.init_cluster().await.unwrap(),
@@ -183,10 +183,10 @@ impl Cluster {
     }
 
     /// The same, with other settings.
-    pub async fn restart_with(&mut self, (dir, port): (Arc<TempDir>, u16), tune: impl Fn(&mut Config)) -> usize {
+    pub async fn restart_with(&mut self, (dir, port): (Arc<TempDir>, u16), configure: impl Fn(&mut Config)) -> usize {
         loop {
             let mut config = config(dir.path(), None, port, &self.tls);
-            tune(&mut config);
+            configure(&mut config);
             match Node::try_start(dir.clone(), config).await {
                 Ok(node) => self.nodes.push(node),
                 // A thread of the killed member may still be closing the database.
@@ -209,14 +209,14 @@ impl Cluster {
 
     /// Waits for a leader and returns its index.
     pub async fn leader(&self) -> usize {
-        let any = self.nodes.iter().enumerate().map(|(index, node)| {
+        let candidates = self.nodes.iter().enumerate().map(|(index, node)| {
             let mut leadership = node.store.leadership();
             Box::pin(async move {
-                leadership.wait_for(|now| now.leading).await.unwrap();
+                leadership.wait_for(|current| current.leading).await.unwrap();
                 index
             })
         });
-        tokio::time::timeout(TIMEOUT, futures::future::select_all(any)).await.expect("a leader").0
+        tokio::time::timeout(TIMEOUT, futures::future::select_all(candidates)).await.expect("a leader").0
     }
 }
 
@@ -291,15 +291,15 @@ pub async fn delete(store: &Arc<dyn Store>, key: &str) -> Revision {
 
 /// Repeats a request until it succeeds.
 pub async fn retry<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(request: impl Fn() -> F) -> T {
-    let repeated = async {
+    let attempts = async {
         loop {
             match request().await {
-                Ok(answer) => return answer,
+                Ok(response) => return response,
                 Err(error) => println!("{error:?}"),
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, repeated).await.expect("the request did not succeed in time")
+    tokio::time::timeout(TIMEOUT, attempts).await.expect("the request did not succeed in time")
 }
 
 /// Waits for the next item.
@@ -310,7 +310,7 @@ pub async fn next(watch: &mut Box<dyn Watch>) -> Result<WatchItem, Error> {
 /// Returns `(revision, key, value or "-")` of a watch's events up to a revision.
 pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(Revision, String, String)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-    let mut seen = Vec::new();
+    let mut received = Vec::new();
     loop {
         let reached = match next(watch).await.unwrap() {
             WatchItem::Progress(revision) => revision,
@@ -318,13 +318,13 @@ pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(R
                 for event in events.iter() {
                     assert_eq!(event.revision, revision);
                     let value = event.current.as_ref().map_or("-".to_owned(), |kv| text(&kv.value));
-                    seen.push((revision, text(&event.key), value));
+                    received.push((revision, text(&event.key), value));
                 }
                 revision
             }
         };
         if reached >= until {
-            return seen;
+            return received;
         }
     }
 }

@@ -9,62 +9,65 @@ fn store(node: &Node) -> Arc<dyn Store> {
 }
 
 /// Makes a member the leader.
-async fn lead(cluster: &Cluster, at: usize) {
+async fn make_leader(cluster: &Cluster, index: usize) {
     retry(|| async {
         let leader = cluster.leader().await;
-        if leader == at {
+        if leader == index {
             return Ok(());
         }
-        cluster.nodes[leader].store.transfer_leadership(cluster.nodes[at].store.id()).await;
+        cluster.nodes[leader].store.transfer_leadership(cluster.nodes[index].store.id()).await;
         Err(Error::NoLeader("another member leads".into()))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_a_machine_does_not_take_the_place_of_the_original() {
+async fn a_cloned_machine_cannot_replace_the_original() {
     let mut cluster = Cluster::new(3).await;
     let members = cluster.nodes[0].store.members();
-    for leads in [false, true] {
+    for original_is_leader in [false, true] {
         let (dir, port) = cluster.kill(0);
-        let copied = Arc::new(copy_data(dir.path()));
-        let at = cluster.restart(dir, port).await;
-        retry(|| cluster.nodes[at].store.ensure_member(Some(&[]))).await;
-        lead(&cluster, if leads { at } else { 0 }).await;
-        let copy = Node::start(copied.clone(), config(copied.path(), None, free_port(), &cluster.tls)).await;
-        let refused = copy.store.ensure_member(Some(&[])).await;
-        assert!(matches!(&refused, Err(Error::NoLeader(why)) if why.contains("is a copy")), "{leads}: {refused:?}");
+        let copy_dir = Arc::new(copy_data(dir.path()));
+        let index = cluster.restart(dir, port).await;
+        retry(|| cluster.nodes[index].store.ensure_member(Some(&[]))).await;
+        make_leader(&cluster, if original_is_leader { index } else { 0 }).await;
+        let copy = Node::start(copy_dir.clone(), config(copy_dir.path(), None, free_port(), &cluster.tls)).await;
+        let result = copy.store.ensure_member(Some(&[])).await;
+        assert!(
+            matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("is a copy")),
+            "{original_is_leader}: {result:?}"
+        );
         assert!(copy.store.is_removed());
         drop(copy);
-        put(&store(&cluster.nodes[at]), "k", "1").await;
+        put(&store(&cluster.nodes[index]), "k", "1").await;
         assert_eq!(cluster.nodes[0].store.members(), members);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_gets_the_entries_again_that_an_old_disk_image_lacks() {
+async fn entries_missing_from_an_old_disk_image_are_replicated_again() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let writer = store(&cluster.nodes[leader]);
     put(&writer, "k", "1").await;
     let (dir, port) = cluster.kill((leader + 1) % 3);
     let image = Arc::new(copy_data(dir.path()));
-    let at = cluster.restart(dir, port).await;
+    let index = cluster.restart(dir, port).await;
     let mut last = 0;
     for n in 0..50 {
         last = put(&writer, &format!("k{n}"), "1").await;
     }
-    cluster.nodes[at].store.wait_for(last, TIMEOUT).await.unwrap();
-    drop(cluster.kill(at));
+    cluster.nodes[index].store.wait_for(last, TIMEOUT).await.unwrap();
+    drop(cluster.kill(index));
     // The leader, which knows what the member has acknowledged, stays the same.
-    let at = cluster.restart(image, port).await;
-    cluster.nodes[at].store.wait_for(last, TIMEOUT).await.unwrap();
-    assert_eq!(put(&store(&cluster.nodes[at]), "after", "1").await, last + 1);
+    let index = cluster.restart(image, port).await;
+    cluster.nodes[index].store.wait_for(last, TIMEOUT).await.unwrap();
+    assert_eq!(put(&store(&cluster.nodes[index]), "after", "1").await, last + 1);
 }
 
 /// An image from the time before the others joined does not know them, so its member goes on alone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_that_only_an_old_disk_image_has_are_not_mixed_with_those_of_the_others() {
+async fn a_member_that_diverged_from_an_old_disk_image_is_marked_damaged() {
     let mut cluster = Cluster::new(1).await;
     put(&store(&cluster.nodes[0]), "k", "1").await;
     let image = Arc::new(copy_data(cluster.nodes[0].dir()));
@@ -80,8 +83,8 @@ async fn writes_that_only_an_old_disk_image_has_are_not_mixed_with_those_of_the_
     for (dir, port) in others {
         cluster.restart(dir, port).await;
     }
-    let found = tokio::time::timeout(TIMEOUT, cluster.nodes[0].store.wait_for_damage()).await;
-    assert!(found.as_ref().is_ok_and(|reason| reason.contains("old disk image")), "{found:?}");
+    let damage = tokio::time::timeout(TIMEOUT, cluster.nodes[0].store.wait_for_damage()).await;
+    assert!(damage.as_ref().is_ok_and(|reason| reason.contains("old disk image")), "{damage:?}");
     let other = store(&cluster.nodes[1]);
     retry(|| async { other.read_barrier().await }).await;
     assert_eq!(other.get(b"k").unwrap().value, "2");

@@ -29,18 +29,18 @@ async fn k9_a_member_with_different_data_refuses_all_requests() {
     drop(first);
     let leader = cluster.leader().await;
     assert_eq!(cluster.nodes[leader].store.compare_data().await, Ok(DataComparison::default()));
-    let at = (leader + 1) % 3;
-    let id = cluster.nodes[at].store.id();
-    let (dir, port) = cluster.kill(at);
+    let index = (leader + 1) % 3;
+    let id = cluster.nodes[index].store.id();
+    let (dir, port) = cluster.kill(index);
     change_value(dir.path(), b"k");
-    let at = cluster.restart(dir, port).await;
-    cluster.nodes[at].store.catch_up().await.unwrap();
-    let found = retry(|| async {
+    let index = cluster.restart(dir, port).await;
+    cluster.nodes[index].store.catch_up().await.unwrap();
+    let damaged_ids = retry(|| async {
         let leader = cluster.leader().await;
-        let found = cluster.nodes[leader].store.compare_data().await?.damaged;
-        if found.is_empty() { Err(Error::NoLeader("a member did not answer".into())) } else { Ok(found) }
+        let damaged_ids = cluster.nodes[leader].store.compare_data().await?.damaged;
+        if damaged_ids.is_empty() { Err(Error::NoLeader("a member did not answer".into())) } else { Ok(damaged_ids) }
     });
-    assert_eq!(found.await, [id]);
+    assert_eq!(damaged_ids.await, [id]);
 
     // It still refuses everything after a restart.
     for _ in 0..2 {
@@ -50,8 +50,8 @@ async fn k9_a_member_with_different_data_refuses_all_requests() {
         let reason = tokio::time::timeout(TIMEOUT, damaged.wait_for_damage()).await.expect("it is known already");
         assert!(reason.contains("damaged"), "{reason}");
         let (read, written) = tokio::join!(damaged.read_barrier(), damaged.txn(ops(vec![put_op("k", "2")])));
-        assert!(matches!(&read, Err(Error::NoLeader(why)) if why.contains("damaged")), "{read:?}");
-        assert!(matches!(&written, Err(Error::NoLeader(why)) if why.contains("damaged")), "{written:?}");
+        assert!(matches!(&read, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{read:?}");
+        assert!(matches!(&written, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{written:?}");
         let (dir, port) = cluster.kill(2);
         cluster.restart(dir, port).await;
     }
@@ -77,15 +77,15 @@ async fn k9_two_servers_with_different_data_work_until_one_is_removed() {
     change_value(dir.path(), b"k");
     cluster.restart(dir, port).await;
     let (healthy, damaged) = (&cluster.nodes[0].store, &cluster.nodes[1].store);
-    let compared = retry(|| async {
+    let comparison = retry(|| async {
         damaged.catch_up().await?;
         healthy.transfer_leadership(damaged.id()).await;
-        let compared = damaged.compare_data().await?;
-        let has_answers = compared != DataComparison::default();
-        if has_answers { Ok(compared) } else { Err(Error::NoLeader("a member did not answer".into())) }
+        let comparison = damaged.compare_data().await?;
+        let has_responses = comparison != DataComparison::default();
+        if has_responses { Ok(comparison) } else { Err(Error::NoLeader("a member did not answer".into())) }
     });
     let ids = vec![healthy.id(), damaged.id()];
-    assert_eq!(compared.await, DataComparison { damaged: Vec::new(), undecided: ids.clone() });
+    assert_eq!(comparison.await, DataComparison { damaged: Vec::new(), undecided: ids.clone() });
     for store in [healthy, damaged] {
         store.read_barrier().await.unwrap();
         assert!(store.data_health().borrow().is_ok());

@@ -38,11 +38,11 @@ fn size(node: &Node) -> u64 {
 /// the disk holds the log and the replay window, both of limited size, and data that RocksDB has not flushed or
 /// merged yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_whose_objects_do_not_grow_stops_growing() {
+async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
     const OBJECTS: usize = 20;
-    const VALUE: usize = 100_000;
+    const VALUE_BYTES: usize = 100_000;
     const LIMIT: usize = 8 << 20;
-    const ROCKSDB: usize = 64 << 20;
+    const ROCKSDB_OVERHEAD: usize = 64 << 20;
     let mut cluster = Cluster::with(3, |config| {
         config.log = LogLimits { bytes: LIMIT as u64 };
         config.retention.bytes = LIMIT;
@@ -51,14 +51,14 @@ async fn a_store_whose_objects_do_not_grow_stops_growing() {
     let leader = cluster.leader().await;
     drop(cluster.nodes.remove((leader + 1) % 3));
     let store = &cluster.nodes[0].store;
-    let value = incompressible(VALUE);
+    let value = incompressible(VALUE_BYTES);
     let mut largest = 0;
     for _ in 0..70 {
         let writes = (0..OBJECTS).map(|n| store.txn(ops(vec![put_op(&format!("k{n}"), &value)])));
         assert!(futures::future::join_all(writes).await.iter().all(Result::is_ok));
         largest = cluster.nodes.iter().map(size).fold(largest, u64::max);
     }
-    let bound = 2 * LIMIT + 2 * OBJECTS * VALUE + ROCKSDB;
+    let bound = 2 * LIMIT + 2 * OBJECTS * VALUE_BYTES + ROCKSDB_OVERHEAD;
     assert!(largest < bound as u64, "{} of {} MB", largest / 1_000_000, bound / 1_000_000);
 }
 
@@ -69,53 +69,53 @@ async fn cluster() -> (Cluster, Arc<Disks>) {
 }
 
 /// Waits until a member that satisfies the condition leads.
-async fn leads(cluster: &Cluster, like: impl Fn(MemberId) -> bool) {
-    let candidates = cluster.nodes.iter().filter(|node| like(node.store.id())).map(|node| {
+async fn wait_for_leader(cluster: &Cluster, condition: impl Fn(MemberId) -> bool) {
+    let candidates = cluster.nodes.iter().filter(|node| condition(node.store.id())).map(|node| {
         let mut leadership = node.store.leadership();
-        Box::pin(async move { leadership.wait_for(|now| now.leading).await.map(drop).unwrap() })
+        Box::pin(async move { leadership.wait_for(|current| current.leading).await.map(drop).unwrap() })
     });
     tokio::time::timeout(TIMEOUT, futures::future::select_all(candidates)).await.expect("such a leader");
 }
 
 /// Sends read barriers on every member until its list of full disks satisfies the condition.
-async fn all_know(cluster: &Cluster, like: impl Fn(&FullDisks) -> bool) {
+async fn wait_for_full_disks(cluster: &Cluster, condition: impl Fn(&FullDisks) -> bool) {
     for node in &cluster.nodes {
-        let known = node.store.full_disks();
-        let asked = async {
-            while !like(&known.borrow()) {
+        let full_disks = node.store.full_disks();
+        let wait = async {
+            while !condition(&full_disks.borrow()) {
                 node.store.read_barrier().await.unwrap();
             }
         };
-        let asked = tokio::time::timeout(TIMEOUT, asked).await;
-        assert!(asked.is_ok(), "member {} says {:?}", node.store.id(), known.borrow());
+        let wait = tokio::time::timeout(TIMEOUT, wait).await;
+        assert!(wait.is_ok(), "member {} says {:?}", node.store.id(), full_disks.borrow());
     }
 }
 
 /// Waits until a member reports its disk as healthy or unhealthy.
-async fn says(node: &Node, well: bool) {
+async fn wait_for_disk_health(node: &Node, is_healthy: bool) {
     let mut health = node.store.disk_health();
-    let said = tokio::time::timeout(TIMEOUT, health.wait_for(|now| now.is_ok() == well)).await;
-    assert!(matches!(said, Ok(Ok(_))), "member {}", node.store.id());
+    let result = tokio::time::timeout(TIMEOUT, health.wait_for(|current| current.is_ok() == is_healthy)).await;
+    assert!(matches!(result, Ok(Ok(_))), "member {}", node.store.id());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_full_disk_of_three_costs_nothing() {
+async fn one_full_disk_of_three_does_not_block_writes() {
     let (cluster, disks) = cluster().await;
-    let full = cluster.nodes[cluster.leader().await].store.id();
-    disks.fill(full, true);
+    let full_id = cluster.nodes[cluster.leader().await].store.id();
+    disks.fill(full_id, true);
     for (n, node) in cluster.nodes.iter().cycle().take(30).enumerate() {
         let store: Arc<dyn Store> = node.store.clone();
         put(&store, &format!("before/{n}"), "1").await;
     }
-    leads(&cluster, |id| id != full).await;
-    all_know(&cluster, |known| known.members == [full] && !known.refuses_data).await;
+    wait_for_leader(&cluster, |id| id != full_id).await;
+    wait_for_full_disks(&cluster, |full_disks| full_disks.members == [full_id] && !full_disks.refuses_data).await;
     for (n, node) in cluster.nodes.iter().cycle().take(30).enumerate() {
         let store: Arc<dyn Store> = node.store.clone();
         put(&store, &format!("after/{n}"), "1").await;
-        says(node, node.store.id() != full).await;
+        wait_for_disk_health(node, node.store.id() != full_id).await;
     }
-    disks.fill(full, false);
-    all_know(&cluster, |known| *known == FullDisks::default()).await;
+    disks.fill(full_id, false);
+    wait_for_full_disks(&cluster, |full_disks| *full_disks == FullDisks::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -123,23 +123,23 @@ async fn a_member_with_a_full_disk_does_not_stay_the_leader_after_an_election() 
     let (mut cluster, disks) = cluster().await;
     let leader = cluster.leader().await;
     let killed = cluster.nodes.remove(leader);
-    let full = cluster.nodes[0].store.id();
-    disks.fill(full, true);
-    says(&cluster.nodes[0], false).await;
+    let full_id = cluster.nodes[0].store.id();
+    disks.fill(full_id, true);
+    wait_for_disk_health(&cluster.nodes[0], false).await;
     drop(killed);
-    leads(&cluster, |id| id != full).await;
+    wait_for_leader(&cluster, |id| id != full_id).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disks_refuse_new_data_and_take_changes_and_deletions() {
+async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
     let (mut cluster, disks) = cluster().await;
     put(&(cluster.nodes[0].store.clone() as Arc<dyn Store>), "old", "1").await;
     // Two full disks are enough: every entry would need one of them.
     for id in [1, 2] {
         disks.fill(id, true);
     }
-    leads(&cluster, |id| id == 3).await;
-    all_know(&cluster, |known| known.members == [1, 2] && known.refuses_data).await;
+    wait_for_leader(&cluster, |id| id == 3).await;
+    wait_for_full_disks(&cluster, |full_disks| full_disks.members == [1, 2] && full_disks.refuses_data).await;
     for node in &cluster.nodes {
         let store = &node.store;
         let (written, deleted) =
@@ -151,16 +151,16 @@ async fn full_disks_refuse_new_data_and_take_changes_and_deletions() {
         assert!(store.read_barrier().await.is_ok() && store.get(b"k").is_none());
     }
     disks.fill(3, true);
-    all_know(&cluster, |known| known.members == [1, 2, 3]).await;
+    wait_for_full_disks(&cluster, |full_disks| full_disks.members == [1, 2, 3]).await;
     for node in &cluster.nodes {
-        says(node, true).await;
+        wait_for_disk_health(node, true).await;
     }
     let leader = cluster.leader().await;
     drop(cluster.nodes.remove(leader));
-    leads(&cluster, |_| true).await;
+    wait_for_leader(&cluster, |_| true).await;
     for id in [1, 2, 3] {
         disks.fill(id, false);
     }
-    all_know(&cluster, |known| !known.refuses_data).await;
+    wait_for_full_disks(&cluster, |full_disks| !full_disks.refuses_data).await;
     put(&(cluster.nodes[0].store.clone() as Arc<dyn Store>), "new", "1").await;
 }

@@ -34,63 +34,63 @@ macro_rules! guarantees {
     };
 }
 
-fn retention(asked: &[Retention]) -> Retention {
-    asked.first().copied().unwrap_or_default()
+fn retention(overrides: &[Retention]) -> Retention {
+    overrides.first().copied().unwrap_or_default()
 }
 
 /// A window of about ten events.
-fn short() -> Retention {
+fn short_retention() -> Retention {
     Retention { bytes: 3_000, age: Duration::from_secs(300) }
 }
 
 guarantees! {
     k2_compare_and_swap_loses_no_update;
-    k2_a_read_after_the_barrier_sees_what_was_acknowledged;
-    k3_views_never_go_back;
+    k2_a_read_after_the_barrier_sees_acknowledged_writes;
+    k3_views_never_move_backwards;
     k4_revision_plus_one_per_write;
-    k4_revision_is_written_at_the_stamp;
+    k4_revision_is_inserted_at_the_revision_offset;
     k5_create_mod_revision_and_version;
     k6_count_and_pages_agree_at_one_revision;
-    #[retention(super::short())] k7_compacted_readable_and_future_revisions;
+    #[retention(super::short_retention())] k7_compacted_readable_and_future_revisions;
     k8_ttl_is_never_early;
     k8_a_renewed_key_outlives_its_first_ttl;
-    k2_guards_decide_and_report;
+    k2_guards_are_evaluated_and_failures_are_reported;
     k2_counters_are_exact_under_concurrency;
-    k2_a_failed_bound_undoes_the_whole_transaction;
+    k2_an_exceeded_counter_fails_the_whole_transaction;
     k2_a_past_term_is_refused;
-    too_large_is_refused;
+    an_oversized_transaction_is_refused;
     w1_w2_w3_events_are_ordered_unique_and_complete;
     w4_a_transaction_is_one_item;
     w5_a_watch_resumes_where_it_ended;
-    w6_w12_progress_reaches_quiet_prefixes;
-    w7_only_the_prefix;
+    w6_w12_progress_reaches_idle_prefixes;
+    w7_only_events_under_the_prefix_are_delivered;
     w8_w9_previous_values_and_creations;
-    w10_nothing_before_the_start;
-    w11_a_slow_watcher_is_told;
+    w10_no_event_precedes_the_start_revision;
+    w11_a_slow_watcher_gets_a_lagged_error;
 }
 
 #[tokio::test]
 async fn k4_the_first_write_of_an_empty_store_is_revision_2() {
-    let world = TestStores::members(1, Retention::default()).await;
-    assert_eq!(world.first().view().revision(), 1);
-    assert_eq!(put(world.first(), "a", "1").await, 2);
-    let world = TestStores::memory(Retention::default()).await;
-    assert_eq!(put(world.first(), "a", "1").await, 2);
+    let fixture = TestStores::members(1, Retention::default()).await;
+    assert_eq!(fixture.first().view().revision(), 1);
+    assert_eq!(put(fixture.first(), "a", "1").await, 2);
+    let fixture = TestStores::memory(Retention::default()).await;
+    assert_eq!(put(fixture.first(), "a", "1").await, 2);
 }
 
-async fn k2_compare_and_swap_loses_no_update(world: TestStores) {
+async fn k2_compare_and_swap_loses_no_update(fixture: TestStores) {
     const CLIENTS: usize = 6;
     const ROUNDS: usize = 10;
-    put(world.first(), "n", "0").await;
+    put(fixture.first(), "n", "0").await;
     let clients = (0..CLIENTS).map(|client| {
-        let store = world.stores[client % world.stores.len()].clone();
+        let store = fixture.stores[client % fixture.stores.len()].clone();
         async move {
             for _ in 0..ROUNDS {
                 loop {
                     store.read_barrier().await.unwrap();
-                    let now = store.get(b"n").unwrap();
-                    let n: usize = std::str::from_utf8(&now.value).unwrap().parse().unwrap();
-                    let guard = Guard::Revision("n".into(), now.mod_revision);
+                    let kv = store.get(b"n").unwrap();
+                    let n: usize = std::str::from_utf8(&kv.value).unwrap().parse().unwrap();
+                    let guard = Guard::Revision("n".into(), kv.mod_revision);
                     let txn = guarded(vec![guard], vec![put_op("n", &(n + 1).to_string())]);
                     if matches!(store.txn(txn).await.unwrap(), TxnOutcome::Applied { .. }) {
                         break;
@@ -100,42 +100,43 @@ async fn k2_compare_and_swap_loses_no_update(world: TestStores) {
         }
     });
     futures::future::join_all(clients).await;
-    world.last().read_barrier().await.unwrap();
-    let now = world.last().get(b"n").unwrap();
-    assert_eq!(now.value, (CLIENTS * ROUNDS).to_string());
-    assert_eq!(now.version as usize, CLIENTS * ROUNDS + 1);
+    fixture.last().read_barrier().await.unwrap();
+    let kv = fixture.last().get(b"n").unwrap();
+    assert_eq!(kv.value, (CLIENTS * ROUNDS).to_string());
+    assert_eq!(kv.version as usize, CLIENTS * ROUNDS + 1);
 }
 
-async fn k2_a_read_after_the_barrier_sees_what_was_acknowledged(world: TestStores) {
+async fn k2_a_read_after_the_barrier_sees_acknowledged_writes(fixture: TestStores) {
     for n in 0..10 {
-        let (writer, reader) = (&world.stores[n % world.stores.len()], &world.stores[(n + 1) % world.stores.len()]);
+        let (writer, reader) =
+            (&fixture.stores[n % fixture.stores.len()], &fixture.stores[(n + 1) % fixture.stores.len()]);
         let written = put(writer, "k", &n.to_string()).await;
         assert!(reader.read_barrier().await.unwrap() >= written);
         assert_eq!(reader.get(b"k").unwrap().value, n.to_string());
     }
 }
 
-async fn k3_views_never_go_back(world: TestStores) {
-    let store = world.last().clone();
-    let writer = world.first().clone();
-    let writing = tokio::spawn(async move {
+async fn k3_views_never_move_backwards(fixture: TestStores) {
+    let store = fixture.last().clone();
+    let writer = fixture.first().clone();
+    let writer_task = tokio::spawn(async move {
         for n in 0..100 {
             put(&writer, "k", &n.to_string()).await;
         }
     });
     let mut last = (0, 0);
-    while !writing.is_finished() {
+    while !writer_task.is_finished() {
         let view = store.view();
         let value = view.get(b"k").map_or(0, |kv| String::from_utf8(kv.value.to_vec()).unwrap().parse().unwrap());
         assert!(view.revision() >= last.0 && value >= last.1);
         last = (view.revision(), value);
         tokio::task::yield_now().await;
     }
-    writing.await.unwrap();
+    writer_task.await.unwrap();
 }
 
-async fn k4_revision_plus_one_per_write(world: TestStores) {
-    let store = world.last();
+async fn k4_revision_plus_one_per_write(fixture: TestStores) {
+    let store = fixture.last();
     let first = put(store, "a", "1").await;
     assert_eq!(put(store, "a", "1").await, first + 1, "an equal value is a write");
     assert_eq!(delete(store, "absent").await, first + 1, "deleting nothing is none");
@@ -147,36 +148,36 @@ async fn k4_revision_plus_one_per_write(world: TestStores) {
     assert_eq!(store.view().revision(), first + 2);
 }
 
-async fn k4_revision_is_written_at_the_stamp(world: TestStores) {
+async fn k4_revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
     let value = Bytes::from_static(b"{\"rv\":\"\",\"x\":1}");
     let put = Op::Put { key: "k".into(), value: value.clone(), revision_offset: Some(7), lease: 0, ttl: None };
-    let outcome = world.last().txn(ops(vec![put])).await.unwrap();
-    let now = world.last().get(b"k").unwrap();
-    assert_eq!(now.value, format!("{{\"rv\":\"{}\",\"x\":1}}", revision(&outcome)));
-    assert_eq!(now.revision_offset, Some(7));
+    let outcome = fixture.last().txn(ops(vec![put])).await.unwrap();
+    let kv = fixture.last().get(b"k").unwrap();
+    assert_eq!(kv.value, format!("{{\"rv\":\"{}\",\"x\":1}}", revision(&outcome)));
+    assert_eq!(kv.revision_offset, Some(7));
     let outside = Op::Put { key: "o".into(), value, revision_offset: Some(99), lease: 0, ttl: None };
-    world.last().txn(ops(vec![outside])).await.unwrap();
-    assert_eq!(world.last().get(b"o").unwrap().revision_offset, None);
+    fixture.last().txn(ops(vec![outside])).await.unwrap();
+    assert_eq!(fixture.last().get(b"o").unwrap().revision_offset, None);
 }
 
-async fn k5_create_mod_revision_and_version(world: TestStores) {
-    let store = world.last();
+async fn k5_create_mod_revision_and_version(fixture: TestStores) {
+    let store = fixture.last();
     let created = put(store, "k", "1").await;
     let changed = put(store, "k", "2").await;
-    let now = store.get(b"k").unwrap();
-    assert_eq!((now.create_revision, now.mod_revision, now.version), (created, changed, 2));
+    let kv = store.get(b"k").unwrap();
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (created, changed, 2));
     delete(store, "k").await;
     assert_eq!(store.get(b"k"), None);
-    let again = put(store, "k", "3").await;
-    let now = store.get(b"k").unwrap();
-    assert_eq!((now.create_revision, now.mod_revision, now.version), (again, again, 1));
+    let recreated = put(store, "k", "3").await;
+    let kv = store.get(b"k").unwrap();
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (recreated, recreated, 1));
 }
 
-async fn k6_count_and_pages_agree_at_one_revision(world: TestStores) {
-    let store = world.last();
-    let mut at = 0;
+async fn k6_count_and_pages_agree_at_one_revision(fixture: TestStores) {
+    let store = fixture.last();
+    let mut list_revision = 0;
     for n in 0..25 {
-        at = put(store, &format!("/a/{n:02}"), "1").await;
+        list_revision = put(store, &format!("/a/{n:02}"), "1").await;
     }
     put(store, "/b", "1").await;
     for n in 0..25 {
@@ -186,8 +187,8 @@ async fn k6_count_and_pages_agree_at_one_revision(world: TestStores) {
     let mut start = b"/a/".to_vec();
     let mut keys = Vec::new();
     loop {
-        let view = store.view_at(at).unwrap();
-        assert_eq!((view.revision(), view.count(b"/a/", &end)), (at, 25));
+        let view = store.view_at(list_revision).unwrap();
+        assert_eq!((view.revision(), view.count(b"/a/", &end)), (list_revision, 25));
         let (page, more) = view.range(&start, &end, 10);
         keys.extend(page.iter().map(|kv| kv.key.clone()));
         if !more {
@@ -200,34 +201,34 @@ async fn k6_count_and_pages_agree_at_one_revision(world: TestStores) {
     assert_eq!(store.view().count(b"/a/", &end), 0);
 }
 
-async fn k7_compacted_readable_and_future_revisions(world: TestStores) {
-    let store = world.last();
+async fn k7_compacted_readable_and_future_revisions(fixture: TestStores) {
+    let store = fixture.last();
     let first = put(store, "k", "0").await;
     for n in 1..40 {
         put(store, "k", &n.to_string()).await;
     }
-    let now = store.view().revision();
+    let current = store.view().revision();
     let oldest = store.oldest();
-    assert!(oldest > first && oldest < now, "the window is short: {oldest} of {first} to {now}");
-    for at in oldest - 1..=now {
+    assert!(oldest > first && oldest < current, "the window is short: {oldest} of {first} to {current}");
+    for at in oldest - 1..=current {
         assert_eq!(store.view_at(at).unwrap().get(b"k").unwrap().mod_revision, at);
     }
     assert_eq!(store.view_at(oldest - 2).err(), Some(Error::Compacted(oldest - 1)));
-    assert_eq!(store.view_at(now + 1).err(), Some(Error::Future(now)));
+    assert_eq!(store.view_at(current + 1).err(), Some(Error::Future(current)));
     assert_eq!(store.watch("k".into(), oldest - 1).err(), Some(Error::Compacted(oldest)));
-    assert_eq!(store.watch("k".into(), now + 2).err(), Some(Error::Future(now)));
+    assert_eq!(store.watch("k".into(), current + 2).err(), Some(Error::Future(current)));
     let mut watch = store.watch("k".into(), oldest).unwrap();
-    let events = events_until(&mut watch, now).await;
-    assert_eq!(events.iter().map(|e| e.0).collect::<Vec<_>>(), (oldest..=now).collect::<Vec<_>>());
+    let events = events_until(&mut watch, current).await;
+    assert_eq!(events.iter().map(|e| e.0).collect::<Vec<_>>(), (oldest..=current).collect::<Vec<_>>());
 }
 
 fn expiring(key: &'static str, seconds: u64) -> Op {
     Op::Put { key: key.into(), value: "v".into(), revision_offset: None, lease: 0, ttl: Some(seconds) }
 }
 
-async fn k8_ttl_is_never_early(world: TestStores) {
-    let store = world.last();
-    let written = tokio::time::Instant::now();
+async fn k8_ttl_is_never_early(fixture: TestStores) {
+    let store = fixture.last();
+    let start = tokio::time::Instant::now();
     let at = revision(&store.txn(ops(vec![expiring("k", 1), put_op("stays", "1")])).await.unwrap());
     let mut watch = store.watch("k".into(), at + 1).unwrap();
     loop {
@@ -236,12 +237,12 @@ async fn k8_ttl_is_never_early(world: TestStores) {
             break;
         }
     }
-    assert!(written.elapsed() >= Duration::from_secs(1));
+    assert!(start.elapsed() >= Duration::from_secs(1));
     assert!(store.get(b"k").is_none() && store.get(b"stays").is_some());
 }
 
-async fn k8_a_renewed_key_outlives_its_first_ttl(world: TestStores) {
-    let store = world.last();
+async fn k8_a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
+    let store = fixture.last();
     store.txn(ops(vec![expiring("k", 1)])).await.unwrap();
     let renewed = revision(&store.txn(ops(vec![expiring("k", 3_600), expiring("end", 2)])).await.unwrap());
     let mut watch = store.watch("end".into(), renewed + 1).unwrap();
@@ -249,8 +250,8 @@ async fn k8_a_renewed_key_outlives_its_first_ttl(world: TestStores) {
     assert_eq!(store.get(b"k").unwrap().mod_revision, renewed);
 }
 
-async fn k2_guards_decide_and_report(world: TestStores) {
-    let store = world.last();
+async fn k2_guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
+    let store = fixture.last();
     let at = put(store, "k", "1").await;
     let cases = [
         (Guard::Absent("k".into()), false),
@@ -280,22 +281,22 @@ fn add(delta: i64, max: i64) -> Op {
     Op::Add { key: "count".into(), delta, max }
 }
 
-async fn k2_counters_are_exact_under_concurrency(world: TestStores) {
-    let takers = (0..12).map(|n| {
-        let store = world.stores[n % world.stores.len()].clone();
+async fn k2_counters_are_exact_under_concurrency(fixture: TestStores) {
+    let increments = (0..12).map(|n| {
+        let store = fixture.stores[n % fixture.stores.len()].clone();
         async move { matches!(store.txn(ops(vec![add(1, 7)])).await.unwrap(), TxnOutcome::Applied { .. }) }
     });
-    let taken = futures::future::join_all(takers).await.into_iter().filter(|taken| *taken).count();
-    assert_eq!(taken, 7);
-    let store = world.last();
+    let applied = futures::future::join_all(increments).await.into_iter().filter(|applied| *applied).count();
+    assert_eq!(applied, 7);
+    let store = fixture.last();
     store.read_barrier().await.unwrap();
     assert_eq!(store.get(b"count").unwrap().value, "7");
     store.txn(ops(vec![add(-100, i64::MAX)])).await.unwrap();
     assert_eq!(store.get(b"count").unwrap().value, "0", "never below 0");
 }
 
-async fn k2_a_failed_bound_undoes_the_whole_transaction(world: TestStores) {
-    let store = world.last();
+async fn k2_an_exceeded_counter_fails_the_whole_transaction(fixture: TestStores) {
+    let store = fixture.last();
     let before = put(store, "k", "1").await;
     let txn = guarded(vec![Guard::Present("k".into())], vec![put_op("k", "2"), put_op("new", "1"), add(2, 1)]);
     let outcome = store.txn(txn).await.unwrap();
@@ -304,8 +305,8 @@ async fn k2_a_failed_bound_undoes_the_whole_transaction(world: TestStores) {
     assert_eq!(store.get(b"new"), None);
 }
 
-async fn k2_a_past_term_is_refused(world: TestStores) {
-    let store = world.last();
+async fn k2_a_past_term_is_refused(fixture: TestStores) {
+    let store = fixture.last();
     let term = store.leadership().borrow().term;
     let mut txn = ops(vec![put_op("k", "1")]);
     txn.term = term;
@@ -316,21 +317,21 @@ async fn k2_a_past_term_is_refused(world: TestStores) {
     }
 }
 
-async fn too_large_is_refused(world: TestStores) {
+async fn an_oversized_transaction_is_refused(fixture: TestStores) {
     let value = "x".repeat(kybern_raftstore::model::MAX_TXN_BYTES);
-    assert!(matches!(world.last().txn(ops(vec![put_op("k", &value)])).await, Err(Error::TooLarge(_))));
+    assert!(matches!(fixture.last().txn(ops(vec![put_op("k", &value)])).await, Err(Error::TooLarge(_))));
     let fits = &value[..value.len() - 1];
-    assert!(world.last().txn(ops(vec![put_op("k", fits)])).await.is_ok());
+    assert!(fixture.last().txn(ops(vec![put_op("k", fits)])).await.is_ok());
 }
 
-async fn w1_w2_w3_events_are_ordered_unique_and_complete(world: TestStores) {
-    let start = put(world.first(), "/k", "start").await;
-    for store in &world.stores {
+async fn w1_w2_w3_events_are_ordered_unique_and_complete(fixture: TestStores) {
+    let start = put(fixture.first(), "/k", "start").await;
+    for store in &fixture.stores {
         store.wait_for(start, crate::common::TIMEOUT).await.unwrap();
     }
-    let mut watches: Vec<_> = world.stores.iter().map(|s| s.watch("/".into(), start + 1).unwrap()).collect();
+    let mut watches: Vec<_> = fixture.stores.iter().map(|s| s.watch("/".into(), start + 1).unwrap()).collect();
     let writers = (0..6).map(|writer| {
-        let store = world.stores[writer % world.stores.len()].clone();
+        let store = fixture.stores[writer % fixture.stores.len()].clone();
         async move {
             for n in 0..20 {
                 put(&store, &format!("/{writer}"), &n.to_string()).await;
@@ -347,8 +348,8 @@ async fn w1_w2_w3_events_are_ordered_unique_and_complete(world: TestStores) {
     assert!(all.iter().all(|events| *events == all[0]), "the members delivered different events");
 }
 
-async fn w4_a_transaction_is_one_item(world: TestStores) {
-    let store = world.last();
+async fn w4_a_transaction_is_one_item(fixture: TestStores) {
+    let store = fixture.last();
     let mut watch = store.watch("/".into(), 0).unwrap();
     let outcome = store.txn(ops(vec![put_op("/a", "1"), put_op("/b", "1"), put_op("x", "1")])).await.unwrap();
     loop {
@@ -360,23 +361,23 @@ async fn w4_a_transaction_is_one_item(world: TestStores) {
     }
 }
 
-async fn w5_a_watch_resumes_where_it_ended(world: TestStores) {
-    let store = world.last();
+async fn w5_a_watch_resumes_where_it_ended(fixture: TestStores) {
+    let store = fixture.last();
     let start = put(store, "k", "0").await;
     for n in 1..10 {
         put(store, "k", &n.to_string()).await;
     }
-    let mut whole = store.watch("k".into(), start).unwrap();
-    let whole = events_until(&mut whole, start + 9).await;
+    let mut all_events = store.watch("k".into(), start).unwrap();
+    let all_events = events_until(&mut all_events, start + 9).await;
     let mut head = store.watch("k".into(), start).unwrap();
-    let WatchItem::Events(seen, _) = next(&mut head).await.unwrap() else { panic!("an event comes first") };
+    let WatchItem::Events(last_seen, _) = next(&mut head).await.unwrap() else { panic!("an event comes first") };
     drop(head);
-    let mut tail = store.watch("k".into(), seen + 1).unwrap();
-    assert_eq!(events_until(&mut tail, start + 9).await, whole[1..]);
+    let mut tail = store.watch("k".into(), last_seen + 1).unwrap();
+    assert_eq!(events_until(&mut tail, start + 9).await, all_events[1..]);
 }
 
-async fn w6_w12_progress_reaches_quiet_prefixes(world: TestStores) {
-    let store = world.last();
+async fn w6_w12_progress_reaches_idle_prefixes(fixture: TestStores) {
+    let store = fixture.last();
     let mut quiet = store.watch("/quiet/".into(), 0).unwrap();
     let at = put(store, "/busy/1", "1").await;
     assert!(events_until(&mut quiet, at).await.is_empty());
@@ -384,12 +385,12 @@ async fn w6_w12_progress_reaches_quiet_prefixes(world: TestStores) {
     let barrier = store.read_barrier().await.unwrap();
     assert!(barrier >= before_barrier);
     assert!(events_until(&mut quiet, barrier).await.is_empty());
-    let own = put(store, "/quiet/1", "1").await;
-    assert_eq!(events_until(&mut quiet, own).await, [(own, "/quiet/1".to_owned(), "1".to_owned())]);
+    let quiet_write = put(store, "/quiet/1", "1").await;
+    assert_eq!(events_until(&mut quiet, quiet_write).await, [(quiet_write, "/quiet/1".to_owned(), "1".to_owned())]);
 }
 
-async fn w7_only_the_prefix(world: TestStores) {
-    let store = world.last();
+async fn w7_only_events_under_the_prefix_are_delivered(fixture: TestStores) {
+    let store = fixture.last();
     let prefixes = ["", "/a", "/a/", "/a/b", "/b/", "/c"];
     let mut watches: Vec<_> = prefixes.iter().map(|p| store.watch((*p).into(), 0).unwrap()).collect();
     let keys = ["/a", "/a/", "/a/1", "/a/b", "/a/bc", "/aa", "/b", "/b/1", "z"];
@@ -398,14 +399,14 @@ async fn w7_only_the_prefix(world: TestStores) {
         end = put(store, key, "1").await;
     }
     for (prefix, watch) in prefixes.iter().zip(&mut watches) {
-        let seen: Vec<String> = events_until(watch, end).await.into_iter().map(|event| event.1).collect();
+        let received: Vec<String> = events_until(watch, end).await.into_iter().map(|event| event.1).collect();
         let expected: Vec<&str> = keys.into_iter().filter(|key| key.starts_with(prefix)).collect();
-        assert_eq!(seen, expected, "prefix {prefix:?}");
+        assert_eq!(received, expected, "prefix {prefix:?}");
     }
 }
 
-async fn w8_w9_previous_values_and_creations(world: TestStores) {
-    let store = world.last();
+async fn w8_w9_previous_values_and_creations(fixture: TestStores) {
+    let store = fixture.last();
     let start = put(store, "k", "1").await;
     put(store, "k", "2").await;
     delete(store, "k").await;
@@ -424,30 +425,30 @@ async fn w8_w9_previous_values_and_creations(world: TestStores) {
     assert!(last.is_some_and(|kv| kv.create_revision == kv.mod_revision), "the event is a creation");
 }
 
-async fn w10_nothing_before_the_start(world: TestStores) {
-    let store = world.last();
+async fn w10_no_event_precedes_the_start_revision(fixture: TestStores) {
+    let store = fixture.last();
     put(store, "k", "1").await;
     let second = put(store, "k", "2").await;
     let third = put(store, "k", "3").await;
     let mut watch = store.watch("k".into(), second).unwrap();
     assert_eq!(events_until(&mut watch, third).await.iter().map(|e| e.0).collect::<Vec<_>>(), [second, third]);
-    let mut now = store.watch("k".into(), 0).unwrap();
+    let mut live_watch = store.watch("k".into(), 0).unwrap();
     let fourth = put(store, "k", "4").await;
-    assert_eq!(events_until(&mut now, fourth).await.iter().map(|e| e.0).collect::<Vec<_>>(), [fourth]);
+    assert_eq!(events_until(&mut live_watch, fourth).await.iter().map(|e| e.0).collect::<Vec<_>>(), [fourth]);
 }
 
-async fn w11_a_slow_watcher_is_told(world: TestStores) {
-    let store = world.last();
+async fn w11_a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
+    let store = fixture.last();
     let mut slow = store.watch("".into(), 0).unwrap();
     let start = store.view().revision();
     let mut end = start;
     while end < start + 17_000 {
         let writes = (0..1_000).map(|n| store.txn(ops(vec![put_op(&n.to_string(), "1")])));
-        let done = futures::future::join_all(writes).await;
-        end = done.into_iter().map(|outcome| revision(&outcome.unwrap())).max().unwrap();
+        let outcomes = futures::future::join_all(writes).await;
+        end = outcomes.into_iter().map(|outcome| revision(&outcome.unwrap())).max().unwrap();
     }
     let mut last = start;
-    let ended = loop {
+    let final_error = loop {
         match next(&mut slow).await {
             Ok(WatchItem::Events(revision, _)) => {
                 assert_eq!(revision, last + 1, "all events arrive, or the watch ends");
@@ -457,15 +458,15 @@ async fn w11_a_slow_watcher_is_told(world: TestStores) {
             Err(error) => break error,
         }
     };
-    assert_eq!(ended, Error::Lagged);
+    assert_eq!(final_error, Error::Lagged);
     let mut resumed = store.watch("".into(), last + 1).unwrap();
     assert_eq!(events_until(&mut resumed, end).await.len() as u64, end - last);
 }
 
 #[tokio::test(start_paused = true)]
-async fn k7_events_leave_the_window_with_age() {
-    let world = TestStores::memory(Retention::default()).await;
-    let store = world.first();
+async fn k7_old_events_are_evicted_from_the_window() {
+    let fixture = TestStores::memory(Retention::default()).await;
+    let store = fixture.first();
     let old = put(store, "k", "1").await;
     tokio::time::advance(Duration::from_secs(200)).await;
     let young = put(store, "k", "2").await;

@@ -35,43 +35,43 @@ async fn assert_equal(cluster: &Cluster) {
 async fn k1_k4_k5_acknowledged_writes_survive_a_kill() {
     let mut cluster = Cluster::new(1).await;
     let before = {
-        let only = store(&cluster.nodes[0]);
+        let member = store(&cluster.nodes[0]);
         for n in 0..50 {
-            put(&only, &format!("k{n}"), "1").await;
+            put(&member, &format!("k{n}"), "1").await;
         }
-        put(&only, "k0", "2").await;
-        (only.view().revision(), only.get(b"k0"), only.oldest())
+        put(&member, "k0", "2").await;
+        (member.view().revision(), member.get(b"k0"), member.oldest())
     };
     let node = cluster.nodes.remove(0);
     let port = node.port;
     let dir = node.kill();
     cluster.restart(dir, port).await;
     cluster.nodes[0].store.catch_up().await.unwrap();
-    let only = store(&cluster.nodes[0]);
-    assert_eq!((only.view().revision(), only.get(b"k0"), only.oldest()), before);
-    assert_eq!(only.view().count(b"k", b"l"), 50);
-    let mut replay = only.watch("k0".into(), 2).unwrap();
+    let member = store(&cluster.nodes[0]);
+    assert_eq!((member.view().revision(), member.get(b"k0"), member.oldest()), before);
+    assert_eq!(member.view().count(b"k", b"l"), 50);
+    let mut replay = member.watch("k0".into(), 2).unwrap();
     let values: Vec<String> = events_until(&mut replay, before.0).await.into_iter().map(|event| event.2).collect();
     assert_eq!(values, ["1", "2"], "W5: the window is there again");
-    assert_eq!(put(&only, "k0", "3").await, before.0 + 1);
+    assert_eq!(put(&member, "k0", "3").await, before.0 + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn w5_a_window_released_from_memory_is_there_again_after_a_restart() {
+async fn w5_a_window_released_from_memory_is_reloaded_after_a_restart() {
     let mut cluster = Cluster::new(1).await;
     let (large, writes) = ("x".repeat(1 << 20), 12);
     let last = {
-        let only = store(&cluster.nodes[0]);
+        let member = store(&cluster.nodes[0]);
         let mut last = 0;
         for _ in 0..writes {
-            last = put(&only, "k", &large).await;
+            last = put(&member, "k", &large).await;
         }
-        only.release_window();
+        member.release_window();
         assert!(
-            matches!(only.watch("k".into(), 2), Err(Error::Compacted(_))),
+            matches!(member.watch("k".into(), 2), Err(Error::Compacted(_))),
             "the released window is no longer in memory"
         );
-        let mut newest = only.watch("k".into(), last).unwrap();
+        let mut newest = member.watch("k".into(), last).unwrap();
         assert_eq!(events_until(&mut newest, last).await.len(), 1, "a slightly slow watcher continues");
         last
     };
@@ -98,13 +98,13 @@ async fn k1_k9_k10_a_killed_leader_loses_nothing() {
             tokio::spawn(async move {
                 let mut acknowledged = BTreeMap::new();
                 let mut unknown = Vec::new();
-                let mut longest = Duration::ZERO;
-                let begun = Instant::now();
+                let mut max_latency = Duration::ZERO;
+                let start = Instant::now();
                 let mut n = 0;
-                while begun.elapsed() < Duration::from_secs(6) {
+                while start.elapsed() < Duration::from_secs(6) {
                     let key = format!("{index}/{n}");
                     n += 1;
-                    let asked = Instant::now();
+                    let request_start = Instant::now();
                     match store.txn(ops(vec![put_op(&key, "1")])).await {
                         Ok(TxnOutcome::Applied { revision, .. }) => drop(acknowledged.insert(key, revision)),
                         Ok(refused) => panic!("{refused:?}"),
@@ -112,9 +112,9 @@ async fn k1_k9_k10_a_killed_leader_loses_nothing() {
                         Err(Error::NoLeader(_)) => drop(acknowledged.insert(key, 0)),
                         Err(other) => panic!("{other}"),
                     }
-                    longest = longest.max(asked.elapsed());
+                    max_latency = max_latency.max(request_start.elapsed());
                 }
-                (acknowledged, unknown, longest)
+                (acknowledged, unknown, max_latency)
             })
         })
         .collect();
@@ -122,17 +122,17 @@ async fn k1_k9_k10_a_killed_leader_loses_nothing() {
     let killed = cluster.nodes.remove(leader);
     let port = killed.port;
     let dir = killed.kill();
-    let mut claims = BTreeMap::new();
+    let mut expected_revisions = BTreeMap::new();
     for writer in writers {
-        let (acknowledged, unknown, longest) = writer.await.unwrap();
-        println!("{} answered, {} unknown, longest wait {longest:?}", acknowledged.len(), unknown.len());
-        assert!(longest < Duration::from_secs(3), "writes resume within 3 s, not {longest:?}");
-        claims.extend(acknowledged);
+        let (acknowledged, unknown, max_latency) = writer.await.unwrap();
+        println!("{} answered, {} unknown, longest wait {max_latency:?}", acknowledged.len(), unknown.len());
+        assert!(max_latency < Duration::from_secs(3), "writes resume within 3 s, not {max_latency:?}");
+        expected_revisions.extend(acknowledged);
     }
     cluster.restart(dir, port).await;
     assert_equal(&cluster).await;
     for node in &cluster.nodes {
-        for (key, revision) in &claims {
+        for (key, revision) in &expected_revisions {
             let found = node.store.get(key.as_bytes()).map_or(0, |kv| kv.mod_revision);
             assert_eq!(found, *revision, "{key}: acknowledged at this revision, or certainly not applied");
         }
@@ -150,11 +150,11 @@ async fn writer_process() {
     node_dir.disable_cleanup(true);
     let node = Node::start(Arc::new(node_dir), config_of(Path::new(&parent))).await;
     node.store.init_cluster().await.unwrap();
-    let only = store(&node);
+    let member = store(&node);
     // Large enough for the log to be purged from time to time.
     let value = incompressible(10_000);
     for n in 0.. {
-        let revision = put(&only, &format!("k{n}"), &value).await;
+        let revision = put(&member, &format!("k{n}"), &value).await;
         println!("ACK k{n} {revision}");
     }
 }
@@ -195,10 +195,10 @@ async fn k1_acknowledged_writes_survive_the_kill_of_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k8_a_ttl_survives_the_leader_and_is_not_early() {
+async fn k8_a_key_expires_after_a_leader_change_and_never_early() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let written = Instant::now();
+    let start = Instant::now();
     let op = Op::Put { key: "k".into(), value: "v".into(), revision_offset: None, lease: 0, ttl: Some(3) };
     cluster.nodes[leader].store.txn(ops(vec![op])).await.unwrap();
     drop(cluster.nodes.remove(leader));
@@ -206,7 +206,7 @@ async fn k8_a_ttl_survives_the_leader_and_is_not_early() {
     other.read_barrier().await.unwrap();
     let mut watch = other.watch("k".into(), other.get(b"k").unwrap().mod_revision + 1).unwrap();
     while !matches!(next(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
-    assert!(written.elapsed() >= Duration::from_secs(3), "early: {:?}", written.elapsed());
+    assert!(start.elapsed() >= Duration::from_secs(3), "early: {:?}", start.elapsed());
     assert!(other.get(b"k").is_none());
 }
 
@@ -214,23 +214,23 @@ async fn k8_a_ttl_survives_the_leader_and_is_not_early() {
 async fn w1_w5_a_member_far_behind_gets_a_snapshot() {
     let mut cluster = Cluster::with(3, |config| config.log = SHORT_LOG).await;
     let leader = cluster.leader().await;
-    let behind = cluster.nodes.remove(if leader == 2 { 0 } else { 2 });
-    let port = behind.port;
-    let dir = behind.kill();
+    let lagging_node = cluster.nodes.remove(if leader == 2 { 0 } else { 2 });
+    let port = lagging_node.port;
+    let dir = lagging_node.kill();
     let writer = store(&cluster.nodes[0]);
     for n in 0..800 {
         put(&writer, &format!("k{}", n % 50), &n.to_string()).await;
     }
-    let at = cluster.restart(dir, port).await;
+    let index = cluster.restart(dir, port).await;
     assert_equal(&cluster).await;
-    let caught_up = store(&cluster.nodes[at]);
+    let caught_up = store(&cluster.nodes[index]);
     let mut watch = caught_up.watch("k".into(), 0).unwrap();
-    let more = put(&writer, "k1", "after").await;
-    assert_eq!(events_until(&mut watch, more).await, [(more, "k1".to_owned(), "after".to_owned())]);
+    let revision = put(&writer, "k1", "after").await;
+    assert_eq!(events_until(&mut watch, revision).await, [(revision, "k1".to_owned(), "after".to_owned())]);
     assert!(matches!(caught_up.watch("k".into(), 2), Err(Error::Compacted(_))), "no gap is ever replayed");
     // An installed snapshot must also be on disk.
-    let again = cluster.nodes.remove(at);
-    let dir = again.kill();
+    let node = cluster.nodes.remove(index);
+    let dir = node.kill();
     cluster.restart(dir, port).await;
     assert_equal(&cluster).await;
 }
@@ -251,7 +251,7 @@ async fn a_new_member_receives_a_snapshot_and_votes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ids_are_never_used_twice_and_members_can_leave() {
+async fn ids_are_never_reused_and_members_can_leave() {
     let mut cluster = Cluster::new(3).await;
     cluster.nodes[1].store.remove_member(3).await.unwrap();
     assert_eq!(cluster.nodes[0].store.allocate_id().await.unwrap(), 4);
@@ -263,37 +263,37 @@ async fn ids_are_never_used_twice_and_members_can_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stops_in_order_hands_over() {
+async fn a_graceful_shutdown_transfers_leadership() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let leaving = cluster.nodes.remove(leader);
+    let old_leader = cluster.nodes.remove(leader);
     let other = store(&cluster.nodes[0]);
-    let stopped = Instant::now();
-    leaving.store.shutdown().await;
-    drop(leaving);
+    let start = Instant::now();
+    old_leader.store.shutdown().await;
+    drop(old_leader);
     put(&other, "k", "1").await;
-    assert!(stopped.elapsed() < Duration::from_secs(1), "took {:?}", stopped.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(1), "took {:?}", start.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_quorum_refuses_writes_and_consistent_reads() {
     let mut cluster = Cluster::new(3).await;
-    let alone = store(&cluster.nodes[0]);
-    put(&alone, "k", "1").await;
+    let survivor = store(&cluster.nodes[0]);
+    put(&survivor, "k", "1").await;
     cluster.nodes.truncate(1);
-    let (write, read) = tokio::join!(alone.txn(ops(vec![put_op("k", "2")])), alone.read_barrier());
+    let (write, read) = tokio::join!(survivor.txn(ops(vec![put_op("k", "2")])), survivor.read_barrier());
     assert!(matches!(write, Err(Error::NoLeader(_) | Error::Unknown(_))), "{write:?}");
     assert!(matches!(read, Err(Error::NoLeader(_))), "{read:?}");
-    assert_eq!(alone.get(b"k").unwrap().value, "1");
-    assert!(!alone.leadership().borrow().leading);
+    assert_eq!(survivor.get(b"k").unwrap().value, "1");
+    assert!(!survivor.leadership().borrow().leading);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_from_nothing_start_quickly() {
-    let begun = Instant::now();
+async fn a_new_three_member_cluster_starts_quickly() {
+    let start = Instant::now();
     let cluster = Cluster::new(3).await;
-    println!("three members ready after {:?}", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    println!("three members ready after {:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(5));
     drop(cluster);
 }
 
@@ -301,23 +301,23 @@ async fn three_members_from_nothing_start_quickly() {
 async fn foreign_and_empty_directories_are_refused() {
     let tls = Tls::new();
     let dir = Arc::new(TempDir::new().unwrap());
-    let refuse = |config| async move { RaftStore::start(config, &mut Default::default()).await.err() };
-    let nobody = refuse(config(dir.path(), None, free_port(), &tls)).await;
-    assert!(matches!(nobody, Some(StartError::Uninitialized(_))), "{nobody:?}");
+    let start_error = |config| async move { RaftStore::start(config, &mut Default::default()).await.err() };
+    let error = start_error(config(dir.path(), None, free_port(), &tls)).await;
+    assert!(matches!(error, Some(StartError::Uninitialized(_))), "{error:?}");
     drop(Node::start(dir.clone(), config(dir.path(), Some(1), free_port(), &tls)).await);
     assert_eq!(RaftStore::identity(dir.path()).unwrap(), Some(("test-cluster".to_owned(), 1)));
     let mut other_cluster = config(dir.path(), Some(1), free_port(), &tls);
     other_cluster.cluster = Some("other".to_owned());
-    assert!(matches!(refuse(other_cluster).await, Some(StartError::WrongCluster { .. })));
+    assert!(matches!(start_error(other_cluster).await, Some(StartError::WrongCluster { .. })));
     let other_member = config(dir.path(), Some(2), free_port(), &tls);
-    assert!(matches!(refuse(other_member).await, Some(StartError::WrongCluster { .. })));
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let busy = config(dir.path(), None, taken.local_addr().unwrap().port(), &tls);
-    assert!(matches!(refuse(busy).await, Some(StartError::Listen { .. })));
+    assert!(matches!(start_error(other_member).await, Some(StartError::WrongCluster { .. })));
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let busy = config(dir.path(), None, listener.local_addr().unwrap().port(), &tls);
+    assert!(matches!(start_error(busy).await, Some(StartError::Listen { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_store_says_so_and_is_never_taken_for_an_empty_one() {
+async fn a_damaged_store_is_reported_and_never_mistaken_for_an_empty_one() {
     let tls = Tls::new();
     let dir = Arc::new(TempDir::new().unwrap());
     drop(Node::start(dir.clone(), config(dir.path(), Some(1), free_port(), &tls)).await);
@@ -351,17 +351,17 @@ async fn a_peer_of_another_ca_or_cluster_is_refused() {
 /// A caller that asked before the member joined learns the leader's id before its address. The barrier must not
 /// wait for its deadline (5 s) then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_barrier_asked_before_the_member_joined_passes_when_it_has() {
+async fn a_barrier_requested_before_joining_completes_after_the_join() {
     let cluster = Cluster::new(1).await;
     let id = cluster.nodes[0].store.allocate_id().await.unwrap();
     let dir = Arc::new(TempDir::new().unwrap());
     let joining = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
-    let early = tokio::spawn({
+    let barrier = tokio::spawn({
         let store = joining.store.clone();
         async move { store.catch_up().await }
     });
     tokio::task::yield_now().await;
     joining.store.join(&[format!("127.0.0.1:{}", cluster.nodes[0].port)]).await.unwrap();
-    let passed = tokio::time::timeout(Duration::from_secs(4), early).await;
-    assert!(matches!(passed, Ok(Ok(Ok(())))), "{passed:?}");
+    let result = tokio::time::timeout(Duration::from_secs(4), barrier).await;
+    assert!(matches!(result, Ok(Ok(Ok(())))), "{result:?}");
 }

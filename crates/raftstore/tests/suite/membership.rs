@@ -21,21 +21,21 @@ fn peer(node: &Node) -> String {
 }
 
 /// Waits until a member's list of members satisfies the condition.
-async fn knows(node: &Node, like: impl Fn(&[MemberInfo]) -> bool) {
+async fn wait_for_members(node: &Node, condition: impl Fn(&[MemberInfo]) -> bool) {
     let mut members = node.store.watch_members();
-    let seen = tokio::time::timeout(TIMEOUT, members.wait_for(|all| like(all))).await;
-    assert!(matches!(seen, Ok(Ok(_))), "{:?}", node.store.members());
+    let result = tokio::time::timeout(TIMEOUT, members.wait_for(|member_list| condition(member_list))).await;
+    assert!(matches!(result, Ok(Ok(_))), "{:?}", node.store.members());
 }
 
 /// Starts a member that belongs to no cluster yet.
-async fn newcomer(cluster: &Cluster, port: u16) -> Node {
+async fn start_new_member(cluster: &Cluster, port: u16) -> Node {
     let id = cluster.nodes[0].store.allocate_id().await.unwrap();
     let dir = Arc::new(TempDir::new().unwrap());
     Node::start(dir.clone(), config(dir.path(), Some(id), port, &cluster.tls)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_that_the_leader_cannot_reach_stops_nobody() {
+async fn an_unreachable_new_member_does_not_block_the_cluster() {
     let cluster = Cluster::new(1).await;
     let id = cluster.nodes[0].store.allocate_id().await.unwrap();
     let dir = Arc::new(TempDir::new().unwrap());
@@ -45,14 +45,14 @@ async fn a_newcomer_that_the_leader_cannot_reach_stops_nobody() {
     let first = [peer(&cluster.nodes[0])];
     let joined = tokio::time::timeout(Duration::from_secs(3), joining.store.join(&first)).await;
     assert!(joined.is_err(), "{joined:?}");
-    let only = store(&cluster.nodes[0]);
-    put(&only, "k", "1").await;
-    only.read_barrier().await.unwrap();
+    let leader = store(&cluster.nodes[0]);
+    put(&leader, "k", "1").await;
+    leader.read_barrier().await.unwrap();
     assert!(cluster.nodes[0].store.members().iter().all(|m| m.id != id || !m.voter));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_open_handshakes_end_and_keep_no_member_out() {
+async fn half_open_handshakes_time_out_and_do_not_block_members() {
     let mut cluster = Cluster::new(1).await;
     let mut idle = Vec::new();
     for _ in 0..100 {
@@ -74,27 +74,27 @@ async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
     for is_corrected in [true, false] {
         let id = cluster.nodes[0].store.allocate_id().await.unwrap();
         let dir = Arc::new(TempDir::new().unwrap());
-        let mut wrong = config(dir.path(), Some(id), free_port(), &cluster.tls);
-        wrong.advertise.peer = format!("127.0.0.1:{}", free_port());
-        let joining = Node::start(dir.clone(), wrong).await;
-        let asked = joining.store.clone();
-        let asking = tokio::spawn({
+        let mut wrong_config = config(dir.path(), Some(id), free_port(), &cluster.tls);
+        wrong_config.advertise.peer = format!("127.0.0.1:{}", free_port());
+        let joining = Node::start(dir.clone(), wrong_config).await;
+        let joining_store = joining.store.clone();
+        let join_task = tokio::spawn({
             let first = first.clone();
-            async move { asked.join(&first).await }
+            async move { joining_store.join(&first).await }
         });
-        knows(&cluster.nodes[0], |all| all.iter().any(|m| m.id == id && !m.voter)).await;
-        asking.abort();
+        wait_for_members(&cluster.nodes[0], |member_list| member_list.iter().any(|m| m.id == id && !m.voter)).await;
+        join_task.abort();
         // The task holds the store until it has ended.
-        let _ = asking.await;
+        let _ = join_task.await;
         drop(joining);
         if !is_corrected {
             cluster.nodes[0].store.remove_member(id).await.unwrap();
         }
-        let again = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
-        let joined = again.store.ensure_member(Some(&first)).await;
-        assert_eq!((joined.is_ok(), again.store.is_removed()), (is_corrected, !is_corrected), "{joined:?}");
-        let known = cluster.nodes[0].store.members().into_iter().find(|m| m.id == id);
-        assert_eq!(known.map(|m| (m.voter, m.member.peer)), is_corrected.then(|| (true, peer(&again))));
+        let restarted = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
+        let joined = restarted.store.ensure_member(Some(&first)).await;
+        assert_eq!((joined.is_ok(), restarted.store.is_removed()), (is_corrected, !is_corrected), "{joined:?}");
+        let record = cluster.nodes[0].store.members().into_iter().find(|m| m.id == id);
+        assert_eq!(record.map(|m| (m.voter, m.member.peer)), is_corrected.then(|| (true, peer(&restarted))));
         cluster.nodes[0].store.remove_member(id).await.unwrap();
     }
     put(&store(&cluster.nodes[0]), "k", "1").await;
@@ -105,10 +105,10 @@ async fn a_removed_member_does_not_return_with_its_old_data() {
     let mut cluster = Cluster::new(3).await;
     let (dir, port) = cluster.kill(2);
     cluster.nodes[0].store.remove_member(3).await.unwrap();
-    let at = cluster.restart(dir, port).await;
-    let refused = cluster.nodes[at].store.ensure_member(Some(&[])).await;
-    assert!(matches!(&refused, Err(Error::NoLeader(why)) if why.contains("was removed")), "{refused:?}");
-    assert!(cluster.nodes[at].store.is_removed());
+    let index = cluster.restart(dir, port).await;
+    let result = cluster.nodes[index].store.ensure_member(Some(&[])).await;
+    assert!(matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("was removed")), "{result:?}");
+    assert!(cluster.nodes[index].store.is_removed());
     assert!(cluster.nodes[0].store.members().iter().all(|m| m.id != 3));
 }
 
@@ -127,18 +127,18 @@ async fn a_member_that_is_removed_while_it_runs_serves_nothing() {
 /// Writes a new key, and repeats the request until it succeeds, as a client does.
 async fn write_with_retries(store: &Arc<dyn Store>, key: &str) -> Revision {
     let txn = guarded(vec![Guard::Absent(key.to_owned().into())], vec![put_op(key, "1")]);
-    let written = async {
+    let attempts = async {
         loop {
             match store.txn(txn.clone()).await {
                 Ok(TxnOutcome::Applied { revision, .. }) => return revision,
                 // An earlier attempt, whose outcome was unknown, was applied.
                 Ok(TxnOutcome::GuardFailed { current: Some(kv), .. }) => return kv.mod_revision,
-                Err(Error::NoLeader(why) | Error::Unknown(why)) => println!("{key}: {why}"),
+                Err(Error::NoLeader(reason) | Error::Unknown(reason)) => println!("{key}: {reason}"),
                 other => panic!("{key}: {other:?}"),
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, written).await.expect("the write failed in spite of retries")
+    tokio::time::timeout(TIMEOUT, attempts).await.expect("the write failed in spite of retries")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -181,82 +181,85 @@ async fn k1_k4_a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_stopped_while_it_joined_belongs_after_its_restart() {
+async fn a_member_stopped_while_joining_joins_after_its_restart() {
     let mut cluster = Cluster::new(1).await;
-    let joining = newcomer(&cluster, free_port()).await;
+    let joining = start_new_member(&cluster, free_port()).await;
     let port = joining.port;
     let dir = joining.kill();
     let first = [peer(&cluster.nodes[0])];
-    let at = cluster.restart(dir, port).await;
-    cluster.nodes[at].store.ensure_member(Some(&first)).await.unwrap();
+    let index = cluster.restart(dir, port).await;
+    cluster.nodes[index].store.ensure_member(Some(&first)).await.unwrap();
     assert!(cluster.nodes[0].store.members().iter().all(|m| m.voter));
     assert_eq!(cluster.nodes[0].store.members().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_new_address_is_found_there() {
+async fn a_member_can_change_its_address() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let moving = cluster.nodes.remove(if leader == 2 { 1 } else { 2 });
     let (id, dir) = (moving.store.id(), moving.kill());
-    let at = cluster.restart(dir, free_port()).await;
-    cluster.nodes[at].store.ensure_member(Some(&[])).await.unwrap();
-    let there = peer(&cluster.nodes[at]);
-    knows(&cluster.nodes[0], |all| all.iter().any(|m| m.id == id && m.member.peer == there)).await;
+    let index = cluster.restart(dir, free_port()).await;
+    cluster.nodes[index].store.ensure_member(Some(&[])).await.unwrap();
+    let new_address = peer(&cluster.nodes[index]);
+    wait_for_members(&cluster.nodes[0], |member_list| {
+        member_list.iter().any(|m| m.id == id && m.member.peer == new_address)
+    })
+    .await;
     let written = put(&store(&cluster.nodes[0]), "k", "1").await;
-    cluster.nodes[at].store.wait_for(written, TIMEOUT).await.unwrap();
+    cluster.nodes[index].store.wait_for(written, TIMEOUT).await.unwrap();
 }
 
 /// The other member has no quorum, so it cannot store the new address, but it has the longer log, so only it can lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_two_members_can_move() {
+async fn one_of_two_members_can_change_its_address() {
     let mut cluster = Cluster::new(2).await;
     let leader = cluster.leader().await;
     let writer = store(&cluster.nodes[leader]);
     let first = put(&writer, "k", "0").await;
-    let writing = tokio::spawn({
+    let writer_task = tokio::spawn({
         let writer = writer.clone();
         async move { while writer.txn(guarded(Vec::new(), vec![put_op("k", "1")])).await.is_ok() {} }
     });
     writer.wait_for(first + 5, TIMEOUT).await.unwrap();
     let (dir, _) = cluster.kill(1 - leader);
     let mut leadership = writer.leadership();
-    let lost = tokio::time::timeout(TIMEOUT, leadership.wait_for(|now| !now.leading)).await;
-    assert!(matches!(lost, Ok(Ok(_))), "it still leads");
-    drop(lost);
-    let at = cluster.restart(dir, free_port()).await;
-    retry(|| cluster.nodes[at].store.ensure_member(Some(&[]))).await;
-    let there = peer(&cluster.nodes[at]);
-    knows(&cluster.nodes[0], |all| all.iter().any(|m| m.member.peer == there)).await;
-    writing.abort();
+    let stepped_down = tokio::time::timeout(TIMEOUT, leadership.wait_for(|current| !current.leading)).await;
+    assert!(matches!(stepped_down, Ok(Ok(_))), "it still leads");
+    drop(stepped_down);
+    let index = cluster.restart(dir, free_port()).await;
+    retry(|| cluster.nodes[index].store.ensure_member(Some(&[]))).await;
+    let new_address = peer(&cluster.nodes[index]);
+    wait_for_members(&cluster.nodes[0], |member_list| member_list.iter().any(|m| m.member.peer == new_address)).await;
+    writer_task.abort();
     // The task holds the store until it has ended.
-    let _ = writing.await;
+    let _ = writer_task.await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_set_up_anew_replaces_its_former_self() {
+async fn a_reinstalled_member_replaces_the_old_member_at_its_address() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let lost = cluster.nodes.remove(if leader == 2 { 1 } else { 2 });
     let (former, port) = (lost.store.id(), lost.port);
     drop(lost);
-    let anew = newcomer(&cluster, port).await;
-    anew.store.ensure_member(Some(&[peer(&cluster.nodes[0])])).await.unwrap();
-    let members = anew.store.members();
+    let reinstalled = start_new_member(&cluster, port).await;
+    reinstalled.store.ensure_member(Some(&[peer(&cluster.nodes[0])])).await.unwrap();
+    let members = reinstalled.store.members();
     assert_eq!(members.len(), 3, "{members:?}");
     assert!(members.iter().all(|m| m.voter && m.id != former), "{members:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_member_is_removed_that_the_quorum_needs() {
+async fn a_member_needed_for_the_quorum_cannot_be_removed() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let dead = cluster.nodes.remove(if leader == 2 { 1 } else { 2 }).store.id();
     // Another member can be removed as long as this one counts as alive.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let needed = cluster.nodes[1].store.id();
-    let refused = cluster.nodes[0].store.remove_member(needed).await;
-    assert!(matches!(&refused, Err(Error::NoLeader(why)) if why.contains("no quorum")), "{refused:?}");
+    let result = cluster.nodes[0].store.remove_member(needed).await;
+    assert!(matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("no quorum")), "{result:?}");
     cluster.nodes[0].store.remove_member(dead).await.unwrap();
     put(&store(&cluster.nodes[0]), "k", "1").await;
     assert_eq!(cluster.nodes[0].store.members().len(), 2);

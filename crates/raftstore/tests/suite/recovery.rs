@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-const RAISE: Revision = 1_000_000_000;
+const REVISION_BUMP: Revision = 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_three_members_becomes_a_new_cluster() {
@@ -18,7 +18,7 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     let writer: Arc<dyn Store> = old.nodes[0].store.clone();
     put(&writer, "early", "1").await;
     old.nodes[2].store.read_barrier().await.unwrap();
-    let behind = old.kill(2);
+    let lagging_member = old.kill(2);
     let mut last = 0;
     for n in 0..200 {
         last = put(&writer, &format!("k{n}"), "1").await;
@@ -28,11 +28,11 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     let (lost, survivor) = (old.kill(0), old.kill(0));
 
     let newer = StoppedMember::open(survivor.0.path()).unwrap();
-    let older = StoppedMember::open(behind.0.path()).unwrap();
+    let older = StoppedMember::open(lagging_member.0.path()).unwrap();
     assert!(newer.last_entry() > older.last_entry(), "{:?} {:?}", newer.last_entry(), older.last_entry());
     assert_eq!((newer.id(), newer.members().len(), newer.damage()), (2, 3, None));
     assert_eq!((newer.view().revision(), older.view().get(b"k0")), (last, None));
-    newer.recover("recovered", RAISE, |kv| kv.key != "k1").unwrap();
+    newer.recover("recovered", REVISION_BUMP, |kv| kv.key != "k1").unwrap();
     assert_eq!(
         RaftStore::identity(survivor.0.path()).unwrap(),
         Some(("recovered".to_owned(), RaftStore::FIRST_MEMBER))
@@ -41,10 +41,10 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     let recovered = Node::start(survivor.0.clone(), config(survivor.0.path(), None, survivor.1, &old.tls)).await;
     recovered.store.ensure_member(None).await.unwrap();
     let store: Arc<dyn Store> = recovered.store.clone();
-    assert_eq!(store.view().revision(), last + RAISE);
-    assert_eq!((store.get(b"k199").unwrap().mod_revision, store.get(b"k1")), (last + RAISE, None));
+    assert_eq!(store.view().revision(), last + REVISION_BUMP);
+    assert_eq!((store.get(b"k199").unwrap().mod_revision, store.get(b"k1")), (last + REVISION_BUMP, None));
     assert!(matches!(store.watch("k".into(), last), Err(Error::Compacted(_))), "clients list again");
-    assert_eq!(put(&store, "k0", "2").await, last + RAISE + 1);
+    assert_eq!(put(&store, "k0", "2").await, last + REVISION_BUMP + 1);
 
     let peer = [format!("127.0.0.1:{}", recovered.port)];
     let former = Node::start(lost.0.clone(), config(lost.0.path(), None, lost.1, &old.tls)).await;
@@ -59,14 +59,14 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     joining.store.wait_for(revision, TIMEOUT).await.unwrap();
     assert_eq!(joining.store.checksum(), recovered.store.checksum());
     drop(store);
-    let again = recovered.kill();
-    let again = Node::start(again.clone(), config(again.path(), None, survivor.1, &old.tls)).await;
-    again.store.catch_up().await.unwrap();
-    assert_eq!(again.store.get(b"early").unwrap().value, "1", "the new data is on disk");
+    let restarted = recovered.kill();
+    let restarted = Node::start(restarted.clone(), config(restarted.path(), None, survivor.1, &old.tls)).await;
+    restarted.store.catch_up().await.unwrap();
+    assert_eq!(restarted.store.get(b"early").unwrap().value, "1", "the new data is on disk");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_whole_log_counts_after_a_crash() {
+async fn recovery_after_a_crash_applies_the_whole_log() {
     let cluster = Cluster::new(1).await;
     let store: Arc<dyn Store> = cluster.nodes[0].store.clone();
     let mut last = 0;
@@ -76,20 +76,20 @@ async fn the_whole_log_counts_after_a_crash() {
     let crashed = copy_data(cluster.nodes[0].dir());
     let member = StoppedMember::open(crashed.path()).unwrap();
     assert_eq!((member.view().revision(), member.view().get(b"k49").unwrap().mod_revision), (last, last));
-    member.recover("recovered", RAISE, |_| true).unwrap();
-    assert_eq!(StoppedMember::open(crashed.path()).unwrap().view().revision(), last + RAISE);
+    member.recover("recovered", REVISION_BUMP, |_| true).unwrap();
+    assert_eq!(StoppedMember::open(crashed.path()).unwrap().view().revision(), last + REVISION_BUMP);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_data_of_a_stopped_server_is_recovered() {
     let mut cluster = Cluster::new(2).await;
     cluster.add(|config| config.advertise = std::mem::take(&mut config.advertise).into_witness()).await;
-    let refused = |dir: &Path| StoppedMember::open(dir).err().expect("an error");
-    assert!(matches!(refused(cluster.nodes[0].dir()), StartError::Open { .. }), "it still runs");
+    let open_error = |dir: &Path| StoppedMember::open(dir).err().expect("an error");
+    assert!(matches!(open_error(cluster.nodes[0].dir()), StartError::Open { .. }), "it still runs");
     let (witness, _) = cluster.kill(2);
-    assert!(matches!(refused(witness.path()), StartError::WrongRole { .. }));
+    assert!(matches!(open_error(witness.path()), StartError::WrongRole { .. }));
     assert!(matches!(MemberData::read(witness.path()), Err(StartError::WrongRole { .. })), "it has no keys to save");
     let empty = TempDir::new().unwrap();
-    assert!(matches!(refused(empty.path()), StartError::Uninitialized(_)));
+    assert!(matches!(open_error(empty.path()), StartError::Uninitialized(_)));
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "nothing was created");
 }

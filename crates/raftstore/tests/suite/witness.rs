@@ -45,11 +45,15 @@ async fn two_servers_and_a_witness_survive_the_loss_of_any_one() {
         let mut cluster = cluster().await;
         let before = write(&cluster.nodes[0], "before").await;
         let (dir, port) = cluster.kill(lost);
-        let during = write(&cluster.nodes[0], "during").await;
-        let found = |key: &str| cluster.nodes[0].store.get(key.as_bytes()).map(|kv| kv.mod_revision);
-        assert_eq!((found("before"), found("during")), (Some(before), Some(during)), "without member {lost}");
-        let tune: fn(&mut Config) = if lost == WITNESS { as_witness } else { |_| {} };
-        cluster.restart_with((dir, port), tune).await;
+        let during_outage = write(&cluster.nodes[0], "during").await;
+        let revision_of = |key: &str| cluster.nodes[0].store.get(key.as_bytes()).map(|kv| kv.mod_revision);
+        assert_eq!(
+            (revision_of("before"), revision_of("during")),
+            (Some(before), Some(during_outage)),
+            "without member {lost}"
+        );
+        let configure: fn(&mut Config) = if lost == WITNESS { as_witness } else { |_| {} };
+        cluster.restart_with((dir, port), configure).await;
         let servers: Vec<&Node> = cluster.nodes.iter().filter(|node| !is_witness(node)).collect();
         assert_equal(servers[0], servers[1]).await;
         write(servers[1], "after").await;
@@ -62,27 +66,27 @@ fn is_witness(node: &Node) -> bool {
 
 /// One server is away, and then the other one is lost, which has written much in the meantime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn k1_the_witness_passes_on_writes_that_only_it_has() {
+async fn k1_the_witness_replicates_writes_that_only_it_has() {
     for first_lost in 0..2 {
         let mut cluster = cluster().await;
         write(&cluster.nodes[0], "before").await;
-        let behind = cluster.kill(first_lost);
+        let lagging_server = cluster.kill(first_lost);
         let mut written = Vec::new();
         for n in 0..100 {
             let key = format!("k{n}");
             written.push((write(&cluster.nodes[0], &key).await, key));
         }
-        let newest = cluster.kill(0);
-        let at = cluster.restart(behind.0, behind.1).await;
-        let survivor = &cluster.nodes[at];
+        let current_server = cluster.kill(0);
+        let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
+        let survivor = &cluster.nodes[survivor_index];
         write(survivor, "after").await;
         for (revision, key) in &written {
             assert_eq!(survivor.store.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(*revision), "{key}");
         }
         assert!(survivor.store.leadership().borrow().leading, "the witness has handed over");
         assert_eq!(cluster.nodes[0].store.view().count(b"", b""), 0, "the witness holds no keys");
-        let back = cluster.restart(newest.0, newest.1).await;
-        assert_equal(&cluster.nodes[at], &cluster.nodes[back]).await;
+        let restarted_index = cluster.restart(current_server.0, current_server.1).await;
+        assert_equal(&cluster.nodes[survivor_index], &cluster.nodes[restarted_index]).await;
     }
 }
 
@@ -98,10 +102,10 @@ async fn no_write_is_lost_if_the_log_of_the_witness_is_too_short() {
     write(&cluster.nodes[0], "before").await;
     let leader = cluster.leader().await;
     assert_ne!(leader, WITNESS);
-    let behind = cluster.kill(1 - leader);
+    let lagging_server = cluster.kill(1 - leader);
     let value = incompressible(10_000);
     let writer = store(&cluster.nodes[0]);
-    let incomplete = async {
+    let write_until_incomplete = async {
         // The witness reports this after it has purged its log.
         for n in 0.. {
             put(&writer, &format!("k{}", n % 50), &value).await;
@@ -112,26 +116,26 @@ async fn no_write_is_lost_if_the_log_of_the_witness_is_too_short() {
         }
         put(&writer, "last", "1").await
     };
-    let last = tokio::time::timeout(TIMEOUT, incomplete).await.expect("a report");
+    let last = tokio::time::timeout(TIMEOUT, write_until_incomplete).await.expect("a report");
     drop(writer);
-    let newest = cluster.kill(0);
-    let at = cluster.restart(behind.0, behind.1).await;
-    let refused = store(&cluster.nodes[at]).read_barrier().await;
-    assert!(matches!(refused, Err(Error::NoLeader(_))), "it must wait for the other server: {refused:?}");
-    let back = cluster.restart(newest.0, newest.1).await;
-    assert_equal(&cluster.nodes[back], &cluster.nodes[at]).await;
-    assert_eq!(cluster.nodes[at].store.get(b"last").unwrap().mod_revision, last);
-    write(&cluster.nodes[at], "after").await;
+    let current_server = cluster.kill(0);
+    let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
+    let result = store(&cluster.nodes[survivor_index]).read_barrier().await;
+    assert!(matches!(result, Err(Error::NoLeader(_))), "it must wait for the other server: {result:?}");
+    let restarted_index = cluster.restart(current_server.0, current_server.1).await;
+    assert_equal(&cluster.nodes[restarted_index], &cluster.nodes[survivor_index]).await;
+    assert_eq!(cluster.nodes[survivor_index].store.get(b"last").unwrap().mod_revision, last);
+    write(&cluster.nodes[survivor_index], "after").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_server_cannot_leave_a_witness_behind() {
+async fn the_last_server_cannot_be_removed_while_a_witness_remains() {
     let cluster = cluster().await;
     let ids: Vec<u64> = cluster.nodes.iter().map(|node| node.store.id()).collect();
     let first = &cluster.nodes[0].store;
     retry(|| first.remove_member(ids[1])).await;
-    let refused = first.remove_member(ids[0]).await;
-    assert!(matches!(&refused, Err(Error::NoLeader(why)) if why.contains("the cluster's data")), "{refused:?}");
+    let result = first.remove_member(ids[0]).await;
+    assert!(matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("the cluster's data")), "{result:?}");
     retry(|| first.remove_member(ids[2])).await;
     write(&cluster.nodes[0], "alone").await;
 }
@@ -151,16 +155,16 @@ async fn a_witness_that_joins_late_gets_no_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_of_a_witness_is_never_taken_for_an_empty_state() {
+async fn the_data_of_a_witness_is_never_mistaken_for_an_empty_state() {
     let mut cluster = cluster().await;
     for (index, found) in [(WITNESS, "a witness"), (0, "a server")] {
         let (dir, port) = cluster.kill(index);
-        let mut wrong = config(dir.path(), None, port, &cluster.tls);
+        let mut wrong_config = config(dir.path(), None, port, &cluster.tls);
         if index != WITNESS {
-            as_witness(&mut wrong);
+            as_witness(&mut wrong_config);
         }
-        let refused = RaftStore::start(wrong, &mut Default::default()).await.err();
-        assert!(matches!(&refused, Some(StartError::WrongRole { found: f, .. }) if *f == found), "{refused:?}");
+        let error = RaftStore::start(wrong_config, &mut Default::default()).await.err();
+        assert!(matches!(&error, Some(StartError::WrongRole { found: f, .. }) if *f == found), "{error:?}");
     }
 }
 
@@ -175,17 +179,17 @@ impl MessageHandler for Echo {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_pass_messages_on_to_the_witness() {
+async fn servers_relay_messages_to_the_witness() {
     let mut cluster = Cluster::new(2).await;
-    let none = cluster.nodes[0].store.ask_witness(Bytes::new()).await;
-    assert_eq!(none, Err(MessageError::NoWitness));
+    let result = cluster.nodes[0].store.ask_witness(Bytes::new()).await;
+    assert_eq!(result, Err(MessageError::NoWitness));
     cluster.add(as_witness).await;
     for server in &cluster.nodes[..WITNESS] {
         retry(|| async { server.store.read_barrier().await }).await;
     }
-    let ask = |server: usize, text: &'static str| cluster.nodes[server].store.ask_witness(text.into());
-    assert!(matches!(ask(0, "a").await, Err(MessageError::Unavailable(_))), "its program does not answer yet");
+    let send = |server: usize, text: &'static str| cluster.nodes[server].store.ask_witness(text.into());
+    assert!(matches!(send(0, "a").await, Err(MessageError::Unavailable(_))), "its program does not answer yet");
     cluster.nodes[WITNESS].store.set_message_handler(Arc::new(Echo));
-    assert_eq!((ask(0, "a").await, ask(1, "b").await), (Ok("a".into()), Ok("b".into())));
-    assert_eq!(ask(1, "").await, Err(MessageError::Refused("it is empty".into())));
+    assert_eq!((send(0, "a").await, send(1, "b").await), (Ok("a".into()), Ok("b".into())));
+    assert_eq!(send(1, "").await, Err(MessageError::Refused("it is empty".into())));
 }

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval at which it asks again.
-const RETRY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Highest id of a member.
 const MAX_MEMBERS: MemberId = 20;
@@ -39,11 +39,11 @@ struct Member {
     /// `None` after its end.
     process: Option<Child>,
     /// Cancelled when the process is killed.
-    life: CancellationToken,
+    kill_token: CancellationToken,
 }
 
 /// The members that belong to the cluster and serve clients.
-type Ready = Arc<Mutex<BTreeMap<MemberId, Remote>>>;
+type ReadyMembers = Arc<Mutex<BTreeMap<MemberId, Remote>>>;
 
 /// A cluster of processes. They are killed when the value is dropped.
 pub(super) struct Cluster {
@@ -52,7 +52,7 @@ pub(super) struct Cluster {
     pub(super) directory: TempDir,
     certificates: Certificates,
     members: BTreeMap<MemberId, Member>,
-    ready: Ready,
+    ready: ReadyMembers,
     /// Directories on which a file system is mounted.
     mounted: Vec<PathBuf>,
 }
@@ -65,7 +65,7 @@ impl Cluster {
             directory: TempDir::new().expect("a directory"),
             certificates: Certificates::new((1..=MAX_MEMBERS).map(address).collect()),
             members: BTreeMap::new(),
-            ready: Ready::default(),
+            ready: ReadyMembers::default(),
             mounted: Vec::new(),
         }
     }
@@ -91,18 +91,18 @@ impl Cluster {
     }
 
     /// Adds a member to the cluster, on a small disk of its own if that is requested.
-    pub(super) async fn add(&mut self, is_small: bool) -> Result<MemberId, String> {
+    pub(super) async fn add(&mut self, has_small_disk: bool) -> Result<MemberId, String> {
         let id = match self.find_members()().first() {
             None => FIRST_MEMBER,
             Some(member) => {
-                let allocated: Option<Result<MemberId, Error>> = member.ask(&Command::AllocateId).await;
+                let allocated: Option<Result<MemberId, Error>> = member.send(&Command::AllocateId).await;
                 allocated.ok_or("no answer")?.map_err(|error| format!("cannot allocate an id: {error}"))?
             }
         };
         self.hosts.add(id);
         let disk = self.path(id, "disk");
         std::fs::create_dir(&disk).expect("a directory");
-        if is_small {
+        if has_small_disk {
             self.mount(&disk, &self.path(id, "image"));
         }
         let settings = Settings {
@@ -112,7 +112,7 @@ impl Cluster {
             socket: self.path(id, "socket"),
             certificates: self.certificates.clone(),
         };
-        self.members.insert(id, Member { settings, process: None, life: CancellationToken::new() });
+        self.members.insert(id, Member { settings, process: None, kill_token: CancellationToken::new() });
         self.start(id);
         self.wait_until_ready().await?;
         Ok(id)
@@ -140,21 +140,21 @@ impl Cluster {
         command.env(SETTINGS, settings).env(sync::RECORD, record);
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
         member.process = Some(command.spawn().expect("the program ip"));
-        member.life = CancellationToken::new();
-        let life = member.life.clone();
+        member.kill_token = CancellationToken::new();
+        let kill_token = member.kill_token.clone();
         let (remote, ready) = (self.remote(id), self.ready.clone());
         tokio::spawn(async move {
             let join = Command::Join(peers);
             let deadline = Instant::now() + TIMEOUT;
-            while !life.is_cancelled() && Instant::now() < deadline {
-                if matches!(remote.ask::<Result<(), Error>>(&join).await, Some(Ok(()))) {
+            while !kill_token.is_cancelled() && Instant::now() < deadline {
+                if matches!(remote.send::<Result<(), Error>>(&join).await, Some(Ok(()))) {
                     let mut ready = ready.lock();
-                    if !life.is_cancelled() {
+                    if !kill_token.is_cancelled() {
                         ready.insert(id, remote);
                     }
                     return;
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
@@ -162,7 +162,7 @@ impl Cluster {
     /// Kills a member's process.
     pub(super) fn kill(&mut self, id: MemberId) {
         let Some(member) = self.members.get_mut(&id) else { return };
-        member.life.cancel();
+        member.kill_token.cancel();
         self.ready.lock().remove(&id);
         if let Some(mut process) = member.process.take() {
             let _ = process.kill();
@@ -174,12 +174,12 @@ impl Cluster {
     pub(super) async fn wait_for_abort(&mut self, id: MemberId) -> bool {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
-            let ended = self.members.get_mut(&id).and_then(|member| member.process.as_mut()?.try_wait().ok()?);
-            if let Some(status) = ended {
+            let exit_status = self.members.get_mut(&id).and_then(|member| member.process.as_mut()?.try_wait().ok()?);
+            if let Some(status) = exit_status {
                 self.kill(id);
                 return status.signal() == Some(Signal::SIGABRT as i32);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
     }
@@ -195,19 +195,19 @@ impl Cluster {
     /// Kills members as a loss of power does. Returns the number of bytes that were not on their disks.
     pub(super) fn power_off(&mut self, ids: &[MemberId]) -> u64 {
         ids.iter().for_each(|id| self.signal(*id, Signal::SIGKILL));
-        let mut lost = 0;
+        let mut lost_bytes = 0;
         for id in ids {
             self.kill(*id);
             let data = self.path(*id, "disk").join("store");
-            lost += sync::lose_unsynced(&data, &self.path(*id, "syncs"), &mut self.random).expect("the files");
+            lost_bytes += sync::lose_unsynced(&data, &self.path(*id, "syncs"), &mut self.random).expect("the files");
         }
-        lost
+        lost_bytes
     }
 
     /// Removes a member from the cluster, and ends its process.
     pub(super) async fn remove(&mut self, id: MemberId) -> bool {
         let Some(other) = self.find_members()().into_iter().find(|member| member.id != id) else { return false };
-        let removed: Option<Result<(), Error>> = other.ask(&Command::Remove(id)).await;
+        let removed: Option<Result<(), Error>> = other.send(&Command::Remove(id)).await;
         if !matches!(removed, Some(Ok(()))) {
             return false;
         }
@@ -236,15 +236,15 @@ impl Cluster {
             if Instant::now() >= deadline {
                 return Err(format!("members {missing:?} do not recover; see their logs"));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the leader, if a member that serves clients leads.
     pub(super) async fn leader(&self) -> Option<MemberId> {
         for member in self.find_members()() {
-            let asked = tokio::time::timeout(Duration::from_secs(1), member.ask::<Status>(&Command::Status)).await;
-            if asked.ok().flatten().is_some_and(|status| status.leads) {
+            let response = tokio::time::timeout(Duration::from_secs(1), member.send::<Status>(&Command::Status)).await;
+            if response.ok().flatten().is_some_and(|status| status.leads) {
                 return Some(member.id);
             }
         }
@@ -257,7 +257,7 @@ impl Cluster {
         loop {
             let mut states = BTreeMap::new();
             for member in self.find_members()() {
-                let status: Status = member.ask(&Command::Status).await.ok_or("a member does not answer")?;
+                let status: Status = member.send(&Command::Status).await.ok_or("a member does not answer")?;
                 states.insert(member.id, (status.revision, status.checksum));
             }
             let first = states.values().next().copied();
@@ -268,7 +268,7 @@ impl Cluster {
             if Instant::now() >= deadline {
                 return Err(format!("K9: the members have different data: {states:?}"));
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::member::{Command, Status};
-use crate::histories::{Answer, Failure, History, Session, Summary, check};
+use crate::histories::{Failure, History, Response, Session, Summary, check};
 use crate::model::Revision;
 use crate::store::Error;
 use crate::types::MemberId;
@@ -67,7 +67,7 @@ pub(super) const ALL_FAULTS: [Fault; 13] = [
 /// The outcome of a history.
 pub(super) struct Outcome {
     /// Number of times that the fault took effect.
-    pub(super) installed: usize,
+    pub(super) injected_faults: usize,
     pub(super) result: Result<Summary, Failure>,
     /// The directory with the data and the logs of a failed history.
     pub(super) report: Option<PathBuf>,
@@ -76,28 +76,28 @@ pub(super) struct Outcome {
 /// Runs a history, and checks it.
 pub(super) async fn run(fault: Fault, seed: u64) -> Outcome {
     let mut cluster = Cluster::new(seed);
-    let mut installed = 0;
-    let (history, result) = match live(&mut cluster, fault, &mut installed).await {
+    let mut injected_faults = 0;
+    let (history, result) = match record_history(&mut cluster, fault, &mut injected_faults).await {
         Ok(history) => {
-            let result = check(&history).and_then(|summary| require(summary, installed));
+            let result = check(&history).and_then(|summary| require_conclusive(summary, injected_faults));
             (history, result)
         }
         Err(reason) => (History::default(), Err(Failure::Violations(vec![reason]))),
     };
-    let report = matches!(result, Err(Failure::Violations(_))).then(|| keep(cluster, fault, seed, &history));
-    Outcome { installed, result, report }
+    let report = matches!(result, Err(Failure::Violations(_))).then(|| save_report(cluster, fault, seed, &history));
+    Outcome { injected_faults, result, report }
 }
 
 /// A history without its fault, or with too few writes, proves nothing.
-fn require(summary: Summary, installed: usize) -> Result<Summary, Failure> {
-    match (installed, summary.writes) {
-        (0, _) => Err(Failure::Void("the fault did not happen".to_owned())),
-        (_, writes) if writes < MIN_WRITES => Err(Failure::Void(format!("there were only {writes} writes"))),
+fn require_conclusive(summary: Summary, injected_faults: usize) -> Result<Summary, Failure> {
+    match (injected_faults, summary.writes) {
+        (0, _) => Err(Failure::Inconclusive("the fault did not happen".to_owned())),
+        (_, writes) if writes < MIN_WRITES => Err(Failure::Inconclusive(format!("there were only {writes} writes"))),
         _ => Ok(summary),
     }
 }
 
-async fn live(cluster: &mut Cluster, fault: Fault, installed: &mut usize) -> Result<History, String> {
+async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &mut usize) -> Result<History, String> {
     for _ in 0..MEMBERS {
         cluster.add(fault == Fault::FullDisk).await?;
     }
@@ -106,12 +106,14 @@ async fn live(cluster: &mut Cluster, fault: Fault, installed: &mut usize) -> Res
     for _ in 0..ROUNDS {
         pause(cluster, 500).await;
         let before = session.recorder.history().operations.len();
-        *installed += usize::from(inject(cluster, fault).await?);
+        *injected_faults += usize::from(inject(cluster, fault).await?);
         cluster.recover().await?;
         if fault == Fault::FullDisk {
             let operations = session.recorder.history().operations;
-            let is_refused = |answer: &Option<Answer>| matches!(answer, Some(Answer::Written(Err(Error::NoSpace))));
-            *installed += usize::from(operations[before..].iter().any(|operation| is_refused(&operation.answer)));
+            let is_refused =
+                |response: &Option<Response>| matches!(response, Some(Response::Written(Err(Error::NoSpace))));
+            *injected_faults +=
+                usize::from(operations[before..].iter().any(|operation| is_refused(&operation.response)));
         }
     }
     let (history, last) = session.finish().await?;
@@ -120,9 +122,9 @@ async fn live(cluster: &mut Cluster, fault: Fault, installed: &mut usize) -> Res
 }
 
 /// Lets up to so many milliseconds pass, but at least half of them.
-async fn pause(cluster: &mut Cluster, most: usize) {
-    let time = most / 2 + cluster.random.below(most / 2 + 1);
-    tokio::time::sleep(Duration::from_millis(time as u64)).await;
+async fn pause(cluster: &mut Cluster, max_millis: usize) {
+    let millis = max_millis / 2 + cluster.random.below(max_millis / 2 + 1);
+    tokio::time::sleep(Duration::from_millis(millis as u64)).await;
 }
 
 /// Lets a fault happen once, and ends it. Returns true if it took effect.
@@ -148,18 +150,18 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
             return Ok(partition(cluster, leader, &others, (true, true), 4_000).await);
         }
         Fault::OneWayPartition => {
-            let hears = cluster.random.one_in(2);
-            return Ok(partition(cluster, victim, &others, (hears, !hears), 4_000).await);
+            let blocks_incoming = cluster.random.one_in(2);
+            return Ok(partition(cluster, victim, &others, (blocks_incoming, !blocks_incoming), 4_000).await);
         }
         Fault::SlowSync => {
             let delay = 50 + cluster.random.below(400) as u64;
-            let slowed: Option<()> = cluster.remote(victim).ask(&Command::SlowSyncs(delay)).await;
+            let slowed: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(delay)).await;
             pause(cluster, 4_000).await;
-            let healed: Option<()> = cluster.remote(victim).ask(&Command::SlowSyncs(0)).await;
+            let healed: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(0)).await;
             return Ok(slowed.and(healed).is_some());
         }
         Fault::FailedSync => {
-            let _: Option<()> = cluster.remote(victim).ask(&Command::FailSyncs).await;
+            let _: Option<()> = cluster.remote(victim).send(&Command::FailSyncs).await;
             if !cluster.wait_for_abort(victim).await {
                 return Err(format!("member {victim} continues after a failed sync"));
             }
@@ -171,8 +173,8 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
         }
         Fault::PowerLoss => return Ok(cluster.power_off(&[victim]) > 0),
         Fault::PowerLossOfMajority => {
-            let lost = if cluster.random.one_in(2) { ids } else { others };
-            return Ok(cluster.power_off(&lost) > 0);
+            let victims = if cluster.random.one_in(2) { ids } else { others };
+            return Ok(cluster.power_off(&victims) > 0);
         }
         Fault::MemberReplaced => {
             cluster.add(false).await?;
@@ -190,7 +192,7 @@ async fn partition(
     victim: MemberId,
     others: &[MemberId],
     (from_others, to_others): (bool, bool),
-    time: usize,
+    max_millis: usize,
 ) -> bool {
     for other in others {
         if from_others {
@@ -200,13 +202,13 @@ async fn partition(
             cluster.hosts.cut(victim, *other);
         }
     }
-    pause(cluster, time).await;
+    pause(cluster, max_millis).await;
     others.iter().chain([&victim]).map(|id| cluster.hosts.heal(*id)).sum::<u64>() > 0
 }
 
 /// Cuts a member off until the others have purged their log. Returns true if it received a snapshot.
 async fn catch_up(cluster: &mut Cluster, victim: MemberId, others: &[MemberId]) -> Result<bool, String> {
-    let before = oldest(cluster, victim).await;
+    let before = oldest_revision(cluster, victim).await;
     for other in others {
         cluster.hosts.cut(*other, victim);
         cluster.hosts.cut(victim, *other);
@@ -222,12 +224,12 @@ async fn catch_up(cluster: &mut Cluster, victim: MemberId, others: &[MemberId]) 
     }
     cluster.recover().await?;
     pause(cluster, 3_000).await;
-    Ok(oldest(cluster, victim).await > before)
+    Ok(oldest_revision(cluster, victim).await > before)
 }
 
 /// Returns true if all other members have purged entries that the victim does not have.
 async fn needs_snapshot(cluster: &Cluster, victim: MemberId, others: &[MemberId]) -> bool {
-    let range = async |id| cluster.remote(id).ask::<(Option<u64>, Option<u64>)>(&Command::LogRange).await;
+    let range = async |id| cluster.remote(id).send::<(Option<u64>, Option<u64>)>(&Command::LogRange).await;
     let Some((_, last)) = range(victim).await else { return false };
     for other in others {
         if range(*other).await.is_none_or(|(purged, _)| purged <= last) {
@@ -238,8 +240,8 @@ async fn needs_snapshot(cluster: &Cluster, victim: MemberId, others: &[MemberId]
 }
 
 /// Returns the oldest revision that a member can replay. Only a snapshot moves it.
-async fn oldest(cluster: &Cluster, id: MemberId) -> Option<Revision> {
-    let status: Status = cluster.remote(id).ask(&Command::Status).await?;
+async fn oldest_revision(cluster: &Cluster, id: MemberId) -> Option<Revision> {
+    let status: Status = cluster.remote(id).send(&Command::Status).await?;
     Some(status.oldest)
 }
 
@@ -257,7 +259,7 @@ async fn fill_disks(cluster: &mut Cluster, ids: &[MemberId]) -> Result<(), Strin
 }
 
 /// Keeps the data of a failed history. Returns the directory.
-fn keep(mut cluster: Cluster, fault: Fault, seed: u64, history: &History) -> PathBuf {
+fn save_report(mut cluster: Cluster, fault: Fault, seed: u64, history: &History) -> PathBuf {
     let reports = std::env::var_os("KYBERN_REPORTS").map_or_else(std::env::temp_dir, PathBuf::from);
     let report = reports.join(format!("kybern-history-{fault:?}-{seed}"));
     std::fs::create_dir_all(&reports).expect("the directory of the reports");

@@ -19,10 +19,10 @@ pub(super) struct Hosts {
 
 /// Runs a program, which must succeed, and returns its output.
 pub(super) fn run(program: &str, arguments: &[&str]) -> String {
-    let ended = Command::new(program).args(arguments).output().unwrap_or_else(|error| panic!("{program}: {error}"));
-    let errors = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.success(), "{program} {}: {errors}", arguments.join(" "));
-    String::from_utf8_lossy(&ended.stdout).into_owned()
+    let output = Command::new(program).args(arguments).output().unwrap_or_else(|error| panic!("{program}: {error}"));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {}: {errors}", arguments.join(" "));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Returns the address of a member's host.

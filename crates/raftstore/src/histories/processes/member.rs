@@ -4,7 +4,7 @@ use super::sync;
 use crate::column_families::{decode, encode};
 use crate::config::{Config, ElectionTiming, LogLimits};
 use crate::disk_space::{DiskReserve, disk_usage};
-use crate::histories::{Answer, Endpoint, Request, execute};
+use crate::histories::{Endpoint, Request, Response, execute};
 use crate::history::Retention;
 use crate::model::{Revision, WatchItem};
 use crate::node::RaftStore;
@@ -142,7 +142,7 @@ async fn handle(store: &RaftStore, command: Command) -> Vec<u8> {
             encode(&Status { leads: store.leadership().borrow().leading, revision, checksum, oldest: store.oldest() })
         }
         Command::LogRange => {
-            let metrics = store.core.raft.metrics().borrow_watched().clone();
+            let metrics = store.context.raft.metrics().borrow_watched().clone();
             encode(&(metrics.purged.map(|id| id.index), metrics.last_log_index))
         }
         Command::SlowSyncs(delay) => {
@@ -223,7 +223,7 @@ async fn open(socket: &Path, command: &Command) -> Option<Framed<UnixStream, Len
 
 impl Remote {
     /// Sends a request. Returns `None` if no answer arrives.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, command: &Command) -> Option<T> {
+    pub(super) async fn send<T: DeserializeOwned>(&self, command: &Command) -> Option<T> {
         receive(&mut open(&self.socket, command).await?).await
     }
 }
@@ -233,8 +233,8 @@ impl Endpoint for Remote {
         self.id
     }
 
-    async fn call(&self, request: Request) -> Option<Answer> {
-        self.ask(&Command::Execute(request)).await
+    async fn call(&self, request: Request) -> Option<Response> {
+        self.send(&Command::Execute(request)).await
     }
 
     async fn watch(&self, prefix: Bytes, from: Revision) -> Option<Result<Box<dyn Watch>, Error>> {

@@ -72,18 +72,18 @@ pub(super) fn lose_unsynced(directory: &Path, record: &Path, random: &mut Random
         Some((inode.parse::<u64>().ok()?, length.parse::<u64>().ok()?))
     });
     let synced: HashMap<u64, u64> = syncs.collect();
-    let mut lost = 0;
+    let mut lost_bytes = 0;
     for file in std::fs::read_dir(directory)? {
         let file = file?;
         let metadata = file.metadata()?;
         let length = metadata.len();
-        let certain = synced.get(&metadata.ino()).copied().unwrap_or(0).min(length);
+        let synced_length = synced.get(&metadata.ino()).copied().unwrap_or(0).min(length);
         // A part of the rest may have reached the disk. It can end in the middle of a record.
-        let torn = if random.one_in(2) { random.below((length - certain) as usize + 1) as u64 } else { 0 };
-        if certain + torn < length {
-            File::options().write(true).open(file.path())?.set_len(certain + torn)?;
-            lost += length - certain - torn;
+        let torn_length = if random.one_in(2) { random.below((length - synced_length) as usize + 1) as u64 } else { 0 };
+        if synced_length + torn_length < length {
+            File::options().write(true).open(file.path())?.set_len(synced_length + torn_length)?;
+            lost_bytes += length - synced_length - torn_length;
         }
     }
-    Ok(lost)
+    Ok(lost_bytes)
 }

@@ -8,24 +8,24 @@ use tokio::time::Instant;
 
 /// Number of histories that [`power_losses`] must check, and that it runs at most.
 const CHECKED_HISTORIES: usize = 50;
-const MOST_HISTORIES: usize = 100;
+const MAX_HISTORIES: usize = 100;
 
 /// The results of all histories with one fault.
 #[derive(Default)]
 struct Row {
     histories: usize,
-    installed: usize,
-    void: usize,
+    injected_faults: usize,
+    inconclusive: usize,
     violated: usize,
     writes: usize,
 }
 
 /// Runs histories with these faults in turn until the results satisfy `is_enough`, and prints a table.
 async fn run_many(faults: &[Fault], is_enough: impl Fn(&BTreeMap<String, Row>) -> bool) -> BTreeMap<String, Row> {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let first = number("KYBERN_SOAK_SEED").unwrap_or(1);
+    let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let first_seed = env_number("KYBERN_SOAK_SEED").unwrap_or(1);
     let mut table: BTreeMap<String, Row> = BTreeMap::new();
-    for (seed, fault) in (first..).zip(faults.iter().cycle()) {
+    for (seed, fault) in (first_seed..).zip(faults.iter().cycle()) {
         if is_enough(&table) {
             break;
         }
@@ -34,24 +34,24 @@ async fn run_many(faults: &[Fault], is_enough: impl Fn(&BTreeMap<String, Row>) -
             outcome = run(*fault, seed) => outcome,
             _ = tokio::signal::ctrl_c() => panic!("interrupted"),
         };
-        add(table.entry(format!("{fault:?}")).or_default(), *fault, seed, outcome);
+        record_outcome(table.entry(format!("{fault:?}")).or_default(), *fault, seed, outcome);
     }
     println!("fault                  histories  faults  void  violated   writes");
-    for (fault, Row { histories, installed, void, violated, writes }) in &table {
-        println!("{fault:<22} {histories:>9} {installed:>7} {void:>5} {violated:>9} {writes:>8}");
+    for (fault, Row { histories, injected_faults, inconclusive, violated, writes }) in &table {
+        println!("{fault:<22} {histories:>9} {injected_faults:>7} {inconclusive:>5} {violated:>9} {writes:>8}");
     }
     table
 }
 
-fn add(row: &mut Row, fault: Fault, seed: u64, outcome: Outcome) {
+fn record_outcome(row: &mut Row, fault: Fault, seed: u64, outcome: Outcome) {
     row.histories += 1;
-    row.installed += outcome.installed;
+    row.injected_faults += outcome.injected_faults;
     match outcome.result {
         Ok(summary) => row.writes += summary.writes,
         Err(failure) => {
             println!("{fault:?}, seed {seed}: {failure}");
             match (failure, outcome.report) {
-                (Failure::Void(_), _) => row.void += 1,
+                (Failure::Inconclusive(_), _) => row.inconclusive += 1,
                 (Failure::Violations(_), report) => {
                     row.violated += 1;
                     println!("the data and the history are in {report:?}");
@@ -70,7 +70,7 @@ async fn check_fault(fault: Fault) {
     for seed in 1..=3 {
         match run(fault, seed).await.result {
             Ok(_) => return,
-            Err(Failure::Void(reason)) => println!("void: {reason}"),
+            Err(Failure::Inconclusive(reason)) => println!("void: {reason}"),
             Err(violations) => panic!("{violations}"),
         }
     }
@@ -78,7 +78,7 @@ async fn check_fault(fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_acknowledged_write_is_lost_without_power() {
+async fn no_acknowledged_write_is_lost_in_a_power_loss() {
     check_fault(Fault::PowerLossOfMajority).await;
 }
 
@@ -95,9 +95,12 @@ async fn many_histories() {
     let end = Instant::now() + Duration::from_secs(60 * minutes);
     let table = run_many(&ALL_FAULTS, |_| Instant::now() >= end).await;
     assert_eq!(violated(&table), 0, "see the reports above");
-    assert!(table.values().any(|row| row.void < row.histories), "all histories are void, so nothing was checked");
+    assert!(
+        table.values().any(|row| row.inconclusive < row.histories),
+        "all histories are void, so nothing was checked"
+    );
     for (fault, row) in &table {
-        assert!(row.histories < 3 || row.void < row.histories, "all histories with {fault} are void");
+        assert!(row.histories < 3 || row.inconclusive < row.histories, "all histories with {fault} are void");
     }
 }
 
@@ -105,14 +108,14 @@ async fn many_histories() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes about ten minutes"]
 async fn power_losses() {
-    let sum = |table: &BTreeMap<String, Row>, of: fn(&Row) -> usize| table.values().map(of).sum::<usize>();
-    let checked = |table: &BTreeMap<String, Row>| sum(table, |row| row.histories - row.void);
+    let sum = |table: &BTreeMap<String, Row>, column: fn(&Row) -> usize| table.values().map(column).sum::<usize>();
+    let checked = |table: &BTreeMap<String, Row>| sum(table, |row| row.histories - row.inconclusive);
     let is_enough = |table: &BTreeMap<String, Row>| {
-        checked(table) >= CHECKED_HISTORIES || sum(table, |row| row.histories) >= MOST_HISTORIES || violated(table) > 0
+        checked(table) >= CHECKED_HISTORIES || sum(table, |row| row.histories) >= MAX_HISTORIES || violated(table) > 0
     };
     let table = run_many(&[Fault::PowerLoss, Fault::PowerLossOfMajority], is_enough).await;
     assert_eq!(violated(&table), 0, "acknowledged writes were lost, or other guarantees broken");
     assert!(checked(&table) >= CHECKED_HISTORIES, "only {} histories are not void", checked(&table));
-    let (losses, writes) = (sum(&table, |row| row.installed), sum(&table, |row| row.writes));
+    let (losses, writes) = (sum(&table, |row| row.injected_faults), sum(&table, |row| row.writes));
     println!("{losses} power losses, 0 of {writes} acknowledged writes lost");
 }
