@@ -1,13 +1,14 @@
-//! Histograms with power-of-two buckets. Replaces the crate of the same name, with which openraft counts batch sizes.
+//! Histograms with power-of-two buckets. Replaces the crate of the same name, which openraft uses to count batch sizes.
 //!
-//! The original builds tables for all sixteen resolutions on first use and never frees these 24 MB. openraft needs only
-//! a coarse resolution, and never reads the counts without its `runtime-stats` feature. Here a histogram is an array of
-//! counters. This crate has only the part of the interface that openraft uses; check it when you update openraft.
+//! The original crate builds tables for all sixteen resolutions on first use (24 MB) and never frees them. openraft
+//! needs only a coarse resolution, and never reads the counts without its `runtime-stats` feature. Here a histogram is
+//! an array of counters. This crate implements only the part of the interface that openraft uses; check it when you
+//! update openraft.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// One counter for each number of significant bits of a value.
+/// The number of counters: one for each possible bit length of a value.
 const COUNTERS: usize = u64::BITS as usize + 1;
 
 /// Counts values by their magnitude.

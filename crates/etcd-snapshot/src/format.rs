@@ -2,9 +2,9 @@
 
 /// The page size of new files.
 pub(crate) const PAGE_SIZE: usize = 4096;
-/// The size of a page's header, and of each of its elements' headers.
+/// The size of a page header, which is also the size of an element header.
 pub(crate) const HEADER_SIZE: usize = 16;
-/// The flag of a leaf's element that is a bucket.
+/// The flag that marks a leaf element as a bucket.
 pub(crate) const BUCKET_FLAG: u32 = 1;
 
 const MAGIC: u32 = 0xED0C_DAED;
@@ -26,7 +26,7 @@ pub(crate) struct PageHeader {
     pub(crate) page_type: u16,
     /// The number of elements.
     pub(crate) count: u16,
-    /// The number of pages after this one that belong to it.
+    /// The number of overflow pages that follow this page.
     pub(crate) overflow: u32,
 }
 
@@ -49,11 +49,11 @@ impl PageHeader {
     }
 }
 
-/// The content of the first two pages. The valid one with the latest transaction counts.
+/// The content of the two meta pages at the start of the file. The valid page with the latest transaction is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub(crate) page_size: u32,
-    /// The root page of the bucket that contains all others.
+    /// The root page of the root bucket, which contains all other buckets.
     pub(crate) root: u64,
     /// The page with the list of free pages.
     pub(crate) freelist: u64,
@@ -66,14 +66,14 @@ impl Meta {
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(META_SIZE);
         bytes.extend([MAGIC, VERSION, self.page_size, 0].into_iter().flat_map(u32::to_le_bytes));
-        // The zero is the root bucket's sequence.
+        // The zero is the root bucket's sequence number.
         let numbers = [self.root, 0, self.freelist, self.pages, self.transaction];
         bytes.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         bytes.extend(fnv1a(&bytes).to_le_bytes());
         bytes
     }
 
-    /// Decodes a page's content. Returns None if it is no meta page or is damaged.
+    /// Decodes a page's content. Returns None if the page is damaged or is not a meta page.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let read_u32 = |at| array(bytes, at).map(u32::from_le_bytes);
         let read_u64 = |at| array(bytes, at).map(u64::from_le_bytes);
@@ -89,7 +89,7 @@ impl Meta {
     }
 }
 
-/// Returns the bytes at an offset, or None if there are fewer.
+/// Returns the `N` bytes at an offset, or None if the slice is too short.
 pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn meta_pages_have_a_checksum() {
-        // A test vector of the algorithm's authors.
+        // A test vector published by the algorithm's authors.
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_F739_67E8);
         let meta = Meta { page_size: 4096, root: 3, freelist: 2, pages: 4, transaction: 1 };
         let mut bytes = meta.encode();

@@ -1,7 +1,7 @@
-//! Snapshots of etcd: a database file of bbolt, followed by its SHA-256, as `etcdctl snapshot save` writes it.
+//! etcd snapshots as `etcdctl snapshot save` writes them: a bbolt database file followed by its SHA-256.
 //!
-//! [`Snapshot`] reads the latest versions of all keys, also from damaged files without panics or endless loops.
-//! [`SnapshotWriter`] writes a file that `etcdctl snapshot restore` accepts. This crate knows nothing about Kubernetes.
+//! [`Snapshot`] reads the latest version of every key. A damaged file never causes a panic or an endless loop.
+//! [`SnapshotWriter`] writes a file that `etcdctl snapshot restore` accepts. This crate is independent of Kubernetes.
 
 mod format;
 mod model;

@@ -10,11 +10,11 @@ pub(crate) const LEASE: &str = "lease";
 /// The bucket with the state of the store and of its Raft log.
 pub(crate) const META: &str = "meta";
 
-/// All buckets, in order.
+/// All buckets, sorted by name.
 pub(crate) const BUCKETS: [&str; 10] =
     ["alarm", "auth", "authRoles", "authUsers", "cluster", KEY, LEASE, "members", "members_removed", META];
 
-/// Keys in [`META`] with the revision up to which old versions were removed, after and before a compaction.
+/// The keys in [`META`] that hold the revision of the last finished compaction and of the last scheduled compaction.
 pub(crate) const COMPACTED: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 
 /// A version of a key: etcd's message `mvccpb.KeyValue`.
@@ -29,7 +29,7 @@ pub struct KeyValue {
     /// The revision of this version.
     #[prost(int64, tag = "3")]
     pub mod_revision: i64,
-    /// The number of changes since the key was created, beginning with 1.
+    /// The number of writes since the key was created, starting at 1.
     #[prost(int64, tag = "4")]
     pub version: i64,
     /// The value.
@@ -50,7 +50,7 @@ pub(crate) struct Lease {
     pub(crate) ttl: i64,
 }
 
-/// The key of a version in the database.
+/// The database key under which one version of an etcd key is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
     /// The revision, and the position among the changes of that revision.

@@ -1,7 +1,7 @@
-//! Reads the pages of a database file, and the elements of a bucket from the last to the first.
+//! Reads the pages of a database file, and iterates over the elements of a bucket in reverse order.
 //!
-//! Every number in a file can be wrong. A walk never leaves the file, reads at most as many pages as the file has, and
-//! keeps a bounded number of them in memory.
+//! No number in the file is trusted. A walk never reads outside the file, reads at most as many pages as the file has,
+//! and keeps a bounded number of pages in memory.
 
 use crate::ReadError;
 use crate::format::{BUCKET_FLAG, HEADER_SIZE, Meta, PageHeader, array, page_type};
@@ -10,16 +10,17 @@ use std::io::{Read, Seek, SeekFrom};
 
 /// The number of meta pages, at the start of the file.
 const META_PAGES: u64 = 2;
-/// Page sizes of bbolt: that of the machine that created the file.
+/// The possible page sizes. bbolt uses the page size of the machine that created the file.
 const PAGE_SIZES: [u32; 8] = [512, 1024, 2048, 4096, 8192, 16_384, 32_768, 65_536];
-/// Maximum size of a leaf with the pages that it continues on. It has few values if they are large, and etcd refuses
-/// requests of more than 1.5 MiB unless it is configured otherwise.
+/// Maximum size of a leaf, including its overflow pages. A leaf with large values holds only a few of them, and by
+/// default etcd rejects requests of more than 1.5 MiB.
 const MAX_LEAF: u64 = 256 << 20;
-/// Maximum size of a branch with the pages that it continues on.
+/// Maximum size of a branch, including its overflow pages.
 const MAX_BRANCH: u64 = 1 << 20;
-/// Maximum number of levels of a tree. With two branches per page, more levels would need more pages than any file has.
+/// Maximum depth of a tree. Even with only two children per branch, a deeper tree would need more pages than any file
+/// has.
 const MAX_DEPTH: usize = 32;
-/// The size of the header of a bucket's value: its root page and its sequence.
+/// The size of the header in a bucket's value: the root page and the sequence number.
 const BUCKET_HEADER: usize = 16;
 
 /// The pages of a file.
@@ -27,7 +28,7 @@ pub(crate) struct Pages<F> {
     file: F,
     page_size: u64,
     count: u64,
-    /// The root page of the bucket that contains all others.
+    /// The root page of the root bucket, which contains all other buckets.
     root: u64,
 }
 
@@ -35,7 +36,7 @@ impl<F: Read + Seek> Pages<F> {
     /// Opens a database of `size` bytes.
     pub(crate) fn open(mut file: F, size: u64) -> Result<Self, ReadError> {
         let mut found: Option<Meta> = None;
-        // The second meta page follows the first one. If that is damaged, the page size is unknown.
+        // The second meta page is one page into the file. The first one may be damaged, so try every page size.
         for offset in std::iter::once(0).chain(PAGE_SIZES.map(u64::from)) {
             let mut page = [0; 128];
             if offset + page.len() as u64 > size {
@@ -55,18 +56,18 @@ impl<F: Read + Seek> Pages<F> {
         Ok(Self { file, page_size, count: meta.pages, root: meta.root })
     }
 
-    /// Returns a walk through the bucket that contains all others.
+    /// Returns a walk through the root bucket.
     pub(crate) fn root(&mut self) -> Result<Walk, ReadError> {
         self.walk(self.root)
     }
 
-    /// Returns a walk through the bucket with this value.
+    /// Returns a walk through a bucket, given the bucket's value in its parent.
     pub(crate) fn bucket(&mut self, value: &Bytes) -> Result<Walk, ReadError> {
         let root = array(value, 0).map(u64::from_le_bytes).ok_or(ReadError::Damaged)?;
         if root != 0 || value.len() < BUCKET_HEADER {
             return self.walk(root);
         }
-        // The value of a small bucket contains its only page.
+        // A small bucket is stored inline: its value contains its only page.
         let page = Page::new(value.slice(BUCKET_HEADER..))?;
         Ok(Walk { levels: vec![Level::new(page)], remaining: 0 })
     }
@@ -97,7 +98,7 @@ impl<F: Read + Seek> Pages<F> {
     }
 }
 
-/// A page with the pages that it continues on.
+/// A page, including its overflow pages.
 struct Page {
     header: PageHeader,
     bytes: Bytes,
@@ -112,7 +113,7 @@ pub(crate) struct Element {
 
 enum Entry {
     Element(Element),
-    /// A page of the next level.
+    /// A child page.
     Page(u64),
 }
 
@@ -146,13 +147,13 @@ impl Page {
 /// A walk through the elements of a bucket, from the last to the first.
 pub(crate) struct Walk {
     levels: Vec<Level>,
-    /// The number of pages that can still be read. A tree contains each page once.
+    /// The number of pages that may still be read. This detects cycles: a valid tree contains each page once.
     remaining: u64,
 }
 
 struct Level {
     page: Page,
-    /// The number of entries that are not visited yet.
+    /// The number of entries that have not been visited yet.
     unvisited: usize,
 }
 
@@ -189,7 +190,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Skips all other elements.
+    /// Skips the remaining elements.
     pub(crate) fn end(&mut self) {
         self.levels.clear();
     }

@@ -9,17 +9,17 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 
 /// The size of the SHA-256 at the end of a snapshot.
 const CHECKSUM_SIZE: u64 = 32;
-/// The size of a database is a multiple of this number, which distinguishes it from a snapshot.
+/// The size of a database is a multiple of this number. The size of a snapshot is not, because of its checksum.
 const SECTOR_SIZE: u64 = 512;
 
-/// Errors of reading a snapshot.
+/// Errors that occur while reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The file is no database of bbolt.
-    #[error("it is not a snapshot of etcd")]
+    /// The file is not a bbolt database.
+    #[error("it is not an etcd snapshot")]
     NotDatabase,
     /// The database belongs to another program.
-    #[error("it is a database without the keys of etcd")]
+    #[error("it is a bbolt database, but not an etcd database")]
     NotEtcd,
     /// The end of the file is missing.
     #[error("it is incomplete")]
@@ -41,7 +41,7 @@ impl From<io::Error> for ReadError {
     }
 }
 
-/// An open snapshot. Also reads a copy of the file `member/snap/db` of a stopped etcd, which has no checksum.
+/// An open snapshot. It can also be a copy of a stopped etcd's `member/snap/db`, which has no checksum.
 pub struct Snapshot<F> {
     pages: Pages<F>,
     revision: i64,
@@ -51,11 +51,11 @@ impl<F: Read + Seek> Snapshot<F> {
     /// Opens a file, and verifies its checksum if it has one.
     ///
     /// # Errors
-    /// All of [`ReadError`].
+    /// Any [`ReadError`].
     pub fn open(mut file: F) -> Result<Self, ReadError> {
         let size = file.seek(SeekFrom::End(0))?;
         let database_size = size - size % SECTOR_SIZE;
-        // Other files are recognised before a checksum is computed.
+        // Reject files that are not databases before spending time on the checksum.
         Pages::open(&mut file, database_size)?;
         match size - database_size {
             0 => {}
@@ -72,11 +72,11 @@ impl<F: Read + Seek> Snapshot<F> {
         self.revision
     }
 
-    /// Returns the latest versions of all keys, without deleted ones, in the reverse order of their changes. They share
-    /// the memory of the file's pages, so copy what is kept.
+    /// Returns the latest version of every key that is not deleted, most recently changed first. The items share memory
+    /// with the file's pages, so copy any data that you keep.
     ///
     /// # Errors
-    /// `Damaged`, `Incomplete` or `Io`, like those of the items. Nothing follows an item with an error.
+    /// `Damaged`, `Incomplete` or `Io`. The iterator can yield the same errors, and ends after the first one.
     pub fn latest_keys(&mut self) -> Result<LatestKeys<'_, F>, ReadError> {
         let walk = bucket(&mut self.pages, KEY)?;
         Ok(LatestKeys { pages: &mut self.pages, walk, seen: HashSet::new(), last: None })
@@ -87,7 +87,7 @@ impl<F: Read + Seek> Snapshot<F> {
 pub struct LatestKeys<'a, F> {
     pages: &'a mut Pages<F>,
     walk: Walk,
-    /// Half of the SHA-256 of each key so far, which usually takes less memory than the key.
+    /// The first half of the SHA-256 of each key seen so far, which is usually smaller than the key itself.
     seen: HashSet<[u8; 16]>,
     last: Option<Version>,
 }
@@ -141,7 +141,7 @@ fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, Read
     Err(ReadError::NotEtcd)
 }
 
-/// Returns the revision of the store. If its last changes were compacted, it is higher than that of any key.
+/// Returns the revision of the store. If the latest changes were compacted, it is higher than every key's revision.
 fn revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
     let version = |bytes: &[u8]| Version::decode(bytes).ok_or(ReadError::Damaged);
     let last = bucket(pages, KEY)?.next(pages)?;

@@ -1,4 +1,4 @@
-//! Tests of the reader with files of the writer, and with damaged ones.
+//! Tests the reader with files that the writer created, and with damaged files.
 
 use crate::format::{BUCKET_FLAG, Meta, PAGE_SIZE, PageHeader, page_type};
 use crate::model::{BUCKETS, KEY, KeyValue, Version};
@@ -156,7 +156,7 @@ fn an_incomplete_snapshot_is_refused() {
     assert!(matches!(read(&file[..file.len() - 1]), Err(ReadError::Incomplete)));
 }
 
-/// Returns a database with a branch as its root page, whose entries are these pages, and an empty leaf.
+/// Returns a database whose root (page 2) is a branch that points to the pages in `entries`. Page 3 is an empty leaf.
 fn database_with_root(entries: &[u64]) -> Vec<u8> {
     let header = |id, page_type, count| PageHeader { id, page_type, count, overflow: 0 };
     let meta = Meta { page_size: PAGE_SIZE as u32, root: 2, freelist: u64::MAX, pages: 4, transaction: 1 };
@@ -198,11 +198,11 @@ mod fuzz {
             let (mut input, other) = (run.pick(), run.pick());
             mutate::bytes(&mut input, &other, &mut run.random);
             input.resize(input.len().next_multiple_of(PAGE_SIZE), 0);
-            let watched = Watched::new("a database of etcd", &input);
+            let watched = Watched::new("an etcd database", &input);
             let outcome = told(read(&input));
             drop(watched);
             run.learn(input, &outcome);
         }
-        run.report("databases of etcd", 3);
+        run.report("etcd databases", 3);
     }
 }

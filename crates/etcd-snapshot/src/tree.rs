@@ -1,13 +1,13 @@
-//! Writes a bucket's B+ tree, from its leaves to its root, while its keys arrive in order.
+//! Writes a bucket's B+ tree bottom-up from keys that are added in sorted order.
 
 use crate::format::{HEADER_SIZE, Meta, PAGE_SIZE, PageHeader, page_type};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 
-/// The page with the list of free pages, which is empty. The two meta pages are before it.
+/// The page that holds the (empty) list of free pages. It follows the two meta pages.
 const FREELIST: u64 = 2;
-/// The first page of the trees.
+/// The first page that is available for trees.
 const FIRST_TREE_PAGE: u64 = 3;
-/// Smaller buckets are stored in their parent, as bbolt does.
+/// Buckets up to this size are stored inline in their parent, as in bbolt.
 const MAX_INLINE: usize = PAGE_SIZE / 4;
 
 /// Appends pages to a file.
@@ -24,7 +24,7 @@ impl<F: Read + Write + Seek> PageWriter<F> {
         Ok(Self { out, next: FIRST_TREE_PAGE })
     }
 
-    /// Writes the first pages and returns the file, whose position is at its end.
+    /// Writes the meta pages and the freelist. Returns the file, positioned at its end.
     pub(crate) fn finish(mut self, root: u64) -> io::Result<F> {
         self.out.seek(SeekFrom::Start(0))?;
         for id in 0..FREELIST {
@@ -95,7 +95,7 @@ impl Node {
     fn body(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(self.size());
         for (index, element) in self.elements.iter().enumerate() {
-            // From the element's header.
+            // The key's offset, relative to the element's header.
             let position = ((self.elements.len() - index) * HEADER_SIZE + element.start) as u32;
             let key_size = element.key_size as u32;
             match element.target {
@@ -130,7 +130,7 @@ impl Tree {
         Self { levels: vec![Node::default()] }
     }
 
-    /// Adds a key that is greater than all others.
+    /// Adds a key, which must be greater than all previous keys.
     pub(crate) fn insert<F: Write>(
         &mut self,
         pages: &mut PageWriter<F>,
@@ -171,7 +171,7 @@ impl Tree {
     /// Writes the rest of the tree and returns its root page.
     pub(crate) fn finish<F: Write>(mut self, pages: &mut PageWriter<F>) -> io::Result<u64> {
         let mut level = 0;
-        // The last level can grow by one while the others are completed.
+        // Flushing a node can add a level, so the number of levels is read again in each iteration.
         while level + 1 < self.levels.len() {
             self.flush_node(pages, level)?;
             level += 1;
@@ -186,7 +186,7 @@ impl Tree {
             _ => None,
         };
         let root = if inline.is_some() { 0 } else { self.finish(pages)? };
-        // The zero is the bucket's sequence.
+        // The zero is the bucket's sequence number.
         let header = [root, 0].map(u64::to_le_bytes).concat();
         Ok([header, inline.unwrap_or_default()].concat())
     }

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-/// Maximum size of a key with its value. bbolt's limit is twice as high, etcd's default 1.5 MiB.
+/// Maximum combined size of a key and its value. bbolt's limit is twice as high; etcd's default limit is 1.5 MiB.
 const MAX_VALUE: usize = 1 << 30;
 
 /// The revision of an empty store.
@@ -18,10 +18,10 @@ const FIRST_REVISION: i64 = 1;
 /// The Raft index and term of the snapshot. A restore replaces them.
 const RAFT_POSITION: u64 = 1;
 
-/// Errors of writing a snapshot.
+/// Errors that occur while writing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The revision of a key is not positive, or lower than that of the key before it.
+    /// A key's revision is not positive, or is lower than the previous key's revision.
     #[error("the keys of an etcd snapshot must be written in the order of their revisions")]
     Order,
     /// A value is too large for the format.
@@ -34,8 +34,8 @@ pub enum WriteError {
 
 /// Writes a snapshot of the latest versions of all keys to a file.
 ///
-/// Keys are written while they arrive, so memory does not grow with their number. The file is read once at the end,
-/// for its checksum.
+/// Keys are written as they are added, so memory use does not grow with their number. The file is read once at the end
+/// to compute its checksum.
 ///
 /// ```
 /// use kybern_etcd_snapshot::{KeyValue, SnapshotWriter};
@@ -56,7 +56,7 @@ pub enum WriteError {
 pub struct SnapshotWriter<F: Write> {
     pages: PageWriter<F>,
     keys: Tree,
-    /// Times to live in seconds, by id.
+    /// The TTL of each lease in seconds, by lease ID.
     leases: BTreeMap<i64, i64>,
     /// The revision of the last key, and its position in that revision.
     last: (i64, i64),
@@ -71,7 +71,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
         Ok(Self { pages: PageWriter::new(file)?, keys: Tree::new(), leases: BTreeMap::new(), last: (0, 0) })
     }
 
-    /// Adds the latest version of a key. Keys must be in the order of their `mod_revision`; several can have the same.
+    /// Adds the latest version of a key. Keys must be sorted by `mod_revision`; several keys can share a revision.
     ///
     /// # Errors
     /// `Order`, `TooLarge` or `Io`.
@@ -89,13 +89,13 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
         Ok(self.keys.insert(&mut self.pages, &key, &kv.encode_to_vec(), 0)?)
     }
 
-    /// Adds a lease with its time to live in seconds. Every lease of a key must be added.
+    /// Adds a lease with its TTL in seconds. Every lease that a key refers to must be added.
     pub fn put_lease(&mut self, id: i64, ttl: i64) {
         self.leases.insert(id, ttl);
     }
 
-    /// Completes the snapshot of a store with this revision. Older revisions appear as compacted. Returns the file, not
-    /// synced, with its position at its end.
+    /// Finishes the snapshot and records `revision` as the store's revision. Older revisions appear as compacted.
+    /// Returns the file, positioned at its end and not yet synced.
     ///
     /// # Errors
     /// `Order` if a key has a higher revision, or `Io`.

@@ -1,9 +1,9 @@
-//! Snapshots of the store for backups, and new clusters from them.
+//! Takes snapshots of the store for backups, and restores them as new clusters.
 //!
-//! A new cluster has one member and an id of its own. Members of the old cluster, which may come back with other data,
-//! can neither join nor disturb it. All revisions are raised above those of the old cluster: a watch of the old
-//! cluster ends with `Compacted`, so its client lists everything again, and takes no restored object for an outdated
-//! one.
+//! A restored cluster has one member and a new cluster ID, so members of the old cluster, which may come back with
+//! different data, can neither join nor disturb it. All revisions are raised above the old cluster's revisions. A watch
+//! that resumes from an old revision therefore ends with `Compacted`, and its client relists instead of mistaking the
+//! restored objects for outdated ones.
 
 pub use crate::data_dir::MemberData;
 
@@ -23,7 +23,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The term in which a new cluster begins.
 const FIRST_TERM: u64 = 1;
 
-/// Errors of a restore.
+/// Errors that occur during a restore.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A row cannot be decoded.
@@ -43,7 +43,7 @@ pub enum Error {
 pub struct StoreSnapshot {
     /// The revision.
     pub revision: Revision,
-    /// The keys in order, in chunks of about 256 KiB, which [`rows`] decodes. A chunk is encoded when it is read.
+    /// The sorted keys in chunks of about 256 KiB, which [`rows`] decodes. Chunks are encoded on demand.
     pub chunks: Box<dyn Iterator<Item = Bytes> + Send>,
 }
 
@@ -63,7 +63,7 @@ pub struct StoreBuilder {
     db: DB,
     path: PathBuf,
     revision_bump: Revision,
-    /// The generation of the new rows. Those of earlier ones are the data of another cluster, which is replaced.
+    /// The generation of the new rows. Rows of earlier generations belong to the cluster that is being replaced.
     generation: u32,
     batch: WriteBatch,
     batch_bytes: usize,
@@ -78,7 +78,7 @@ impl StoreBuilder {
         Self::open(data_dir, revision_bump, 0)
     }
 
-    /// Replaces the data in a directory. Until [`Self::finish`] succeeds, the old data stays.
+    /// Starts to replace the data in a directory. The old data stays valid until [`Self::finish`] succeeds.
     pub(crate) fn open(data_dir: &Path, revision_bump: Revision, generation: u32) -> Result<Self, Error> {
         let write_error = |reason: String| Error::Write { path: data_dir.to_owned(), reason };
         std::fs::create_dir_all(data_dir).map_err(|error| write_error(error.to_string()))?;
@@ -107,14 +107,14 @@ impl StoreBuilder {
         if self.batch_bytes >= BATCH_BYTES { self.write() } else { Ok(()) }
     }
 
-    /// Completes the data of a cluster whose snapshot had this revision, and syncs it to disk. The new cluster's id must
-    /// be visible ASCII.
+    /// Finishes the restore and syncs the data to disk. `revision` is the snapshot's revision. `cluster` is the new
+    /// cluster's ID, which must be visible ASCII.
     ///
     /// # Errors
     /// `Damaged` if the revision is too large, or `Write`.
     pub fn finish(mut self, cluster: &str, revision: Revision) -> Result<(), Error> {
         let revision = revision.checked_add(self.revision_bump).ok_or(Error::Damaged)?;
-        // The state replaces the log up to this entry, as after a purge. So members that join receive the state first.
+        // The log counts as purged up to this entry, so members that join receive a snapshot first.
         let last = log_id(FIRST_TERM, 1);
         // The member's address is unknown here. It updates its own record when it starts.
         let voter = openraft::Membership::new_with_defaults(vec![[FIRST_MEMBER].into()], []);
@@ -148,7 +148,7 @@ impl StoreBuilder {
     }
 
     fn write(&mut self) -> Result<(), Error> {
-        // An interrupted restore begins anew, so nothing has to survive a crash before the final flush.
+        // An interrupted restore starts over, so nothing has to survive a crash before the final flush.
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.batch_bytes = 0;

@@ -1,6 +1,6 @@
 //! The read barrier: one round trip to the leader serves all callers that are waiting.
 //!
-//! A caller joins the next round, never the current one: its read must see everything that was committed before
+//! A caller joins the next round, never the round in progress: its read must see everything that was committed before
 //! the call.
 
 use crate::context::{LEADER_TIMEOUT, Leader, MemberContext, Route};
@@ -107,7 +107,7 @@ async fn read_index(context: &MemberContext, stream: &mut LeaderStream) -> Resul
     }
 }
 
-/// Returns this member's read index if a quorum confirms that it leads.
+/// Returns this member's read index if a quorum confirms that it is the leader.
 pub(crate) async fn confirmed_read_index(context: &MemberContext) -> Result<u64, String> {
     let confirmed = context.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
     confirmed.map(|linearizer| linearizer.read_log_id().index()).map_err(|error| error.to_string())

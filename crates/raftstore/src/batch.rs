@@ -1,4 +1,4 @@
-//! The payload of a log entry: encoded transactions, which only apply decodes.
+//! The payload of a log entry: encoded transactions, which stay encoded until they are applied.
 //!
 //! A transaction is encoded once, by the member that received it. The same bytes are forwarded, grouped (by
 //! concatenation), written to every log and replicated. Decoding borrows from them.
@@ -7,10 +7,10 @@ use crate::model::{Guard, Op, Revision, Txn};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Identifies a proposal: the run of a member, and a number within that run.
+/// Identifies a proposal by the run of the member that made it and a sequence number within that run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ProposalId {
-    /// The member's run, see `pending::new_run`.
+    /// Identifies one run of a member, from start to stop. See `pending::new_run`.
     pub(crate) run: u64,
     /// Counts from 0 in each run.
     pub(crate) number: u64,
@@ -65,8 +65,8 @@ impl Batch {
         Ok(proposals)
     }
 
-    /// Returns true if a proposal adds new data. A batch that cannot be decoded returns false: apply rejects
-    /// it.
+    /// Returns true if any proposal adds new data. Returns false for a batch that cannot be decoded, which fails later
+    /// when it is applied.
     pub(crate) fn adds_data(&self) -> bool {
         self.decode().is_ok_and(|proposals| proposals.iter().any(|(_, txn)| txn.adds_data()))
     }

@@ -1,10 +1,10 @@
-//! Work that would delay the other tasks.
+//! Runs blocking work without stalling the async runtime.
 
 use tokio::task::JoinError;
 
-/// Runs a job on a thread of its own, and returns its result.
+/// Runs a job on a blocking thread and returns its result.
 pub(crate) async fn run_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    // A simulation has only one thread: the order in which several end is not repeatable.
+    // A simulation runs the job inline, because the order in which threads finish is not deterministic.
     #[cfg(test)]
     if crate::simulation::is_running() {
         return Ok(job());

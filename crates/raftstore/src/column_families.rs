@@ -7,9 +7,9 @@
 //! | state | generation (4 bytes, big-endian), key | a [`KeyValue`] |
 //! | events | revision, big-endian | the revision's changed keys with their previous values |
 //!
-//! The log and votes go through RocksDB's write-ahead log. State and events do not: they follow from the Raft
-//! log, and a member applies the missing entries again after a crash. All families are flushed to SST files
-//! together, so the files always hold the state of one moment with its applied id.
+//! The log and votes go through RocksDB's write-ahead log. State and events do not: they can be derived from the Raft
+//! log, and a member reapplies the missing entries after a crash. All families are flushed to SST files atomically, so
+//! the files always hold a consistent state and the ID of its last applied entry.
 //!
 //! An installed snapshot is written under the next generation, and one record makes it visible, so a crash in
 //! between leaves the old state intact. An event's new value is not stored: it is the previous value of the
@@ -29,8 +29,8 @@ use std::sync::Arc;
 /// Version of all encodings below, stored in the database. A database with a newer version is not opened.
 pub(crate) const FORMAT: u32 = 1;
 
-/// The version of a witness's database. The encodings are the same, but it holds no state. Versions that do not know
-/// witnesses would take it for an empty state, so they must not open it.
+/// The format version of a witness's database. The encodings are the same, but the database holds no state. Releases
+/// without witness support would mistake it for an empty store, so they must not open it.
 pub(crate) const WITNESS_FORMAT: u32 = 2;
 
 /// The newest version that can be opened.
@@ -73,7 +73,7 @@ pub(crate) mod meta {
     pub(crate) const PURGED: &[u8] = b"purged";
     /// [`super::Applied`].
     pub(crate) const APPLIED: &[u8] = b"applied";
-    /// The reason for which the state must not be used (text). Absent on healthy members.
+    /// A text that explains why the state must not be used. Absent on healthy members.
     pub(crate) const DAMAGED: &[u8] = b"damaged";
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Identity {
     pub(crate) cluster: String,
     /// The member's id.
     pub(crate) member: u64,
-    /// Number of times that this member was started. Older versions derive the ids of proposals from it.
+    /// Number of times that this member has been started. Older versions derive proposal IDs from it.
     pub(crate) runs: u32,
 }
 
@@ -104,13 +104,13 @@ pub(crate) struct Applied {
 #[error("damaged {0} row")]
 pub(crate) struct CorruptRow(pub(crate) &'static str);
 
-/// Total size of all memtables before they are flushed to SST files. Under load, flushes and compactions cost
-/// as much as all other work of the store, and less with a larger buffer. An idle store uses almost none of it.
+/// Total size of all memtables before they are flushed to SST files. Under load, flushes and compactions cost as much
+/// as all the store's other work; a larger buffer reduces that cost. An idle store uses almost none of the buffer.
 const WRITE_BUFFERS: usize = 16 << 20;
 
 /// Opens or creates the database with a small memory profile.
 ///
-/// Recovery only tolerates a write-ahead log with a torn end. Any other damage is an error: a silently
+/// Recovery tolerates only an incomplete last record in the write-ahead log. Any other damage is an error: a silently
 /// shortened log would lose votes or acknowledged entries.
 pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     let cache = Cache::new_lru_cache(4 << 20);
@@ -129,7 +129,7 @@ pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     db.set_max_total_wal_size(3 * WRITE_BUFFERS as u64);
     db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     db.set_recycle_log_file_num(0);
-    // The manifest grows with every flush and compaction. Above this size it is written anew.
+    // The manifest grows with every flush and compaction. Above this size it is rewritten.
     db.set_max_manifest_file_size(1 << 20);
     db.set_manifest_preallocation_size(64 << 10);
     db.set_keep_log_file_num(2);
@@ -141,12 +141,12 @@ pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     DB::open_cf_descriptors(&db, path, families)
 }
 
-/// Opens an existing database for reads. Writes nothing, and needs no lock: a member may use the database meanwhile, but
-/// could delete files before they are opened here. Then this fails.
+/// Opens an existing database read-only, without taking its lock. A member may be using the database at the same time;
+/// if it deletes a file before the file is opened here, this function fails.
 pub(crate) fn open_read_only(path: &Path) -> Result<DB, rocksdb::Error> {
     let mut db = Options::default();
     db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // All files are opened now, so they can be deleted later.
+    // Open all files now, so that they stay readable if the member deletes them later.
     db.set_max_open_files(-1);
     let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), Options::default()));
     DB::open_cf_descriptors_read_only(&db, path, families, false)
@@ -155,20 +155,20 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, rocksdb::Error> {
 fn family_options(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    // Rows are read in order, at start and for members that return. Neighbouring rows are similar, so large
+    // Rows are read sequentially, at startup and when a member catches up. Neighbouring rows are similar, so large
     // blocks compress well.
     table.set_block_size(64 << 10);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
-    // More than an equal share: all families are flushed when they reach `WRITE_BUFFERS` together.
+    // This is more than an equal share, because all families are flushed when their total size reaches `WRITE_BUFFERS`.
     options.set_write_buffer_size(WRITE_BUFFERS / 2);
     options.set_max_write_buffer_number(2);
     options.set_arena_block_size(64 << 10);
     options.set_target_file_size_base(8 << 20);
     options.set_max_bytes_for_level_base(64 << 20);
-    // Rows of the log and events are added and removed in order. Their files move down a level unchanged and
-    // are deleted whole, which level 0 does not allow. Files of the other families are merged; merging more of
+    // Log and event rows are added and removed in key order. Their files move down a level unchanged and are later
+    // deleted whole, which is not possible in level 0. Files of the other families must be merged, and merging more of
     // them at a time is cheaper.
     let in_order = matches!(family, Family::Log | Family::Events);
     options.set_level_zero_file_num_compaction_trigger(if in_order { 1 } else { 8 });
@@ -216,7 +216,7 @@ pub(crate) fn encode_value(kv: &KeyValue) -> Bytes {
     row.into()
 }
 
-/// Decodes a value into its own allocations.
+/// Decodes a value row. The key and the value are copied.
 pub(crate) fn decode_value(key: &[u8], row: &[u8]) -> Result<KeyValue, CorruptRow> {
     let (header, value) = postcard::take_from_bytes::<ValueHeader>(row).map_err(|_| CorruptRow("state"))?;
     Ok(KeyValue {

@@ -1,4 +1,4 @@
-//! Configuration of a member, and its start errors.
+//! The configuration of a member, and the errors that prevent it from starting.
 
 use crate::column_families::NEWEST_FORMAT;
 use crate::disk_space::{DiskProbe, DiskReserve, DiskUsage};
@@ -17,15 +17,15 @@ pub struct ElectionTiming {
     /// A follower starts an election when it has received no heartbeat for `election_max` plus a random time
     /// between `election_min` and `election_max`.
     pub election_min: Duration,
-    /// See `election_min`. It is also the leader's lease: the time for which a quorum's acknowledgement is
+    /// See `election_min`. This is also the length of the leader's lease: how long a quorum's acknowledgement stays
     /// valid.
     pub election_max: Duration,
 }
 
 impl Default for ElectionTiming {
-    /// Values for small machines: a new leader is elected 1.2 to 1.5 s after the old one fails, and a slow disk
-    /// does not cause an election. Each heartbeat wakes up every member, so the interval is no shorter than
-    /// elections need.
+    /// Values for small machines: a new leader is elected 1.2 to 1.5 s after the old one fails, and a slow disk does
+    /// not cause an election. Each heartbeat wakes up every member, so the interval is as long as the election timeouts
+    /// allow.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(200),
@@ -35,23 +35,25 @@ impl Default for ElectionTiming {
     }
 }
 
-/// Size of the log on disk for members that return. A member that is further behind receives a snapshot.
+/// Limits the log that is kept on disk for members that fall behind. A member that is further behind receives a
+/// snapshot.
 #[derive(Debug, Clone, Copy)]
 pub struct LogLimits {
-    /// In bytes. If the objects take more space, their size is the limit: a snapshot would not be smaller.
+    /// The limit in bytes. If the stored objects are larger than this, their size is the limit instead, because a
+    /// snapshot would not be smaller than the log.
     pub bytes: u64,
 }
 
 impl Default for LogLimits {
-    /// 32 MiB: hours of writes in a small cluster, and little on a small disk.
+    /// 32 MiB holds hours of writes in a small cluster, and fits easily on a small disk.
     fn default() -> Self {
         Self { bytes: 32 << 20 }
     }
 }
 
 impl LogLimits {
-    /// Returns the limits of a witness with this disk. Up to them, it keeps all entries that a server still needs:
-    /// 1 GiB is weeks of writes in a small cluster.
+    /// Returns the limits for a witness on this disk. Within them, the witness keeps every entry that a server still
+    /// needs. 1 GiB holds weeks of writes in a small cluster.
     pub fn for_witness(disk: DiskUsage) -> Self {
         Self { bytes: (1 << 30).min(disk.total / 4) }
     }
@@ -68,10 +70,10 @@ pub struct Config {
     pub id: Option<MemberId>,
     /// `host:port` to listen on for the other members.
     pub listen: String,
-    /// The address and metadata that the other members receive. This member's certificate must contain the
+    /// The address and metadata that are advertised to the other members. This member's certificate must contain the
     /// address.
     pub advertise: Member,
-    /// TLS configuration of the peer port. It must require client certificates of the peers' CA.
+    /// TLS configuration of the peer port. It must require client certificates signed by the peer CA.
     pub tls_server: Arc<rustls::ServerConfig>,
     /// TLS configuration of connections to other members. It must present this member's certificate.
     pub tls_client: Arc<rustls::ClientConfig>,
@@ -90,7 +92,7 @@ pub struct Config {
 /// Reasons why a member cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The database cannot be opened: damaged, locked by another process, or not permitted.
+    /// The database cannot be opened: it is damaged, another process has locked it, or permission is denied.
     #[error("cannot open the store in {path}: {reason}")]
     Open {
         /// The data directory.
@@ -108,7 +110,7 @@ pub enum StartError {
         /// The configured cluster and member.
         expected: String,
     },
-    /// The data directory of a witness is used for another member, or the reverse.
+    /// A server was started on a witness's data directory, or the other way around.
     #[error("{path} holds the data of {found}: choose another data directory, or start {found} again")]
     WrongRole {
         /// The data directory.
@@ -120,7 +122,9 @@ pub enum StartError {
     #[error("cannot start the store: {0} is empty; create a cluster or join one")]
     Uninitialized(PathBuf),
     /// The data was written by a newer version.
-    #[error("{path} has format {found}, this version knows {NEWEST_FORMAT}: it was written by a newer version")]
+    #[error(
+        "{path} was written by a newer version: it has format {found}, but this version reads up to {NEWEST_FORMAT}"
+    )]
     NewerFormat {
         /// The data directory.
         path: PathBuf,
@@ -157,17 +161,17 @@ impl Config {
             heartbeat_interval: millis(self.timing.heartbeat),
             election_timeout_min: millis(self.timing.election_min),
             election_timeout_max: millis(self.timing.election_max),
-            // Both count entries of any size. `purge` limits the log by bytes instead.
+            // Both settings count entries regardless of their size. The `purge` module limits the log by bytes instead.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             // A snapshot is one stream. The timeout allows a large state to be sent over a slow link.
             install_snapshot_timeout: 600_000,
             enable_pre_vote: Some(true),
-            // After a restart a member stands for election like any other member, so a term covers one run of a
-            // leader. `pending` relies on it to know that proposals of a past term are lost.
+            // A restarted leader must win a new election like any other member, so a term never spans a restart of its
+            // leader. `pending` relies on this to conclude that the proposals of a past term are lost.
             enable_leader_restore: Some(false),
-            // A member whose disk was restored from an old image lacks entries that it has acknowledged. It gets them
-            // again. Otherwise the leader would send it the same entries in vain until the next election.
+            // A member whose disk was restored from an old image lacks entries that it has already acknowledged. This
+            // lets the leader resend them. Otherwise replication to that member would fail until the next election.
             allow_log_reversion: Some(true),
             backoff: "50ms 100ms 200ms ..500ms".to_owned(),
             ..openraft::Config::default()

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Time that a request which was certainly not sent waits for a leader.
+/// How long a request that has definitely not been sent waits for a leader.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum delay before a refused request is sent again if the known leader has not changed.
@@ -35,9 +35,9 @@ pub(crate) struct Leader {
 /// Destination of a request to the leader.
 #[derive(Debug)]
 pub(crate) enum Route {
-    /// This member leads in this term.
+    /// This member is the leader of the given term.
     Local(u64),
-    /// Another member leads.
+    /// Another member is the leader.
     Remote(Leader),
 }
 
@@ -59,16 +59,16 @@ pub(crate) struct MemberContext {
     pub(crate) data: Arc<DataHealth>,
     /// True on a witness, see `witness`.
     pub(crate) is_witness: bool,
-    /// Answers the messages to a witness.
+    /// Handles the messages that servers send to a witness.
     pub(crate) message_handler: OnceLock<Arc<dyn MessageHandler>>,
-    /// True if the cluster has refused to admit this member for good.
+    /// True if the cluster has permanently refused to admit this member.
     pub(crate) is_removed: AtomicBool,
     /// Serialises membership changes on the leader.
     pub(crate) membership: tokio::sync::Mutex<()>,
 }
 
 impl MemberContext {
-    /// Returns the member with this id, if this member knows it.
+    /// Returns the member with this ID from the local copy of the membership.
     pub(crate) fn member(&self, id: MemberId) -> Option<Member> {
         self.raft.server_metrics().borrow_watched().membership_config.get_node(&id).cloned()
     }
@@ -78,12 +78,13 @@ impl MemberContext {
         self.raft.server_metrics().borrow_watched().membership_config.get_node(&id).is_some()
     }
 
-    /// Returns true if this member leads and carries out the requests of others. A witness only hands over.
+    /// Returns true if this member is the leader and serves other members' requests. Always false on a witness, which
+    /// leads only until it can transfer leadership.
     pub(crate) fn leads(&self) -> bool {
         self.leadership.borrow().leading && !self.is_witness
     }
 
-    /// Returns true if this member only leads while no other one can.
+    /// Returns true if this member should become the leader only when no other member can.
     pub(crate) fn avoids_elections(&self) -> bool {
         self.is_witness || self.space.is_full() || self.data.is_damaged()
     }
@@ -93,7 +94,7 @@ impl MemberContext {
         self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
     }
 
-    /// Returns the route to the leader, if this member knows it.
+    /// Returns the route to the leader, if the leader is known.
     pub(crate) fn route(&self) -> Option<Route> {
         let leadership = *self.leadership.borrow();
         if leadership.leading {
@@ -107,7 +108,7 @@ impl MemberContext {
     /// Waits for a leader and returns the route to it.
     ///
     /// # Errors
-    /// `NoLeader` if no member leads before the deadline.
+    /// `NoLeader` if there is still no leader at the deadline.
     pub(crate) async fn leader(&self, deadline: Instant) -> Result<Route, Error> {
         let mut changes = self.leadership.subscribe();
         loop {
@@ -118,12 +119,12 @@ impl MemberContext {
             match tokio::time::timeout_at(deadline, changes.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Error::Stopped),
-                Err(_) => return Err(Error::NoLeader("no member leads".into())),
+                Err(_) => return Err(Error::NoLeader("no leader has been elected".into())),
             }
         }
     }
 
-    /// Waits for a change of leadership after a refused request, at most `RETRY_DELAY`.
+    /// Waits up to `RETRY_DELAY` for a leadership change before a refused request is retried.
     pub(crate) async fn wait_for_leadership_change(&self) {
         let mut changes = self.leadership.subscribe();
         let _ = tokio::time::timeout(RETRY_DELAY, changes.changed()).await;

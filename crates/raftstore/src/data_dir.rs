@@ -1,5 +1,5 @@
-//! Reads the data of a member from its directory, whether the member runs or not. Writes nothing, so it also works on a
-//! full or read-only disk.
+//! Reads a member's data from its directory, whether or not the member is running. Writes nothing, so it also works on
+//! a full or read-only disk.
 
 use crate::backup::StoreSnapshot;
 use crate::column_families::{Identity, WITNESS_FORMAT, open_read_only};
@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A running member may delete files before they are opened. Then they have been replaced, and the next attempt finds
-/// the new ones.
+/// Number of attempts to read the directory. A running member may replace files before they are opened here; the next
+/// attempt then finds the new files.
 const ATTEMPTS: usize = 5;
 
 /// All keys of one member, and the cluster that it belongs to.
@@ -26,7 +26,8 @@ pub struct MemberData {
     pub cluster: String,
     /// The member's addresses.
     pub member: Member,
-    /// The reason for which the member refuses all requests, because its data differs from that of the others.
+    /// Set if the member refuses all requests because its data differs from the other members' data. Contains the
+    /// reason.
     pub damage: Option<String>,
     state: State,
 }
@@ -34,9 +35,9 @@ pub struct MemberData {
 impl MemberData {
     /// Reads a data directory. Returns `None` if it holds no data.
     ///
-    /// All entries of the member's log count as committed, as if it were the next leader. So the result has every write
-    /// that this member has on disk, possibly also some that were never acknowledged. Writes that only other members
-    /// have are missing.
+    /// All entries in the member's log count as committed, as if it were the next leader. The result therefore contains
+    /// every write that this member has on disk, possibly including some that were never acknowledged. Writes that only
+    /// other members have are missing.
     ///
     /// # Errors
     /// `Open`, `NewerFormat`, `Damaged`, or `WrongRole` for a witness.
@@ -76,8 +77,8 @@ fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
 
 /// Opens a database whose owner may be running, and fails if rows are missing.
 ///
-/// RocksDB first reads which tables there are, and then which write-ahead logs. If the owner flushes in between, it
-/// deletes a log whose rows are only in a new table. Without this check, they would be missing without an error.
+/// RocksDB first lists the SST files and then the write-ahead logs. If the owner flushes in between, it deletes a log
+/// whose rows are now only in a new SST file. Without this check, those rows would be silently missing.
 fn open_complete(data_dir: &Path, open: impl FnOnce(&Path) -> Result<DB, rocksdb::Error>) -> Result<DB, StartError> {
     let open_error = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
     let logs = || write_ahead_logs(data_dir).map_err(|error| open_error(error.to_string()));
@@ -86,7 +87,7 @@ fn open_complete(data_dir: &Path, open: impl FnOnce(&Path) -> Result<DB, rocksdb
     if before.is_subset(&logs()?) {
         Ok(db)
     } else {
-        Err(open_error("its files were replaced meanwhile; try again".into()))
+        Err(open_error("its files changed while they were being read; try again".into()))
     }
 }
 
@@ -95,10 +96,10 @@ fn write_ahead_logs(data_dir: &Path) -> io::Result<BTreeSet<PathBuf>> {
     Ok(files.into_iter().filter(|file| file.extension().is_some_and(|extension| extension == "log")).collect())
 }
 
-/// Returns the owner of a database, if there is one.
+/// Returns the identity of the server that owns a database, if one is recorded.
 ///
 /// # Errors
-/// Also fails if it is a witness, which has no keys.
+/// Fails if the identity cannot be read, or if the owner is a witness, which has no keys.
 pub(crate) fn read_server_identity(db: &DB, data_dir: &Path) -> Result<Option<Identity>, StartError> {
     let identity = read_identity(db, data_dir)?;
     if identity.as_ref().is_some_and(|identity| identity.format == WITNESS_FORMAT) {
@@ -107,7 +108,7 @@ pub(crate) fn read_server_identity(db: &DB, data_dir: &Path) -> Result<Option<Id
     Ok(identity)
 }
 
-/// Returns the state and the members after the last entry of the log.
+/// Returns the state and the membership as of the last log entry.
 fn read_state(db: &DB) -> io::Result<(State, Membership)> {
     let (state, applied) = load_state(db)?;
     let (state, membership, _) = apply_log(db, state, applied)?;
@@ -123,7 +124,7 @@ mod tests {
     #[test]
     fn a_flush_while_the_database_is_being_opened_is_detected() {
         let dir = TempDir::new().unwrap();
-        // Each start moves the rows of the last one from its log to a table.
+        // Each start flushes the previous run's rows from the write-ahead log to an SST file.
         let run = || column_families::open(dir.path()).unwrap().put(meta::VOTE, b"1").unwrap();
         run();
         let db = open_complete(dir.path(), open_read_only).unwrap();

@@ -1,18 +1,19 @@
 //! Detects damaged data.
 //!
-//! From time to time, the leader compares the checksums of all servers at one revision. A member that differs from the
-//! majority records this on its disk and refuses all requests, also after a restart: only new data helps. Its log is
-//! intact, so it still votes, and passes its entries on if no other member has them.
+//! The leader periodically compares the checksums of all servers at one revision. A member that differs from the
+//! majority records this on its disk and refuses all requests, even after a restart, until its data is replaced. Its
+//! log is intact, so it still votes, and it replicates entries that no other member has.
 //!
-//! Without a majority, as with two servers, the leader's data is as likely to be damaged as that of the others. So no
-//! server stops. All of them are reported, and no server gets a copy of the data until it is known whose is right.
+//! Without a majority, for example with two servers, the leader's data is as likely to be damaged as any other
+//! server's. No server stops in that case. All of them are reported as undecided, and no server receives a snapshot
+//! until it is known which data is correct.
 //!
-//! At the start a member reads its whole state, but later only what it needs. So it also reads all rows once a day:
-//! otherwise damage would only be found when the rows are needed.
+//! A member reads its whole state at startup, but afterwards only the rows that it needs. It therefore also reads all
+//! rows once a day; otherwise damage would go unnoticed until the rows are needed.
 //!
-//! A disk that was restored from an old image lacks entries that its member has acknowledged. The cluster may go on
-//! without them although other members have applied them. Raft takes applied entries for those of the leader, so each
-//! member compares them once with every new leader.
+//! A disk that was restored from an old image lacks entries that its member has acknowledged. The cluster may continue
+//! without those entries although other members have applied them. Raft assumes that applied entries match the
+//! leader's, so each member checks this once for every new leader.
 
 use crate::blocking::run_blocking;
 use crate::column_families::{Family, meta};
@@ -37,13 +38,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Interval between comparisons. One costs a pass over all keys in memory.
+/// Interval between comparisons. Each comparison costs a pass over all keys in memory.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Interval at which all rows on disk are read.
 const READ_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// A member that does not apply the compared revision within this time is compared the next time.
+/// A member that does not apply the compared revision within this time is skipped until the next comparison.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout of a request for a checksum.
@@ -52,26 +53,26 @@ const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The result of a comparison of the servers' data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DataComparison {
-    /// Servers whose data differs from that of the majority. They refuse all requests from then on.
+    /// Servers whose data differs from the majority's data. They refuse all requests from then on.
     pub damaged: Vec<MemberId>,
-    /// Servers whose data differs while no majority tells whose is damaged. They work as before.
+    /// Servers whose data differs, with no majority to decide which of them is damaged. They keep serving requests.
     pub undecided: Vec<MemberId>,
 }
 
-/// The state of this member's data.
+/// The health of this member's data.
 pub(crate) struct DataHealth {
     disk: Weak<Database>,
     metrics: Metrics,
-    /// The reason for which this member refuses all requests.
+    /// Set if this member's data differs from the others' data. Contains the reason that refused requests receive.
     difference: watch::Sender<Option<String>>,
     /// An error if the data differs, or if the disk returns damaged rows.
     health: watch::Sender<Result<(), String>>,
-    /// The last term whose leader has the entries that this member has applied. 0 after a start.
+    /// The last term whose leader's log has been compared with this member's applied entries. 0 after a start.
     compared_term: AtomicU64,
 }
 
 impl DataHealth {
-    /// Reads whether an earlier run has found a difference.
+    /// Loads the damage, if any, that was recorded before the last restart.
     pub(crate) fn load(disk: &Arc<Database>, metrics: Metrics) -> io::Result<Self> {
         let difference = recorded_difference(disk.db())?;
         metrics.damaged.set(i64::from(difference.is_some()));
@@ -90,20 +91,20 @@ impl DataHealth {
         self.difference.borrow().is_some()
     }
 
-    /// Returns a receiver for the state of this member's data.
+    /// Returns a receiver for the health of this member's data.
     pub(crate) fn health(&self) -> watch::Receiver<Result<(), String>> {
         self.health.subscribe()
     }
 
-    /// Waits until a difference is known, and returns the reason for which requests are refused.
+    /// Waits until this member's data is found to differ, and returns the reason why requests are refused.
     pub(crate) async fn wait_for_difference(&self) -> String {
         let mut difference = self.difference.subscribe();
-        // This only fails without a sender, which is part of `self`.
+        // This fails only if the sender is dropped, and `self` owns the sender.
         let reason = difference.wait_for(Option::is_some).await.map(|reason| reason.clone());
         reason.ok().flatten().unwrap_or_default()
     }
 
-    /// Refuses all requests from now on. `difference` tells how the data differs from that of the others.
+    /// Refuses all requests from now on. `difference` describes how the data differs from the other members' data.
     pub(crate) async fn refuse_requests(&self, difference: &str) {
         let reason = format!("this member's data is damaged ({difference}): remove it and join again");
         tracing::error!(reason, "refusing all requests");
@@ -124,7 +125,7 @@ impl DataHealth {
     /// it may be the only copy that can be saved.
     async fn read_disk(&self) {
         let Some(disk) = self.disk.upgrade() else { return };
-        // Reading takes long, and the database cannot be closed meanwhile. So it ends when this task is stopped.
+        // Reading takes a long time and keeps the database open, so it must stop when this task is aborted.
         let stop = CancellationToken::new();
         let _stop_on_drop = stop.clone().drop_guard();
         if let Ok(Err(error)) = run_blocking(move || disk.verify(|| stop.is_cancelled())).await {
@@ -138,19 +139,19 @@ impl DataHealth {
         drop(self.health.send_replace(Err(problem)));
     }
 
-    /// Shows in the metrics whether this leader has found servers that differ without a majority.
+    /// Updates the `damaged` metric with whether this leader has found servers that differ without a majority.
     fn set_undecided_metric(&self, is_undecided: bool) {
         self.metrics.damaged.set(i64::from(is_undecided || self.health.borrow().is_err()));
     }
 }
 
-/// Returns the reason for which the owner of a database refuses all requests, if it has found a difference.
+/// Returns the reason why the owner of a database refuses all requests, if it has recorded one.
 pub(crate) fn recorded_difference(db: &DB) -> io::Result<Option<String>> {
     let row = db.get(meta::DAMAGED).map_err(io::Error::other)?;
     Ok(row.map(|text| String::from_utf8_lossy(&text).into_owned()))
 }
 
-/// Compares the members' data while this member leads, and reads its own disk, until the member stops.
+/// Periodically compares the members' data (on the leader) and verifies the local disk. Runs until the member stops.
 pub(crate) async fn watch_data(context: Arc<MemberContext>) {
     let mut read_at = Instant::now() + READ_INTERVAL;
     loop {
@@ -167,11 +168,11 @@ pub(crate) async fn watch_data(context: Arc<MemberContext>) {
     }
 }
 
-/// Compares the data of all servers; runs on the leader. Those that differ from the majority refuse all requests from
+/// Compares the data of all servers; runs on the leader. Servers that differ from the majority refuse all requests from
 /// then on.
 ///
 /// # Errors
-/// `NoLeader` if this member does not lead, or if its own data is known to be damaged.
+/// `NoLeader` if this member is not the leader, or if its own data is known to be damaged.
 pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, Error> {
     if !context.leads() {
         return Err(Error::NoLeader("only the leader compares the members' data".into()));
@@ -179,7 +180,7 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     context.data.check()?;
     let revision = context.replica.state().revision;
     let own_checksum = checksum_at(context, revision).await?;
-    // A majority has already decided about the damaged ones.
+    // Servers that a majority has already found to be damaged are not compared again.
     let already_damaged = reports::current(context).damaged;
     let is_compared = |server: &MemberInfo| server.id != context.id && !already_damaged.contains(&server.id);
     let others: Vec<MemberInfo> = servers(context).into_iter().filter(is_compared).collect();
@@ -208,16 +209,16 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     Ok(DataComparison { damaged, ..DataComparison::default() })
 }
 
-/// Returns the servers that vote. Only their data counts: others are still receiving it.
+/// Returns the voting servers. Only their data is compared, because learners are still receiving theirs.
 fn servers(context: &MemberContext) -> Vec<MemberInfo> {
     members(context).into_iter().filter(|member| member.voter && !member.member.is_witness()).collect()
 }
 
-/// Reports that the checksums of servers differ while no majority tells whose data is damaged. Returns these servers,
-/// or none if all checksums are equal.
+/// Reports that the servers' checksums differ with no majority to decide which data is damaged. Returns those servers,
+/// or an empty list if all checksums are equal.
 fn report_undecided(context: &MemberContext, revision: Revision, sums: &[(MemberId, u32)]) -> Vec<MemberId> {
     if sums.windows(2).all(|pair| pair[0].1 == pair[1].1) {
-        // Too few servers have answered to know more than before.
+        // Too few servers responded to draw a conclusion.
         return Vec::new();
     }
     let mut undecided: Vec<MemberId> = sums.iter().map(|(id, _)| *id).collect();
@@ -227,7 +228,7 @@ fn report_undecided(context: &MemberContext, revision: Revision, sums: &[(Member
     tracing::error!(
         servers = names.join(", "),
         revision,
-        "the data of these servers differs, and it is unknown whose is damaged: start all servers; if it stays so, \
+        "the data of these servers differs, and it is unknown which is damaged: start all servers; if this persists, \
          save a snapshot on each with `kybern snapshot save --local FILE`, and compare them with `kybern snapshot diff`"
     );
     context.reports.set_undecided(undecided.clone());
@@ -241,14 +242,14 @@ fn find_majority_checksum(sums: &[(MemberId, u32)], servers: usize) -> Option<u3
     sums.iter().map(|(_, sum)| *sum).find(|sum| 2 * count(*sum) > servers)
 }
 
-/// Refuses all requests from now on if this member's state differs from that of the majority.
+/// Refuses all requests from now on if this member's checksum differs from the majority's checksum.
 pub(crate) async fn check_majority_checksum(
     context: &MemberContext,
     revision: Revision,
     own_checksum: u32,
     majority_checksum: u32,
 ) {
-    // An older version also sends the checksum of the leader of two servers, which is no majority.
+    // With only two servers, an older version also sends the leader's checksum, although that is not a majority.
     if own_checksum != majority_checksum && servers(context).len() > 2 {
         context.data.refuse_requests(&difference_at(revision)).await;
     }
@@ -258,8 +259,8 @@ fn difference_at(revision: Revision) -> String {
     format!("it differs from that of the others at revision {revision}")
 }
 
-/// Compares the entries that this member has applied with those of a leader, once for each leader. If they differ, this
-/// member refuses all requests from now on.
+/// Compares this member's applied entries with the leader's entries, once for each leader. If they differ, this member
+/// refuses all requests from now on.
 pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRequest<Types>) {
     let (leader, compared_term) = (request.vote.leader_id, &context.data.compared_term);
     // A witness has no state.
@@ -275,7 +276,8 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
             // Raft refuses the entries of a former leader.
             return LogComparison::Incomplete;
         }
-        // An image from the time when this member was alone does not know the others, so it elects itself.
+        // A member that is restored from an image taken before the others joined has no record of them, so it elects
+        // itself.
         if is_alone && vote.committed && leader.term == vote.leader_id.term && leader != vote.leader_id {
             return LogComparison::Different;
         }
@@ -287,12 +289,12 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
         compared_term.fetch_max(leader.term, Ordering::Relaxed);
     }
     if comparison == LogComparison::Different {
-        let difference = "it has writes that the others lack, as after the return of an old disk image";
+        let difference = "it has writes that the others lack, as happens after restoring an old disk image";
         context.data.refuse_requests(difference).await;
     }
 }
 
-/// The result of comparing a leader's entries with those that this member has applied.
+/// The result of comparing a leader's entries with this member's applied entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LogComparison {
     /// All of them are equal.
@@ -303,8 +305,8 @@ enum LogComparison {
     Incomplete,
 }
 
-/// Compares consecutive entries that a leader has sent. `local_entry` returns the entries of this member, which has applied
-/// those up to `applied`.
+/// Compares consecutive entries from a leader with this member's log. `local_entry` looks up an entry of this member by
+/// index, and `applied` is its last applied entry.
 fn compare_log(
     leader_entries: &[LogId],
     applied: Option<LogId>,
@@ -313,7 +315,7 @@ fn compare_log(
     let Some(applied) = applied else { return LogComparison::Equal };
     for entry in leader_entries {
         match local_entry(entry.index) {
-            // All entries before an equal one are equal too.
+            // If an entry matches, all entries before it match too.
             Some(local_entry) if local_entry == *entry && entry.index >= applied.index => return LogComparison::Equal,
             Some(local_entry) if local_entry != *entry && entry.index <= applied.index => {
                 return LogComparison::Different;
@@ -332,8 +334,8 @@ pub(crate) async fn checksum_at(context: &MemberContext, revision: Revision) -> 
     run_blocking(move || state.checksum()).await.map_err(|_| Error::Stopped)
 }
 
-/// Asks a member for the checksum of its state. If it differs from `agreed`, the member refuses all requests from then
-/// on. Returns `None` if it did not answer, or does not know this request.
+/// Requests the checksum of a member's state. If it differs from `agreed`, the member refuses all requests from then
+/// on. Returns `None` if the member does not respond or does not support the request.
 async fn request_checksum(
     context: &MemberContext,
     member: &MemberInfo,
@@ -362,7 +364,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_all_servers_decides_which_data_is_damaged() {
-        // The first checksum is that of the leader.
+        // The first checksum is the leader's.
         let cases: [(&[u32], usize, Option<u32>); 9] = [
             (&[1, 1, 2], 3, Some(1)),
             (&[2, 1, 1], 3, Some(1)),
@@ -383,7 +385,7 @@ mod tests {
     #[test]
     fn applied_entries_are_compared_with_the_leaders_entries() {
         use LogComparison::{Different, Equal, Incomplete};
-        // Entries 0 to 3 are purged, those up to 6 are applied.
+        // Entries 0 to 3 are purged, and entries up to 6 are applied.
         let local_entry =
             |index: u64| [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].into_iter().find(|(at, _)| *at == index);
         let local_entry = |index| local_entry(index).map(|(index, term)| log_id(term, index));
@@ -394,7 +396,7 @@ mod tests {
             (&[(4, 1), (5, 2), (6, 2), (7, 3)], Equal),
             (&[(7, 2)], Equal),
             (&[(4, 1), (5, 1), (6, 1)], Different),
-            // Raft replaces entries that are not applied, and asks for earlier ones.
+            // Raft overwrites entries that are not applied yet, and makes the leader send earlier ones.
             (&[(7, 3)], Incomplete),
             (&[(9, 3)], Incomplete),
         ];

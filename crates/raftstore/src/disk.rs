@@ -1,8 +1,8 @@
 //! The database's only writer thread. It writes jobs in order and syncs all waiting jobs in one batch.
 //!
-//! Votes and log entries are synced before their callbacks run. Rows of the state machine stay in memory until
-//! RocksDB flushes all families together: they follow from the Raft log, and the write-ahead log would be three
-//! times as large with them. `purge` keeps the entries that may be needed again after a crash.
+//! Votes and log entries are synced before their callbacks run. Rows of the state machine stay in memory until RocksDB
+//! flushes all families together: they can be derived from the Raft log, and would triple the size of the write-ahead
+//! log. `purge` keeps the entries that may be needed again after a crash.
 
 use crate::column_families::Family;
 use crate::metrics::Metrics;
@@ -24,8 +24,8 @@ pub(crate) enum RowChange {
     Delete(Family, Bytes),
     /// From the first key (inclusive) to the second (exclusive).
     DeleteRange(Family, Bytes, Bytes),
-    /// Drops the rows up to this key (inclusive), which are no longer read. SST files that hold nothing else
-    /// are deleted without being read. The others stay until all of their rows are dropped.
+    /// Drops the rows up to this key (inclusive), which are no longer read. SST files that hold only such rows are
+    /// deleted without being read. Other files stay until all of their rows are dropped.
     DropUpTo(Family, Bytes),
 }
 
@@ -41,7 +41,7 @@ impl RowChange {
 
 type Callback = Box<dyn FnOnce() + Send>;
 
-/// The point at which rows survive a crash.
+/// When a job's rows become safe from a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
     /// Immediately.
@@ -77,7 +77,7 @@ impl Database {
     pub(crate) fn start(db: DB, metrics: Metrics) -> std::io::Result<Self> {
         let (jobs, queue) = mpsc::channel();
         let send = move |job: WriteJob| {
-            // The send only fails when the process is ending.
+            // The send fails only when the process is exiting.
             let _ = jobs.send(job);
         };
         let (mut database, mut writer) = Self::with_queue(db, metrics, send);
@@ -90,7 +90,7 @@ impl Database {
         Ok(database)
     }
 
-    /// Returns the database, and the writer for the jobs that it passes to `jobs`.
+    /// Returns a database that passes its jobs to `jobs`, and the writer that executes them.
     pub(crate) fn with_queue(
         db: DB,
         metrics: Metrics,
@@ -133,18 +133,18 @@ impl Database {
         receiver.await.map_err(|_| std::io::Error::other("the store's writer has ended"))
     }
 
-    /// Queues rows that need no sync of their own.
+    /// Queues rows without a sync. They become durable with the next synced job.
     pub(crate) fn write_unsynced(&self, rows: Vec<RowChange>) {
         self.queue(WriteJob { rows, durability: Durability::Logged, done: None });
     }
 
-    /// Queues rows that follow from log entries queued earlier.
+    /// Queues state machine rows, which can be derived from log entries that were queued earlier.
     pub(crate) fn write_applied(&self, rows: Vec<RowChange>) {
         self.queue(WriteJob { rows, durability: Durability::Applied, done: None });
     }
 
-    /// Flushes all families to SST files. Blocks until that is done. After an I/O error RocksDB refuses all writes, and
-    /// the next one aborts the process.
+    /// Flushes all families to SST files, and blocks until that is done. After an I/O error RocksDB refuses all writes,
+    /// and the next write aborts the process.
     pub(crate) fn flush(&self) -> std::io::Result<()> {
         let families = Family::ALL.map(|family| self.family(family)).into_iter().collect::<Result<Vec<_>, _>>()?;
         let families: Vec<_> = families.iter().collect();
@@ -156,8 +156,8 @@ impl Database {
         Ok(())
     }
 
-    /// Reads every row, so that RocksDB verifies all checksums. Blocks until that is done, or until `is_stopped`
-    /// returns true, which is asked before each row.
+    /// Reads every row, so that RocksDB verifies all checksums. Blocks until that is done or until `is_stopped`, which
+    /// is called before each row, returns true.
     pub(crate) fn verify(&self, mut is_stopped: impl FnMut() -> bool) -> std::io::Result<()> {
         for family in Family::ALL {
             let mut options = ReadOptions::default();
@@ -206,7 +206,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Writes a job together with those that wait behind it, and runs their callbacks.
+    /// Writes a job together with the jobs queued behind it, and runs their callbacks.
     pub(crate) fn write(&mut self, first: WriteJob, mut next_job: impl FnMut() -> Option<WriteJob>) {
         let (mut logged, mut applied) = (WriteBatch::default(), WriteBatch::default());
         let mut sync = false;
@@ -249,7 +249,7 @@ fn write(db: &DB, batch: WriteBatch, options: &WriteOptions) {
     }
 }
 
-/// The rows to drop after the next sync, up to a key for each family. If they were dropped earlier, a power
+/// For each family, the key up to which rows are dropped after the next sync. If they were dropped earlier, a power
 /// failure could lose the record of the purge and leave a gap in the log.
 #[derive(Default)]
 struct PendingDrops(HashMap<Family, Bytes>);
@@ -284,9 +284,9 @@ fn add_to_batch(db: &DB, batch: &mut WriteBatch, pending_drops: &mut PendingDrop
 
 /// Aborts the process after a failed write or fsync.
 ///
-/// After a failed fsync the kernel may have dropped the data and marked its pages clean, so a retry would
-/// succeed without the data. Only a restart is safe, because it reads the data that is really on disk. Nothing
-/// was acknowledged.
+/// After a failed fsync the kernel may have dropped the data and marked its pages clean, so a retry would succeed
+/// without the data. Only a restart is safe, because it reads the data that is really on disk. The failed write has not
+/// been acknowledged.
 fn abort_process(error: &rocksdb::Error) -> ! {
     tracing::error!(%error, "cannot write to the store: aborting the process");
     std::process::abort()

@@ -1,11 +1,10 @@
 //! Free space on the members' disks.
 //!
-//! New data must leave a reserve free: deletions need some space before they free any, and a write that fails
-//! for lack of space aborts the process (see `disk`). The leader decides: it refuses new data if no quorum of
-//! the members has more free space than the reserve. Every member reports the state of its disk with each
-//! response to the leader, and learns the state of the other disks from the leader. A member with a full disk
-//! transfers leadership, and stands for election only if no other member does. So does one with damaged data, and a
-//! witness.
+//! New data must leave a reserve free: deletions need some space before they free any, and a write that fails for lack
+//! of space aborts the process (see `disk`). The leader refuses new data unless a quorum of the members has more free
+//! space than the reserve. Every member reports the state of its disk in each response to the leader, and receives the
+//! state of the other disks from the leader. A member with a full disk transfers leadership, and stands for election
+//! only if no other member does. The same applies to a member with damaged data and to a witness.
 
 use crate::context::MemberContext;
 use crate::leadership::{DEAD_AFTER, transfer_leadership};
@@ -26,11 +25,11 @@ use tokio::time::Instant;
 /// Interval between measurements of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time without a leader after which a member with a full disk stands for election: several times the time that
-/// the other members need to elect one of them.
+/// How long a member with a full disk waits without a leader before it stands for election. This is several times as
+/// long as the other members need to elect one of themselves.
 const FORCED_ELECTION_DELAY: Duration = Duration::from_secs(3);
 
-/// Disk space that new data must leave free: the smaller of the two.
+/// Disk space that new data must leave free. The smaller of the two limits applies.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskReserve {
     /// In bytes.
@@ -47,15 +46,15 @@ impl Default for DiskReserve {
 }
 
 impl DiskReserve {
-    /// Returns true if the disk is full. A disk that was full needs an eighth more than the reserve, so that
-    /// compactions do not change the result back and forth.
+    /// Returns true if the disk is full. A full disk stays full until its free space exceeds the reserve by an eighth,
+    /// so that compactions do not make the result flap.
     fn is_disk_full(self, disk: DiskUsage, was_full: bool) -> bool {
         let reserve = self.size(disk);
         disk.available < if was_full { reserve.saturating_add(reserve / 8) } else { reserve }
     }
 
-    /// Returns the space that other files may take on the store's disk. The store keeps as much as the reserve for new
-    /// data, in addition to the reserve itself.
+    /// Returns the space that other files may take on the store's disk. The store claims twice the reserve: the reserve
+    /// itself, and the same amount again for new data.
     pub fn spare(self, disk: DiskUsage) -> u64 {
         disk.available.saturating_sub(self.size(disk).saturating_mul(2))
     }
@@ -66,7 +65,7 @@ impl DiskReserve {
     }
 }
 
-/// The size of a disk, in bytes.
+/// The size and free space of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUsage {
     /// Total size.
@@ -88,7 +87,7 @@ pub fn disk_usage(dir: &Path) -> std::io::Result<DiskUsage> {
     Ok(DiskUsage { total: disk.blocks() * block, available: disk.blocks_available() * block })
 }
 
-/// The members whose disks are full, as the leader sees it.
+/// The members whose disks are full, according to the leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FullDisks {
     /// Their ids, in ascending order.
@@ -97,7 +96,7 @@ pub struct FullDisks {
     pub refuses_data: bool,
 }
 
-/// The state of a member's disk as the leader knows it.
+/// The state of a member's disk, according to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DiskState {
     Free,
@@ -129,12 +128,12 @@ pub(crate) struct DiskSpace {
     health: watch::Sender<Result<(), String>>,
     /// The last report of every other member, with its time.
     reports: Mutex<HashMap<MemberId, (Instant, bool)>>,
-    /// Notified when a member's report differs from its last one.
+    /// Notified when a member's report differs from its previous report.
     report_changed: Notify,
 }
 
 impl DiskSpace {
-    /// Measures the disk once and returns the result.
+    /// Creates the tracker and takes a first measurement.
     pub(crate) fn new(dir: &Path, reserve: DiskReserve, probe: DiskProbe, metrics: Metrics) -> Self {
         let space = Self {
             dir: dir.to_owned(),
@@ -216,8 +215,8 @@ impl DiskSpace {
         }
     }
 
-    /// Returns the state of a voter's disk. `time_as_leader` is the time that this member has led: at first, a member
-    /// without a report counts as free.
+    /// Returns the state of a voter's disk. `time_as_leader` is how long this member has been the leader: shortly after
+    /// an election, a member that has not reported yet counts as free.
     fn disk_state(&self, member: MemberId, time_as_leader: Duration) -> DiskState {
         match self.reports.lock().get(&member) {
             Some((at, true)) if at.elapsed() < DEAD_AFTER => DiskState::Full,
@@ -233,7 +232,8 @@ impl DiskSpace {
     }
 }
 
-/// Measures the disk, and decides as leader, until the member stops.
+/// Periodically measures the disk and, on the leader, decides whether new data is accepted. Runs until the member
+/// stops.
 pub(crate) async fn watch_disks(context: Arc<MemberContext>) {
     let mut leadership = context.leadership.subscribe();
     let mut leader_since: Option<(u64, Instant)> = None;
@@ -259,8 +259,8 @@ pub(crate) async fn watch_disks(context: Arc<MemberContext>) {
     }
 }
 
-/// Decides about new data, and transfers leadership if this disk is full and another one is not, or if this member's
-/// data is damaged.
+/// Decides whether new data is accepted. Transfers leadership if this member's disk is full and another disk is not, or
+/// if this member's data is damaged.
 async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
     let space = &context.space;
     witness::record_replicated(context);
@@ -279,7 +279,8 @@ async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
     }
 }
 
-/// Returns true if this member must stand for election although it avoids that: it is alone, or no other member leads.
+/// Returns true if this member must stand for election although it normally avoids elections: it is the only voter, or
+/// there has been no leader for a while.
 async fn must_stand_for_election(context: &MemberContext) -> bool {
     let is_only_voter = context.voters() == [context.id];
     let last_vote_update = context.raft.with_raft_state(|state| state.vote_last_modified()).await;

@@ -1,8 +1,8 @@
 //! Expiry of keys with a time to live: the leader proposes their deletion.
 //!
-//! The log contains no clock times. Every member counts each key's time from the moment at which it applied the
-//! write, which is never earlier than the write. So no member's deadline is early, whichever member leads, and
-//! a new leader does not extend the remaining time. A restart or an installed snapshot starts the count again.
+//! The log contains no timestamps. Each member starts a key's timer when it applies the write, which is never earlier
+//! than the write itself. A key therefore never expires early, whichever member is the leader, and a leader change does
+//! not extend its lifetime. A restart or an installed snapshot restarts the timers.
 
 use crate::model::{Guard, KeyValue, Op, Revision, Txn};
 use crate::store::{Error, Leadership, Store, View};
@@ -25,22 +25,22 @@ const BATCH_SIZE: usize = 256;
 /// The task checks the deadlines at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
-/// Number of deadlines below which a search for stale ones is not worthwhile.
+/// Number of deadlines below which it is not worth pruning stale ones.
 const MIN_PRUNE_SIZE: usize = 1_024;
 
 type Deadline = Reverse<(Instant, Bytes, Revision)>;
 
-/// The deadlines of all keys with a time to live, as this member counts them.
+/// The deadlines of all keys with a time to live, by this member's clock.
 #[derive(Default)]
 pub(crate) struct Deadlines {
     heap: Mutex<BinaryHeap<Deadline>>,
-    /// Number of deadlines that were left after the last search for stale ones.
+    /// Number of deadlines that were left after stale ones were last pruned.
     live_count: AtomicUsize,
     earliest_changed: Notify,
 }
 
 impl Deadlines {
-    /// Adds the deadlines of those `keys` that have a time to live. `view` already contains the keys.
+    /// Adds a deadline for each of the `keys` that has a time to live. `view` must already contain the keys.
     pub(crate) fn add_all<'a>(&self, keys: impl Iterator<Item = &'a KeyValue>, view: &dyn View) {
         let mut keys = keys.filter(|kv| kv.ttl > 0).peekable();
         if keys.peek().is_none() {
@@ -50,7 +50,7 @@ impl Deadlines {
         let mut heap = self.heap.lock();
         let earliest = heap.peek().map(|Reverse((at, _, _))| *at);
         for kv in keys {
-            // A time to live beyond the clock's range never ends.
+            // A key whose time to live overflows the clock never expires.
             if let Some(at) = now.checked_add(Duration::from_secs(kv.ttl)) {
                 heap.push(Reverse((at, kv.key.clone(), kv.mod_revision)));
             }
@@ -61,9 +61,9 @@ impl Deadlines {
         }
     }
 
-    /// Drops the deadlines of overwritten values when their number has doubled since the last search. Only a
-    /// leader removes expired keys, so a key that is renewed constantly would otherwise fill the memory of the
-    /// other members.
+    /// Drops the deadlines of overwritten values once the heap has doubled in size since it was last pruned. Only the
+    /// leader removes expired keys, so a key that is renewed constantly would otherwise fill the memory of the other
+    /// members.
     fn drop_stale(&self, heap: &mut BinaryHeap<Deadline>, view: &dyn View) {
         if heap.len() < 2 * self.live_count.load(Ordering::Relaxed).max(MIN_PRUNE_SIZE) {
             return;
@@ -76,7 +76,7 @@ impl Deadlines {
         self.heap.lock().peek().map(|Reverse((at, _, _))| *at)
     }
 
-    /// Removes and returns up to a batch of keys that have expired and were not written since.
+    /// Removes and returns up to `BATCH_SIZE` keys that have expired and have not been written again.
     fn take_due(&self, view: &dyn View) -> Vec<(Bytes, Revision)> {
         let now = Instant::now();
         let mut heap = self.heap.lock();
@@ -105,7 +105,7 @@ fn pop_if(heap: &mut BinaryHeap<Deadline>, predicate: impl Fn(Instant) -> bool) 
     if predicate(*at) { heap.pop() } else { None }
 }
 
-/// Deletes expired keys while this member leads. Ends when the store is dropped or stopped.
+/// Deletes expired keys while this member is the leader. Returns when the store is dropped or stopped.
 pub(crate) async fn run<S: Store>(
     store: Weak<S>,
     deadlines: std::sync::Arc<Deadlines>,
@@ -119,7 +119,7 @@ pub(crate) async fn run<S: Store>(
                 return;
             }
         }
-        // A member that does not lead ignores its deadlines until it leads.
+        // A follower ignores its deadlines until it becomes the leader.
         let next = if current.leading { deadlines.next() } else { None };
         let next = next.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {
@@ -159,7 +159,7 @@ mod tests {
     use crate::state_machine::apply::apply;
     use crate::state_machine::state::State;
 
-    /// As on a member that never leads, expired keys are not removed.
+    /// Expired keys are not removed here, as on a member that never becomes the leader.
     #[test]
     fn a_constantly_renewed_key_does_not_accumulate_deadlines() {
         let mut state = State::default();

@@ -8,7 +8,7 @@ use kybern_wire::raft as wire;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Number of groups sent to the leader at a time. Proposals that arrive meanwhile form the next group.
+/// Maximum number of groups in flight to the leader. Proposals that arrive in the meantime form the next group.
 const IN_FLIGHT: usize = 4;
 
 /// Forwards groups of proposals.
@@ -36,8 +36,8 @@ impl Forwarder {
         });
     }
 
-    /// Sends a group, and returns it if it was certainly not proposed. If the outcome is unknown, this does
-    /// nothing: the callers are answered when the entry is applied, or when the next leader's first entry is.
+    /// Sends a group, and returns it if it was definitely not proposed. If the outcome is unknown, nothing more is done
+    /// here: the callers get their result when the entry, or the next leader's first entry, is applied.
     #[tracing::instrument(name = "forward", level = "debug", skip_all, fields(leader = leader.id, count = group.len()))]
     async fn send(&self, group: ProposalGroup, leader: &Leader) -> Option<ProposalGroup> {
         let context = &self.context;

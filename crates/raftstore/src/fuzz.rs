@@ -1,5 +1,5 @@
-//! Malformed input from other members and from the disk must be decoded or rejected. None of it comes from
-//! unauthenticated clients, but a member may run a newer version, and a disk may return damaged data.
+//! Checks that malformed input from other members and from the disk is either decoded or rejected. None of it comes
+//! from unauthenticated clients, but a member may run a newer version, and a disk may return damaged data.
 
 use crate::batch::{Batch, ProposalId, encode};
 use crate::column_families::{
@@ -33,14 +33,14 @@ fn message<M: Message + Default, T, E: std::fmt::Display>(bytes: &[u8], read: im
 
 const APPEND: Reader = |bytes| {
     message(bytes, |request: wire::AppendRequest| {
-        let read = append_from_wire(request);
-        // Decoded entries are applied later, which must be able to fail too.
-        for entry in read.iter().flat_map(|r| &r.entries) {
+        let decoded = append_from_wire(request);
+        // Decoded entries are applied later, which must not panic either.
+        for entry in decoded.iter().flat_map(|r| &r.entries) {
             if let EntryPayload::Normal(batch) = &entry.payload {
                 decode_and_apply(batch);
             }
         }
-        read
+        decoded
     })
 };
 const BATCH: Reader = |bytes| decode_and_apply(&Batch(Bytes::copy_from_slice(bytes)));
@@ -58,10 +58,10 @@ const CHUNK: Reader = |bytes| {
     message(bytes, |chunk: wire::SnapshotChunk| {
         let header = chunk.header.unwrap_or_default();
         let membership = decode::<Membership>(&header.membership, "membership").map(drop);
-        let mut assembly = SnapshotAssembler::new(header.revision);
-        let read = assembly.add(&chunk.rows).and(membership);
-        drop(assembly.finish());
-        read
+        let mut assembler = SnapshotAssembler::new(header.revision);
+        let result = assembler.add(&chunk.rows).and(membership);
+        drop(assembler.finish());
+        result
     })
 };
 
@@ -91,23 +91,27 @@ fn seeds() -> Vec<Sample<Reader>> {
     let header = Some(wire::SnapshotHeader::default());
     let chunk = wire::SnapshotChunk { header, rows, last: true, checksum: Some(1) };
     let inputs: Vec<(&'static str, Reader, Vec<u8>)> = vec![
-        ("an append", APPEND, append.encode_to_vec()),
+        ("an append request", APPEND, append.encode_to_vec()),
         (
-            "its answer",
+            "an append response",
             |b| message(b, append_response_from_wire),
             wire::AppendResponse { result: Some(matched), disk_full: true, ..Default::default() }.encode_to_vec(),
         ),
-        ("a vote", |b| message(b, |m: wire::VoteRequest| vote_request_from_wire(&m)), vote_request.encode_to_vec()),
         (
-            "its answer",
+            "a vote request",
+            |b| message(b, |m: wire::VoteRequest| vote_request_from_wire(&m)),
+            vote_request.encode_to_vec(),
+        ),
+        (
+            "a vote response",
             |b| message(b, |m: wire::VoteResponse| vote_response_from_wire(&m)),
             wire::VoteResponse { vote: Some(ballot), ..Default::default() }.encode_to_vec(),
         ),
         ("a snapshot", CHUNK, chunk.encode_to_vec()),
         ("transactions", BATCH, batch.to_vec()),
-        ("a row of the log", |b| told(decode_entry(4, b)), encode_entry(&entry).to_vec()),
-        ("a row of the state", |b| told(decode_value(b"k", b)), encode_value(&value).to_vec()),
-        ("a row of events", |b| told(decode_events(b)), encode_events(&[event]).to_vec()),
+        ("a log row", |b| told(decode_entry(4, b)), encode_entry(&entry).to_vec()),
+        ("a state row", |b| told(decode_value(b"k", b)), encode_value(&value).to_vec()),
+        ("an event row", |b| told(decode_events(b)), encode_events(&[event]).to_vec()),
     ];
     Sample::table(inputs)
 }

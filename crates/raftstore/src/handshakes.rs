@@ -1,4 +1,4 @@
-//! Limits the TLS handshakes of a port.
+//! Limits the number of concurrent TLS handshakes on a port.
 
 use std::collections::VecDeque;
 use tokio::task::AbortHandle;
@@ -20,7 +20,7 @@ impl PendingHandshakes {
         Self { limit, tasks: VecDeque::new() }
     }
 
-    /// Runs a handshake in a task of its own. Ends the oldest one if the limit is reached.
+    /// Runs a handshake in a new task. Aborts the oldest handshake if the limit is reached.
     pub fn spawn(&mut self, handshake: impl Future<Output = ()> + Send + 'static) {
         self.tasks.retain(|task| !task.is_finished());
         if self.tasks.len() >= self.limit
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
     use tokio::sync::oneshot;
 
-    /// Starts a handshake. Returns the sender that completes it, and the receiver of its success.
+    /// Starts a handshake. Returns a sender that completes it, and a receiver that reports its success.
     fn start(pending: &mut PendingHandshakes) -> (oneshot::Sender<()>, oneshot::Receiver<()>) {
         let (complete, completed) = oneshot::channel();
         let (succeed, succeeded) = oneshot::channel();
@@ -62,7 +62,7 @@ mod tests {
         for _ in 0..3 {
             finish(start(&mut pending)).await;
         }
-        assert!(oldest.await.is_err(), "the oldest one has ended");
+        assert!(oldest.await.is_err(), "the oldest handshake was aborted");
         finish(slow).await;
     }
 }

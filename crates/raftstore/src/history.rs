@@ -20,24 +20,24 @@ pub struct Retention {
 }
 
 impl Default for Retention {
-    /// 96 MiB and five minutes, which is the compaction interval of Kubernetes' API server.
+    /// 96 MiB and five minutes. Five minutes is the compaction interval of the Kubernetes API server.
     fn default() -> Self {
         Self { bytes: 96 << 20, age: Duration::from_secs(300) }
     }
 }
 
-/// Bytes that stay in memory once the watchers of the store have read the window: enough for a watcher that
-/// falls behind. Values that only the window refers to would otherwise use much of a busy member's memory.
+/// Size of the window in memory after the store's watchers have read it at startup: enough for a watcher that falls
+/// behind. Values that only the window refers to would otherwise use much of a busy member's memory.
 const SHRUNK_WINDOW_BYTES: usize = 8 << 20;
 
 /// Bytes charged for each event besides its previous value: the event, its key and its share of the window.
 const EVENT_OVERHEAD: usize = 300;
 
-/// Interval of revisions at which a state is kept for `view_at`. States in between are rebuilt by undoing
+/// Number of revisions between the states that are cached for `view_at`. States in between are rebuilt by undoing
 /// events.
 const STATE_CACHE_INTERVAL: Revision = 1_024;
 
-/// Maximum number of kept states: evenly spaced ones and recently requested ones.
+/// Maximum number of cached states, both evenly spaced and recently requested.
 const MAX_CACHED_STATES: usize = 48;
 
 struct WindowEntry {
@@ -46,7 +46,7 @@ struct WindowEntry {
     bytes: usize,
 }
 
-/// Events of the last revisions without a gap, and some of the states in between.
+/// The events of the most recent consecutive revisions, and cached states for some of them.
 pub(crate) struct History {
     retention: Retention,
     /// One element for each revision, without gaps. The newest is the current revision.
@@ -121,7 +121,7 @@ impl History {
         Ok(self.window.range((from - oldest) as usize + usize::from(is_dropped)..).map(|entry| &entry.commit))
     }
 
-    /// Returns the state at a revision: takes the nearest kept state above it and undoes the events in between.
+    /// Returns the state at a revision by taking the nearest later cached state and undoing the events in between.
     ///
     /// # Errors
     /// `Compacted` if the revision is older than the window's first state, `Future` if it is later than the

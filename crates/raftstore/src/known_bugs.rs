@@ -1,6 +1,6 @@
 //! Bugs that other stores had. Tests switch them on, one at a time, to prove that the simulation finds them.
 //!
-//! In builds without tests, [`is_on`] is a constant, and the compiler removes the bugs.
+//! Outside test builds, [`is_on`] is a constant, and the compiler removes the bugs.
 
 /// A bug, with the issue that described it first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,11 +15,11 @@ pub(crate) enum KnownBug {
     WatchOutlivesSnapshot,
     /// A slow watcher loses events (etcd#17529).
     SlowWatcherSkipsEvents,
-    /// After a restart, the revision is that of the newest key, although a later one was deleted (etcd#17780).
+    /// After a restart, the store takes its revision from the newest key, although a deletion came later (etcd#17780).
     RevisionOfNewestKey,
     /// A watch from the oldest revision misses a deletion (etcd#18089).
     CompactionDropsDeletion,
-    /// The outcome of a transaction depends on what the member has compacted (etcd#18667).
+    /// The outcome of a transaction depends on how far the member has compacted (etcd#18667).
     CompactionDecidesGuards,
     /// A watch from a future revision begins with earlier events (etcd#20221).
     FutureWatchBeginsEarly,
@@ -29,7 +29,7 @@ pub(crate) enum KnownBug {
     ReadIndexReused,
     /// A removed member joins again with its old data (etcd's "zombie members" of 2025).
     RemovedMemberReturns,
-    /// A vote is answered before it is synced (openraft#1999).
+    /// A vote is granted before it is synced (openraft#1999).
     VoteNotSynced,
     /// A write with an unknown outcome is sent again.
     UnknownOutcomeRetried,
@@ -58,11 +58,11 @@ impl KnownBug {
     ];
 }
 
-/// Names the bug of a test process.
+/// The environment variable that selects the bug of a test process.
 #[cfg(test)]
 pub(crate) const VARIABLE: &str = "KYBERN_TEST_KNOWN_BUG";
 
-/// Returns true if this process has the bug.
+/// Returns true if the bug is switched on in this process.
 #[cfg(test)]
 pub(crate) fn is_on(bug: KnownBug) -> bool {
     static SELECTED: std::sync::OnceLock<Option<KnownBug>> = std::sync::OnceLock::new();
@@ -73,7 +73,7 @@ pub(crate) fn is_on(bug: KnownBug) -> bool {
     *selected == Some(bug)
 }
 
-/// Returns true if this process has the bug.
+/// Returns false: bugs can only be switched on in tests.
 #[cfg(not(test))]
 pub(crate) const fn is_on(_: KnownBug) -> bool {
     false

@@ -23,15 +23,15 @@ pub(crate) async fn watch_leadership(
     members_sender: watch::Sender<Arc<Vec<MemberInfo>>>,
     lease: Duration,
 ) {
-    // `roles` changes with votes, roles and members. `progress` changes with every entry, and is at least as
-    // new.
+    // `roles` changes with votes, roles and members. `progress` changes with every entry, and is never older than
+    // `roles`.
     let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.data_metrics());
     let mut config = roles.borrow_watched().membership_config.clone();
     publish_members(&context, &members_sender);
     loop {
         let (leadership, lease_expiry) = observe(&roles.borrow_and_update(), &progress.borrow_and_update(), lease);
-        // This member is elected but does not lead yet, or no longer leads: the next entry or heartbeat may
-        // change that.
+        // This member is elected but does not count as the leader yet, or has lost its lease. The next entry or
+        // heartbeat may change that.
         let is_unconfirmed_leader = !leadership.leading && leadership.leader == Some(context.id);
         context.metrics.term.set(leadership.term as i64);
         context.metrics.leading.set(i64::from(leadership.leading));
@@ -49,7 +49,7 @@ pub(crate) async fn watch_leadership(
         if !Arc::ptr_eq(&config, &new_config) {
             config = new_config;
             publish_members(&context, &members_sender);
-            // Wakes the callers that wait for a leader: they may know its id already, but not its address.
+            // Wakes the callers that are waiting for a leader: they may have had its ID but not its address.
             context.leadership.send_modify(|_| {});
         }
         let expired = async {
@@ -68,8 +68,8 @@ pub(crate) async fn watch_leadership(
     abort_after_failure(&context).await;
 }
 
-/// Aborts the process if Raft has failed, for example because it has read a damaged log. Without Raft this member would
-/// only wait. The next start reads the disk again, and names the damage.
+/// Aborts the process if Raft has failed, for example after reading a damaged log. Without Raft this member would hang.
+/// The next start reads the disk again and reports the damage.
 async fn abort_after_failure(context: &MemberContext) {
     let running_state = context.raft.metrics().borrow_watched().running_state.clone();
     // Raft cannot publish the reason after a panic.
@@ -86,8 +86,8 @@ pub(crate) fn is_alive(metrics: &RaftMetrics<Types>, id: MemberId) -> bool {
     id == metrics.id || since_last_ack.is_some_and(|elapsed| elapsed < DEAD_AFTER)
 }
 
-/// Transfers leadership to the most up-to-date running server for which `is_eligible` returns true, so that the others need
-/// not wait for an election timeout. Waits for the transfer, at most `TRANSFER_TIMEOUT`.
+/// Transfers leadership to the most up-to-date running server for which `is_eligible` returns true, so that the others
+/// need not wait for an election timeout. Waits up to `TRANSFER_TIMEOUT` for the transfer.
 pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: impl Fn(MemberId) -> bool) {
     const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
     if !context.leadership.borrow().leading {
@@ -117,8 +117,8 @@ fn publish_members(context: &MemberContext, members_sender: &watch::Sender<Arc<V
 /// Returns the leadership according to the metrics, and the time at which it must be checked again if they do
 /// not change.
 ///
-/// A member leads if its vote is committed, the first entry of its term is committed (so it has applied all
-/// earlier entries), and a quorum has acknowledged it within the lease.
+/// A member counts as the leader if its vote is committed, the first entry of its term is committed (so it has applied
+/// all earlier entries), and a quorum has acknowledged it within the lease.
 fn observe(
     roles: &RaftServerMetrics<Types>,
     progress: &RaftDataMetrics<Types>,

@@ -1,6 +1,6 @@
-//! Replicated bytes with revisions: an etcd-like store over openraft and RocksDB.
+//! A replicated key-value store with revisions, like etcd, built on openraft and RocksDB.
 //!
-//! The store never parses an object: it only knows keys, values and the offset at which a revision's digits are
+//! The store never parses an object: it handles only keys, values and the offset at which a revision's digits are
 //! inserted.
 //!
 //! Entry points: [`store::Store`] (the trait), [`node::RaftStore`] (a member that starts, creates or joins a
@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! - A write is acknowledged only after the fsync on a quorum.
-//! - Revisions rise by one with every committed modifying transaction and never fall.
+//! The revision increases by one with every committed transaction that modifies a key, and never decreases.
 //! - `state_machine` is deterministic: no clock, no randomness, no hash order.
 //! - A watch delivers every event of its prefix once and in order, or ends with an error.
 //! - A transaction whose outcome is unknown is never proposed again.

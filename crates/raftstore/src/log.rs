@@ -23,7 +23,7 @@ const CACHE_BYTES: usize = 8 << 20;
 /// Approximate maximum size of one read for replication, in bytes. At least one entry is returned.
 const READ_BYTES: usize = 2 << 20;
 
-/// The log counts as grown when its new entries reach this fraction (1/n) of its limit, or this size in bytes.
+/// A purge is triggered when the new entries reach this fraction (1/n) of the log's limit, or this size in bytes.
 const GROWTH_DIVISOR: u64 = 4;
 const MAX_GROWTH_BYTES: u64 = 8 << 20;
 
@@ -40,17 +40,17 @@ struct State {
     vote: Option<Vote>,
     purged: Option<LogId>,
     last: Option<LogId>,
-    /// The newest entries without a gap, including all that are not on disk yet.
+    /// The newest consecutive entries, including all that are not on disk yet.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
-    /// Entries up to here are on disk.
+    /// Entries up to this index are on disk.
     flushed: u64,
     /// Bytes of entries appended since the last purge was requested.
     growth: u64,
 }
 
 impl Log {
-    /// Reads the first and last log id and the vote.
+    /// Opens the log by reading the vote and the IDs of the last purged entry and the last entry.
     pub(crate) fn open(disk: Arc<Database>, limits: LogLimits) -> io::Result<Self> {
         let vote = read_meta(&disk, meta::VOTE)?;
         let purged: Option<LogId> = read_meta(&disk, meta::PURGED)?;
@@ -61,7 +61,7 @@ impl Log {
         Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, grown: Arc::default() })
     }
 
-    /// Waits until the log has grown by a quarter of its limit.
+    /// Waits until the log has grown by a quarter of its limit, or by `MAX_GROWTH_BYTES`.
     pub(crate) async fn grown(&self) {
         self.grown.notified().await;
     }
@@ -71,7 +71,7 @@ impl Log {
         self.disk.clone()
     }
 
-    /// Returns the number of bytes that stay on disk for members that return.
+    /// Returns the number of bytes that are kept on disk for members that fall behind.
     pub(crate) fn limit(&self) -> u64 {
         self.limits.bytes
     }
@@ -84,7 +84,7 @@ impl Log {
     /// Reads a range of entries, up to about `limit` bytes.
     fn read(&self, range: (u64, u64), limit: usize) -> io::Result<Vec<Entry>> {
         let (mut start, end) = range;
-        // Entries leave the cache only after they are on disk, so entries missing from this copy are there.
+        // Entries leave the cache only after they are written, so any entry missing from this copy is on disk.
         let cached: Vec<Entry> = {
             let state = self.state.lock();
             // Purged entries may remain on disk for a moment.

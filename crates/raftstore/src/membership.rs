@@ -20,40 +20,41 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Key that counts the members added after the first one. It sorts before every key of a user.
+/// Key that counts the members added after the first one. It sorts before all user keys.
 pub(crate) const ALLOCATED: &[u8] = b"\0store/members-allocated";
 
-/// Prefix of a key for each removed member, which ends with its id.
+/// Prefix of the keys that mark removed members. Each key ends with the member's ID.
 const REMOVED_PREFIX: &str = "\0store/members-removed/";
 
 /// Timeout of a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time that a new member has to receive the log before it must repeat its request. It keeps the received entries.
+/// How long the leader waits for a new member to receive the log. After that, the member must repeat its join request,
+/// but it keeps the entries that it has received.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time that a member has to reach the leader.
+/// How long a member keeps trying to reach the leader.
 pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time in which a member names its run.
+/// Timeout of the request for a member's run ID.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time after which a new leader has heard from all members that run.
+/// Time within which a new leader receives a heartbeat response from every running member.
 const FIRST_HEARTBEATS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delay before a request is repeated to a member that could not handle it.
+/// Delay before a request that a member could not handle is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Reasons for which the leader does not admit a member.
+/// Reasons why the leader does not admit a member.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    /// It must not return with its old data.
+    /// The member was removed, and must not rejoin with its old data.
     #[error("this member was removed from the cluster")]
     Removed,
-    /// The data of one of them is a copy, and both would vote.
+    /// Two machines use the same member ID because one is a copy of the other. Both would vote.
     #[error("another machine runs as this member: one of them is a copy of the other")]
     Copied,
-    /// It may ask again.
+    /// The request was refused for now, and the member may retry.
     #[error("{0}")]
     Refused(String),
 }
@@ -91,7 +92,8 @@ pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Err
     }
 }
 
-/// Checks that no other process runs as the member that asks to join. `run` is that of the caller; old versions send 0.
+/// Checks that no other process is running as the member that wants to join. `run` is the caller's run ID; old versions
+/// send 0.
 pub(crate) async fn check_copy(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
     let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
     let active_run =
@@ -99,7 +101,7 @@ pub(crate) async fn check_copy(context: &MemberContext, id: MemberId, run: u64) 
     if active_run.is_some_and(|active_run| active_run != run) { Err(JoinError::Copied) } else { Ok(()) }
 }
 
-/// Returns the run of the member at an address. `None` if it does not answer, or does not know this request.
+/// Returns the run ID of the member at an address, or `None` if it does not respond or does not support the request.
 async fn find_run(context: &MemberContext, id: MemberId, address: &str) -> Option<u64> {
     let call = async {
         let mut client = context.peers.client(address, ChannelKind::Control, Some(id)).await?;
@@ -114,8 +116,8 @@ async fn find_run(context: &MemberContext, id: MemberId, address: &str) -> Optio
     }
 }
 
-/// Adds a member to the cluster; runs on the leader. The member starts as a learner and becomes a voter when it
-/// has caught up. For a known member, its addresses are updated.
+/// Adds a member to the cluster; runs on the leader. The member starts as a learner and becomes a voter when it has
+/// caught up. If it is already a member, its addresses are updated.
 pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Member) -> Result<(), JoinError> {
     let _membership_lock = context.membership.lock().await;
     let all_members = members(context);
@@ -158,9 +160,9 @@ fn check_data(context: &MemberContext, joining: &Member) -> Result<(), String> {
     Err("the data of the servers differs, and it is unknown whose is damaged; see `kybern doctor` on a server".into())
 }
 
-/// Returns true if a new member, which has just answered, replaces another one. A former owner of its address no longer
-/// exists. A member with its name that never got a vote and does not answer is an earlier attempt to join, such as one
-/// with a wrong address.
+/// Returns true if a new member, which has just responded, replaces `former`. That is the case if `former` had the same
+/// address, and therefore no longer exists. It is also the case if `former` has the same name, never became a voter and
+/// does not respond: it is then left over from a failed attempt to join, for example with a wrong address.
 fn replaces(member: &Member, former: &MemberInfo, is_alive: bool) -> bool {
     former.member.peer == member.peer || (!former.voter && !is_alive && former.member.name() == member.name())
 }
@@ -169,8 +171,8 @@ fn removed_key(id: MemberId) -> Bytes {
     format!("{REMOVED_PREFIX}{id}").into()
 }
 
-/// Waits until a member has the log up to an entry. As a voter it is needed for a quorum immediately: a small cluster
-/// would stop for good if the leader could not reach it.
+/// Waits until a member has the log up to `index`. A new voter counts towards the quorum immediately, so a small
+/// cluster would stop permanently if the leader could not reach it.
 async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, index: u64) -> Result<(), String> {
     let is_caught_up = |metrics: &RaftMetrics<Types>| has_log(metrics, &context.reports, id, index);
     let caught_up = context.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "a new member to catch up").await;
@@ -179,8 +181,8 @@ async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, in
     caught_up.map(drop).map_err(timeout_error)
 }
 
-/// Returns true if a new member has the log up to an entry, and all entries that a witness may have dropped: if the
-/// leader was lost, the witness could not pass them on.
+/// Returns true if a new member has the log up to `index`, and also every entry that a witness may have dropped: if the
+/// leader were lost, the witness could not replicate those entries.
 fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index: u64) -> bool {
     let needed = index.max(reports.replicated().unwrap_or_default());
     // Without replication metrics this member is no longer the leader, and the next change fails.
@@ -222,7 +224,7 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
             check_removal(&context.raft.metrics().borrow_watched(), id)?;
         }
     }
-    // A counter, because it is also accepted when all disks are full.
+    // The marker is a counter, because counter updates are accepted even when all disks are full.
     let record = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
     propose(context, &Txn { ops: vec![record], ..Txn::default() }).await.map_err(|error| error.to_string())?;
     if member.voter {
@@ -247,13 +249,13 @@ async fn change(context: &MemberContext, changes: impl Fn() -> ChangeMembers<Mem
     }
 }
 
-/// As leader, completes changes of the voters that were interrupted. Runs until the member stops.
+/// On the leader, completes voter changes that were interrupted. Runs until the member stops.
 ///
-/// A change has two steps. Between them, a quorum needs a majority of the old voters and one of the new ones, so the
-/// cluster can stop although most members run. The leader takes the second step, unless it fails before, or the member
-/// that asked for the change does.
+/// A change has two steps (joint consensus). Between them, a quorum needs a majority of the old voters and a majority
+/// of the new voters, so the cluster can stall although most members are running. The leader normally takes the second
+/// step right away, but not if it fails first, or if the member that requested the change fails.
 pub(crate) async fn complete_changes(context: Arc<MemberContext>) {
-    // It is also notified when the members change.
+    // This receiver is also notified when the membership changes.
     let mut leadership = context.leadership.subscribe();
     loop {
         leadership.mark_unchanged();
@@ -261,7 +263,7 @@ pub(crate) async fn complete_changes(context: Arc<MemberContext>) {
             && new_voters(&context).is_some()
             && let Err(reason) = complete_change(&context).await
         {
-            tracing::debug!(reason, "cannot complete a change of the voters yet");
+            tracing::debug!(reason, "cannot complete a voter change yet");
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }
@@ -272,7 +274,7 @@ pub(crate) async fn complete_changes(context: Arc<MemberContext>) {
 }
 
 async fn complete_change(context: &MemberContext) -> Result<(), String> {
-    // Its holder completes a change itself.
+    // A task that holds this lock completes its own change, so wait for it.
     let _membership_lock = context.membership.lock().await;
     let Some(voters) = new_voters(context) else { return Ok(()) };
     if !voters.contains(&context.id) {
@@ -281,12 +283,12 @@ async fn complete_change(context: &MemberContext) -> Result<(), String> {
     }
     if context.leads() {
         change(context, || ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
-        tracing::info!(?voters, "completed an interrupted change of the voters");
+        tracing::info!(?voters, "completed an interrupted voter change");
     }
     Ok(())
 }
 
-/// Returns the new voters while a change of the voters is not complete.
+/// Returns the new voters if a voter change is in progress.
 fn new_voters(context: &MemberContext) -> Option<BTreeSet<MemberId>> {
     let config = context.raft.server_metrics().borrow_watched().membership_config.clone();
     match &config.get_joint_config()[..] {
@@ -307,7 +309,7 @@ fn in_progress(error: &ChangeError) -> bool {
     )
 }
 
-/// Returns the leader's id and address as a hint for a member that asked the wrong one.
+/// Returns the leader's ID and address, to redirect a caller that contacted a member other than the leader.
 pub(crate) fn leader_hint(context: &MemberContext) -> wire::Elsewhere {
     match context.route() {
         Some(Route::Remote(leader)) => wire::Elsewhere { leader: leader.id, address: leader.address },
@@ -330,7 +332,7 @@ impl From<Option<wire::Elsewhere>> for LeaderResponse {
     }
 }
 
-/// Asks the cluster to admit this member, starting with the members at `addresses`. Gives up after `timeout`.
+/// Sends a join request for this member, starting with the members at `addresses`. Gives up after `timeout`.
 pub(crate) async fn join(
     context: &MemberContext,
     member: &Member,
@@ -361,7 +363,7 @@ pub(crate) async fn join(
     send_to_leader(addresses, timeout, send).await
 }
 
-/// Asks the leader to remove a member.
+/// Sends the leader a request to remove a member.
 pub(crate) async fn leave(peers: &Peers, id: MemberId, addresses: &[String]) -> Result<(), Error> {
     let send = |address: String| async move {
         let mut client = peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
@@ -376,8 +378,8 @@ pub(crate) async fn leave(peers: &Peers, id: MemberId, addresses: &[String]) -> 
     send_to_leader(addresses, RPC_TIMEOUT, send).await
 }
 
-/// Sends a request to one member after the other, following their leader hints, until the leader responds. Gives up
-/// after `timeout`.
+/// Sends a request to each address in turn, following leader hints, until the leader responds. Gives up after
+/// `timeout`.
 async fn send_to_leader<F, Fut>(addresses: &[String], timeout: Duration, send: F) -> Result<(), Error>
 where
     F: Fn(String) -> Fut,
@@ -394,15 +396,15 @@ where
         let reason = match send(address.clone()).await {
             Ok(LeaderResponse::Done) => return Ok(()),
             Ok(LeaderResponse::Refused(reason)) => return Err(Error::NoLeader(reason)),
-            // Outdated addresses can lead in a circle.
+            // Stale addresses can cause a redirect loop, so a second hint in a row is not followed.
             Ok(LeaderResponse::Redirect(redirect)) if redirect.leader != 0 && is_hinted => {
-                "the leader is not at the address that the members know".to_owned()
+                "the leader is not at the address that the other members have on record".to_owned()
             }
             Ok(LeaderResponse::Redirect(redirect)) if redirect.leader != 0 => {
                 hint = Some(redirect.address);
                 continue;
             }
-            Ok(LeaderResponse::Redirect(_)) => "no member leads yet".to_owned(),
+            Ok(LeaderResponse::Redirect(_)) => "no leader has been elected yet".to_owned(),
             Err(reason) => reason,
         };
         tracing::debug!(address, reason, "a member could not handle the request");
@@ -427,7 +429,7 @@ mod tests {
     use std::path::Path;
     use tempfile::TempDir;
 
-    /// Returns the configuration of a member without others, which needs no TLS.
+    /// Returns the configuration of a single-member cluster, which needs no TLS.
     fn config(dir: &Path) -> Config {
         let (tls_server, tls_client) = no_tls();
         Config {

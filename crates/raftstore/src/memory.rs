@@ -1,5 +1,5 @@
-//! A store without Raft and disk: the same state machine, views and watches in one process's memory. It is the
-//! reference for the test suite and the store of the API server's own tests.
+//! A store without Raft or a disk: the same state machine, views and watches, in the memory of one process. It serves
+//! as the reference for the test suite, and as the store in the API server's tests.
 
 use crate::backup::StoreSnapshot;
 use crate::expire;
@@ -30,7 +30,7 @@ pub struct MemoryStore {
 
 impl MemoryStore {
     /// Creates an empty store with the default retention.
-    #[expect(clippy::new_ret_no_self, reason = "callers hold the trait, as with a Raft node")]
+    #[expect(clippy::new_ret_no_self, reason = "callers hold a trait object, as with a Raft node")]
     pub fn new() -> Arc<dyn Store> {
         Self::with_retention(Retention::default())
     }

@@ -20,14 +20,14 @@ pub(crate) struct Metrics {
     pub(crate) applied: Gauge,
     /// The current revision.
     pub(crate) revision: Gauge,
-    /// 1 while this member leads.
+    /// 1 while this member is the leader.
     pub(crate) leading: Gauge,
     /// 1 while only the reserve is free on the store's disk, otherwise 0.
     pub(crate) disk_full: Gauge,
     /// Free bytes of the store's disk.
     pub(crate) disk_available: Gauge,
-    /// 1 if this member's data differs from that of the others, or if its disk returns damaged rows, otherwise 0. Also
-    /// 1 on the leader if the data of servers differs without a majority.
+    /// 1 if this member's data differs from the other members' data, or if its disk returns damaged rows, otherwise 0.
+    /// Also 1 on the leader if the servers' data differs without a majority.
     pub(crate) damaged: Gauge,
 }
 

@@ -11,7 +11,7 @@ pub type Revision = u64;
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// The value with the revision's digits inserted: the only copy in memory.
+    /// The value, with the revision's digits inserted. All views and events share this one copy.
     pub value: Bytes,
     /// Revision of the key's creation.
     pub create_revision: Revision,
@@ -57,7 +57,7 @@ pub enum Guard {
 /// A change.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Op {
-    /// Writes a value. Apply inserts the revision's decimal digits at `revision_offset`.
+    /// Writes a value. When it is applied, the revision's decimal digits are inserted at `revision_offset`.
     Put {
         /// The key.
         key: Bytes,
@@ -90,8 +90,8 @@ pub struct Txn {
     pub guards: Vec<Guard>,
     /// Changes, applied in order at one revision.
     pub ops: Vec<Op>,
-    /// The leader term of the writer. The transaction is refused if a newer term has begun (fencing of
-    /// controllers). 0 disables the check.
+    /// The term in which the writer is the leader. The transaction is refused if a newer term has begun, which fences
+    /// off the controllers of a former leader. 0 disables the check.
     pub term: u64,
 }
 
@@ -134,11 +134,13 @@ impl Txn {
         guards.chain(ops).sum()
     }
 
-    /// Returns true if the transaction permanently needs more disk space. Deletions, counters and replaced
-    /// values do not: nodes stay alive and pods can end while there is no space for new ones.
+    /// Returns true if the transaction permanently needs more disk space. Deletions, counters and updates of existing
+    /// keys do not, so nodes can renew their leases and pods can terminate while there is no space for new objects.
     pub(crate) fn adds_data(&self) -> bool {
         let replaces = |key: &Bytes| {
-            self.guards.iter().any(|g| matches!(g, Guard::Revision(of, _) | Guard::Present(of) if of == key))
+            self.guards
+                .iter()
+                .any(|g| matches!(g, Guard::Revision(guarded, _) | Guard::Present(guarded) if guarded == key))
         };
         self.ops.iter().any(|op| matches!(op, Op::Put { key, .. } if !replaces(key)))
     }

@@ -1,9 +1,9 @@
 //! A member of the replicated store: starts, creates or joins a cluster, serves and stops.
 //!
-//! The [`RaftStore`] owns all tasks and ends them when it is dropped: the peer port (`net::server`), proposals
-//! (`propose`), read barriers (`barrier`), leadership (`leadership`), interrupted changes of the voters (`membership`),
-//! free disk space (`disk_space`), damaged data (`data_health`), log purging (`purge`) and expiry (`expire`). openraft
-//! has its own tasks.
+//! The [`RaftStore`] owns all tasks and stops them when it is dropped: the peer port (`net::server`), proposals
+//! (`propose`), read barriers (`barrier`), leadership (`leadership`), interrupted voter changes (`membership`), free
+//! disk space (`disk_space`), damaged data (`data_health`), log purging (`purge`) and expiry (`expire`). openraft has
+//! its own tasks.
 
 mod status;
 
@@ -54,7 +54,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
-/// Time for which a member that finds no leader asks the others whether it still belongs to the cluster.
+/// How long a member that finds no leader keeps trying to learn from the others whether it has been removed.
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The disk and the network of a member. Simulations replace them.
@@ -65,7 +65,7 @@ pub(crate) struct Platform<A> {
     pub(crate) connector: Arc<dyn Connector>,
     /// The address of the peer port.
     pub(crate) address: SocketAddr,
-    /// Begins to accept connections from the other members.
+    /// Starts accepting connections from the other members.
     pub(crate) accept: A,
 }
 
@@ -113,7 +113,7 @@ impl RaftStore {
         Self::start_on(Platform { disk, metrics, connector, address, accept }, config).await
     }
 
-    /// Starts a member on a platform.
+    /// Starts a member with the given disk and network.
     pub(crate) async fn start_on<A, S, C>(platform: Platform<A>, config: Config) -> Result<Arc<Self>, StartError>
     where
         A: FnOnce() -> S,
@@ -158,7 +158,7 @@ impl RaftStore {
         self.context.raft.is_initialized().await.map_err(|_| Error::Stopped)
     }
 
-    /// Creates a cluster with this member as its only voter, and waits until it leads. Has no effect if the
+    /// Creates a cluster with this member as its only voter, and waits until it is the leader. Has no effect if the
     /// member already belongs to a cluster.
     ///
     /// # Errors
@@ -176,9 +176,9 @@ impl RaftStore {
         self.catch_up().await
     }
 
-    /// Asks the members at `addresses` (peer addresses; any member will do) and the known members to admit this
-    /// one, and waits until it votes and has caught up. For an existing member, the others' record of it is
-    /// updated.
+    /// Sends a join request to the members at `addresses` (peer addresses; any member will do) and to the known
+    /// members. Waits until this member is a voter and has caught up. If it is already a member, its record in the
+    /// membership is updated.
     ///
     /// # Errors
     /// `NoLeader` with the reason if no leader admitted it in time.
@@ -199,18 +199,18 @@ impl RaftStore {
         membership::join(context, &self.advertise, &candidates, timeout).await
     }
 
-    /// Tries once to make this member part of the cluster, and continues where an earlier run stopped. Creates
-    /// the cluster (no `peers`), asks to be admitted, or, if the others already know this member's addresses,
-    /// catches up.
+    /// Makes one attempt to make this member part of the cluster, continuing where an earlier run stopped. Creates the
+    /// cluster if there are no `peers`. Otherwise it joins, or just catches up if the membership already has its
+    /// current addresses.
     ///
     /// # Errors
-    /// Those of [`Self::init_cluster`] and [`Self::join`].
+    /// The errors of [`Self::init_cluster`] and [`Self::join`].
     pub async fn ensure_member(&self, peers: Option<&[String]>) -> Result<(), Error> {
         // This also waits until Raft has loaded the membership.
         if !self.is_initialized().await? && peers.is_none() {
             return self.init_cluster().await;
         }
-        // The only voter elects itself, whatever address the others would use. Then it can update its own record.
+        // The only voter elects itself even if its recorded address is stale, and can then update its own record.
         if self.context.voters() == [self.context.id] {
             self.catch_up().await?;
         }
@@ -228,8 +228,8 @@ impl RaftStore {
         self.catch_up().await
     }
 
-    /// Returns true if the cluster has refused to admit this member for good: it was removed, or another machine runs
-    /// with a copy of its data. It can only return with a new data directory.
+    /// Returns true if the cluster has permanently refused to admit this member: it was removed, or another machine is
+    /// running with a copy of its data. It can rejoin only with a new data directory.
     pub fn is_removed(&self) -> bool {
         self.context.is_removed.load(Ordering::Relaxed)
     }
@@ -246,7 +246,7 @@ impl RaftStore {
     /// Allocates an id that no member has or ever had.
     ///
     /// # Errors
-    /// Those of [`Store::txn`].
+    /// The errors of [`Store::txn`].
     pub async fn allocate_id(&self) -> Result<MemberId, Error> {
         membership::allocate_id(&self.context).await
     }
@@ -267,7 +267,7 @@ impl RaftStore {
         membership::leave(&self.context.peers, id, &addresses).await
     }
 
-    /// Returns all members, as this member knows them.
+    /// Returns all members, according to this member's copy of the membership.
     pub fn members(&self) -> Vec<MemberInfo> {
         membership::members(&self.context)
     }
@@ -288,27 +288,27 @@ impl RaftStore {
         self.context.space.health()
     }
 
-    /// Returns what the members report about themselves. It is up to date after a read barrier.
+    /// Returns the members' reports about damaged data and the witness's log. They are up to date after a read barrier.
     pub fn reports(&self) -> MemberReports {
         reports::current(&self.context)
     }
 
-    /// Returns a receiver for the state of this member's data. It is an error if the data differs from that of the
-    /// other members, or if the disk returns damaged rows.
+    /// Returns a receiver for the health of this member's data. It holds an error if the data differs from the other
+    /// members' data, or if the disk returns damaged rows.
     pub fn data_health(&self) -> watch::Receiver<Result<(), String>> {
         self.context.data.health()
     }
 
-    /// Waits until the data is known to differ from that of the other members, and returns the reason. From then on all
-    /// requests are refused, also after a restart.
+    /// Waits until this member's data is found to differ from the other members' data, and returns the reason. From
+    /// then on all requests are refused, even after a restart.
     pub async fn wait_for_damage(&self) -> String {
         self.context.data.wait_for_difference().await
     }
 
-    /// Compares the data of all servers, as the leader does from time to time.
+    /// Compares the data of all servers now. The leader also does this periodically.
     ///
     /// # Errors
-    /// `NoLeader` if this member does not lead.
+    /// `NoLeader` if this member is not the leader.
     pub async fn compare_data(&self) -> Result<DataComparison, Error> {
         data_health::compare(&self.context).await
     }
@@ -340,7 +340,7 @@ impl RaftStore {
         StoreSnapshot::new(&self.context.replica.state())
     }
 
-    /// Stops the member: transfers leadership, answers all waiting callers and closes the database.
+    /// Stops the member: transfers leadership, fails all pending requests and closes the database.
     pub async fn shutdown(&self) {
         leadership::transfer_leadership(&self.context, |_| true).await;
         self.stop.cancel();
@@ -352,7 +352,7 @@ impl RaftStore {
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         self.context.leadership.send_replace(Leadership::default());
-        // Answers the callers that arrived during the shutdown.
+        // Fails the requests that arrived during the shutdown.
         self.context.pending.stop();
     }
 }
@@ -445,8 +445,8 @@ pub(crate) fn read_identity(db: &rocksdb::DB, data_dir: &Path) -> Result<Option<
     Ok(Some(identity))
 }
 
-/// Returns this member's identity from the data directory, which must match the configuration, and counts this
-/// run.
+/// Returns this member's identity from the data directory, which must match the configuration, and increments its count
+/// of runs.
 async fn load_identity(config: &Config, disk: &Database) -> Result<Identity, StartError> {
     let found = read_identity(disk.db(), &config.data_dir)?;
     let format = if config.advertise.is_witness() { WITNESS_FORMAT } else { FORMAT };
@@ -462,7 +462,7 @@ async fn load_identity(config: &Config, disk: &Database) -> Result<Identity, Sta
                 return Err(StartError::WrongCluster {
                     path: config.data_dir.clone(),
                     found: format!("member {} of cluster {}", found.member, found.cluster),
-                    wanted: format!("member {id} of cluster {cluster}"),
+                    expected: format!("member {id} of cluster {cluster}"),
                 });
             }
             found

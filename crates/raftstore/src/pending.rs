@@ -1,8 +1,8 @@
 //! Callers that wait for the result of their transaction.
 //!
-//! A result always comes from this member's own apply, whichever member proposed the transaction. This also
-//! makes most failures certain: a transaction is proposed in one term only, so if this member applies an entry
-//! of a later term without having seen the transaction, it is lost.
+//! A result is always produced when this member applies the transaction, whichever member proposed it. This also makes
+//! most failures definite: a transaction is proposed in one term only, so if this member applies an entry of a later
+//! term without having seen the transaction, the transaction is lost.
 
 use crate::batch::ProposalId;
 use crate::model::TxnOutcome;
@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 pub(crate) type TxnResult = Result<TxnOutcome, Error>;
 
 struct PendingProposal {
-    answer: oneshot::Sender<TxnResult>,
-    /// The term in which it was proposed, or `None` if it certainly was not.
+    sender: oneshot::Sender<TxnResult>,
+    /// The term in which it was proposed, or `None` if it has definitely not been proposed.
     term: Option<u64>,
 }
 
@@ -30,12 +30,13 @@ pub(crate) struct Pending {
 struct Inner {
     next: u64,
     waiting: HashMap<u64, PendingProposal>,
-    /// Proposals of earlier terms have been answered.
+    /// The latest applied term. All proposals of earlier terms have been resolved.
     term: u64,
 }
 
-/// Returns a number for a new run of a member. It is random: a counter in the member's data would repeat on a restored
-/// disk and on a cloned machine, and the results of one run would be taken for those of the other.
+/// Returns the ID of a new run of a member, which lasts from its start to its stop. The ID is random: a counter in the
+/// member's data would repeat on a restored disk or a cloned machine, and the results of one run would be mistaken for
+/// the results of another.
 pub(crate) fn new_run() -> u64 {
     RandomState::new().hash_one(0_u8).max(1)
 }
@@ -46,18 +47,18 @@ impl Pending {
         Self { run, inner: Mutex::default() }
     }
 
-    /// Returns the number of this run.
+    /// Returns the ID of this run.
     pub(crate) fn run(&self) -> u64 {
         self.run
     }
 
     /// Returns a new proposal id and the receiver of its result.
     pub(crate) fn register(&self) -> (ProposalId, oneshot::Receiver<TxnResult>) {
-        let (answer, receiver) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut inner = self.inner.lock();
         let number = inner.next;
         inner.next += 1;
-        inner.waiting.insert(number, PendingProposal { answer, term: None });
+        inner.waiting.insert(number, PendingProposal { sender, term: None });
         (ProposalId { run: self.run, number }, receiver)
     }
 
@@ -70,14 +71,14 @@ impl Pending {
     /// caller has given up: the transaction must not be proposed then.
     pub(crate) fn mark_proposed(&self, number: u64, term: u64) -> bool {
         let mut inner = self.inner.lock();
-        // An entry of a later term may have been applied meanwhile. Nothing would answer the caller then.
+        // An entry of a later term may have been applied in the meantime. Nothing would resolve the proposal then.
         if term < inner.term {
             return inner.waiting.contains_key(&number);
         }
         inner.waiting.get_mut(&number).map(|waiting| waiting.term = Some(term)).is_some()
     }
 
-    /// Marks transactions as certainly not proposed.
+    /// Marks transactions as definitely not proposed.
     pub(crate) fn mark_unproposed(&self, numbers: impl Iterator<Item = u64>) {
         let mut inner = self.inner.lock();
         for number in numbers {
@@ -92,10 +93,10 @@ impl Pending {
         self.resolve(ProposalId { run: self.run, number }, Err(error));
     }
 
-    /// Answers a caller. Has no effect if the caller was answered before or has given up.
-    pub(crate) fn resolve(&self, id: ProposalId, answer: TxnResult) {
+    /// Sends a result to a caller. Has no effect if the caller already has a result or has given up.
+    pub(crate) fn resolve(&self, id: ProposalId, result: TxnResult) {
         if let Some(waiting) = self.inner.lock().waiting.remove(&id.number) {
-            let _ = waiting.answer.send(answer);
+            let _ = waiting.sender.send(result);
         }
     }
 
@@ -111,16 +112,16 @@ impl Pending {
             inner.waiting.extract_if(|_, waiting| waiting.term.is_some_and(|proposed_term| proposed_term < term));
         for (_, waiting) in lost {
             let _ =
-                waiting.answer.send(Err(Error::NoLeader("the leader was lost before it committed the write".into())));
+                waiting.sender.send(Err(Error::NoLeader("the leader was lost before it committed the write".into())));
         }
     }
 
-    /// Answers all proposed transactions after a snapshot has replaced the state, which may or may not contain
-    /// them.
+    /// Fails all proposed transactions with `Unknown` after a snapshot has replaced the state, which may or may not
+    /// contain them.
     pub(crate) fn fail_proposed(&self) {
         let mut inner = self.inner.lock();
         for (_, waiting) in inner.waiting.extract_if(|_, waiting| waiting.term.is_some()) {
-            let _ = waiting.answer.send(Err(Error::Unknown("the state was replaced by a snapshot".into())));
+            let _ = waiting.sender.send(Err(Error::Unknown("the state was replaced by a snapshot".into())));
         }
     }
 
@@ -129,11 +130,11 @@ impl Pending {
         self.inner.lock().waiting.remove(&id.number).is_none_or(|waiting| waiting.term.is_some())
     }
 
-    /// Answers all callers because the member stops.
+    /// Fails all pending transactions because the member is stopping.
     pub(crate) fn stop(&self) {
         for (_, waiting) in self.inner.lock().waiting.drain() {
             let error = if waiting.term.is_some() { Error::Unknown("stopped".into()) } else { Error::Stopped };
-            let _ = waiting.answer.send(Err(error));
+            let _ = waiting.sender.send(Err(error));
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Turns callers' transactions into log entries. Transactions that arrive while an entry is being written form
-//! the next one.
+//! Turns callers' transactions into log entries. Transactions that arrive while an entry is being written form the next
+//! entry.
 //!
-//! A transaction is proposed at most once. It is claimed for the leader's term before it is added to the
-//! leader's log or sent to the leader, and is queued again only if the leader certainly refused it.
+//! A transaction is proposed at most once. Before it is appended to the leader's log or sent to the leader, it is
+//! claimed: marked as proposed in the leader's term. It is queued again only if the leader definitely refused it.
 
 use crate::batch::{Batch, encode};
 use crate::context::{LEADER_TIMEOUT, MemberContext, Route};
@@ -69,13 +69,13 @@ impl ProposalQueue {
     /// Queues a refused group again, behind the proposals that have arrived meanwhile.
     pub(crate) async fn requeue(&self, group: ProposalGroup) {
         for item in group.items {
-            // This only fails if the member is stopping, which answers every caller.
+            // This fails only if the member is stopping, which fails every pending proposal anyway.
             let _ = self.push(item).await;
         }
     }
 
     /// Queues proposals that another member forwarded. Returns true if they were committed, false if they were
-    /// certainly not proposed, and an error if the outcome is unknown.
+    /// definitely not proposed, and an error if the outcome is unknown.
     pub(crate) async fn push_forwarded(&self, batch: Bytes, term: u64) -> Result<bool, Error> {
         let (reply, receiver) = oneshot::channel();
         self.push(Proposal { batch, queued_at: Instant::now(), from: Origin::Member { term, reply } }).await?;
@@ -83,7 +83,7 @@ impl ProposalQueue {
     }
 }
 
-/// Removes a caller from the pending ones when its future is dropped.
+/// Removes a proposal from the pending set when the caller's future is dropped.
 struct CancelOnDrop<'a> {
     pending: &'a Pending,
     id: crate::batch::ProposalId,
@@ -103,21 +103,21 @@ pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOut
         return Err(Error::TooLarge(size));
     }
     context.data.check()?;
-    // Only the leader knows whether a quorum has free space.
+    // Only the leader can determine whether a quorum has free space.
     let is_refused = txn.adds_data() && context.leadership.borrow().leading && context.space.refuses_data();
     if is_refused && !is_on(KnownBug::RefusedWriteApplied) {
         return Err(Error::NoSpace);
     }
     context.metrics.proposal();
-    let (id, answer) = context.pending.register();
+    let (id, receiver) = context.pending.register();
     let guard = CancelOnDrop { pending: &context.pending, id };
     let queued_at = Instant::now();
     let from = Origin::Caller(id.number);
     context.queue.push_with_timeout(Proposal { batch: encode(id, txn), queued_at, from }).await?;
-    match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, answer).await {
-        // Only with the known bug: other refused writes were not proposed.
+    match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, receiver).await {
+        // Reached only with `KnownBug::RefusedWriteApplied`. Otherwise a refused write has returned above.
         Ok(_) if is_refused => Err(Error::NoSpace),
-        Ok(answer) => answer.unwrap_or(Err(Error::Stopped)),
+        Ok(result) => result.unwrap_or(Err(Error::Stopped)),
         Err(_) if guard.pending.cancel(id) => Err(Error::Unknown("no response in time".into())),
         Err(_) => Err(Error::NoLeader("not proposed in time".into())),
     }
@@ -129,7 +129,7 @@ pub(crate) struct ProposalGroup {
 }
 
 impl ProposalGroup {
-    /// Returns the next group: the first proposal that arrives and all that wait behind it, within the limits.
+    /// Returns the next group: the first proposal that arrives and those queued behind it, up to the limits.
     async fn next(queue: &mut mpsc::Receiver<Proposal>) -> Option<Self> {
         let first = queue.recv().await?;
         let mut bytes = first.batch.len();
@@ -178,7 +178,8 @@ impl ProposalGroup {
         (!callers.is_empty()).then_some(Self { items: callers })
     }
 
-    /// Notifies the other members after the group was committed. Local callers are answered by apply.
+    /// Notifies the forwarding members that the group was committed. Local callers get their results when it is
+    /// applied.
     fn notify_committed(self) {
         for item in self.items {
             if let Origin::Member { reply, .. } = item.from {
@@ -187,7 +188,7 @@ impl ProposalGroup {
         }
     }
 
-    /// Handles a group that was certainly not proposed: notifies the other members and returns the local
+    /// Handles a group that was definitely not proposed: notifies the forwarding members and returns the local
     /// proposals for another attempt.
     pub(crate) fn unclaim(self, pending: &Pending) -> Option<Self> {
         let callers = self.retain_local()?;
@@ -210,7 +211,7 @@ impl ProposalGroup {
         (!others.is_empty()).then_some(Self { items: others })
     }
 
-    /// Fails the proposals that have waited long enough, and returns the others for another attempt.
+    /// Fails the proposals that have waited for `LEADER_TIMEOUT` or longer, and returns the others for another attempt.
     pub(crate) fn fail_overdue(self, pending: &Pending) -> Option<Self> {
         let (overdue, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| item.queued_at.elapsed() >= LEADER_TIMEOUT);
@@ -286,7 +287,7 @@ async fn propose_group(context: &Arc<MemberContext>, forwarder: &Arc<forward::Fo
     }
 }
 
-/// Proposes a group in this leader's log. Returns the group if it was certainly not proposed.
+/// Proposes a group in this leader's log. Returns the group if it was definitely not proposed.
 async fn propose_here(context: &MemberContext, group: ProposalGroup, term: u64) -> Option<ProposalGroup> {
     let group = group.claim(&context.pending, term)?;
     context.metrics.proposed(group.len());
@@ -304,7 +305,8 @@ async fn propose_here(context: &MemberContext, group: ProposalGroup, term: u64) 
         Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_))) => {
             group.unclaim(&context.pending)
         }
-        // The entry was discarded, or Raft has stopped. Apply answers the callers if the entry is committed.
+        // The entry was discarded, or Raft has stopped. If the entry is committed after all, applying it delivers the
+        // results.
         Ok(Err(_)) | Err(_) => None,
     }
 }
@@ -323,9 +325,9 @@ mod tests {
         let ((waiting, _receiver), (cancelled, _)) = (pending.register(), pending.register());
         pending.cancel(cancelled);
         let items = [waiting, cancelled].map(|id| item(Origin::Caller(id.number))).into();
-        let remaining = ProposalGroup { items }.retain_waiting(&pending, 1).expect("one still waits");
+        let remaining = ProposalGroup { items }.retain_waiting(&pending, 1).expect("one caller is still waiting");
         assert_eq!(remaining.numbers().collect::<Vec<_>>(), [waiting.number]);
-        assert!(!pending.cancel(waiting), "it is certainly not proposed");
+        assert!(!pending.cancel(waiting), "it was definitely not proposed");
         assert!(remaining.retain_waiting(&pending, 1).is_none());
     }
 
@@ -337,7 +339,7 @@ mod tests {
         }
         let start = Instant::now();
         let result = queue.push_with_timeout(item(Origin::Caller(0))).await;
-        assert!(matches!(result, Err(Error::NoLeader(_))), "certainly not proposed: {result:?}");
+        assert!(matches!(result, Err(Error::NoLeader(_))), "definitely not proposed: {result:?}");
         assert!(start.elapsed() < RESULT_TIMEOUT + Duration::from_secs(1), "{:?}", start.elapsed());
     }
 }

@@ -12,16 +12,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for a snapshot, which is only a pointer copy. After a timeout the next attempt purges more.
+/// Timeout for building a snapshot, which is only a pointer copy. After a timeout, the next purge makes up for it.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval at which a witness checks whether servers have caught up.
 const REPLICATED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A witness purges its log when the servers have got this many more entries.
+/// A witness purges its log each time all servers have received this many more entries.
 const REPLICATED_STEP: u64 = 1_000;
 
-/// Purges the log at the start and whenever it has grown, until the member stops.
+/// Purges the log at startup and whenever it has grown, until the member stops.
 pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
     loop {
         if let Err(error) = purge(&context, &log).await {
@@ -31,7 +31,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
     }
 }
 
-/// Waits until the log has grown. On a witness, also until servers have got entries that it kept for them.
+/// Waits until the log has grown or, on a witness, until the servers have received entries that it kept for them.
 async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
     if !context.is_witness {
         return log.grown().await;
@@ -61,8 +61,8 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     context.raft.trigger().purge_log(upto).await.map_err(io::Error::other)
 }
 
-/// Returns the last entry that neither a returning member nor this one needs after a crash: returning members do not
-/// need entries beyond the limit, nor those up to `replicated`.
+/// Returns the index up to which the log can be purged. This covers the oldest entries that exceed `limit`, and the
+/// entries up to `replicated`, which every server has. It never covers entries that this member needs after a crash.
 pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Option<u64>) -> io::Result<Option<u64>> {
     disk.flush()?;
     let tables = disk.db().live_files().map_err(io::Error::other)?;
@@ -71,7 +71,7 @@ pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Opti
     let state_bytes = tables_of(Family::State).filter(|table| table.level > 0).map(|table| table.size as u64).sum();
     let first_kept = first_kept(tables_of(Family::Log), limit.max(state_bytes))?;
     let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated) else { return Ok(None) };
-    // Later changes of the state are only in the log.
+    // State changes after the last flush are only in the log.
     let Some(row) = disk.read_table(meta::APPLIED)? else { return Ok(None) };
     let applied = decode::<Applied>(&row, "meta")?.last.index();
     Ok(Some(upto).min(applied))
@@ -90,7 +90,7 @@ fn kept_bytes(disk: &Database, purged: Option<u64>) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Returns the first entry of the newest SST files that reach the limit together.
+/// Returns the first log index in the newest SST files that together reach `limit`, or `None` if the log is smaller.
 fn first_kept<'a>(log: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Result<Option<u64>> {
     let mut tables = Vec::new();
     for table in log {

@@ -1,8 +1,8 @@
-//! A new cluster from the data of one member, for the case that the majority of the members is lost for good.
+//! Creates a new cluster from the data of one member, after a majority of the members has been lost permanently.
 //!
-//! All entries of the member's log count, although some may not have been committed: an acknowledged write must not be
-//! lost, and a write whose outcome was unknown may be applied. As after a restore, the new cluster has an id of its
-//! own, and all revisions are raised above those that the old cluster can have reached.
+//! All entries in the member's log are applied, although some may not have been committed: an acknowledged write must
+//! not be lost, and a write whose outcome was unknown may be applied. As after a restore, the new cluster has a new ID,
+//! and all revisions are raised above any that the old cluster could have reached.
 
 use crate::backup::{self, StoreBuilder};
 use crate::config::StartError;
@@ -30,7 +30,7 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// The data of a member that does not run.
+/// The data of a stopped member.
 pub struct StoppedMember {
     path: PathBuf,
     cluster: String,
@@ -44,10 +44,10 @@ pub struct StoppedMember {
 }
 
 impl StoppedMember {
-    /// Reads a data directory. The data stays as it is.
+    /// Reads a data directory without changing its data.
     ///
     /// # Errors
-    /// If there is no data, if it is damaged or that of a witness, or if a running member uses it.
+    /// If there is no data, if the data is damaged or belongs to a witness, or if a running member is using it.
     pub fn open(data_dir: &Path) -> Result<Self, StartError> {
         let uninitialized = || StartError::Uninitialized(data_dir.to_owned());
         // Opening a directory without a database would create one.
@@ -89,12 +89,12 @@ impl StoppedMember {
         LogPosition { term: self.last.leader_id.term, index: self.last.index }
     }
 
-    /// Returns the reason for which the member refused all requests, because its data differed from that of the others.
+    /// Returns the reason if the member refused all requests because its data differed from the other members' data.
     pub fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
     }
 
-    /// Returns the members of the cluster, as this one knows them.
+    /// Returns the members of the cluster, according to this member's log.
     pub fn members(&self) -> Vec<MemberInfo> {
         members_of(&self.membership)
     }
@@ -104,11 +104,12 @@ impl StoppedMember {
         Arc::new(self.state.clone())
     }
 
-    /// Makes the directory that of a new cluster's only member, with the keys for which `keep` returns true. `revision_bump` is
-    /// added to every revision. The new cluster's id must be visible ASCII. If this fails, the old data stays.
+    /// Rewrites the directory for the only member of a new cluster, with the keys for which `keep` returns true.
+    /// `revision_bump` is added to every revision. The new cluster's ID must be visible ASCII. If this fails, the old
+    /// data stays valid.
     ///
     /// # Errors
-    /// Those of [`StoreBuilder`].
+    /// The errors of [`StoreBuilder`].
     pub fn recover(
         self,
         cluster: &str,

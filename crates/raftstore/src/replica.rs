@@ -108,7 +108,7 @@ impl Replica {
     /// Waits until at least `revision` is applied.
     ///
     /// # Errors
-    /// `Future` with the revision reached if the timeout passes.
+    /// `Future` with the current revision if the timeout expires.
     pub(crate) async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
         let mut revisions = self.revision.subscribe();
         let reached = tokio::time::timeout(timeout, revisions.wait_for(|current| *current >= revision)).await;

@@ -1,7 +1,7 @@
-//! Reports of members about damaged data, and about the log of a witness.
+//! The members' reports about damaged data and about the witness's log.
 //!
-//! As with full disks, every member reports to the leader with each response, and learns the reports of the others with
-//! its read barriers.
+//! As with full disks, every member reports to the leader in each response, and receives the other members' reports
+//! with each read barrier.
 
 use crate::context::MemberContext;
 use crate::types::MemberId;
@@ -17,16 +17,18 @@ pub struct WitnessLog {
     pub bytes: u64,
     /// Size above which the witness drops entries that a server still needs.
     pub limit: u64,
-    /// True if it has dropped such entries. That server can only catch up with the help of another server.
+    /// True if the witness has dropped such entries. The server that needs them can then catch up only from another
+    /// server.
     pub is_incomplete: bool,
 }
 
 /// The reports of all members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberReports {
-    /// Members whose data differs from that of the others, in ascending order. They refuse all requests.
+    /// Members whose data differs from the other members' data, in ascending order. They refuse all requests.
     pub damaged: Vec<MemberId>,
-    /// Servers whose data differs while no majority tells whose is damaged, in ascending order. They work as before.
+    /// Servers whose data differs, with no majority to decide which of them is damaged, in ascending order. They keep
+    /// serving requests.
     pub undecided: Vec<MemberId>,
     /// The log of the witness, or `None` if the cluster has none.
     pub witness_log: Option<WitnessLog>,
@@ -39,17 +41,17 @@ struct MemberReport {
     witness_log: Option<WitnessLog>,
 }
 
-/// The reports that this member has received, and the parts of its own.
+/// The reports that this member has received, and the data for its own report.
 #[derive(Default)]
 pub(crate) struct Reports {
-    /// As leader: the last reports of the members that have something to report.
+    /// On the leader: the last report of each member that has something to report.
     received: Mutex<BTreeMap<MemberId, MemberReport>>,
-    /// As follower: the reports of all members, as received from the leader. A new leader keeps the undecided servers
-    /// until it has compared the data itself.
+    /// On a follower: the reports of all members, as received from the leader. A new leader keeps the list of undecided
+    /// servers until it has compared the data itself.
     cluster_reports: Mutex<MemberReports>,
     /// Every server has the log up to this index. 0 means unknown.
     replicated: AtomicU64,
-    /// As witness: the size of the log and its limit, in bytes.
+    /// On a witness: the size of the log and its limit, in bytes.
     own_log: Mutex<Option<(u64, u64)>>,
 }
 
@@ -71,12 +73,12 @@ impl Reports {
         *self.cluster_reports.lock() = reports;
     }
 
-    /// As leader, stores which servers differ without a majority.
+    /// On the leader, stores the servers whose data differs without a majority.
     pub(crate) fn set_undecided(&self, servers: Vec<MemberId>) {
         self.cluster_reports.lock().undecided = servers;
     }
 
-    /// Returns the servers that differ without a majority. The removal of all but one of them decides it.
+    /// Returns the servers whose data differs without a majority. Removing all but one of them resolves the conflict.
     pub(crate) fn undecided(&self, is_member: impl Fn(MemberId) -> bool) -> Vec<MemberId> {
         let mut servers = self.cluster_reports.lock().undecided.clone();
         servers.retain(|id| is_member(*id));
@@ -88,7 +90,7 @@ impl Reports {
         Some(self.replicated.load(Ordering::Relaxed)).filter(|replicated| *replicated > 0)
     }
 
-    /// Notes that every server has the log up to an index. This stays true whatever happens later.
+    /// Records that every server has the log up to an index. The recorded index never decreases.
     pub(crate) fn raise_replicated(&self, index: u64) {
         self.replicated.fetch_max(index, Ordering::Relaxed);
     }
@@ -98,7 +100,7 @@ impl Reports {
         *self.own_log.lock() = Some((bytes, limit));
     }
 
-    /// Returns the report about this witness's log, whose entries up to `purged` are gone.
+    /// Returns the report about this witness's log, which has been purged up to `purged`.
     pub(crate) fn own_log(&self, purged: Option<u64>) -> Option<WitnessLog> {
         let (bytes, limit) = (*self.own_log.lock())?;
         let is_incomplete = self.replicated().is_some_and(|replicated| purged > Some(replicated));
@@ -106,7 +108,7 @@ impl Reports {
     }
 }
 
-/// Returns the reports of all members. A follower's are as old as its last read barrier.
+/// Returns the reports of all members. On a follower, they date from its last read barrier.
 pub(crate) fn current(context: &MemberContext) -> MemberReports {
     if !context.leads() {
         return context.reports.cluster_reports.lock().clone();
@@ -152,10 +154,10 @@ mod tests {
     #[test]
     fn a_witness_reports_when_its_log_is_too_short() {
         let reports = Reports::default();
-        assert_eq!(reports.own_log(None), None, "this member is no witness");
+        assert_eq!(reports.own_log(None), None, "this member is not a witness");
         reports.set_own_log(5, 10);
         let is_incomplete = |purged| reports.own_log(purged).unwrap().is_incomplete;
-        assert!(!is_incomplete(Some(7)), "nobody knows yet what the servers have");
+        assert!(!is_incomplete(Some(7)), "the replicated index is still unknown");
         reports.raise_replicated(7);
         reports.raise_replicated(3);
         assert_eq!((is_incomplete(None), is_incomplete(Some(7)), is_incomplete(Some(8))), (false, false, true));

@@ -164,7 +164,7 @@ async fn entries_needed_after_a_crash_are_not_purged() {
         Some(120),
         "every server has these entries"
     );
-    assert_eq!(last_purgeable_index(&log.disk(), 1, Some(120)).unwrap(), Some(199), "the limit counts nevertheless");
+    assert_eq!(last_purgeable_index(&log.disk(), 1, Some(120)).unwrap(), Some(199), "the limit still applies");
     assert_eq!(
         last_purgeable_index(&log.disk(), 1 << 20, Some(1_000)).unwrap(),
         Some(299),
@@ -267,12 +267,12 @@ async fn a_truncated_last_record_is_dropped_and_the_rest_is_intact() {
     assert_eq!(remaining, (0..9).collect::<Vec<_>>());
 }
 
-/// Set for the process of the next test: its data directory.
+/// The environment variable that passes the data directory to the child process below.
 const FAILING_DISK: &str = "KYBERN_TEST_FAILING_DISK";
 
-/// The process that [`a_failed_write_is_not_acknowledged_and_ends_the_process`] starts. It is not a test of its own.
+/// The child process of [`a_failed_write_is_not_acknowledged_and_ends_the_process`], not a real test.
 #[test]
-#[ignore = "run by another test, as a process of its own"]
+#[ignore = "run by another test as a child process"]
 fn write_to_a_failing_disk() {
     let dir = std::env::var(FAILING_DISK).unwrap();
     // Every write to this database fails.
@@ -281,7 +281,7 @@ fn write_to_a_failing_disk() {
     let (sender, receiver) = std::sync::mpsc::channel();
     let row = RowChange::Put(Family::Meta, Bytes::from_static(meta::VOTE), Bytes::new());
     disk.write_synced(vec![row], move || sender.send(()).unwrap_or_default());
-    println!("ANSWER {:?}", receiver.recv());
+    println!("ACKNOWLEDGED {:?}", receiver.recv());
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn a_failed_write_is_not_acknowledged_and_ends_the_process() {
         .output()
         .unwrap();
     let output = String::from_utf8_lossy(&child.stdout);
-    assert!(output.contains("running 1 test") && !output.contains("ANSWER"), "{output}");
+    assert!(output.contains("running 1 test") && !output.contains("ACKNOWLEDGED"), "{output}");
     assert_eq!(child.status.signal(), Some(nix::sys::signal::Signal::SIGABRT as i32));
 }
 
@@ -319,7 +319,7 @@ async fn verify_finds_damage_in_rows_that_startup_does_not_read() {
             calls == 3
         };
         disk.verify(stop).unwrap();
-        assert_eq!(calls, 3, "it ends when the member stops");
+        assert_eq!(calls, 3, "verification ends when the member stops");
     }
     let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
     let tables: Vec<_> = files.filter(|path| path.extension().is_some_and(|x| x == "sst")).collect();

@@ -14,14 +14,14 @@ pub enum Error {
     /// The revision is in the future. Contains the current revision.
     #[error("required revision is a future revision (current is {0})")]
     Future(Revision),
-    /// No leader was reached. The write was certainly not proposed.
+    /// No leader was reached. The write was definitely not applied.
     #[error("no leader: {0}")]
     NoLeader(String),
     /// The outcome is unknown: the write may or may not have been applied. The server never retries it.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// The transaction's term has passed: its writer no longer leads.
-    #[error("the term of the writer has passed")]
+    /// The transaction's term is over: its writer is no longer the leader.
+    #[error("the writer's term as leader has ended")]
     StaleTerm,
     /// The request exceeds the size limit.
     #[error("request is too large ({0} bytes)")]
@@ -57,12 +57,12 @@ pub trait Watch: Send {
     async fn next(&mut self) -> Result<WatchItem, Error>;
 }
 
-/// The leader, as this member knows it.
+/// This member's view of the current leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     /// The current term.
     pub term: u64,
-    /// True if this member leads and holds a quorum's lease.
+    /// True if this member is the leader and holds a lease from a quorum.
     pub leading: bool,
     /// The leader's member id, if it is known.
     pub leader: Option<u64>,
@@ -73,7 +73,7 @@ pub struct Leadership {
 pub trait Store: Send + Sync + 'static {
     /// Returns the state that this member has applied. It is a pointer copy and may be stale.
     fn view(&self) -> Arc<dyn View>;
-    /// Returns the state at an older revision, from the nearest kept state and the replay window.
+    /// Returns the state at an older revision, rebuilt from the nearest cached state and the replay window.
     ///
     /// # Errors
     /// `Compacted` or `Future`.
@@ -83,7 +83,7 @@ pub trait Store: Send + Sync + 'static {
     async fn read_barrier(&self) -> Result<Revision, Error>;
     /// Waits until this member has applied at least `revision`.
     async fn wait_for(&self, revision: Revision, timeout: std::time::Duration) -> Result<(), Error>;
-    /// Proposes a transaction, and forwards it if this member does not lead. Returns after the transaction is
+    /// Proposes a transaction, and forwards it if this member is not the leader. Returns after the transaction is
     /// durable on a quorum and applied by this member.
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error>;
     /// Watches keys that start with `prefix` (empty: all), from revision `from` on (0: from now on). Earlier
@@ -94,8 +94,8 @@ pub trait Store: Send + Sync + 'static {
     fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error>;
     /// Returns the oldest revision from which a watch may start.
     fn oldest(&self) -> Revision;
-    /// Shrinks the window in memory to the size that a slow watcher needs, because the permanent watchers have
-    /// read the rest. The window on disk, which is loaded after a restart, keeps its size.
+    /// Shrinks the window in memory to the size that a slow watcher needs. Call it once the long-lived watchers have
+    /// read the window. The window on disk, which is loaded after a restart, keeps its size.
     fn release_window(&self);
     /// Returns a receiver for the current leadership.
     fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership>;

@@ -20,14 +20,14 @@ pub struct Member {
     pub meta: BTreeMap<String, String>,
 }
 
-/// Metadata key of a witness.
+/// Metadata key that marks a member as a witness.
 const WITNESS: &str = "witness";
 
-/// Metadata key: the features of the member's version, separated by commas. A feature is only used while all members
-/// have it.
+/// Metadata key for the comma-separated features that the member's version supports. A feature is used only while all
+/// members support it.
 const FEATURES: &str = "features";
 
-/// The feature of versions that can be in a cluster with a witness.
+/// The feature name for support of witnesses.
 pub(crate) const WITNESSES: &str = "witnesses";
 
 impl Member {
@@ -54,13 +54,13 @@ impl Member {
         self.meta.get(FEATURES).is_some_and(|features| features.split(',').any(|name| name == feature))
     }
 
-    /// Returns the name of the member in messages.
+    /// Returns the name to use for this member in messages.
     pub(crate) fn name(&self) -> &str {
         self.meta.get("name").unwrap_or(&self.peer)
     }
 }
 
-/// A member as the cluster knows it.
+/// A member's entry in the cluster's membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
     /// Its id.

@@ -3,9 +3,9 @@
 //! Each watcher has its own bounded queue. The writer never waits: a watcher whose queue is full ends with
 //! `Lagged`, and resumes from the window. The events of a revision always arrive together.
 //!
-//! Watchers whose prefix has no events are not woken for every revision. They receive the current revision when
-//! they ask for the next item, when a caller completes a read barrier ([`WatchHub::notify_progress`]), and at
-//! the latest [`PROGRESS_INTERVAL`] after the revision changed.
+//! Watchers whose prefix has no events are not woken for every revision. They receive the current revision when they
+//! poll for the next item, when a caller completes a read barrier ([`WatchHub::notify_progress`]), and at the latest
+//! [`PROGRESS_INTERVAL`] after the revision changed.
 
 use crate::history::{History, Retention};
 use crate::known_bugs::{KnownBug, is_on};
@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Number of revisions that a watcher may lag behind, in addition to its replayed events, before it is ended. A
-/// simulation does not write as many.
+/// Number of revisions that a watcher may lag behind, in addition to its replayed events, before its watch is closed.
+/// The limit is lower in tests, so that a simulation reaches it.
 const QUEUE_LIMIT: usize = if cfg!(test) { 64 } else { 16_384 };
 
 /// Longest time until idle watchers receive a new revision.
@@ -32,7 +32,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The watchers and the event history.
 pub(crate) struct WatchHub {
     inner: Mutex<Inner>,
-    /// All events up to this revision are in the queues. Written after them and read before them.
+    /// All events up to this revision are in the queues. It is stored after they are queued, and must be loaded before
+    /// a queue is read.
     published: AtomicU64,
     /// The revision for which idle watchers were last woken.
     notified_revision: AtomicU64,
@@ -192,8 +193,8 @@ impl Inner {
     }
 }
 
-/// Collects the watched prefixes of a key, longest first. Each step either finds a prefix or skips to the part
-/// that the key and its nearest smaller neighbour have in common.
+/// Collects the watched prefixes of a key, longest first. Each step either finds a prefix, or shortens the search key
+/// to the part that it has in common with the nearest smaller watched prefix.
 fn prefixes_of<'a>(watchers: &'a BTreeMap<Bytes, Vec<Arc<Queue>>>, key: &[u8], found: &mut Vec<&'a Bytes>) {
     let mut bound = key;
     while let Some((prefix, _)) = watchers.range::<[u8], _>((Bound::Unbounded, Bound::Included(bound))).next_back() {

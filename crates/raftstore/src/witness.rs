@@ -1,12 +1,13 @@
 //! A witness: a member that votes and keeps the log, but no state. With it, two servers survive the loss of either one.
 //!
-//! It answers no clients. It stands for election only if it alone has the newest entries, so that no server can win.
-//! Then it replicates them, and hands leadership over to the first server that has them all.
+//! It serves no clients. It stands for election only if it alone has the newest entries, in which case no server can
+//! win. It then replicates those entries, and hands leadership over to the first server that has them all.
 //!
-//! A cluster has at most one witness, and it only joins two servers or more. So every majority contains a server, and
-//! a committed entry is on the witness alone only after a server was lost. As the witness has no state, it can only
-//! help a server with entries that are still in its log. The leader tells it up to which entry every server has the
-//! log. It drops only those, until its log reaches a limit.
+//! A cluster has at most one witness, which can join only if there are at least two servers. Every majority therefore
+//! contains a server, and the witness is the only holder of a committed entry only after a server is lost. Because the
+//! witness has no state, it can bring a server up to date only with entries that are still in its log. The leader sends
+//! it the index up to which every server has the log, and it drops only entries up to that index unless its log reaches
+//! the size limit.
 
 use crate::context::MemberContext;
 use crate::types::{Member, MemberId, MemberInfo, Types, WITNESSES};
@@ -20,10 +21,10 @@ use tokio::time::Instant;
 /// Number of servers that a cluster needs before a witness can join.
 const MIN_SERVERS: usize = 2;
 
-/// Time after which a transfer of leadership is repeated.
+/// Delay before a leadership transfer is retried.
 const TRANSFER_RETRY: Duration = Duration::from_secs(2);
 
-/// A witness that has led for this long logs a warning.
+/// A witness that has been the leader for this long logs a warning.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Checks the rules for witnesses before a member joins.
@@ -34,13 +35,14 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
     let witness = others.iter().find(|m| m.member.is_witness());
     if !joining.is_witness() {
         return match witness {
-            Some(_) if !joining.supports(WITNESSES) => {
-                Err("this version does not support the cluster's witness; install that of the other servers".into())
-            }
+            Some(_) if !joining.supports(WITNESSES) => Err(
+                "this version does not support the cluster's witness; install the version that the other servers run"
+                    .into(),
+            ),
             _ => Ok(()),
         };
     }
-    // A witness that was set up anew replaces its former self.
+    // A witness that was reinstalled at the same address replaces the old one.
     if let Some(witness) = witness.filter(|m| m.member.peer != joining.peer) {
         return Err(format!("the cluster already has a witness, {}; remove it first", witness.member.name()));
     }
@@ -55,7 +57,7 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
     Ok(())
 }
 
-/// As leader, notes for the witness up to which entry every server has the log.
+/// On the leader, records the index up to which every server has the log, to be sent to the witness.
 pub(crate) fn record_replicated(context: &MemberContext) {
     if let Some(index) = replicated_to_servers(&context.raft.metrics().borrow_watched()) {
         context.reports.raise_replicated(index);
@@ -79,7 +81,7 @@ fn replicated_to_servers(metrics: &RaftMetrics<Types>) -> Option<u64> {
     replicated.min().flatten().min(metrics.cluster_committed.index())
 }
 
-/// Hands leadership over whenever this witness leads and a server has every entry. Ends when the member stops.
+/// Hands leadership over whenever this witness is the leader and a server has every entry. Runs until the member stops.
 pub(crate) async fn hand_over(context: Arc<MemberContext>) {
     let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.metrics());
     let mut leader_since: Option<Instant> = None;
@@ -149,7 +151,7 @@ mod tests {
         assert_eq!(
             join_error(&[server(1), server(2), witness(3)], &reinstalled),
             "",
-            "it is at the address of the former one"
+            "it has the old witness's address"
         );
         let old = member(2, Member::default());
         assert!(join_error(&[server(1), old.clone()], &witness(3)).contains("the version of 2:1 does not support"));
@@ -159,7 +161,7 @@ mod tests {
         );
     }
 
-    /// The metrics of a leader with three voters, of which the last is a witness, and a new member.
+    /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner.
     fn metrics(matched: [Option<u64>; 4]) -> RaftMetrics<Types> {
         let mut nodes: BTreeMap<MemberId, Member> = (1..=4).map(|id| (id, Member::default())).collect();
         nodes.insert(3, Member::default().into_witness());
@@ -181,12 +183,12 @@ mod tests {
         assert_eq!(replicated([Some(9), Some(9), Some(9), Some(9)]), Some(8), "entry 9 is not committed");
         assert_eq!(replicated([Some(9), Some(7), None, None]), Some(7), "a new member gets a snapshot");
         assert_eq!(replicated([Some(9), Some(7), None, Some(4)]), Some(4));
-        assert_eq!(replicated([Some(9), None, Some(9), None]), None, "nobody knows what this server has");
+        assert_eq!(replicated([Some(9), None, Some(9), None]), None, "one server's progress is unknown");
     }
 
     #[test]
     fn a_witness_hands_over_to_a_server_with_every_entry() {
-        assert_eq!(caught_up_server(&metrics([None, Some(8), Some(9), Some(9)])), None, "the new member has no vote");
+        assert_eq!(caught_up_server(&metrics([None, Some(8), Some(9), Some(9)])), None, "the learner is not eligible");
         assert_eq!(caught_up_server(&metrics([None, Some(9), Some(9), None])), Some(2));
     }
 }

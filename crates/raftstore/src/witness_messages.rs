@@ -1,5 +1,5 @@
-//! Messages for the program of the witness. It has no API, so the servers pass them on through the peer port, where
-//! only members are accepted.
+//! Messages for the witness process. It serves no API, so the servers relay them through the peer port, which accepts
+//! only members.
 
 use crate::context::MemberContext;
 use crate::membership::members;
@@ -10,24 +10,24 @@ use kybern_wire::raft as wire;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
-/// Answers the messages that servers pass on to this member.
+/// Handles the messages that servers relay to this member.
 #[async_trait::async_trait]
 pub trait MessageHandler: Send + Sync + 'static {
-    /// Answers a message.
+    /// Handles a message and returns the response.
     ///
     /// # Errors
-    /// The reason for which it is refused.
+    /// The reason why the message is refused.
     async fn handle(&self, message: Bytes) -> Result<Bytes, String>;
 }
 
-/// Reasons for which a message has no answer.
+/// Reasons why a message to the witness fails.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// There is no witness.
     #[error("the cluster has no witness")]
     NoWitness,
-    /// The witness has a version that does not know messages.
-    #[error("the version of the witness does not know this request")]
+    /// The witness's version does not support these messages.
+    #[error("the witness's version does not support this request")]
     Unsupported,
     /// The witness refuses the message.
     #[error("{0}")]
@@ -38,13 +38,13 @@ pub enum MessageError {
 }
 
 impl RaftStore {
-    /// Answers the messages to this member from now on. Call it when the member has caught up.
+    /// Sets the handler for messages to this member. Call it when the member has caught up.
     pub fn set_message_handler(&self, handler: Arc<dyn MessageHandler>) {
-        // The first one stays.
+        // If a handler is already set, it is kept.
         let _ = self.context.message_handler.set(handler);
     }
 
-    /// Passes a message on to the program of the witness, and returns its answer.
+    /// Sends a message to the witness process, and returns its response.
     ///
     /// # Errors
     /// See [`MessageError`].
@@ -68,7 +68,7 @@ impl RaftStore {
     }
 }
 
-/// Answers a message to this member.
+/// Handles a message to this member.
 pub(crate) async fn handle_message(context: &MemberContext, message: Bytes) -> Result<Bytes, Status> {
     let handler = context.message_handler.get().ok_or_else(|| Status::unavailable("it has not caught up yet"))?;
     handler.handle(message).await.map_err(Status::invalid_argument)

@@ -1,7 +1,7 @@
-//! Wire protocols, generated from `proto/`: the node protocol, Raft, etcd, CRI, containerd, key management, plugins of
-//! nodes.
+//! Wire protocols, generated from `proto/`: the node protocol, Raft, etcd, CRI, containerd, key management and node
+//! plugins.
 //!
-//! Holds no logic and imports nothing of ours.
+//! This crate contains no logic and depends on no other Kybern crate.
 #![expect(missing_docs, clippy::allow_attributes, reason = "generated from the commented files in proto/")]
 
 /// The node protocol (`proto/node.proto`).
@@ -14,8 +14,8 @@ pub mod cri {
     tonic::include_proto!("runtime.v1");
 }
 
-/// containerd's own services (`proto/containerd_*.proto`). The modules nest as the protobuf packages
-/// do, because generated code refers to its neighbours by relative paths.
+/// containerd's own services (`proto/containerd_*.proto`). The modules are nested like the protobuf packages, because
+/// the generated code refers to other packages by relative paths.
 pub mod containerd {
     /// Shared types.
     pub mod types {
@@ -25,9 +25,9 @@ pub mod containerd {
     pub mod events {
         tonic::include_proto!("containerd.events");
     }
-    /// The services, each in its version.
+    /// The services, with one submodule for each API version.
     pub mod services {
-        /// Blobs by digest.
+        /// The content store: blobs addressed by digest.
         pub mod content {
             /// Version 1.
             pub mod v1 {
@@ -41,7 +41,7 @@ pub mod containerd {
                 tonic::include_proto!("containerd.services.images.v1");
             }
         }
-        /// Protection from garbage collection.
+        /// Leases, which protect resources from garbage collection.
         pub mod leases {
             /// Version 1.
             pub mod v1 {
@@ -77,17 +77,17 @@ pub mod device_plugin {
     tonic::include_proto!("v1beta1");
 }
 
-/// Drivers of dynamic resource allocation (`proto/dra.proto`).
+/// Dynamic Resource Allocation (DRA) drivers (`proto/dra.proto`).
 pub mod dra {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
 }
 
-/// The health of the devices of these drivers (`proto/dra_health.proto`).
+/// Device health reported by DRA drivers (`proto/dra_health.proto`).
 pub mod dra_health {
     tonic::include_proto!("v1alpha1");
 }
 
-/// The resources of containers, for monitoring (`proto/podresources.proto`).
+/// The resources assigned to containers, for monitoring agents (`proto/podresources.proto`).
 pub mod pod_resources {
     tonic::include_proto!("v1");
 }
@@ -107,7 +107,7 @@ pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
-/// Between the members of the store (`proto/raft.proto`).
+/// The protocol between the members of the store (`proto/raft.proto`).
 pub mod raft {
     tonic::include_proto!("kybern.raft.v1");
 }

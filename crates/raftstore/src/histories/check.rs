@@ -4,35 +4,35 @@ use super::replay::Log;
 use super::{History, Request, Response, operations, watches};
 use crate::store::Error;
 
-/// Number of violations that a report lists.
+/// Maximum number of violations that a report lists.
 const MAX_LISTED_VIOLATIONS: usize = 10;
 
-/// The size of a correct history.
+/// Statistics of a history that passed the check.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Summary {
     /// Acknowledged writes.
     pub(crate) writes: usize,
-    /// Writes whose outcome the client does not know.
+    /// Writes whose outcome is unknown to the client.
     pub(crate) unknown: usize,
-    /// Answered reads.
+    /// Successful reads.
     pub(crate) reads: usize,
     /// Items that watches have delivered.
     pub(crate) items: usize,
 }
 
-/// The reason why a history proves nothing, or what it proves wrong.
+/// The reason why a history did not pass the check.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The history is incomplete.
     Inconclusive(String),
-    /// The store has broken guarantees.
+    /// The store has violated guarantees.
     Violations(Vec<String>),
 }
 
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Inconclusive(reason) => write!(f, "void: {reason}"),
+            Self::Inconclusive(reason) => write!(f, "inconclusive: {reason}"),
             Self::Violations(all) => {
                 writeln!(f, "{} violations", all.len())?;
                 all.iter().take(MAX_LISTED_VIOLATIONS).try_for_each(|violation| writeln!(f, "  {violation}"))

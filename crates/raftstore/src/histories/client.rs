@@ -1,4 +1,4 @@
-//! Clients that write, read and watch at random, and record what they experience.
+//! Clients that write, read and watch at random, and record the results.
 
 use super::{KEYS, MARKERS, Operation, Recorder, Request, Response, WatchRecord};
 use crate::model::{Guard, Op, Revision, Txn, TxnOutcome, WatchItem};
@@ -14,39 +14,39 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Number of keys that the clients share: few, so that they meet.
+/// Number of keys that the clients share. It is small, so that their writes conflict.
 const SHARED_KEYS: usize = 8;
 
 /// Longest value in bytes.
 const MAX_VALUE_BYTES: usize = 200;
 
-/// Time after which a client gives up on a request. The outcome is unknown then.
+/// Time after which a client gives up on a request, leaving its outcome unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// One request in so many goes to another member than the last one, although that has answered.
+/// One request in this many goes to a random member, even though the previous member responded.
 const SWITCH_MEMBER_ONE_IN: usize = 10;
 
-/// One write in so many is followed by a read from any member, which must see it.
+/// One write in this many is followed by a read from a random member, which must see the write.
 const READ_AFTER_WRITE_ONE_IN: usize = 2;
 
-/// Time after which a client gives up on such a read. It does not wait long for a member that is cut off.
+/// Timeout of the read that follows a write. It is short, so that a partitioned member does not stall the client.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before a watch is opened again.
 const WATCH_RETRY: Duration = Duration::from_millis(100);
 
-/// Time after which a client opens its watch again, unless it is slow.
+/// Time after which a watcher reopens its watch. Slow watchers keep theirs open.
 const WATCH_TIME: Duration = Duration::from_secs(5);
 
-/// Longest pause of a slow watcher.
+/// Longest pause of a slow watcher, in milliseconds.
 const MAX_WATCHER_PAUSE_MILLIS: usize = 6_000;
 
-/// The way to a member.
+/// A client's access to one member.
 pub(crate) trait Endpoint: Clone + Send + Sync + 'static {
     /// Returns the member's id.
     fn member(&self) -> MemberId;
 
-    /// Sends a request. Returns `None` if no answer arrives.
+    /// Sends a request. Returns `None` if no response arrives.
     fn call(&self, request: Request) -> impl Future<Output = Option<Response>> + Send;
 
     /// Opens a watch. Returns `None` if the member cannot be reached.
@@ -68,7 +68,7 @@ pub(crate) struct Client {
     key_revisions: BTreeMap<Bytes, Revision>,
     /// The newest known revision of the store.
     newest_revision: Revision,
-    /// The member that has answered the last request.
+    /// The member that responded to the last request.
     member: Option<MemberId>,
     /// Longest pause between two requests.
     pause: Duration,
@@ -90,7 +90,7 @@ impl Client {
         }
     }
 
-    /// Sends random requests until it is stopped. `members` returns the members that run.
+    /// Sends random requests until it is stopped. `members` returns the running members.
     pub(crate) async fn run<E: Endpoint>(mut self, members: impl Fn() -> Vec<E> + Send, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let pause = self.random.below(self.pause.as_micros() as usize) as u64;
@@ -111,8 +111,8 @@ impl Client {
         }
     }
 
-    /// Returns the member for the next request. A client stays with a member that answers, as real ones do. So most
-    /// clients go on while a member is cut off.
+    /// Returns the member for the next request. Like a real client, this one sticks to a member that responds, so most
+    /// clients keep working while one member is partitioned.
     fn choose<'a, E: Endpoint>(&mut self, members: &'a [E]) -> &'a E {
         let last = members.iter().find(|member| Some(member.member()) == self.member);
         let stays = !self.random.one_in(SWITCH_MEMBER_ONE_IN);
@@ -188,7 +188,8 @@ impl Client {
         format!("{}-{}", self.txn_count, "v".repeat(length))
     }
 
-    /// Writes keys, with the revision at the beginning of every second value.
+    /// Returns a transaction that writes the keys. Half of the time, the revision is inserted at the start of the
+    /// values.
     fn put_keys(&mut self, guards: Vec<Guard>, keys: &[Bytes]) -> Request {
         let revision_offset = self.random.one_in(2).then_some(0);
         let put = |key: &Bytes, value: String| Op::Put {
@@ -202,7 +203,7 @@ impl Client {
         self.transaction(guards, ops)
     }
 
-    /// Writes a new key that the store deletes after a second.
+    /// Returns a transaction that writes a new key with a TTL of one second.
     fn put_expiring_key(&mut self) -> Request {
         let key = format!("{KEYS}expiring/{}/{}", String::from_utf8_lossy(&self.marker), self.txn_count);
         let (key, value) = (key.into(), self.value().into());
@@ -217,8 +218,8 @@ impl Client {
     }
 }
 
-/// Watches a prefix on one member from the first revision on, and continues whenever the watch ends. Returns when it
-/// has reached the revision in `until`. A slow watcher pauses from time to time.
+/// Watches a prefix on one member from the first revision, and resumes whenever the watch ends. Returns when it reaches
+/// the revision in `until`. With `pause_random`, the watcher is slow: it pauses at random.
 pub(crate) async fn watch_continuously<E: Endpoint>(
     find_member: impl Fn() -> Option<E> + Send,
     prefix: &'static str,
@@ -230,7 +231,7 @@ pub(crate) async fn watch_continuously<E: Endpoint>(
     let mut next = 2;
     while next <= *watcher.until.borrow() {
         match watcher.watch(next, usize::MAX).await {
-            // The oldest revision may soon be gone too.
+            // Resume immediately, before the oldest revision is compacted too.
             (None, Some(Error::Compacted(oldest))) if oldest > next => {
                 next = oldest;
                 continue;
@@ -238,9 +239,10 @@ pub(crate) async fn watch_continuously<E: Endpoint>(
             (Some(last), _) => next = last + 1,
             (None, _) => {}
         }
-        // This revision may not exist yet.
+        // Try a watch from a revision that may not exist yet.
         watcher.watch(next + 2, 1).await;
-        // No member has the first revision, but each must have all events from the revision on that it names.
+        // Revision 1 is always compacted. The member must have every event from the oldest revision that its error
+        // reports.
         if let (None, Some(Error::Compacted(oldest))) = watcher.watch(1, 1).await {
             watcher.watch(oldest, 1).await;
         }
@@ -255,13 +257,13 @@ struct Watcher<F> {
     /// Decides when a slow watcher pauses.
     pause_random: Option<Random>,
     recorder: Arc<Recorder>,
-    /// The last revision of the history. Until it is known, the highest number.
+    /// The last revision of the history, or `Revision::MAX` until that is known.
     until: watch::Receiver<Revision>,
 }
 
 impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
-    /// Watches from a revision on, and reads at most so many items. Returns the last revision that it has seen, and the
-    /// error that refused or ended the watch.
+    /// Watches from a revision and reads at most `max_items` items. Returns the last revision received, and the error
+    /// that refused or ended the watch.
     async fn watch(&mut self, from: Revision, max_items: usize) -> (Option<Revision>, Option<Error>) {
         let Some(member) = (self.find_member)() else { return (None, None) };
         let Some(opened) = member.watch(self.prefix.into(), from).await else { return (None, None) };
@@ -276,7 +278,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
         (last, error)
     }
 
-    /// Reads items until the watch ends or has reached the revision in `until`, or until its time is over.
+    /// Reads items until the watch ends, reaches the revision in `until`, or has been open for `WATCH_TIME`.
     async fn read(&mut self, mut watch: Box<dyn Watch>, max_items: usize, record: &mut WatchRecord) {
         let end = Instant::now() + WATCH_TIME;
         let mut last_revision = record.from - 1;
@@ -288,7 +290,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
                     Ok(()) => continue,
                     Err(_) => return,
                 },
-                // The events must pile up for a slow watcher.
+                // A slow watcher keeps its watch open, so that events pile up.
                 () = tokio::time::sleep_until(end), if self.pause_random.is_none() => return,
             };
             match item {
@@ -301,7 +303,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
                     return;
                 }
             }
-            // At the end of a history, every watcher hurries.
+            // Slow watchers stop pausing once the history's last revision is known.
             let is_slow = *self.until.borrow() == Revision::MAX;
             if let Some(random) = self.pause_random.as_mut().filter(|_| is_slow)
                 && random.one_in(20)

@@ -1,5 +1,5 @@
-//! Decides whether operations are linearizable by trying all orders, as Wing and Gong do. This takes too long for real
-//! histories, but it is simple: tests compare the fast check with it.
+//! Decides whether operations are linearizable by trying every order (the Wing and Gong algorithm). This is too slow
+//! for real histories, but it is simple, so tests use it to validate the fast check.
 
 use super::operations::has_ended;
 use super::replay::{Keys, apply};
@@ -8,16 +8,16 @@ use crate::model::{KeyValue, Revision, TxnOutcome};
 use crate::state_machine::state::FIRST_REVISION;
 use crate::store::Error;
 
-/// Returns true if an order of the operations explains all answers.
+/// Returns true if some order of the operations explains all responses.
 pub(super) fn is_linearizable(operations: &[&Operation]) -> bool {
     has_order(operations, &Keys::new(), FIRST_REVISION)
 }
 
 fn has_order(remaining: &[&Operation], keys: &Keys, revision: Revision) -> bool {
-    // An operation that had ended when another one began comes first.
+    // An operation that ended before another one began must come first.
     let first_end = remaining.iter().filter(|operation| has_ended(operation)).map(|operation| operation.returned).min();
     let may_be_next = |operation: &Operation| first_end.is_none_or(|end| operation.called <= end);
-    // Operations without an answer may never have been applied.
+    // Operations without a response may never have been applied.
     remaining.iter().all(|operation| !has_ended(operation))
         || (0..remaining.len()).filter(|index| may_be_next(remaining[*index])).any(|index| {
             let others = [&remaining[..index], &remaining[index + 1..]].concat();
@@ -25,7 +25,7 @@ fn has_order(remaining: &[&Operation], keys: &Keys, revision: Revision) -> bool 
         })
 }
 
-/// Returns the keys and revision after an operation, or `None` if the answer is not the right one.
+/// Returns the keys and revision after an operation, or `None` if its response is wrong for this state.
 fn step(operation: &Operation, keys: &Keys, revision: Revision) -> Option<(Keys, Revision)> {
     let unchanged = || Some((keys.clone(), revision));
     let Request::Write(txn) = &operation.request else {

@@ -1,11 +1,12 @@
-//! Records what the clients of a cluster experience, and checks it against the guarantees of the store.
+//! Records the requests and responses of a cluster's clients, and checks them against the store's guarantees.
 //!
-//! Every transaction of a client also writes a number to a key of its own, the client's marker. So its revision is
-//! known even if the answer was lost. This makes the check simple: revisions give the order of all operations, `replay`
-//! rebuilds the keys at each revision from the events, `operations` compares every answer with them, and checks that an
-//! operation never comes before one that had ended when it began. `watches` checks that no watch lacks an event.
+//! Every client transaction also writes a sequence number to the client's own key, called its marker. The transaction's
+//! revision is therefore known even if the response was lost. This makes the check simple, because revisions give the
+//! order of all operations. `replay` rebuilds the keys at each revision from the events. `operations` compares every
+//! response with those keys, and checks that no operation is ordered before one that ended before it began. `watches`
+//! checks that no watch misses an event.
 //!
-//! The simulation and the histories of real processes share this code.
+//! The simulation and the tests with real processes share this code.
 
 mod check;
 mod client;
@@ -45,15 +46,15 @@ const PAGE_SIZE: usize = 3;
 pub(crate) enum Request {
     /// Applies a transaction, whose last operation writes the client's marker.
     Write(Txn),
-    /// Returns the keys with a prefix. Sees every write that was answered before.
+    /// Returns the keys with a prefix. Sees every write that was acknowledged earlier.
     Read(Bytes),
-    /// Returns the keys with a prefix from the member's own state, which may be old.
+    /// Returns the keys with a prefix from the member's local state, which may be stale.
     ReadStale(Bytes),
     /// Returns the keys with a prefix at an older revision.
     ReadAt(Bytes, Revision),
 }
 
-/// An answer of a member.
+/// A member's response.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Response {
     Written(Result<TxnOutcome, Error>),
@@ -66,7 +67,7 @@ pub(crate) struct Listing {
     pub(crate) revision: Revision,
     /// The keys in all pages.
     pub(crate) keys: Vec<KeyValue>,
-    /// Their number, as the store counts them.
+    /// The number of keys according to `View::count`.
     pub(crate) count: usize,
 }
 
@@ -98,7 +99,7 @@ fn list(view: &dyn View, prefix: &[u8]) -> Listing {
 /// A point in a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment {
-    /// Its place in the order of all moments. An earlier moment had passed when a later one began.
+    /// The position in the total order of all moments, which is consistent with real time.
     pub(crate) order: u64,
     /// The time since the history began.
     pub(crate) at: Duration,
@@ -111,7 +112,7 @@ pub(crate) struct Operation {
     pub(crate) called: Moment,
     pub(crate) returned: Moment,
     pub(crate) request: Request,
-    /// `None` if no answer arrived.
+    /// `None` if no response arrived.
     pub(crate) response: Option<Response>,
 }
 
@@ -127,7 +128,7 @@ pub(crate) struct WatchRecord {
     pub(crate) error: Option<Error>,
 }
 
-/// Everything that the clients of a cluster have experienced.
+/// Everything that the clients of a cluster have observed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct History {
     pub(crate) operations: Vec<Operation>,

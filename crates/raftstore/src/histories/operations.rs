@@ -1,4 +1,4 @@
-//! Checks the clients' operations: linearizability, and that each is applied once and wholly, or not at all.
+//! Checks that the clients' operations are linearizable, and that each is applied atomically and at most once.
 
 use super::replay::{Keys, Log, apply};
 use super::{History, Listing, MARKERS, Moment, Operation, Request, Response};
@@ -12,7 +12,8 @@ use std::time::Duration;
 /// Prefix of the keys that the store writes itself.
 const INTERNAL_PREFIX: u8 = 0;
 
-/// The place of an operation in the order of all operations: that of its revision. Reads follow the write.
+/// An operation's position in the total order, which is given by its revision. Reads of a revision come after its
+/// write.
 #[derive(Debug, Clone, Copy)]
 enum Position {
     Write(Revision),
@@ -69,7 +70,7 @@ fn marker(txn: &Txn) -> Option<Marker> {
     }
 }
 
-/// Checks that every revision is the whole effect of one client's transaction, or made by the store itself.
+/// Checks that every revision is either the complete effect of one client transaction or a change by the store itself.
 fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>, violations: &mut Vec<String>) {
     let mut call_times: BTreeMap<Revision, Duration> = BTreeMap::new();
     for operation in &history.operations {
@@ -96,7 +97,7 @@ fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>,
     }
 }
 
-/// Checks an answer. Returns the operation's position, or `None` if it had no effect.
+/// Checks a response. Returns the operation's position, or `None` if it had no effect.
 fn check_response(
     operation: &Operation,
     log: &Log,
@@ -107,17 +108,17 @@ fn check_response(
             let applied = marker(txn).and_then(|marker| applied.get(&marker)).copied();
             match response {
                 Some(Response::Written(response)) => check_write(txn, response, applied, log),
-                Some(Response::Keys(_)) => Err("K2: a write was answered like a read".to_owned()),
+                Some(Response::Keys(_)) => Err("K2: a write got the response of a read".to_owned()),
                 None => Ok(applied.map(Position::Write)),
             }
         }
         (_, None) => Ok(None),
-        (_, Some(Response::Written(_))) => Err("K2: a read was answered like a write".to_owned()),
+        (_, Some(Response::Written(_))) => Err("K2: a read got the response of a write".to_owned()),
         (request, Some(Response::Keys(response))) => check_read(request, response, log),
     }
 }
 
-/// Checks the answer to a write that was applied at a revision, or not at all.
+/// Checks the response to a write. `applied` is the revision at which the write was applied, if any.
 fn check_write(
     txn: &Txn,
     response: &Result<TxnOutcome, Error>,
@@ -133,7 +134,7 @@ fn check_write(
                 txn.ops.iter().map(|op| keys.and_then(|keys| keys.get(key(op))).cloned()).collect()
             };
             if *changed != states(log.keys_at(*revision)) || *previous != states(log.keys_at(revision - 1)) {
-                return Err("K2: the answer differs from the effect".to_owned());
+                return Err("K2: the response differs from the effect".to_owned());
             }
             Ok(Some(Position::Write(*revision)))
         }
@@ -144,12 +145,12 @@ fn check_write(
                 return Err(format!("K10: a refused write was applied at {applied:?}"));
             }
             if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.key()) {
-                return Err("K2: the guard holds".to_owned());
+                return Err("K2: the guard that was reported as failed holds".to_owned());
             }
             Ok(Some(Position::Read(*revision)))
         }
         Err(Error::Unknown(_)) => Ok(applied.map(Position::Write)),
-        Err(_) if applied.is_some() => Err(format!("K10: a write that failed for certain was applied at {applied:?}")),
+        Err(_) if applied.is_some() => Err(format!("K10: a write that definitely failed was applied at {applied:?}")),
         Err(_) => Ok(None),
     }
 }
@@ -177,17 +178,17 @@ fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -
         (Err(_), _) => return Ok(None),
     };
     if requested_revision.is_some_and(|requested_revision| requested_revision != listing.revision) {
-        return Err("K7: another revision was asked for".to_owned());
+        return Err("K7: the response is not from the requested revision".to_owned());
     }
     let keys = log.keys_at(listing.revision).ok_or("K4: the revision does not exist")?;
     let expected: Vec<&KeyValue> = keys.values().filter(|kv| kv.key.starts_with(prefix)).collect();
     if !listing.keys.iter().eq(expected.iter().copied()) || listing.count != expected.len() {
-        return Err(format!("K6: these are not the keys of the revision, but {expected:?}"));
+        return Err(format!("K6: wrong keys for the revision, expected {expected:?}"));
     }
     Ok(matches!(request, Request::Read(_)).then_some(Position::Read(listing.revision)))
 }
 
-/// Checks that no operation comes before one that had ended when it began.
+/// Checks that no operation is ordered before one that ended before it began.
 fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String>) {
     let mut by_call: Vec<_> = positions.iter().collect();
     by_call.sort_by_key(|(operation, _)| operation.called);
@@ -209,12 +210,12 @@ fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String
     }
 }
 
-/// Returns true if the client knows that the operation has ended.
+/// Returns true if the client received a definite outcome for the operation.
 pub(super) fn has_ended(operation: &Operation) -> bool {
     !matches!(operation.response, None | Some(Response::Written(Err(Error::Unknown(_)))))
 }
 
-/// Checks that no member returns an older state than before, also after a restart.
+/// Checks that no member returns an older state than it did before, even after a restart.
 fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
     let mut members: BTreeMap<MemberId, Vec<(&Operation, Revision)>> = BTreeMap::new();
     for operation in &history.operations {
@@ -239,7 +240,7 @@ fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
     }
 }
 
-/// Returns the revision of the state that an answer is from.
+/// Returns the revision of the state from which a response was served.
 fn served_revision(operation: &Operation) -> Option<Revision> {
     match (&operation.request, operation.response.as_ref()?) {
         (Request::ReadAt(..), _) => None,

@@ -16,20 +16,20 @@ pub(super) type Keys = OrdMap<Bytes, KeyValue>;
 /// The changes of one revision.
 pub(super) struct Commit {
     pub(super) events: Arc<[Event]>,
-    /// Time at which the first watch delivered them.
+    /// The time at which a watch first delivered the events.
     pub(super) delivered_at: Duration,
 }
 
 /// All changes of a history, and the keys at every revision.
 pub(super) struct Log {
-    /// Beginning with the first change of an empty store.
+    /// All commits, starting with the first change to the empty store.
     commits: Vec<Commit>,
     /// The keys before the first commit, and after each.
     keys: Vec<Keys>,
 }
 
 impl Log {
-    /// Merges the events from the watches of the whole store. Returns an error if these have missed a revision.
+    /// Merges the events of all watches that cover the whole store. Returns an error if they all missed a revision.
     pub(super) fn new(history: &History, violations: &mut Vec<String>) -> Result<Self, String> {
         let mut merged: BTreeMap<Revision, Commit> = BTreeMap::new();
         let watches = history.watches.iter().filter(|watch| watch.prefix.is_empty());
@@ -99,9 +99,9 @@ impl Log {
     }
 }
 
-/// Applies a client's transaction. Returns the index of the first guard that does not hold.
+/// Applies a client's transaction. The error is the index of the first guard that does not hold.
 ///
-/// This is independent of the store's own code, which it checks.
+/// This deliberately shares no code with the store's implementation, which it checks.
 pub(super) fn apply(keys: &Keys, txn: &Txn, revision: Revision) -> Result<Keys, usize> {
     let holds = |guard: &Guard| match guard {
         Guard::Absent(key) => !keys.contains_key(key),

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 /// Time after which all keys with a time to live are gone.
 const EXPIRY_WAIT: Duration = Duration::from_secs(4);
 
-/// Time in which a cluster without faults accepts a write and delivers all events.
+/// Time within which a cluster without faults must accept a write and deliver all events.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Clients and watches that run in the background.
@@ -48,8 +48,8 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         for id in members.iter().copied() {
             for (prefix, is_slow) in [("", false), (KEYS, true), ("quiet/", false)] {
                 let find_members = find_members.clone();
-                // Without this member, another one will do. The watches of different members stay on different ones as
-                // far as possible: a member that gets a snapshot never delivers the events before it.
+                // If this member is unavailable, use another one. Spread the watches over different members as far as
+                // possible, because a member that receives a snapshot never delivers the events before it.
                 let find = move || {
                     let members = find_members();
                     let other = members.get(id as usize % members.len().max(1));
@@ -62,15 +62,15 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         Self { recorder, find_members, clients, watches, count, pause, stop, until }
     }
 
-    /// Ends the clients, writes once more, and waits until every watch has reached this revision. Returns the history
-    /// with its last revision.
+    /// Stops the clients, makes a final write, and waits until every watch has reached that write's revision. Returns
+    /// the history and its last revision.
     pub(crate) async fn finish(self) -> Result<(History, Revision), String> {
         self.stop.cancel();
         self.clients.join_all().await;
         tokio::time::sleep(EXPIRY_WAIT).await;
         let client = Client::new(self.recorder.clone(), self.count, 0, self.pause);
         let written = tokio::time::timeout(RECOVERY_TIMEOUT, write_until_applied(client, &self.find_members)).await;
-        let last = written.map_err(|_| "the cluster accepts no writes without faults")?;
+        let last = written.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
         self.until.send_replace(last);
         let watched = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
         watched.map_err(|_| format!("W12: a watch does not reach revision {last}"))?;

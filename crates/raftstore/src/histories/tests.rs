@@ -1,4 +1,4 @@
-//! Tests the checks themselves with correct histories and with wrong ones.
+//! Tests the checker itself, with correct and incorrect histories.
 
 use super::exhaustive::is_linearizable;
 use super::{Failure, History, Moment, Operation, Request, Response, WatchRecord, check, list};
@@ -11,7 +11,7 @@ use kybern_fuzz::Random;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Writes a correct history, one operation after the other.
+/// Builds a correct history of sequential operations.
 #[derive(Default)]
 struct HistoryBuilder {
     state: State,
@@ -21,7 +21,7 @@ struct HistoryBuilder {
 }
 
 impl HistoryBuilder {
-    /// Returns a later moment. Moments are ten seconds apart.
+    /// Returns the next moment. Moments are ten seconds apart.
     fn next_moment(&mut self) -> Moment {
         self.moments += 10;
         Moment { order: self.moments, at: Duration::from_secs(self.moments) }
@@ -55,7 +55,7 @@ impl HistoryBuilder {
         self.run(Request::Read("k/".into()));
     }
 
-    /// Returns the history with a watch of everything, and one of the clients' keys.
+    /// Returns the history with two watches: one of the whole store, and one of the clients' keys.
     fn finish(mut self) -> History {
         let client_key_events = |(moment, item): &(Moment, WatchItem)| {
             let WatchItem::Events(revision, events) = item else { return None };
@@ -113,7 +113,7 @@ fn every_kind_of_violation_is_found() {
         ("K1", "an acknowledged write is lost", |h| drop(h.watches[0].items.pop())),
         ("K2", "a read returns an old state", |h| h.operations[5].response = h.operations[2].response.clone()),
         ("K2", "a failed guard holds", |h| h.operations[3].request = h.operations[0].request.clone()),
-        ("K3", "a stale read goes back", |h| {
+        ("K3", "a stale read returns an older revision", |h| {
             let (called, returned) = (h.operations[6].returned, h.operations[6].returned);
             let called = Moment { order: called.order + 1, ..called };
             let request = Request::ReadStale("k/".into());
@@ -124,7 +124,7 @@ fn every_kind_of_violation_is_found() {
             let Some(Response::Keys(Ok(listing))) = &mut h.operations[2].response else { panic!("no list") };
             listing.keys.pop();
         }),
-        ("K7", "a revision counts as compacted", |h| h.watches[1].error = Some(Error::Compacted(2))),
+        ("K7", "an available revision is reported as compacted", |h| h.watches[1].error = Some(Error::Compacted(2))),
         ("K8", "a key expires too early", |h| h.watches[0].items[2].0.at = Duration::ZERO),
         ("K9", "two members have different events", |h| {
             h.watches.push(h.watches[0].clone());
@@ -134,7 +134,7 @@ fn every_kind_of_violation_is_found() {
             h.operations[0].response = Some(Response::Written(Err(Error::NoLeader(String::new()))));
         }),
         ("K10", "half of a write was applied", |h| change(h, 0, 1, |e| drop(e.remove(0)))),
-        ("K10", "nobody made a write", |h| drop(h.operations.remove(0))),
+        ("K10", "a revision belongs to no write", |h| drop(h.operations.remove(0))),
         ("W2", "an event arrives twice", |h| {
             let first = h.watches[1].items[0].clone();
             h.watches[1].items.push(first);
@@ -145,7 +145,7 @@ fn every_kind_of_violation_is_found() {
             let moment = h.watches[1].items[0].0;
             h.watches[1].items.insert(0, (moment, WatchItem::Progress(3)));
         }),
-        ("W6", "progress goes back", |h| {
+        ("W6", "progress moves backwards", |h| {
             let moment = h.watches[1].items[0].0;
             h.watches[1].items.push((moment, WatchItem::Progress(2)));
         }),
@@ -170,7 +170,7 @@ fn a_history_with_a_gap_is_inconclusive() {
     assert!(matches!(check(&history), Err(Failure::Inconclusive(_))));
 }
 
-/// Returns a correct history of a few operations that overlap, with some answers lost.
+/// Returns a correct history of a few overlapping operations, with some responses lost.
 fn overlapping_history(random: &mut Random) -> History {
     let mut builder = HistoryBuilder::default();
     for _ in 0..6 {
@@ -193,7 +193,7 @@ fn overlapping_history(random: &mut Random) -> History {
     history
 }
 
-/// Moves an operation to another time, or exchanges two answers.
+/// Gives one operation the times or the response of another operation.
 fn corrupt(history: &mut History, random: &mut Random) {
     let (one, other) = (random.below(history.operations.len()), random.below(history.operations.len()));
     if random.one_in(2) {
@@ -213,7 +213,7 @@ fn every_accepted_history_is_linearizable() {
     for _ in 0..1_000 {
         let mut history = overlapping_history(&mut random);
         if let Err(failure) = check(&history) {
-            panic!("a correct history was refused: {failure}\n{history:#?}");
+            panic!("a correct history was rejected: {failure}\n{history:#?}");
         }
         assert!(is_linearizable(&history.operations.iter().collect::<Vec<_>>()), "{history:#?}");
         corrupt(&mut history, &mut random);
@@ -222,5 +222,5 @@ fn every_accepted_history_is_linearizable() {
             Err(_) => rejected_count += 1,
         }
     }
-    assert!(rejected_count > 150, "only {rejected_count} wrong histories");
+    assert!(rejected_count > 150, "only {rejected_count} histories were rejected");
 }

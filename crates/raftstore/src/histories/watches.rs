@@ -1,4 +1,5 @@
-//! Checks watches: every event of the prefix arrives once, in order and whole, or the watch ends with an error.
+//! Checks watches: the events under the prefix arrive exactly once, in order and with each revision complete, or the
+//! watch ends with an error.
 
 use super::replay::{Commit, Log};
 use super::{History, WatchRecord};
@@ -29,7 +30,7 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
     let mut last_revision = watch.from - 1;
     for (_, item) in &watch.items {
         last_revision = match item {
-            // The store deletes expired keys also after the end of the history.
+            // The store keeps deleting expired keys after the end of the history.
             WatchItem::Events(revision, _) if *revision > log.last() => return Ok(()),
             WatchItem::Events(revision, events) => {
                 if *revision <= last_revision {
@@ -57,7 +58,7 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the prefix has no events after one revision and up to another.
+/// Checks that the prefix has no events in the revisions `(after, upto]`.
 fn check_gap(watch: &WatchRecord, log: &Log, (after, upto): (Revision, Revision)) -> Result<(), String> {
     let mut skipped = log.after(after).take_while(|(revision, _)| *revision <= upto);
     match skipped.find(|(_, commit)| !matching(commit, &watch.prefix).is_empty()) {

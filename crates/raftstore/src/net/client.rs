@@ -29,7 +29,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for opening a replication stream. openraft's own limit is that of a heartbeat.
+/// Timeout for opening a replication stream. openraft's own timeout is only one heartbeat interval.
 const OPEN_STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 type RpcError = RPCError<Types>;
@@ -79,7 +79,7 @@ impl Network {
     }
 }
 
-/// The content of the snapshots for a member.
+/// Determines what the snapshots that are sent to a member contain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SnapshotContent {
     State,
@@ -99,7 +99,7 @@ pub(crate) struct PeerLink {
     address: String,
     channel_kind: ChannelKind,
     content: SnapshotContent,
-    /// The stream for single requests.
+    /// The stream for requests that are sent one at a time, such as heartbeats.
     single_requests: RequestStream<wire::AppendRequest, wire::AppendResponse>,
 }
 
@@ -139,10 +139,10 @@ impl PeerLink {
     async fn append_one(&self, request: AppendEntriesRequest<Types>) -> AppendResult {
         let replicated = self.reports.replicated().unwrap_or_default();
         let request = wire::AppendRequest { replicated, ..append_to_wire(request) };
-        let asked = self
+        let call = self
             .single_requests
-            .send(request, |asked| async { self.connect(self.channel_kind).await?.replicate(asked).await });
-        self.handle_append_response(asked.await.map_err(|s| self.handle_failure(self.channel_kind, &s))?)
+            .send(request, |requests| async { self.connect(self.channel_kind).await?.replicate(requests).await });
+        self.handle_append_response(call.await.map_err(|s| self.handle_failure(self.channel_kind, &s))?)
     }
 
     fn handle_append_response(&self, response: wire::AppendResponse) -> AppendResult {
@@ -151,7 +151,7 @@ impl PeerLink {
         append_response_from_wire(response).map_err(|e| network_error(&e))
     }
 
-    /// Sends many requests on one stream. They are answered in order.
+    /// Sends many requests on one stream. The responses arrive in order.
     async fn replicate<'s, S>(&'s self, input: S) -> Result<BoxStream<'s, AppendResult>, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + 'static,
@@ -203,7 +203,7 @@ impl PeerLink {
     }
 }
 
-/// Returns the checksum of a state, with which its receiver verifies its copy.
+/// Returns the checksum of a state, which the receiver of a snapshot uses to verify its copy.
 async fn checksum(state: Option<State>) -> Option<u32> {
     let state = state?;
     run_blocking(move || state.checksum()).await.ok()
@@ -258,7 +258,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        // A copy of damaged data would be counted for it when the servers' data is compared.
+        // A copy of damaged data would count towards the majority when the servers' data is compared.
         let is_undecided = || !self.reports.undecided(|id| self.peers.address_of(id).is_some()).is_empty();
         let has_valid_state = match self.content {
             SnapshotContent::State => !self.data.is_damaged() && !is_undecided(),

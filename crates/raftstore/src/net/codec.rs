@@ -78,7 +78,7 @@ pub(crate) fn append_from_wire(request: wire::AppendRequest) -> Result<AppendEnt
     })
 }
 
-/// `disk_full` is the state of this member's disk.
+/// Converts the result of an append to a response. `disk_full` is true if this member's disk is full.
 pub(crate) fn append_response_to_wire(result: StreamAppendResult<Types>, disk_full: bool) -> wire::AppendResponse {
     use wire::append_response::Result as Wire;
     let result = match result {

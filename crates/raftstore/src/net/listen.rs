@@ -39,7 +39,7 @@ pub(crate) fn accept(
                 () = sender.closed() => return,
             };
             let Ok((stream, from)) = accepted else {
-                // The usual cause is a lack of file descriptors. Others may be closed during the pause.
+                // The usual cause is running out of file descriptors. Some may be freed during the pause.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };

@@ -87,7 +87,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Creates an empty set of connections of this member. The cluster's id must be visible ASCII.
+    /// Creates an empty connection pool for member `id`. The cluster's ID must be visible ASCII.
     pub(crate) fn new(connector: Arc<dyn Connector>, cluster: &str, id: MemberId) -> Result<Self, String> {
         let cluster = cluster.parse().map_err(|_| format!("{cluster:?} is not a cluster id"))?;
         let caller = MetadataValue::from(id);
@@ -99,7 +99,7 @@ impl Peers {
         *self.members.lock() = members.iter().map(|m| (m.id, m.member.peer.clone())).collect();
     }
 
-    /// Stores the address that a known member has named, until the list of members changes.
+    /// Stores the address that an existing member has reported. It is used until the list of members changes.
     pub(crate) fn set_address(&self, id: MemberId, address: &str) {
         if let Some(stored_address) = self.members.lock().get_mut(&id) {
             address.clone_into(stored_address);
@@ -164,7 +164,7 @@ impl Peers {
     }
 }
 
-/// Returns the innermost error. The outer ones only say "transport error".
+/// Returns the message of the innermost error. The outer errors contain only "transport error".
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {

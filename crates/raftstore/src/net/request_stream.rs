@@ -36,19 +36,19 @@ impl<Req, Resp> RequestStream<Req, Resp> {
         F: Future<Output = Result<Response<Streaming<Resp>>, Status>>,
     {
         let open_stream = self.0.lock().take();
-        let asked = match open_stream {
-            // A stream that has ended meanwhile returns the request.
+        let sent = match open_stream {
+            // If the stream has ended in the meantime, `try_send` gives the request back.
             Some(open_stream) => {
                 open_stream.requests.try_send(request).map(|()| open_stream).map_err(|e| e.into_inner())
             }
             None => Err(request),
         };
-        let mut stream = match asked {
+        let mut stream = match sent {
             Ok(open_stream) => open_stream,
             Err(request) => {
-                let (requests, asked) = mpsc::channel(1);
-                requests.try_send(request).map_err(|_| Status::internal("no room for a first question"))?;
-                OpenStream { requests, responses: open(asked.into()).await?.into_inner() }
+                let (requests, receiver) = mpsc::channel(1);
+                requests.try_send(request).map_err(|_| Status::internal("cannot queue the first request"))?;
+                OpenStream { requests, responses: open(receiver.into()).await?.into_inner() }
             }
         };
         let response = stream.responses.message().await?.ok_or_else(|| Status::unavailable("the stream has ended"))?;

@@ -35,12 +35,12 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
-/// HTTP/2 keepalive interval and timeout. The connection of an unresponsive member is closed after about their
-/// sum.
+/// HTTP/2 keepalive interval and timeout. The connection to an unresponsive member is closed after roughly the sum of
+/// the two.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(20));
 
-/// Time that a transfer of leadership waits for the log. The leader waits for the response at most for the
-/// shortest election timeout.
+/// How long the target of a leadership transfer waits for the leader's last entries. It must be less than the minimum
+/// election timeout, after which the leader stops waiting for the response.
 const TRANSFER_WAIT: Duration = Duration::from_millis(400);
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -99,13 +99,13 @@ fn unavailable_status(error: impl std::fmt::Display) -> Status {
 }
 
 impl Service {
-    /// Returns true if this member leads the caller. A member that was removed while it ran does not know that, and
-    /// must not get answers: it no longer receives the log.
+    /// Returns true if this member is the leader and the caller is a member. A member that was removed while running is
+    /// unaware of its removal and no longer receives the log, so it must not be served.
     fn leads(&self, caller: Option<u64>) -> bool {
         self.context.leads() && caller.is_none_or(|id| self.context.has_member(id))
     }
 
-    /// Returns the read index if this member leads the caller and a quorum confirms it.
+    /// Returns the read index if this member is the caller's leader and a quorum confirms its leadership.
     async fn confirmed_index(&self, caller: Option<u64>) -> Result<wire::ReadIndexResponse, Status> {
         if !self.leads(caller) {
             return Ok(wire::ReadIndexResponse::default());
@@ -124,9 +124,9 @@ impl Service {
         })
     }
 
-    /// Called when a candidate cannot win because it lacks entries that this member has. If this member avoids
-    /// elections, it stands for election now, and hands leadership over when the other one has caught up. A witness can
-    /// only help while its log has the missing entries.
+    /// Called when a candidate cannot win because it lacks entries that this member has. If this member normally avoids
+    /// elections, it stands for election now, and transfers leadership once the candidate has caught up. A witness can
+    /// help only while its log still has the missing entries.
     async fn help_candidate(&self, last_log: Option<LogId>) -> Result<(), Status> {
         let purged = self.context.raft.data_metrics().borrow_watched().purged.index();
         let can_help =
@@ -137,8 +137,8 @@ impl Service {
         Ok(())
     }
 
-    /// Waits for the leader's last entries, which arrive on another connection than the transfer request.
-    /// Without them this member would not stand for election, and the cluster would have no leader for a while.
+    /// Waits for the leader's last entries, which arrive on a different connection from the transfer request. Without
+    /// them this member would not stand for election, and the cluster would have no leader for a while.
     async fn wait_for_log(&self, last: Option<&LogId>) {
         let is_caught_up = |metrics: &RaftMetrics<Types>| metrics.last_log_index >= last.map(|id| id.index);
         let wait_result =
@@ -154,7 +154,7 @@ impl Service {
         let mut assembler = SnapshotAssembler::new(header.revision);
         let checksum = loop {
             let chunk = stream.message().await?.ok_or_else(malformed)?;
-            // A leader that does not know witnesses sends the rows to them too.
+            // A leader whose version predates witnesses also sends the rows to a witness.
             if !self.context.is_witness {
                 assembler.add(&chunk.rows).map_err(|_| malformed())?;
             }
@@ -176,12 +176,12 @@ fn caller(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(CALLER)?.to_str().ok()?.parse().ok()
 }
 
-/// Returns the state if it has this checksum. Old versions do not send one.
+/// Returns the state if it matches the checksum. Old versions send no checksum.
 async fn verify(state: State, checksum: Option<u32>) -> Result<State, Status> {
     let Some(expected) = checksum else { return Ok(state) };
     let verification = run_blocking(move || (state.checksum() == expected).then_some(state));
     let verified_state = verification.await.map_err(unavailable_status)?;
-    verified_state.ok_or_else(|| Status::data_loss("the snapshot does not have the checksum of the leader's state"))
+    verified_state.ok_or_else(|| Status::data_loss("the snapshot does not match the checksum of the leader's state"))
 }
 
 #[tonic::async_trait]
@@ -289,7 +289,8 @@ impl Peer for Service {
         let member = Member { peer: member.peer, meta: member.meta.into_iter().collect() };
         let result = match check_copy(&self.context, request.id, request.run).await {
             Ok(()) if !self.context.leads() => {
-                // Without its vote there may be no leader, and without a leader no entry with its new address.
+                // Use the caller's new address right away: electing a leader may need its vote, and only a leader can
+                // record the address in the log.
                 self.context.peers.set_address(request.id, &member.peer);
                 return Ok(Response::new(wire::JoinResponse { elsewhere: Some(elsewhere) }));
             }
@@ -299,7 +300,7 @@ impl Peer for Service {
         match result {
             Ok(()) => Ok(Response::new(wire::JoinResponse { elsewhere: None })),
             Err(JoinError::Refused(reason)) => Err(Status::unavailable(reason)),
-            Err(refused) => Err(Status::permission_denied(refused.to_string())),
+            Err(error) => Err(Status::permission_denied(error.to_string())),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The progress of a member, and transfers of the leadership on request.
+//! A member's progress in the log, and manual leadership transfers.
 
 use super::RaftStore;
 use crate::leadership::transfer_leadership;
@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 /// The progress of a member in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Index of the last entry that a quorum has, as far as the member knows.
+    /// Index of the last entry that this member has seen committed.
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,
@@ -22,7 +22,8 @@ impl RaftStore {
         Progress { committed: committed.map_or(0, |id| id.index).max(applied), applied }
     }
 
-    /// Transfers the leadership to another voter, and waits for the transfer. Returns false if this member still leads.
+    /// Transfers leadership to another voter, and waits for the transfer. Returns false if this member is still the
+    /// leader.
     pub async fn transfer_leadership(&self, to: MemberId) -> bool {
         transfer_leadership(&self.context, |id| id == to).await;
         !self.context.leadership.borrow().leading

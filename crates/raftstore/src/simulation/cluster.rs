@@ -26,19 +26,19 @@ use std::time::Duration;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-/// Interval at which the members' reports are checked.
+/// Interval at which the invariants are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delay before a member tries again to join.
 const JOIN_RETRY: Duration = Duration::from_millis(300);
 
-/// Holds about thirty entries, so that members that were away receive snapshots.
+/// Holds about thirty entries, so that members that were down receive snapshots.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 6_000 };
 
 /// Holds about a hundred events.
 const SHORT_RETENTION: Retention = Retention { bytes: 40_000, age: Duration::from_secs(300) };
 
-/// The size of all disks.
+/// The size of each disk.
 const DISK_SIZE: u64 = 1 << 40;
 
 /// One run of a member, until it crashes.
@@ -59,7 +59,7 @@ impl Run {
         self.is_ready.load(Ordering::Relaxed)
     }
 
-    /// Returns true for a server that leads. A witness only hands over.
+    /// Returns true for a server that is the leader. Always false for a witness.
     pub(super) fn leads(&self) -> bool {
         self.store.context.leads()
     }
@@ -173,12 +173,12 @@ impl Cluster {
         self.disks.keys().map(|id| address(*id)).collect()
     }
 
-    /// Ends a member without warning, and loses some of what it has not synced.
+    /// Crashes a member, which loses some of its unsynced writes.
     pub(super) fn crash(&mut self, id: MemberId) {
         let Some(run) = self.runs.lock().remove(&id) else { return };
         run.crash_token.cancel();
         self.stopped.insert(id, run.disk.crash(&mut self.random));
-        // Nobody hears the rest of this run any more. This only ends its tasks.
+        // The crashed run can no longer affect anything. The shutdown only stops its tasks.
         tokio::spawn(async move { run.store.shutdown().await });
     }
 
@@ -194,7 +194,7 @@ impl Cluster {
         self.runs.lock().values().cloned().collect()
     }
 
-    /// Returns the running members that have keys.
+    /// Returns the running members that are not witnesses.
     pub(super) fn servers(&self) -> Vec<Run> {
         self.running().into_iter().filter(|run| !run.is_witness).collect()
     }
@@ -218,12 +218,12 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass.
+    /// Sleeps, and checks the invariants meanwhile.
     pub(super) async fn wait(&mut self, duration: Duration) {
         self.with_checks(tokio::time::sleep(duration)).await;
     }
 
-    /// Waits until a condition is true. Returns false if that takes too long.
+    /// Waits until a condition is true. Returns false on timeout.
     pub(super) async fn wait_for(&mut self, timeout: Duration, condition: impl Fn(&Self) -> bool) -> bool {
         let deadline = tokio::time::Instant::now() + timeout;
         while !condition(self) {
@@ -250,7 +250,7 @@ impl Cluster {
     }
 }
 
-/// Returns configurations that are never used: the members' connections need no TLS.
+/// Returns placeholder TLS configurations for members whose connections do not use TLS.
 pub(crate) fn no_tls() -> (Arc<rustls::ServerConfig>, Arc<rustls::ClientConfig>) {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let server = rustls::ServerConfig::builder_with_provider(provider.clone());

@@ -1,5 +1,5 @@
-//! The disk of a simulated member. RocksDB holds the data in memory, and this model knows what would survive a crash:
-//! the state of the last flush, all synced rows of the write-ahead log, and any number of the others in order.
+//! The disk of a simulated member. RocksDB holds the data in memory, and this model tracks what would survive a crash:
+//! the state at the last flush, all synced rows of the write-ahead log, and a random prefix of the unsynced rows.
 
 use super::invariants::Invariants;
 use crate::column_families::{self, Applied, Family, decode, meta};
@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// RocksDB flushes its memory after one in so many groups of writes.
+/// The model flushes after one in this many groups of writes, as RocksDB does when its buffers are full.
 const GROUPS_PER_FLUSH: usize = 5;
 
 /// All rows of a database, by family.
@@ -67,7 +67,7 @@ impl Rows {
         self.record::<Applied>(meta::APPLIED)?.last
     }
 
-    /// Returns the term of a log entry, if it is in the log or was purged last.
+    /// Returns the term of a log entry, if it is in the log or is the last purged entry.
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
         let row = self.0[Family::Log as usize].get(&index.to_be_bytes()[..]);
         let purged = || self.purged().filter(|purged| purged.index == index).map(|purged| purged.leader_id.term);
@@ -94,9 +94,9 @@ pub(super) struct Disk {
     member: MemberId,
     state: Mutex<State>,
     invariants: Arc<Mutex<Invariants>>,
-    /// False after the crash: the member's tasks may still end, but nobody sees what they write.
+    /// False after the crash. The member's tasks may still be finishing, but their writes are ignored.
     is_alive: AtomicBool,
-    /// Additional time of each write, in milliseconds.
+    /// Delay added to each write, in milliseconds.
     write_delay_millis: AtomicU64,
     is_full: AtomicBool,
 }
@@ -114,7 +114,8 @@ impl Disk {
         let mut batch = WriteBatch::default();
         for family in Family::ALL {
             let handle = db.cf_handle(family.name()).expect("a family");
-            // Compactions run on threads of their own, and the sizes of files decide when the log is purged.
+            // Compactions run on background threads, and file sizes decide when the log is purged, so compactions would
+            // make the simulation nondeterministic.
             db.set_options_cf(handle, &[("disable_auto_compactions", "true")]).expect("an option");
             rows.0[family as usize].iter().for_each(|(key, row)| batch.put_cf(handle, key, row));
         }
@@ -127,7 +128,7 @@ impl Disk {
 
         let (sender, mut jobs) = mpsc::unbounded_channel::<WriteJob>();
         let send = move |job| {
-            // The send only fails when the member has ended.
+            // The send fails only after the member has stopped.
             let _ = sender.send(job);
         };
         let (mut database, mut writer) = Database::with_queue(db, metrics, send);
@@ -149,7 +150,7 @@ impl Disk {
                 if let Some(first) = group.pop_front() {
                     writer.write(first, || group.pop_front());
                 }
-                // Only the model needs to know: the files of this database are never opened again.
+                // Only the model is flushed, because the files of this database are never opened again.
                 if random.one_in(GROUPS_PER_FLUSH) {
                     model.flushed();
                 }
@@ -166,7 +167,7 @@ impl Disk {
         let mut state = self.state.lock();
         let (applied, logged): (Vec<_>, Vec<_>) = group.iter().partition(|job| job.durability == Durability::Applied);
         for change in logged.iter().flat_map(|job| &job.rows) {
-            self.invariants.lock().written(self.member, &state.written, change);
+            self.invariants.lock().check_write(self.member, &state.written, change);
             state.written.apply(change);
             state.unsynced.push(change.clone());
         }
@@ -187,7 +188,7 @@ impl Disk {
         state.unsynced.clear();
     }
 
-    /// Ends this run of the member, and returns the rows that the next one finds.
+    /// Ends this run of the member, and returns the rows that its next run finds on disk.
     pub(super) fn crash(&self, random: &mut Random) -> Rows {
         self.is_alive.store(false, Ordering::Relaxed);
         let state = self.state.lock();

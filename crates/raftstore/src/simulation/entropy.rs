@@ -1,11 +1,11 @@
-//! Replaces the system's random numbers in a simulation. The standard library and the crates `getrandom` and `rand`
-//! find this function before that of the C library.
+//! Makes the system's random numbers deterministic in a simulation. The standard library and the `getrandom` and `rand`
+//! crates link to this `getrandom` function instead of the C library's.
 
 use nix::libc::{SYS_getrandom, c_uint, c_void, size_t, ssize_t, syscall};
 use std::cell::Cell;
 
 thread_local! {
-    /// The state of this thread's generator. Threads do not share it, because their order is not repeatable.
+    /// The state of this thread's generator. Threads do not share it, because their scheduling is not deterministic.
     static STATE: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -13,7 +13,7 @@ thread_local! {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
     let Some(seed) = super::seed() else {
-        // SAFETY: the arguments are those of the caller.
+        // SAFETY: the caller's arguments are passed on unchanged.
         return unsafe { syscall(SYS_getrandom, buffer, length, flags) } as ssize_t;
     };
     for offset in 0..length {
@@ -25,7 +25,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
     length as ssize_t
 }
 
-/// Returns one of the random bytes of a seed.
+/// Returns byte `number` of the pseudorandom sequence for a seed.
 fn mix(seed: u64, number: u64) -> u8 {
     (kybern_fuzz::Random::new(seed.wrapping_mul(0x9e37_79b9) ^ (number << 20)).number() >> 32) as u8
 }

@@ -1,4 +1,5 @@
-//! One run of a simulation: clients work while faults happen, then the cluster heals, and everything is checked.
+//! One run of a simulation: clients send requests while faults are injected, then the cluster heals, and everything is
+//! checked.
 
 use super::cluster::{Cluster, Run};
 use super::disk::Rows;
@@ -13,22 +14,22 @@ use std::time::Duration;
 const MEMBERS: MemberId = 3;
 const CLIENTS: usize = 4;
 
-/// In one of so many seeds, the last member is a witness.
+/// For one seed in this many, the last member is a witness.
 const WITNESS_ONE_IN: u64 = 4;
 
-/// Number of faults in a run. No kind happens twice, so a run has most of them.
+/// Number of faults in a run. No kind is injected twice, so a run covers most kinds.
 const FAULTS: usize = 9;
 
-/// One fault in so many lasts while the next one happens.
+/// One fault in this many is not healed before the next fault is injected.
 const OVERLAP_ONE_IN: usize = 4;
 
 /// Longest pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Time that a cluster without faults has to recover.
+/// Time within which a cluster without faults must recover.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time in which members purge their log. It usually takes a few seconds.
+/// How long to wait for members to purge their logs. It usually takes a few seconds.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +38,7 @@ enum Fault {
     Crash,
     /// All members crash at once.
     CrashAll,
-    /// One member stops as for an upgrade.
+    /// One member shuts down gracefully, as for an upgrade.
     Stop,
     /// One member is cut off from another one, or from all.
     Partition,
@@ -51,11 +52,11 @@ enum Fault {
     Snapshot,
     /// Messages of earlier leaders and candidates arrive again.
     OldMessages,
-    /// One disk is slow, or all.
+    /// One disk or all disks are slow.
     SlowDisk,
     /// Two disks of three are full.
     FullDisks,
-    /// A new member replaces another one, which tries to return.
+    /// A new member replaces an old one, which then tries to rejoin.
     Replacement,
 }
 
@@ -77,7 +78,7 @@ const ALL_FAULTS: [Fault; 12] = [
 /// The result of a run without violations.
 pub(super) struct Report {
     pub(super) summary: Summary,
-    /// A checksum of everything that the clients have experienced, with its times.
+    /// A checksum of the clients' whole history, including its timing.
     pub(super) trace: u32,
 }
 
@@ -105,7 +106,7 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
     for _ in 0..FAULTS {
         let fault = faults.swap_remove(cluster.random.below(faults.len()));
         inject(&mut cluster, fault).await?;
-        // Without members, nothing could happen.
+        // Always heal if no member is running, because the next fault would have no effect.
         if cluster.random.one_in(OVERLAP_ONE_IN) && !cluster.running().is_empty() {
             continue;
         }
@@ -173,7 +174,8 @@ fn disconnect(cluster: &Cluster, id: MemberId) {
     cluster.running().iter().for_each(|run| cluster.network.disconnect(run.id, id));
 }
 
-/// Makes a server need a snapshot, once or twice in a row, while its clients and their watches stay.
+/// Makes a server fall so far behind that it needs a snapshot, once or twice in a row. Its clients and their watches
+/// stay connected.
 async fn force_snapshots(cluster: &mut Cluster) {
     heal(cluster).await;
     let servers = cluster.servers();
@@ -183,12 +185,12 @@ async fn force_snapshots(cluster: &mut Cluster) {
         let last = victim.store.context.raft.metrics().borrow_watched().last_log_index;
         let is_ahead = |run: &Run| run.id == victim.id || purged(run) > last;
         cluster.network.cut(cluster.running().iter().flat_map(|run| [(run.id, victim.id), (victim.id, run.id)]));
-        // Otherwise, entries that are on their way would arrive after all.
+        // Without this, entries that are in flight would still arrive when the partition heals.
         disconnect(cluster, victim.id);
         cluster.wait_for(PURGE_TIMEOUT, |cluster| cluster.servers().iter().all(is_ahead)).await;
         cluster.network.heal();
         if cluster.random.one_in(4) {
-            // On a slow disk, the crash often comes while the snapshot is installed.
+            // With a slow disk, the crash often happens while the snapshot is being installed.
             victim.disk.slow_down(300);
             let millis = cluster.random.below(1_500) as u64;
             cluster.wait(Duration::from_millis(millis)).await;
@@ -208,7 +210,7 @@ async fn heal(cluster: &mut Cluster) {
     cluster.restart().await;
 }
 
-/// Waits until all members run and serve clients.
+/// Waits until all running members are ready to serve clients.
 async fn recover(cluster: &mut Cluster) -> Result<(), String> {
     let is_ready = |cluster: &Cluster| cluster.running().iter().all(Run::is_ready);
     if cluster.wait_for(RECOVERY_TIMEOUT, is_ready).await {
@@ -218,7 +220,7 @@ async fn recover(cluster: &mut Cluster) -> Result<(), String> {
     }
 }
 
-/// Sends old messages again, which a slow network could have kept.
+/// Replays old messages, as if a slow network had delayed them.
 async fn send_old_messages(cluster: &mut Cluster) {
     for run in cluster.running() {
         let terms = cluster.invariants.lock().terms();
@@ -230,7 +232,7 @@ async fn send_old_messages(cluster: &mut Cluster) {
             let invariants = cluster.invariants.lock();
             (invariants.old_append(term, max_entries), invariants.old_vote(term))
         };
-        // Nobody sends messages to itself.
+        // A member never sends messages to itself.
         let is_other = |sender: MemberId| sender != run.id;
         let send = async {
             if let Some(append) = append.filter(|append| is_other(append.vote.leader_id.voted_for)) {
@@ -240,12 +242,12 @@ async fn send_old_messages(cluster: &mut Cluster) {
                 let _ = run.store.context.raft.vote(vote).await;
             }
         };
-        // A member without a working disk does not answer.
+        // A member without a working disk does not respond.
         let _ = cluster.with_checks(tokio::time::timeout(Duration::from_secs(1), send)).await;
     }
 }
 
-/// Replaces a member. Its former self must not come back.
+/// Replaces a member, and checks that the old member cannot rejoin.
 async fn replace(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> {
     heal(cluster).await;
     recover(cluster).await?;
@@ -289,6 +291,6 @@ async fn compare(cluster: &mut Cluster, last: Revision) -> Result<(), String> {
     let leader = servers.iter().find(|run| run.leads()).ok_or("the cluster has no leader after its recovery")?;
     match cluster.with_checks(leader.store.compare_data()).await {
         Ok(comparison) if comparison == DataComparison::default() => Ok(()),
-        other => Err(format!("K9: the members compare their data: {other:?}")),
+        other => Err(format!("K9: the data comparison failed: {other:?}")),
     }
 }

@@ -1,4 +1,4 @@
-//! The invariants of Raft, checked with every write to a simulated disk and from time to time.
+//! The invariants of Raft, checked periodically and on every write to a simulated disk.
 
 use super::disk::{Disk, Rows};
 use crate::column_families::{Family, decode, decode_entry, meta, parse_index};
@@ -12,7 +12,7 @@ use openraft::vote::RaftLeaderId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The disks of all members, by id. Those of members that have crashed are included.
+/// The disks of all members, including crashed ones, by ID.
 pub(super) type Disks = BTreeMap<MemberId, Arc<Disk>>;
 
 /// A log entry that a member has written.
@@ -39,12 +39,12 @@ pub(super) struct Invariants {
 }
 
 impl Invariants {
-    /// Checks one row of the log or the vote before a member writes it. `rows` are those on its disk.
-    pub(super) fn written(&mut self, member: MemberId, rows: &Rows, change: &RowChange) {
+    /// Checks a log row or a vote before a member writes it. `rows` is the current content of its disk.
+    pub(super) fn check_write(&mut self, member: MemberId, rows: &Rows, change: &RowChange) {
         match change {
             RowChange::Put(Family::Log, key, row) => self.check_log_matching(member, rows, key, row),
             RowChange::Put(Family::Meta, key, row) if key == meta::VOTE => {
-                // A committed vote only says who leads: the member may have voted for another candidate.
+                // A committed vote only identifies the leader: the member may have voted for another candidate.
                 let Some(vote) = decode::<Vote>(row, "meta").ok().filter(|vote| !vote.committed) else { return };
                 let (term, candidate) = (vote.leader_id.term, vote.leader_id.voted_for);
                 let first = *self.votes.entry((member, term)).or_insert(candidate);
@@ -68,14 +68,14 @@ impl Invariants {
                 let differs = existing.row != *row || existing.previous.zip(previous).is_some_and(|(a, b)| a != b);
                 existing.previous = existing.previous.or(previous);
                 if differs {
-                    self.add_violation(format!("member {member} has another entry {index} of term {term}"));
+                    self.add_violation(format!("member {member} has a different entry {index} of term {term}"));
                 }
             }
             None => drop(self.entries.insert((term, index), WrittenEntry { previous, row: row.clone() })),
         }
     }
 
-    /// Checks what a running member reports.
+    /// Checks the Raft metrics of a running member.
     pub(super) fn check_metrics(&mut self, metrics: &RaftMetrics<Types>, disks: &Disks) {
         let (member, term) = (metrics.id, metrics.current_term);
         let Some(disk) = disks.get(&member) else { return };
@@ -86,7 +86,7 @@ impl Invariants {
         let (purged, applied) = (durable.purged().map(|id| id.index), durable.applied().map(|id| id.index));
         if purged > applied {
             self.add_violation(format!(
-                "member {member} has purged entry {purged:?}, but its state is that of {applied:?}"
+                "member {member} has purged entry {purged:?}, but has applied only {applied:?}"
             ));
         }
         if metrics.state.is_leader() && metrics.vote.committed {
@@ -125,7 +125,7 @@ impl Invariants {
                 self.add_violation(format!("entry {index} is committed in {other} and {term}"))
             }
             Some(_) => {}
-            // Older entries may have been committed with other members.
+            // Older entries may have been committed under a different membership.
             None if metrics.membership_config.log_id().is_none_or(|config| config.index > index) => {}
             None => {
                 let has_entry =
@@ -141,7 +141,7 @@ impl Invariants {
     /// State machine safety: all members have the same keys at a revision.
     pub(super) fn check_state(&mut self, member: MemberId, (revision, checksum): (Revision, u32)) {
         if *self.states.entry(revision).or_insert(checksum) != checksum {
-            self.add_violation(format!("member {member} has other keys at revision {revision}"));
+            self.add_violation(format!("member {member} has different keys at revision {revision}"));
         }
     }
 
@@ -149,7 +149,8 @@ impl Invariants {
         self.violations.push(message);
     }
 
-    /// Returns an old message of a leader, which a slow network could deliver now: up to `max_entries` entries of one term.
+    /// Returns an old append request, which a slow network could deliver now, with up to `max_entries` entries of one
+    /// term.
     pub(super) fn old_append(&self, term: u64, max_entries: usize) -> Option<AppendEntriesRequest<Types>> {
         let leader = *self.leaders.get(&term)?;
         let mut entries = self.entries.range((term, 0)..(term + 1, 0)).filter(|(_, entry)| entry.previous.is_some());

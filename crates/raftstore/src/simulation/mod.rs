@@ -1,13 +1,14 @@
 //! Runs the store in one process with simulated disks, network and time, and with random faults.
 //!
-//! A cluster's code is the real one, from the clients' requests to RocksDB. Three things are replaced: the thread that
-//! writes to the disk ([`disk`]), the connections between members ([`network`]), and the clock, which only advances
-//! when all tasks wait. Connections are byte streams as in production, so they can be slow, stuck or broken, but cannot
-//! lose or repeat a message in the middle. The simulation therefore also sends old messages of leaders and candidates
-//! again.
+//! The cluster runs the production code, from the clients' requests down to RocksDB. Three things are replaced: the
+//! thread that writes to the disk ([`disk`]), the connections between members ([`network`]), and the clock, which
+//! advances only when all tasks are idle. Connections are byte streams as in production, so they can be slow, stuck or
+//! broken, but cannot lose or repeat a message in the middle. The simulation therefore also replays old messages of
+//! leaders and candidates.
 //!
-//! Everything follows from a seed, also whether one of the members is a witness: the runtime has one thread, and
-//! [`entropy`] replaces the system's random numbers. So each seed needs a process of its own. `tests` starts these.
+//! The seed determines everything, including whether one of the members is a witness: the runtime has one thread, and
+//! [`entropy`] replaces the system's random numbers. Each seed therefore needs a separate process, which `tests`
+//! starts.
 
 mod cluster;
 mod disk;
@@ -19,10 +20,10 @@ mod tests;
 
 pub(crate) use cluster::no_tls;
 
-/// The variable that makes a process a simulation with this seed.
+/// The environment variable that holds the seed. If it is set, the process is a simulation.
 const SEED: &str = "KYBERN_TEST_SIMULATION_SEED";
 
-/// Names the directory of a simulation's databases. The process that started it deletes them.
+/// The environment variable that names the directory for a simulation's databases. The parent process deletes it.
 const DIRECTORY: &str = "KYBERN_TEST_SIMULATION_DIRECTORY";
 
 /// Returns the seed if this process is a simulation.

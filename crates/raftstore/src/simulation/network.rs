@@ -14,16 +14,16 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Uri;
 
-/// Bytes that are on their way at most.
+/// Maximum number of bytes in flight.
 const BUFFER: usize = 1 << 20;
 
 /// The connections that a member accepts.
 pub(super) type Incoming = mpsc::UnboundedReceiver<io::Result<DuplexStream>>;
 
-/// Directions in which nothing arrives: from one member to another.
+/// The blocked directions, as pairs of sender and receiver.
 type Cuts = BTreeSet<(MemberId, MemberId)>;
 
-/// A running member, as others reach it.
+/// The listening socket of a running member.
 #[derive(Clone)]
 struct Listener {
     member: MemberId,
@@ -38,9 +38,9 @@ pub(super) struct Network {
     cuts: watch::Sender<Cuts>,
     /// One message in this many breaks its connection. 0 means none.
     losses: Mutex<usize>,
-    /// Factor of all delays.
+    /// The factor by which all delays are multiplied.
     delay_factor: AtomicUsize,
-    /// Ends all connections between two members, of which the first has the lower id.
+    /// For each pair of members (lower ID first), a token that closes all connections between them.
     links: Mutex<BTreeMap<(MemberId, MemberId), CancellationToken>>,
 }
 
@@ -56,7 +56,7 @@ impl Network {
         })
     }
 
-    /// Makes a member reachable at an address until its life ends.
+    /// Makes a member reachable at an address until it crashes.
     pub(super) fn listen(&self, address: &str, member: MemberId, crash_token: CancellationToken) -> Incoming {
         let (incoming, accepted) = mpsc::unbounded_channel();
         self.listeners.lock().insert(address.to_owned(), Listener { member, incoming, crash_token });
@@ -68,7 +68,7 @@ impl Network {
         self.cuts.send_modify(|cuts| cuts.extend(directions));
     }
 
-    /// Breaks one connection in so many messages.
+    /// Makes one message in `one_in` break its connection.
     pub(super) fn set_loss_rate(&self, one_in: usize) {
         *self.losses.lock() = one_in;
     }
@@ -83,7 +83,7 @@ impl Network {
         self.links.lock().entry((one.min(other), one.max(other))).or_default().clone()
     }
 
-    /// Breaks all connections between two members. Messages on their way are lost.
+    /// Breaks all connections between two members. Messages in flight are lost.
     pub(super) fn disconnect(&self, one: MemberId, other: MemberId) {
         // Later connections get another token.
         let link = self.links.lock().remove(&(one.min(other), one.max(other)));
@@ -99,9 +99,9 @@ impl Network {
         self.slow_down(1);
     }
 
-    /// Waits until a message has arrived. Returns false if it breaks the connection.
+    /// Waits until a message would arrive. Returns false if the message is lost, which breaks the connection.
     async fn deliver(&self, from: MemberId, to: MemberId) -> bool {
-        let (delay, losses) = {
+        let (delay, is_lost) = {
             let (mut random, losses) = (self.random.lock(), *self.losses.lock());
             let max_delay = if random.one_in(50) { 60_000 } else { 8_000 };
             let is_lost = losses > 0 && random.one_in(losses);
@@ -111,7 +111,7 @@ impl Network {
         tokio::time::sleep(delay).await;
         let mut cuts = self.cuts.subscribe();
         let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
-        !losses
+        !is_lost
     }
 
     async fn connect(
@@ -148,7 +148,7 @@ impl Network {
         Ok(near)
     }
 
-    /// Passes bytes on until a message is lost or an end is closed.
+    /// Relays bytes until a message is lost or either end is closed.
     async fn relay(
         &self,
         mut from: ReadHalf<DuplexStream>,
@@ -158,7 +158,7 @@ impl Network {
         let mut buffer = vec![0; BUFFER];
         while let Ok(read @ 1..) = from.read(&mut buffer).await {
             if !self.deliver(sender, receiver).await {
-                // If the link has failed, the other connections break too.
+                // Half of the time, the whole link has failed, so the other connections break too.
                 if self.random.lock().one_in(2) {
                     self.disconnect(sender, receiver);
                 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-/// Seeds that run with all other tests.
+/// Number of seeds that run with the regular tests.
 const SEEDS: u64 = 12;
 
-/// Known bugs that are searched with all other tests: some that one or two runs find.
+/// The known bugs that the regular tests search for. One or two runs find each of them.
 const QUICK_BUGS: [KnownBug; 3] =
     [KnownBug::AcknowledgedBeforeSync, KnownBug::ProgressBeforeEvents, KnownBug::SlowWatcherSkipsEvents];
 
@@ -22,19 +22,19 @@ const MAX_RUNS: u64 = 100;
 /// Seconds after which a run is killed. It usually needs one or two.
 const TIMEOUT: &str = "120";
 
-/// Variables of the longer runs: minutes, and the first seed.
+/// Environment variables of the soak test: its duration in minutes, and the first seed.
 const MINUTES: &str = "KYBERN_SOAK_MINUTES";
 const FIRST_SEED: &str = "KYBERN_SOAK_SEED";
 
-/// Begins the lines of a run that its parent reads.
+/// Prefix of the output lines that the parent process reads.
 const REPORT_PREFIX: &str = "SIMULATION ";
 
-/// Begins the report about an incomplete history, see [`crate::histories::Failure`].
-const INCONCLUSIVE: &str = "void: ";
+/// Prefix of the report about an incomplete history, see [`crate::histories::Failure`].
+const INCONCLUSIVE: &str = "inconclusive: ";
 
-/// The process of one seed. It is not a test of its own.
+/// The entry point of one seed's process, not a real test.
 #[test]
-#[ignore = "run by the other tests, as a process of its own"]
+#[ignore = "run by the other tests as a child process"]
 fn one_seed() {
     let seed = super::seed().expect("a seed");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
@@ -44,7 +44,7 @@ fn one_seed() {
     }
 }
 
-/// Runs a seed. Returns its report, or what it found.
+/// Runs a seed in a child process. Returns its report, or the violations that it found.
 fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     let directory = TempDir::new().unwrap();
     let mut command = Command::new("timeout");
@@ -54,11 +54,11 @@ fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     if let Some(bug) = bug {
         command.env(known_bugs::VARIABLE, format!("{bug:?}"));
     }
-    let child = command.output().expect("the program timeout");
+    let child = command.output().expect("the `timeout` command");
     let output = [child.stdout, child.stderr].concat();
     let output = String::from_utf8_lossy(&output);
     let report = output.split_once(REPORT_PREFIX).map_or(&*output, |(_, report)| report);
-    // After a success, only the time that the run took follows.
+    // After a success, the remaining lines only contain the run's duration, which varies.
     let lines = |max_lines| report.lines().take(max_lines).collect::<Vec<_>>().join("\n");
     if child.status.success() { Ok(lines(1)) } else { Err(format!("{}: {}", child.status, lines(20))) }
 }
@@ -72,7 +72,7 @@ struct Runs {
     failures: Vec<String>,
 }
 
-/// Runs seeds on all processors until `next` returns none.
+/// Runs seeds on all processors until `next` returns `None`.
 fn simulate_all(next: impl Fn() -> Option<u64> + Sync) -> Runs {
     let runs = Mutex::new(Runs::default());
     let run = || {
@@ -153,12 +153,12 @@ fn every_known_bug_is_found() {
 
 /// For `cargo xtask soak simulation`.
 #[test]
-#[ignore = "takes as long as the variable says"]
+#[ignore = "runs for KYBERN_SOAK_MINUTES"]
 fn many_seeds() {
     let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let end = Instant::now() + Duration::from_secs(60 * env_number(MINUTES).unwrap_or(1));
     let next = AtomicU64::new(env_number(FIRST_SEED).unwrap_or(1));
     let runs = simulate_all(|| (Instant::now() < end).then(|| next.fetch_add(1, Ordering::Relaxed)));
-    println!("{} runs, {} void, {} failures", runs.count, runs.inconclusive, runs.failures.len());
+    println!("{} runs, {} inconclusive, {} failures", runs.count, runs.inconclusive, runs.failures.len());
     assert!(runs.failures.is_empty(), "{}", runs.failures.join("\n"));
 }

@@ -1,5 +1,5 @@
 //! Implements openraft's state machine: applies entries with [`super::apply`], queues their rows for the disk,
-//! publishes the result to readers and watchers, and answers the callers.
+//! publishes the result to readers and watchers, and returns the outcomes to the callers.
 //!
 //! The rows of a round (values, events, applied id, membership) are one batch that reaches the disk with the
 //! next flush, see `disk`. After a crash a member therefore loads an older state and applies the rest from the
@@ -253,7 +253,7 @@ impl RaftStateMachine<Types> for Applier {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        // Always returns the current state: an older one would keep its values in memory.
+        // Always returns the current state, because keeping an older snapshot would keep its values in memory.
         Ok(self.applied.last.is_some().then(|| self.snapshot()))
     }
 }

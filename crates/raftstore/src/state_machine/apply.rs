@@ -82,8 +82,8 @@ fn guard_holds(map: &OrdMap<Bytes, Arc<KeyValue>>, guard: &Guard) -> bool {
     }
 }
 
-/// Returns a counter's value, 0 if it is absent, or `None` if the value is not a number, which fails every
-/// bound.
+/// Returns a counter's value, or 0 if it is absent. Returns `None` if the value is not a number; every check of its
+/// maximum then fails.
 fn counter(kv: Option<&Arc<KeyValue>>) -> Option<i64> {
     kv.map_or(Some(0), |kv| std::str::from_utf8(&kv.value).ok()?.parse().ok())
 }
@@ -110,7 +110,7 @@ struct Draft<'a> {
     revision: Revision,
     modified: bool,
     staged: Vec<StagedChange>,
-    /// The positions in `staged` by key, as soon as there are more than [`MAX_LINEAR_SEARCH`].
+    /// The position in `staged` of each key. Filled only once there are more than [`MAX_LINEAR_SEARCH`] changes.
     positions: BTreeMap<Bytes, usize>,
 }
 
@@ -172,7 +172,7 @@ impl Draft<'_> {
         }
         let stored_key = after.as_ref().or(before.as_ref()).map_or(key, |kv| &kv.key).clone();
         self.staged.push(StagedChange { key: stored_key, before, after });
-        // Beginning with the first change above the limit, which also adds the earlier ones.
+        // The first change above the limit starts the index, and adds all earlier changes to it too.
         let indexed = self.positions.len();
         if self.staged.len() > MAX_LINEAR_SEARCH {
             let new = self.staged.iter().enumerate().skip(indexed);
@@ -202,8 +202,8 @@ struct Meta {
     ttl: u64,
 }
 
-/// Returns a copy of the value with the revision's digits inserted at the offset, the only copy in memory. An
-/// offset outside the value is ignored: it is the caller's mistake, and all members must still produce the same
+/// Returns a copy of the value with the revision's digits inserted at the offset. All views and events share this copy.
+/// An offset outside the value is ignored: it is the caller's mistake, and all members must still produce the same
 /// state.
 fn insert_revision(value: &[u8], offset: Option<u32>, revision: Revision) -> Bytes {
     let Some((head, tail)) = offset.and_then(|at| value.split_at_checked(at as usize)) else {

@@ -12,7 +12,7 @@ const SEGMENT_REVISIONS: Revision = 1_024;
 /// A segment also holds at most this fraction (1/n) of the retained bytes, because values may be large.
 const SEGMENT_DIVISOR: usize = 16;
 
-/// Neighbouring rows.
+/// The event rows of consecutive revisions.
 struct EventSegment {
     first_revision: Revision,
     bytes: usize,
@@ -51,7 +51,7 @@ impl EventRetention {
         }
     }
 
-    /// Returns the last revision whose row is no longer needed, or `None` if there are no new ones.
+    /// Returns the last revision whose row is no longer needed, or `None` if nothing has expired since the last call.
     pub(crate) fn trim(&mut self) -> Option<Revision> {
         let now = Instant::now();
         // The newest segment stays, because rows are still added to it.

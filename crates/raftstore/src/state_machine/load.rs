@@ -1,4 +1,4 @@
-//! Loads the state and its recent events from disk at start.
+//! Loads the state and its recent events from disk at startup.
 
 use super::apply::{Commit, apply};
 use super::state::{FIRST_REVISION, State};
@@ -19,11 +19,11 @@ use std::sync::Arc;
 pub(crate) struct LoadedState {
     pub(crate) state: State,
     pub(crate) applied: Applied,
-    /// The last commits without a gap, ending with the state's revision, as far as the window can hold them.
+    /// The most recent consecutive commits that fit in the window, ending with the state's revision.
     pub(crate) commits: Vec<Commit>,
 }
 
-/// Loads the state of the valid generation, and removes the rows of an unfinished install.
+/// Loads the state of the valid generation, and removes the rows of an interrupted snapshot installation.
 pub(crate) fn load(disk: &Database, window_bytes: usize) -> io::Result<LoadedState> {
     let (state, applied) = load_state(disk.db())?;
     if has_unfinished_install(disk, applied.generation)? {
@@ -59,7 +59,7 @@ pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Resu
             EntryPayload::Membership(config) => membership = Membership::new(Some(entry.log_id), config),
             EntryPayload::Normal(batch) => {
                 for (_, txn) in batch.decode().map_err(io::Error::other)? {
-                    // A transaction whose guards fail changes nothing, as on the members.
+                    // A transaction whose guards fail changes nothing, just as on a running member.
                     drop(apply(&mut state, &txn, entry.log_id.leader_id.term));
                 }
             }
@@ -69,7 +69,7 @@ pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Resu
     Ok((state, membership, last))
 }
 
-/// Returns true if an install ended before its generation became valid.
+/// Returns true if a snapshot installation was interrupted before its generation became valid.
 fn has_unfinished_install(disk: &Database, generation: u32) -> io::Result<bool> {
     let from = state_key(generation + 1, b"");
     let mut rows = disk.db().iterator_cf(disk.family(Family::State)?, IteratorMode::From(&from, Direction::Forward));
@@ -88,7 +88,8 @@ fn load_map(db: &DB, generation: u32) -> io::Result<OrdMap<Bytes, Arc<KeyValue>>
     Ok(map)
 }
 
-/// Goes back from the state: an event's new value is the key's value before the event is undone.
+/// Rebuilds the recent commits by walking backwards from the state. An event's new value is the key's value before the
+/// event is undone.
 fn load_commits(disk: &Database, state: &State, window_bytes: usize) -> io::Result<Vec<Commit>> {
     let family = disk.family(Family::Events)?;
     let mut state = state.clone();

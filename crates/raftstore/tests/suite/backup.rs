@@ -1,4 +1,4 @@
-//! A new cluster from a snapshot of another one.
+//! Tests of restoring a snapshot as a new cluster.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, delete, free_port, ops, put};
 use kybern_raftstore::backup::{MemberData, StoreBuilder, rows};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const REVISION_BUMP: Revision = 1_000_000_000;
 
 fn contents(view: &dyn View) -> Vec<KeyValue> {
-    // Keys of the store itself sort before these.
+    // The store's internal keys sort before this range.
     view.range(b"a", b"", 0).0
 }
 
@@ -62,13 +62,13 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     for old_revision in [2, before.revision(), before.revision() + 1, before.revision() + 500] {
         assert!(
             matches!(restored.watch("k".into(), old_revision), Err(Error::Compacted(_))),
-            "a client lists again: {old_revision}"
+            "a client must relist: {old_revision}"
         );
     }
     assert_eq!(put(&restored, "k0", "new").await, before.revision() + REVISION_BUMP + 1);
 
     let id = first.store.allocate_id().await.unwrap();
-    assert!(old.nodes.iter().all(|node| node.store.id() != id), "ids of old members are not used again");
+    assert!(old.nodes.iter().all(|node| node.store.id() != id), "ids of old members are not reused");
     let other = Arc::new(TempDir::new().unwrap());
     let mut joining = config(other.path(), Some(id), free_port(), &old.tls);
     joining.cluster = Some("restored".to_owned());
@@ -80,7 +80,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     assert!(store.get(b"later").is_some(), "the old cluster is untouched");
 }
 
-/// Reads a member's directory. Its last write may still be on the way to the disk.
+/// Reads a member's directory, retrying until the write of `revision` has reached the disk.
 async fn read_member(dir: &Path, revision: Revision) -> MemberData {
     loop {
         let data = MemberData::read(dir).unwrap().unwrap();

@@ -13,8 +13,7 @@ use tokio::time::Instant;
 
 const VALUE_BYTES: usize = 1_024;
 
-/// Returns the writes per second of `clients` that each write one value after the other, and the median
-/// latency.
+/// Runs `clients` clients that each write sequentially. Returns the writes per second and the median latency.
 async fn measure_writes(store: Arc<dyn Store>, clients: usize, duration: Duration) -> (f64, Duration) {
     let value = "x".repeat(VALUE_BYTES);
     let start = Instant::now();
@@ -59,7 +58,7 @@ async fn write_rates_and_barriers() {
     drop(cluster.nodes.remove((leader + 1) % 3));
     for node in &cluster.nodes {
         let (rate, median) = measure_writes(node.store.clone(), 1, duration).await;
-        println!("one of three gone, member {}: 1 client: {rate:.0} writes/s, median {median:?}", node.store.id());
+        println!("one of three down, member {}: 1 client: {rate:.0} writes/s, median {median:?}", node.store.id());
     }
 }
 
@@ -129,7 +128,7 @@ async fn disk_use() {
     for clients in [1, 100] {
         let cluster = Cluster::new(1).await;
         let node = &cluster.nodes[0];
-        println!("{clients} clients write 200 objects of {} bytes again and again", object(1).len());
+        println!("{clients} clients write 200 objects of {} bytes repeatedly", object(1).len());
         for round in 1..=6 {
             let (before, cpu_before) = (bytes_written(), cpu_seconds());
             let clients = (0..clients).map(|client| {

@@ -86,7 +86,7 @@ pub fn config(dir: &Path, id: Option<MemberId>, port: u16, tls: &Tls) -> Config 
     }
 }
 
-/// Copies the data of a member. While it runs, the copy is like its data after a crash.
+/// Copies the data of a member. If the member is running, the copy is what a crash would leave behind.
 pub fn copy_data(from: &Path) -> TempDir {
     let copy = TempDir::new().unwrap();
     for file in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -95,7 +95,7 @@ pub fn copy_data(from: &Path) -> TempDir {
     copy
 }
 
-/// A member in its own runtime, so that dropping it ends everything immediately, like a kill.
+/// A member with a separate runtime, so that dropping it stops all its tasks immediately, like a kill.
 pub struct Node {
     pub store: Arc<RaftStore>,
     pub port: u16,
@@ -126,14 +126,14 @@ impl Node {
         self.dir.path()
     }
 
-    /// Ends the member without a shutdown, and returns its data directory.
+    /// Stops the member without a graceful shutdown, and returns its data directory.
     pub fn kill(self) -> Arc<TempDir> {
         self.dir.clone()
     }
 }
 
 impl Drop for Node {
-    /// Waits for the end of every task, so that the database is closed when the last handle is dropped.
+    /// Waits for all tasks to finish, so that the database is closed when the last handle is dropped.
     fn drop(&mut self) {
         let runtime = self.runtime.take();
         let stopped = std::thread::spawn(move || runtime.map(|r| r.shutdown_timeout(Duration::from_secs(10)))).join();
@@ -182,7 +182,7 @@ impl Cluster {
         self.restart_with((dir, port), |_| {}).await
     }
 
-    /// The same, with other settings.
+    /// Restarts a killed member with a modified configuration.
     pub async fn restart_with(&mut self, (dir, port): (Arc<TempDir>, u16), configure: impl Fn(&mut Config)) -> usize {
         loop {
             let mut config = config(dir.path(), None, port, &self.tls);
@@ -200,7 +200,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a member without a shutdown. Returns its data directory and its port.
+    /// Stops a member without a graceful shutdown. Returns its data directory and its port.
     pub fn kill(&mut self, index: usize) -> (Arc<TempDir>, u16) {
         let node = self.nodes.remove(index);
         let port = node.port;
@@ -222,8 +222,8 @@ impl Cluster {
 
 /// The stores that a guarantee is tested with.
 pub struct TestStores {
-    /// The stores of all members, or one store for the memory store and a single member. They are dropped
-    /// before the members, so that these can close their databases.
+    /// One store for each member, or just the memory store. The stores are dropped before the cluster, so that the
+    /// members can close their databases.
     pub stores: Vec<Arc<dyn Store>>,
     _cluster: Option<Cluster>,
 }
@@ -289,7 +289,7 @@ pub async fn delete(store: &Arc<dyn Store>, key: &str) -> Revision {
     revision(&store.txn(ops(vec![delete_op(key)])).await.unwrap())
 }
 
-/// Repeats a request until it succeeds.
+/// Retries a request until it succeeds.
 pub async fn retry<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(request: impl Fn() -> F) -> T {
     let attempts = async {
         loop {

@@ -1,4 +1,4 @@
-//! Members that return with an old image of their disk, and copies of their machines.
+//! Tests of members that restart from an old disk image, and of cloned machines.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, copy_data, free_port, put, retry};
 use kybern_raftstore::store::{Error, Store};
@@ -59,13 +59,13 @@ async fn entries_missing_from_an_old_disk_image_are_replicated_again() {
     }
     cluster.nodes[index].store.wait_for(last, TIMEOUT).await.unwrap();
     drop(cluster.kill(index));
-    // The leader, which knows what the member has acknowledged, stays the same.
+    // The leader does not change, so it still has this member's acknowledgements on record.
     let index = cluster.restart(image, port).await;
     cluster.nodes[index].store.wait_for(last, TIMEOUT).await.unwrap();
     assert_eq!(put(&store(&cluster.nodes[index]), "after", "1").await, last + 1);
 }
 
-/// An image from the time before the others joined does not know them, so its member goes on alone.
+/// An image taken before the others joined has no record of them, so its member continues as a cluster of one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_diverged_from_an_old_disk_image_is_marked_damaged() {
     let mut cluster = Cluster::new(1).await;

@@ -1,4 +1,4 @@
-//! A member whose data differs from that of the others.
+//! Tests of a member whose data differs from the other members' data.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, free_port, ops, put, put_op, retry};
 use kybern_raftstore::DataComparison;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Changes a value in the data of a stopped member. RocksDB's checksums are right afterwards, as after a fault of the
-/// program or of the memory.
+/// Changes a value in the data of a stopped member. RocksDB's checksums stay valid, as they would after a software bug
+/// or a memory error.
 fn change_value(dir: &Path, key: &[u8]) {
     let db = DB::open_cf(&Options::default(), dir, ["default", "log", "state", "events"]).unwrap();
     let state = db.cf_handle("state").unwrap();
@@ -38,7 +38,7 @@ async fn k9_a_member_with_different_data_refuses_all_requests() {
     let damaged_ids = retry(|| async {
         let leader = cluster.leader().await;
         let damaged_ids = cluster.nodes[leader].store.compare_data().await?.damaged;
-        if damaged_ids.is_empty() { Err(Error::NoLeader("a member did not answer".into())) } else { Ok(damaged_ids) }
+        if damaged_ids.is_empty() { Err(Error::NoLeader("a member did not respond".into())) } else { Ok(damaged_ids) }
     });
     assert_eq!(damaged_ids.await, [id]);
 
@@ -47,7 +47,8 @@ async fn k9_a_member_with_different_data_refuses_all_requests() {
         let damaged = &cluster.nodes[2].store;
         assert_eq!(damaged.id(), id);
         assert!(damaged.data_health().borrow().is_err());
-        let reason = tokio::time::timeout(TIMEOUT, damaged.wait_for_damage()).await.expect("it is known already");
+        let reason =
+            tokio::time::timeout(TIMEOUT, damaged.wait_for_damage()).await.expect("the damage is already recorded");
         assert!(reason.contains("damaged"), "{reason}");
         let (read, written) = tokio::join!(damaged.read_barrier(), damaged.txn(ops(vec![put_op("k", "2")])));
         assert!(matches!(&read, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{read:?}");
@@ -62,10 +63,10 @@ async fn k9_a_member_with_different_data_refuses_all_requests() {
             healthy.read_barrier().await.unwrap();
         }
     };
-    tokio::time::timeout(TIMEOUT, reported).await.expect("the other members know it");
+    tokio::time::timeout(TIMEOUT, reported).await.expect("the damage is reported to the other members");
 }
 
-/// Nobody knows which of two servers is damaged. Here it is the leader, whose data must not spread.
+/// With two servers, it cannot be determined which one is damaged. Here it is the leader, whose data must not spread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn k9_two_servers_with_different_data_work_until_one_is_removed() {
     let mut cluster = Cluster::new(2).await;
@@ -82,7 +83,7 @@ async fn k9_two_servers_with_different_data_work_until_one_is_removed() {
         healthy.transfer_leadership(damaged.id()).await;
         let comparison = damaged.compare_data().await?;
         let has_responses = comparison != DataComparison::default();
-        if has_responses { Ok(comparison) } else { Err(Error::NoLeader("a member did not answer".into())) }
+        if has_responses { Ok(comparison) } else { Err(Error::NoLeader("a member did not respond".into())) }
     });
     let ids = vec![healthy.id(), damaged.id()];
     assert_eq!(comparison.await, DataComparison { damaged: Vec::new(), undecided: ids.clone() });

@@ -68,13 +68,15 @@ async fn cluster() -> (Cluster, Arc<Disks>) {
     (cluster, disks)
 }
 
-/// Waits until a member that satisfies the condition leads.
+/// Waits until a member that satisfies the condition is the leader.
 async fn wait_for_leader(cluster: &Cluster, condition: impl Fn(MemberId) -> bool) {
     let candidates = cluster.nodes.iter().filter(|node| condition(node.store.id())).map(|node| {
         let mut leadership = node.store.leadership();
         Box::pin(async move { leadership.wait_for(|current| current.leading).await.map(drop).unwrap() })
     });
-    tokio::time::timeout(TIMEOUT, futures::future::select_all(candidates)).await.expect("such a leader");
+    tokio::time::timeout(TIMEOUT, futures::future::select_all(candidates))
+        .await
+        .expect("a leader that satisfies the condition");
 }
 
 /// Sends read barriers on every member until its list of full disks satisfies the condition.
@@ -87,7 +89,7 @@ async fn wait_for_full_disks(cluster: &Cluster, condition: impl Fn(&FullDisks) -
             }
         };
         let wait = tokio::time::timeout(TIMEOUT, wait).await;
-        assert!(wait.is_ok(), "member {} says {:?}", node.store.id(), full_disks.borrow());
+        assert!(wait.is_ok(), "member {} reports {:?}", node.store.id(), full_disks.borrow());
     }
 }
 

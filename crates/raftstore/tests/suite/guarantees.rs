@@ -1,7 +1,7 @@
 //! The guarantees of the store, tested with the memory store, one member and three members.
 //!
-//! A test's name begins with the number of its guarantee: K for keys, W for watches. Revisions are compared
-//! relative to the first one, because the members of a cluster are counted in the store too.
+//! A test's name begins with the number of its guarantee: K for keys, W for watches. Revisions are compared relative to
+//! a test's first write, because adding members to a cluster also uses up revisions.
 
 use crate::common::{TestStores, delete, delete_op, events_until, guarded, next, ops, put, put_op, revision};
 use bytes::Bytes;
@@ -139,11 +139,11 @@ async fn k4_revision_plus_one_per_write(fixture: TestStores) {
     let store = fixture.last();
     let first = put(store, "a", "1").await;
     assert_eq!(put(store, "a", "1").await, first + 1, "an equal value is a write");
-    assert_eq!(delete(store, "absent").await, first + 1, "deleting nothing is none");
+    assert_eq!(delete(store, "absent").await, first + 1, "deleting an absent key is not a write");
     let refused = store.txn(guarded(vec![Guard::Absent("a".into())], vec![put_op("a", "2")])).await.unwrap();
-    assert_eq!(revision(&refused), first + 1, "a refused transaction is none");
+    assert_eq!(revision(&refused), first + 1, "a refused transaction is not a write");
     let both = store.txn(ops(vec![put_op("b", "1"), delete_op("a")])).await.unwrap();
-    assert_eq!(revision(&both), first + 2, "several changes are one");
+    assert_eq!(revision(&both), first + 2, "several changes share one revision");
     assert_eq!(revision(&store.txn(ops(vec![])).await.unwrap()), first + 2);
     assert_eq!(store.view().revision(), first + 2);
 }

@@ -52,7 +52,7 @@ async fn k1_k4_k5_acknowledged_writes_survive_a_kill() {
     assert_eq!(member.view().count(b"k", b"l"), 50);
     let mut replay = member.watch("k0".into(), 2).unwrap();
     let values: Vec<String> = events_until(&mut replay, before.0).await.into_iter().map(|event| event.2).collect();
-    assert_eq!(values, ["1", "2"], "W5: the window is there again");
+    assert_eq!(values, ["1", "2"], "W5: the window is restored");
     assert_eq!(put(&member, "k0", "3").await, before.0 + 1);
 }
 
@@ -125,7 +125,7 @@ async fn k1_k9_k10_a_killed_leader_loses_nothing() {
     let mut expected_revisions = BTreeMap::new();
     for writer in writers {
         let (acknowledged, unknown, max_latency) = writer.await.unwrap();
-        println!("{} answered, {} unknown, longest wait {max_latency:?}", acknowledged.len(), unknown.len());
+        println!("{} definite, {} unknown, longest wait {max_latency:?}", acknowledged.len(), unknown.len());
         assert!(max_latency < Duration::from_secs(3), "writes resume within 3 s, not {max_latency:?}");
         expected_revisions.extend(acknowledged);
     }
@@ -134,15 +134,14 @@ async fn k1_k9_k10_a_killed_leader_loses_nothing() {
     for node in &cluster.nodes {
         for (key, revision) in &expected_revisions {
             let found = node.store.get(key.as_bytes()).map_or(0, |kv| kv.mod_revision);
-            assert_eq!(found, *revision, "{key}: acknowledged at this revision, or certainly not applied");
+            assert_eq!(found, *revision, "{key}: acknowledged at this revision, or definitely not applied");
         }
     }
 }
 
-/// The process that [`k1_acknowledged_writes_survive_the_kill_of_the_process`] kills. It is not a test of its
-/// own.
+/// The child process that [`k1_acknowledged_writes_survive_the_kill_of_the_process`] kills, not a real test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by another test, as a process of its own"]
+#[ignore = "run by another test as a child process"]
 async fn writer_process() {
     let parent = std::env::var(CHILD_DIR).unwrap();
     let mut node_dir = TempDir::new_in(&parent).unwrap();
@@ -348,8 +347,8 @@ async fn a_peer_of_another_ca_or_cluster_is_refused() {
     assert_eq!(cluster.nodes.remove(0).store.members().len(), 1);
 }
 
-/// A caller that asked before the member joined learns the leader's id before its address. The barrier must not
-/// wait for its deadline (5 s) then.
+/// A barrier that was requested before the member joined gets the leader's ID before its address. It must then not wait
+/// for its deadline (5 s).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_barrier_requested_before_joining_completes_after_the_join() {
     let cluster = Cluster::new(1).await;

@@ -124,7 +124,7 @@ async fn a_member_that_is_removed_while_it_runs_serves_nothing() {
     assert!(cluster.nodes[0].store.get(b"k").is_none());
 }
 
-/// Writes a new key, and repeats the request until it succeeds, as a client does.
+/// Writes a new key, and retries until the write succeeds, as a client does.
 async fn write_with_retries(store: &Arc<dyn Store>, key: &str) -> Revision {
     let txn = guarded(vec![Guard::Absent(key.to_owned().into())], vec![put_op(key, "1")]);
     let attempts = async {
@@ -210,7 +210,8 @@ async fn a_member_can_change_its_address() {
     cluster.nodes[index].store.wait_for(written, TIMEOUT).await.unwrap();
 }
 
-/// The other member has no quorum, so it cannot store the new address, but it has the longer log, so only it can lead.
+/// The other member has no quorum, so it cannot commit the new address. It has the longer log, so only it can become
+/// the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_members_can_change_its_address() {
     let mut cluster = Cluster::new(2).await;
@@ -225,7 +226,7 @@ async fn one_of_two_members_can_change_its_address() {
     let (dir, _) = cluster.kill(1 - leader);
     let mut leadership = writer.leadership();
     let stepped_down = tokio::time::timeout(TIMEOUT, leadership.wait_for(|current| !current.leading)).await;
-    assert!(matches!(stepped_down, Ok(Ok(_))), "it still leads");
+    assert!(matches!(stepped_down, Ok(Ok(_))), "it is still the leader");
     drop(stepped_down);
     let index = cluster.restart(dir, free_port()).await;
     retry(|| cluster.nodes[index].store.ensure_member(Some(&[]))).await;
@@ -255,7 +256,7 @@ async fn a_member_needed_for_the_quorum_cannot_be_removed() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let dead = cluster.nodes.remove(if leader == 2 { 1 } else { 2 }).store.id();
-    // Another member can be removed as long as this one counts as alive.
+    // Wait until the stopped member counts as dead. Until then, another member could be removed.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let needed = cluster.nodes[1].store.id();
     let result = cluster.nodes[0].store.remove_member(needed).await;

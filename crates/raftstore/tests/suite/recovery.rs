@@ -1,4 +1,4 @@
-//! A new cluster from the data of one member.
+//! Tests of recovering a cluster from the data of one member.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, copy_data, free_port, put};
 use kybern_raftstore::backup::MemberData;
@@ -43,7 +43,7 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     let store: Arc<dyn Store> = recovered.store.clone();
     assert_eq!(store.view().revision(), last + REVISION_BUMP);
     assert_eq!((store.get(b"k199").unwrap().mod_revision, store.get(b"k1")), (last + REVISION_BUMP, None));
-    assert!(matches!(store.watch("k".into(), last), Err(Error::Compacted(_))), "clients list again");
+    assert!(matches!(store.watch("k".into(), last), Err(Error::Compacted(_))), "clients must relist");
     assert_eq!(put(&store, "k0", "2").await, last + REVISION_BUMP + 1);
 
     let peer = [format!("127.0.0.1:{}", recovered.port)];
@@ -85,7 +85,7 @@ async fn only_the_data_of_a_stopped_server_is_recovered() {
     let mut cluster = Cluster::new(2).await;
     cluster.add(|config| config.advertise = std::mem::take(&mut config.advertise).into_witness()).await;
     let open_error = |dir: &Path| StoppedMember::open(dir).err().expect("an error");
-    assert!(matches!(open_error(cluster.nodes[0].dir()), StartError::Open { .. }), "it still runs");
+    assert!(matches!(open_error(cluster.nodes[0].dir()), StartError::Open { .. }), "the member is still running");
     let (witness, _) = cluster.kill(2);
     assert!(matches!(open_error(witness.path()), StartError::WrongRole { .. }));
     assert!(matches!(MemberData::read(witness.path()), Err(StartError::WrongRole { .. })), "it has no keys to save");

@@ -25,7 +25,7 @@ async fn cluster() -> Cluster {
     cluster
 }
 
-/// Writes a key on a member, whatever happens to the others meanwhile.
+/// Waits until a member can reach a leader, and writes a key on it.
 async fn write(node: &Node, key: &str) -> u64 {
     let store = store(node);
     retry(|| async { store.read_barrier().await }).await;
@@ -64,7 +64,8 @@ fn is_witness(node: &Node) -> bool {
     node.store.members().iter().any(|m| m.id == node.store.id() && m.member.is_witness())
 }
 
-/// One server is away, and then the other one is lost, which has written much in the meantime.
+/// One server is down while the other server accepts many writes. Then the other server is lost, and the first
+/// restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn k1_the_witness_replicates_writes_that_only_it_has() {
     for first_lost in 0..2 {
@@ -168,7 +169,7 @@ async fn the_data_of_a_witness_is_never_mistaken_for_an_empty_state() {
     }
 }
 
-/// Answers with the message itself, and refuses an empty one.
+/// Echoes a message, and refuses an empty one.
 struct Echo;
 
 #[async_trait::async_trait]
@@ -188,7 +189,7 @@ async fn servers_relay_messages_to_the_witness() {
         retry(|| async { server.store.read_barrier().await }).await;
     }
     let send = |server: usize, text: &'static str| cluster.nodes[server].store.ask_witness(text.into());
-    assert!(matches!(send(0, "a").await, Err(MessageError::Unavailable(_))), "its program does not answer yet");
+    assert!(matches!(send(0, "a").await, Err(MessageError::Unavailable(_))), "the witness has no handler yet");
     cluster.nodes[WITNESS].store.set_message_handler(Arc::new(Echo));
     assert_eq!((send(0, "a").await, send(1, "b").await), (Ok("a".into()), Ok("b".into())));
     assert_eq!(send(1, "").await, Err(MessageError::Refused("it is empty".into())));

@@ -1,4 +1,4 @@
-//! Members as processes: they start, are killed, join and leave.
+//! A cluster whose members are processes that can be started, killed, added and removed.
 
 use super::hosts::{Hosts, address, run};
 use super::member::{Certificates, Command, PROCESS, Remote, SETTINGS, Settings, Status};
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 /// Timeout of everything that the harness waits for.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Interval at which it asks again.
+/// Interval at which the harness polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Highest id of a member.
@@ -36,7 +36,7 @@ const SMALL_DISK: u64 = 400 << 20;
 /// A member that was started at least once.
 struct Member {
     settings: Settings,
-    /// `None` after its end.
+    /// `None` after the process has exited.
     process: Option<Child>,
     /// Cancelled when the process is killed.
     kill_token: CancellationToken,
@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a function that returns the members that serve clients.
+    /// Returns a closure that lists the members that currently serve clients.
     pub(super) fn find_members(&self) -> impl Fn() -> Vec<Remote> + Clone + Send + use<> {
         let ready = self.ready.clone();
         move || ready.lock().values().cloned().collect()
@@ -85,18 +85,18 @@ impl Cluster {
         self.directory.path().join(format!("{id}.{name}"))
     }
 
-    /// Returns a member, whether it runs or not.
+    /// Returns a handle to a member, whether or not it is running.
     pub(super) fn remote(&self, id: MemberId) -> Remote {
         Remote { id, socket: self.path(id, "socket") }
     }
 
-    /// Adds a member to the cluster, on a small disk of its own if that is requested.
+    /// Adds a member to the cluster. With `has_small_disk`, it gets a separate small file system.
     pub(super) async fn add(&mut self, has_small_disk: bool) -> Result<MemberId, String> {
         let id = match self.find_members()().first() {
             None => FIRST_MEMBER,
             Some(member) => {
                 let allocated: Option<Result<MemberId, Error>> = member.send(&Command::AllocateId).await;
-                allocated.ok_or("no answer")?.map_err(|error| format!("cannot allocate an id: {error}"))?
+                allocated.ok_or("no response")?.map_err(|error| format!("cannot allocate an id: {error}"))?
             }
         };
         self.hosts.add(id);
@@ -139,7 +139,7 @@ impl Cluster {
         command.args(["--ignored", "--exact", PROCESS, "--nocapture"]);
         command.env(SETTINGS, settings).env(sync::RECORD, record);
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
-        member.process = Some(command.spawn().expect("the program ip"));
+        member.process = Some(command.spawn().expect("the `ip` command"));
         member.kill_token = CancellationToken::new();
         let kill_token = member.kill_token.clone();
         let (remote, ready) = (self.remote(id), self.ready.clone());
@@ -170,7 +170,7 @@ impl Cluster {
         }
     }
 
-    /// Waits for the end of a process that aborts by itself. Returns false if it does not.
+    /// Waits for a process to abort by itself. Returns false if it does not.
     pub(super) async fn wait_for_abort(&mut self, id: MemberId) -> bool {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
@@ -192,7 +192,7 @@ impl Cluster {
         }
     }
 
-    /// Kills members as a loss of power does. Returns the number of bytes that were not on their disks.
+    /// Kills members and simulates a power loss. Returns the number of unsynced bytes that were lost.
     pub(super) fn power_off(&mut self, ids: &[MemberId]) -> u64 {
         ids.iter().for_each(|id| self.signal(*id, Signal::SIGKILL));
         let mut lost_bytes = 0;
@@ -216,7 +216,7 @@ impl Cluster {
         true
     }
 
-    /// Starts all members that do not run, and waits until they serve clients.
+    /// Starts all stopped members, and waits until they serve clients.
     pub(super) async fn recover(&mut self) -> Result<(), String> {
         let stopped = self.members.iter().filter(|(_, member)| member.process.is_none()).map(|(id, _)| *id);
         for id in stopped.collect::<Vec<_>>() {
@@ -240,7 +240,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the leader, if a member that serves clients leads.
+    /// Returns the leader, if it is one of the members that serve clients.
     pub(super) async fn leader(&self) -> Option<MemberId> {
         for member in self.find_members()() {
             let response = tokio::time::timeout(Duration::from_secs(1), member.send::<Status>(&Command::Status)).await;
@@ -251,13 +251,13 @@ impl Cluster {
         None
     }
 
-    /// Compares the data of all members after the last revision.
+    /// Waits until all members have applied revision `last` and hold the same data.
     pub(super) async fn compare(&self, last: Revision) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let mut states = BTreeMap::new();
             for member in self.find_members()() {
-                let status: Status = member.send(&Command::Status).await.ok_or("a member does not answer")?;
+                let status: Status = member.send(&Command::Status).await.ok_or("a member does not respond")?;
                 states.insert(member.id, (status.revision, status.checksum));
             }
             let first = states.values().next().copied();

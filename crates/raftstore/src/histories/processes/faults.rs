@@ -1,4 +1,4 @@
-//! One history: a cluster, clients, and one kind of fault that happens several times.
+//! Produces one history: runs a cluster with clients, and injects one kind of fault several times.
 
 use super::cluster::Cluster;
 use super::member::{Command, Status};
@@ -14,20 +14,20 @@ use std::time::Duration;
 const MEMBERS: usize = 3;
 const CLIENTS: usize = 8;
 
-/// Number of times that the fault happens.
+/// Number of times that the fault is injected.
 const ROUNDS: usize = 3;
 
 /// Longest pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Acknowledged writes that a history needs at least.
+/// Minimum number of acknowledged writes in a conclusive history.
 const MIN_WRITES: usize = 100;
 
-/// Number of times that a cut-off member is checked for being behind the others' logs, at most a second apart. On a
-/// busy machine, the clients need long to fill a log.
+/// Maximum number of checks, at most a second apart, of whether the other members have purged entries that a
+/// partitioned member needs. On a busy machine, the clients take a long time to fill a log.
 const MAX_PURGE_CHECKS: usize = 100;
 
-/// Free space that is left on a full disk in bytes: less than the store's reserve, and enough for its log.
+/// Free space left on a full disk, in bytes: less than the store's reserve, but enough for its log.
 const LEFT_ON_FULL_DISK: u64 = 25 << 20;
 
 /// A kind of fault.
@@ -88,7 +88,7 @@ pub(super) async fn run(fault: Fault, seed: u64) -> Outcome {
     Outcome { injected_faults, result, report }
 }
 
-/// A history without its fault, or with too few writes, proves nothing.
+/// Fails if the fault never took effect or there were too few writes: such a history proves nothing.
 fn require_conclusive(summary: Summary, injected_faults: usize) -> Result<Summary, Failure> {
     match (injected_faults, summary.writes) {
         (0, _) => Err(Failure::Inconclusive("the fault did not happen".to_owned())),
@@ -121,13 +121,13 @@ async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &m
     Ok(history)
 }
 
-/// Lets up to so many milliseconds pass, but at least half of them.
+/// Sleeps for a random time between half of `max_millis` and `max_millis`.
 async fn pause(cluster: &mut Cluster, max_millis: usize) {
     let millis = max_millis / 2 + cluster.random.below(max_millis / 2 + 1);
     tokio::time::sleep(Duration::from_millis(millis as u64)).await;
 }
 
-/// Lets a fault happen once, and ends it. Returns true if it took effect.
+/// Injects a fault once, and ends it. Returns true if it took effect.
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
     let ids = cluster.ids();
     let leader = cluster.leader().await.unwrap_or(ids[0]);
@@ -185,8 +185,8 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Cuts a member off from what the others send (`hears`), from what it sends to them, or both. Returns true if packets
-/// were dropped.
+/// Drops the packets to a member (`from_others`), from it (`to_others`), or both, for up to `max_millis`. Returns true
+/// if any packets were dropped.
 async fn partition(
     cluster: &mut Cluster,
     victim: MemberId,
@@ -206,7 +206,7 @@ async fn partition(
     others.iter().chain([&victim]).map(|id| cluster.hosts.heal(*id)).sum::<u64>() > 0
 }
 
-/// Cuts a member off until the others have purged their log. Returns true if it received a snapshot.
+/// Partitions a member until the others have purged their logs. Returns true if it then received a snapshot.
 async fn catch_up(cluster: &mut Cluster, victim: MemberId, others: &[MemberId]) -> Result<bool, String> {
     let before = oldest_revision(cluster, victim).await;
     for other in others {
@@ -239,7 +239,7 @@ async fn needs_snapshot(cluster: &Cluster, victim: MemberId, others: &[MemberId]
     true
 }
 
-/// Returns the oldest revision that a member can replay. Only a snapshot moves it.
+/// Returns the oldest revision that a member can replay. In these tests, only a snapshot advances it.
 async fn oldest_revision(cluster: &Cluster, id: MemberId) -> Option<Revision> {
     let status: Status = cluster.remote(id).send(&Command::Status).await?;
     Some(status.oldest)
@@ -258,7 +258,7 @@ async fn fill_disks(cluster: &mut Cluster, ids: &[MemberId]) -> Result<(), Strin
     files.iter().try_for_each(std::fs::remove_file).map_err(|error| error.to_string())
 }
 
-/// Keeps the data of a failed history. Returns the directory.
+/// Saves the data of a failed history. Returns the report directory.
 fn save_report(mut cluster: Cluster, fault: Fault, seed: u64, history: &History) -> PathBuf {
     let reports = std::env::var_os("KYBERN_REPORTS").map_or_else(std::env::temp_dir, PathBuf::from);
     let report = reports.join(format!("kybern-history-{fault:?}-{seed}"));

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Namespaces begin with this and the id of the process that created them.
+/// Namespace names begin with this prefix, followed by the ID of the process that created them.
 const PREFIX: &str = "kybern-histories-";
 
 /// Family, table and chain of the rules that drop packets.
@@ -80,7 +80,7 @@ impl Hosts {
         run("ip", &[&["netns", "exec", &self.namespace(id), "nft"], arguments].concat())
     }
 
-    /// Drops all packets from one member to another when they arrive, so that the sender notices nothing.
+    /// Drops all packets from one member to another at the receiver, so that the sender gets no error.
     pub(super) fn cut(&self, from: MemberId, to: MemberId) {
         let rule = ["ip", "saddr", &address(from), "counter", "drop"];
         self.nft(to, &[&["add", "rule"], &CHAIN[..], &rule].concat());

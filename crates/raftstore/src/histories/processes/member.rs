@@ -1,4 +1,4 @@
-//! The process of one member, and how others talk to it.
+//! The process of one member, and the protocol that the harness uses to control it.
 
 use super::sync;
 use crate::column_families::{decode, encode};
@@ -27,13 +27,13 @@ use std::sync::atomic::Ordering;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-/// The variable with the [`Settings`] of a member's process.
+/// The environment variable that holds the [`Settings`] of a member's process.
 pub(super) const SETTINGS: &str = "KYBERN_TEST_MEMBER";
 
-/// The name of the test that is a member's process.
+/// The name of the test that serves as the entry point of a member's process.
 pub(super) const PROCESS: &str = "histories::processes::member::member_process";
 
-/// Members that were away for a few seconds receive a snapshot.
+/// A log so short that a member that was down for a few seconds receives a snapshot.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 40_000 };
 
 /// Certificates that all members share.
@@ -107,7 +107,7 @@ impl Settings {
 #[derive(Serialize, Deserialize)]
 pub(super) enum Command {
     Execute(Request),
-    /// Begins a stream of items.
+    /// Starts a stream of watch items.
     Watch(Bytes, Revision),
     /// Creates a cluster, or joins the members at these addresses.
     Join(Option<Vec<String>>),
@@ -127,7 +127,7 @@ pub(super) struct Status {
     pub(super) leads: bool,
     pub(super) revision: Revision,
     pub(super) checksum: u32,
-    /// The first revision that a watch can begin with. It is late after a snapshot.
+    /// The oldest revision from which a watch can start. It jumps forward after a snapshot.
     pub(super) oldest: Revision,
 }
 
@@ -157,7 +157,7 @@ async fn handle(store: &RaftStore, command: Command) -> Vec<u8> {
     }
 }
 
-/// Answers the requests on one connection.
+/// Serves the requests on one connection.
 async fn serve(store: Arc<RaftStore>, stream: UnixStream) {
     let mut stream = Framed::new(stream, LengthDelimitedCodec::new());
     while let Some(Ok(frame)) = stream.next().await {
@@ -187,9 +187,9 @@ async fn send_items(watch: Result<Box<dyn Watch>, Error>, mut stream: Framed<Uni
     }
 }
 
-/// The process of a member. It is not a test of its own.
+/// The entry point of a member's process, not a real test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by the histories, as a process of its own"]
+#[ignore = "run by the history tests as a child process"]
 async fn member_process() {
     set_pdeathsig(Signal::SIGKILL).unwrap();
     let settings: Settings = serde_json::from_str(&std::env::var(SETTINGS).unwrap()).unwrap();
@@ -203,16 +203,16 @@ async fn member_process() {
     }
 }
 
-/// A member's process, as clients reach it.
+/// A client's handle to a member's process.
 #[derive(Clone)]
 pub(super) struct Remote {
     pub(super) id: MemberId,
     pub(super) socket: PathBuf,
 }
 
-/// Receives values of a connection.
+/// Receives the next value from a connection.
 async fn receive<T: DeserializeOwned>(stream: &mut Framed<UnixStream, LengthDelimitedCodec>) -> Option<T> {
-    decode(&stream.next().await?.ok()?, "answer").ok()
+    decode(&stream.next().await?.ok()?, "response").ok()
 }
 
 async fn open(socket: &Path, command: &Command) -> Option<Framed<UnixStream, LengthDelimitedCodec>> {
@@ -222,7 +222,7 @@ async fn open(socket: &Path, command: &Command) -> Option<Framed<UnixStream, Len
 }
 
 impl Remote {
-    /// Sends a request. Returns `None` if no answer arrives.
+    /// Sends a command. Returns `None` if no response arrives.
     pub(super) async fn send<T: DeserializeOwned>(&self, command: &Command) -> Option<T> {
         receive(&mut open(&self.socket, command).await?).await
     }
@@ -244,7 +244,7 @@ impl Endpoint for Remote {
     }
 }
 
-/// A watch of a member's process.
+/// A watch that is served by a member's process.
 struct RemoteWatch(Framed<UnixStream, LengthDelimitedCodec>);
 
 #[async_trait::async_trait]

@@ -1,5 +1,5 @@
-//! Stands between RocksDB and the system calls that sync files: the linker finds these functions before those of the C
-//! library. They record what is on the disk, and can be slow or fail.
+//! Intercepts RocksDB's calls to `fsync` and `fdatasync`: the linker prefers these functions to the C library's. They
+//! record how much of each file has been synced, and can be made slow or made to fail.
 
 use kybern_fuzz::Random;
 use nix::errno::Errno;
@@ -13,10 +13,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Names the file in which a process records what it has synced.
+/// The environment variable that names the file in which a process records what it has synced.
 pub(super) const RECORD: &str = "KYBERN_TEST_SYNC_RECORD";
 
-/// Additional time of each sync, in milliseconds.
+/// Delay added to each sync, in milliseconds.
 pub(super) static DELAY: AtomicU64 = AtomicU64::new(0);
 
 /// True if every sync fails.
@@ -34,7 +34,7 @@ unsafe extern "C" fn fdatasync(file: c_int) -> c_int {
     sync(SYS_fdatasync, file)
 }
 
-#[expect(unsafe_code, reason = "the C library's function is the one above")]
+#[expect(unsafe_code, reason = "the functions above replace the C library's wrappers")]
 fn sync(call: c_long, file: c_int) -> c_int {
     // The disks of a simulation are in memory.
     if crate::simulation::is_running() {
@@ -45,7 +45,7 @@ fn sync(call: c_long, file: c_int) -> c_int {
         return -1;
     }
     std::thread::sleep(Duration::from_millis(DELAY.load(Ordering::Relaxed)));
-    // Only what was written before the call is certainly on the disk after it.
+    // Only data that was written before the call is guaranteed to be on disk after it.
     let synced = record().and_then(|record| Some((record, std::fs::metadata(format!("/proc/self/fd/{file}")).ok()?)));
     // SAFETY: the call only takes a file descriptor, and checks it.
     let result = unsafe { syscall(call, file) } as c_int;
@@ -56,15 +56,14 @@ fn sync(call: c_long, file: c_int) -> c_int {
     result
 }
 
-/// Returns the file for the record, if this process has one.
+/// Returns the file in which syncs are recorded, if this process has one.
 fn record() -> Option<&'static File> {
     static FILE: OnceLock<Option<File>> = OnceLock::new();
     let open = || File::options().create(true).append(true).open(std::env::var_os(RECORD)?).ok();
     FILE.get_or_init(open).as_ref()
 }
 
-/// Takes back what the files of a killed process contain beyond its last syncs, as a loss of power does. Returns the
-/// number of lost bytes.
+/// Simulates a power loss by truncating data that a killed process had not synced. Returns the number of lost bytes.
 pub(super) fn lose_unsynced(directory: &Path, record: &Path, random: &mut Random) -> io::Result<u64> {
     let text = std::fs::read_to_string(record)?;
     let syncs = text.lines().filter_map(|line| {
@@ -78,7 +77,7 @@ pub(super) fn lose_unsynced(directory: &Path, record: &Path, random: &mut Random
         let metadata = file.metadata()?;
         let length = metadata.len();
         let synced_length = synced.get(&metadata.ino()).copied().unwrap_or(0).min(length);
-        // A part of the rest may have reached the disk. It can end in the middle of a record.
+        // Part of the unsynced data may have reached the disk, possibly ending in the middle of a record.
         let torn_length = if random.one_in(2) { random.below((length - synced_length) as usize + 1) as u64 } else { 0 };
         if synced_length + torn_length < length {
             File::options().write(true).open(file.path())?.set_len(synced_length + torn_length)?;

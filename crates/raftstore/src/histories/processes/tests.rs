@@ -1,4 +1,4 @@
-//! Runs histories: two with all other tests, and as many as there is time for on demand.
+//! The history tests: two run with the regular tests, and the soak tests run on demand for a given time.
 
 use super::faults::{ALL_FAULTS, Fault, Outcome, run};
 use crate::histories::Failure;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Number of histories that [`power_losses`] must check, and that it runs at most.
+/// Number of conclusive histories that [`power_losses`] needs, and the maximum number that it runs.
 const CHECKED_HISTORIES: usize = 50;
 const MAX_HISTORIES: usize = 100;
 
@@ -20,7 +20,7 @@ struct Row {
     writes: usize,
 }
 
-/// Runs histories with these faults in turn until the results satisfy `is_enough`, and prints a table.
+/// Runs histories, cycling through the faults, until the results satisfy `is_enough`. Prints a table of the results.
 async fn run_many(faults: &[Fault], is_enough: impl Fn(&BTreeMap<String, Row>) -> bool) -> BTreeMap<String, Row> {
     let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first_seed = env_number("KYBERN_SOAK_SEED").unwrap_or(1);
@@ -36,9 +36,9 @@ async fn run_many(faults: &[Fault], is_enough: impl Fn(&BTreeMap<String, Row>) -
         };
         record_outcome(table.entry(format!("{fault:?}")).or_default(), *fault, seed, outcome);
     }
-    println!("fault                  histories  faults  void  violated   writes");
+    println!("fault                  histories  faults  inconclusive  violated   writes");
     for (fault, Row { histories, injected_faults, inconclusive, violated, writes }) in &table {
-        println!("{fault:<22} {histories:>9} {injected_faults:>7} {inconclusive:>5} {violated:>9} {writes:>8}");
+        println!("{fault:<22} {histories:>9} {injected_faults:>7} {inconclusive:>13} {violated:>9} {writes:>8}");
     }
     table
 }
@@ -65,16 +65,16 @@ fn violated(table: &BTreeMap<String, Row>) -> usize {
     table.values().map(|row| row.violated).sum()
 }
 
-/// Runs a history, and another one if it is void.
+/// Runs a history, and retries with another seed if it is inconclusive.
 async fn check_fault(fault: Fault) {
     for seed in 1..=3 {
         match run(fault, seed).await.result {
             Ok(_) => return,
-            Err(Failure::Inconclusive(reason)) => println!("void: {reason}"),
+            Err(Failure::Inconclusive(reason)) => println!("inconclusive: {reason}"),
             Err(violations) => panic!("{violations}"),
         }
     }
-    panic!("all histories are void");
+    panic!("all histories are inconclusive");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,18 +89,15 @@ async fn an_isolated_leader_breaks_no_guarantee() {
 
 /// For `cargo xtask soak store`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes as long as the variable says"]
+#[ignore = "runs for KYBERN_SOAK_MINUTES"]
 async fn many_histories() {
     let minutes = std::env::var("KYBERN_SOAK_MINUTES").ok().and_then(|text| text.parse().ok()).unwrap_or(10);
     let end = Instant::now() + Duration::from_secs(60 * minutes);
     let table = run_many(&ALL_FAULTS, |_| Instant::now() >= end).await;
     assert_eq!(violated(&table), 0, "see the reports above");
-    assert!(
-        table.values().any(|row| row.inconclusive < row.histories),
-        "all histories are void, so nothing was checked"
-    );
+    assert!(table.values().any(|row| row.inconclusive < row.histories), "all histories are inconclusive");
     for (fault, row) in &table {
-        assert!(row.histories < 3 || row.inconclusive < row.histories, "all histories with {fault} are void");
+        assert!(row.histories < 3 || row.inconclusive < row.histories, "all {fault} histories are inconclusive");
     }
 }
 
@@ -115,7 +112,7 @@ async fn power_losses() {
     };
     let table = run_many(&[Fault::PowerLoss, Fault::PowerLossOfMajority], is_enough).await;
     assert_eq!(violated(&table), 0, "acknowledged writes were lost, or other guarantees broken");
-    assert!(checked(&table) >= CHECKED_HISTORIES, "only {} histories are not void", checked(&table));
+    assert!(checked(&table) >= CHECKED_HISTORIES, "only {} histories are conclusive", checked(&table));
     let (losses, writes) = (sum(&table, |row| row.injected_faults), sum(&table, |row| row.writes));
     println!("{losses} power losses, 0 of {writes} acknowledged writes lost");
 }
