@@ -35,7 +35,7 @@ pub struct KeyValue {
     /// The value.
     #[prost(bytes = "bytes", tag = "5")]
     pub value: Bytes,
-    /// The id of the key's lease, or 0.
+    /// The ID of the key's lease, or 0.
     #[prost(int64, tag = "6")]
     pub lease: i64,
 }

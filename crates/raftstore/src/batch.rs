@@ -76,6 +76,7 @@ impl Batch {
 
 #[derive(Serialize, Deserialize)]
 struct WireProposal<'a> {
+    /// The proposal's ID.
     ticket: ProposalId,
     term: u64,
     #[serde(borrow)]
@@ -113,6 +114,7 @@ enum WireOp<'a> {
         #[serde(borrow)]
         key: Raw<'a>,
         value: Raw<'a>,
+        /// The revision offset.
         stamp: Option<u32>,
         lease: i64,
         ttl: Option<u64>,

@@ -69,7 +69,7 @@ pub(crate) mod meta {
     pub(crate) const IDENTITY: &[u8] = b"identity";
     /// The last vote.
     pub(crate) const VOTE: &[u8] = b"vote";
-    /// The last purged log id.
+    /// The last purged log ID.
     pub(crate) const PURGED: &[u8] = b"purged";
     /// [`super::Applied`].
     pub(crate) const APPLIED: &[u8] = b"applied";
@@ -81,9 +81,9 @@ pub(crate) mod meta {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) format: u32,
-    /// The cluster's id.
+    /// The cluster's ID.
     pub(crate) cluster: String,
-    /// The member's id.
+    /// The member's ID.
     pub(crate) member: u64,
     /// Number of times that this member has been started. Older versions derive proposal IDs from it.
     pub(crate) runs: u32,
@@ -197,6 +197,7 @@ struct ValueHeader {
     mod_revision: Revision,
     version: u64,
     lease: i64,
+    /// The revision offset.
     stamp: Option<u32>,
     ttl: u64,
 }

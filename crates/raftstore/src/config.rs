@@ -63,9 +63,9 @@ impl LogLimits {
 pub struct Config {
     /// The data directory. It is created if it is missing.
     pub data_dir: PathBuf,
-    /// The cluster's id (visible ASCII). `None`: read it from the data directory.
+    /// The cluster's ID (visible ASCII). `None`: read it from the data directory.
     pub cluster: Option<String>,
-    /// This member's id: `RaftStore::FIRST_MEMBER` for the first member of a cluster, an allocated id for the
+    /// This member's ID: `RaftStore::FIRST_MEMBER` for the first member of a cluster, an allocated ID for the
     /// others. `None`: read it from the data directory.
     pub id: Option<MemberId>,
     /// `host:port` to listen on for the other members.
@@ -118,7 +118,7 @@ pub enum StartError {
         /// The owner of the data: `a witness` or `a server`.
         found: &'static str,
     },
-    /// The data directory is empty, and the configuration names no cluster or member id.
+    /// The data directory is empty, and the configuration names no cluster or member ID.
     #[error("cannot start the store: {0} is empty; create a cluster or join one")]
     Uninitialized(PathBuf),
     /// The data was written by a newer version.

@@ -73,7 +73,7 @@ impl MemberContext {
         self.raft.server_metrics().borrow_watched().membership_config.get_node(&id).cloned()
     }
 
-    /// Returns true if the cluster has a member with this id.
+    /// Returns true if the cluster has a member with this ID.
     pub(crate) fn has_member(&self, id: MemberId) -> bool {
         self.raft.server_metrics().borrow_watched().membership_config.get_node(&id).is_some()
     }
@@ -89,7 +89,7 @@ impl MemberContext {
         self.is_witness || self.space.is_full() || self.data.is_damaged()
     }
 
-    /// Returns the ids of the voters.
+    /// Returns the IDs of the voters.
     pub(crate) fn voters(&self) -> Vec<MemberId> {
         self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
     }

@@ -22,7 +22,7 @@ const ATTEMPTS: usize = 5;
 
 /// All keys of one member, and the cluster that it belongs to.
 pub struct MemberData {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: String,
     /// The member's addresses.
     pub member: Member,

@@ -90,7 +90,7 @@ pub fn disk_usage(dir: &Path) -> std::io::Result<DiskUsage> {
 /// The members whose disks are full, according to the leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FullDisks {
-    /// Their ids, in ascending order.
+    /// Their IDs, in ascending order.
     pub members: Vec<MemberId>,
     /// True while the cluster refuses new data, because no quorum of the members has free space.
     pub refuses_data: bool,
@@ -269,7 +269,10 @@ async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
     let disk_state = |id: MemberId| if id == context.id { own_state } else { space.disk_state(id, time_as_leader) };
     let full_disks = FullDisks::from_voters(&voters.into_iter().map(|id| (id, disk_state(id))).collect::<Vec<_>>());
     if full_disks.refuses_data && !space.refuses_data() {
-        tracing::warn!(members = ?full_disks.members, "most disks are full: the cluster refuses new data until there is free space");
+        tracing::warn!(
+            members = ?full_disks.members,
+            "most disks are full: the cluster refuses new data until there is free space"
+        );
     }
     space.update(full_disks);
     if context.data.is_damaged() {

@@ -294,7 +294,7 @@ impl RaftLogStorage<Types> for Log {
             state.remove_entries(|index| index <= upto.index);
             state.flushed = state.flushed.max(upto.index);
         }
-        // openraft waits for this call in its core task, so a slow disk could cost a leader its lease. No sync
+        // openraft waits for this call in its main task, so a slow disk could cost a leader its lease. No sync
         // is needed: the write-ahead log keeps the order of writes.
         self.disk
             .write_unsynced(vec![meta_row(meta::PURGED, &upto), RowChange::DropUpTo(Family::Log, key(upto.index))]);

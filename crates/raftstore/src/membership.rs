@@ -1,4 +1,4 @@
-//! Cluster membership: joining, leaving, and ids that are never reused.
+//! Cluster membership: joining, leaving, and IDs that are never reused.
 
 use crate::context::{MemberContext, Route};
 use crate::known_bugs::{KnownBug, is_on};
@@ -65,13 +65,13 @@ impl From<String> for JoinError {
     }
 }
 
-/// Returns all members, ordered by id.
+/// Returns all members, ordered by ID.
 pub(crate) fn members(context: &MemberContext) -> Vec<MemberInfo> {
     let config = context.raft.server_metrics().borrow_watched().membership_config.clone();
     members_of(&config)
 }
 
-/// Returns the members of a configuration, ordered by id.
+/// Returns the members of a configuration, ordered by ID.
 pub(crate) fn members_of(config: &Membership) -> Vec<MemberInfo> {
     let voters: BTreeSet<MemberId> = config.voter_ids().collect();
     let info =
@@ -79,7 +79,7 @@ pub(crate) fn members_of(config: &Membership) -> Vec<MemberInfo> {
     config.nodes().map(info).collect()
 }
 
-/// Allocates an id that no member has or ever had.
+/// Allocates an ID that no member has or ever had.
 pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Error> {
     let increment = Op::Add { key: Bytes::from_static(ALLOCATED), delta: 1, max: i64::MAX };
     match propose(context, &Txn { ops: vec![increment], ..Txn::default() }).await? {
@@ -190,7 +190,7 @@ fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index:
     replicated.get(&id).copied().flatten().is_some_and(|log| log.index >= needed)
 }
 
-/// Removes a member from the cluster; runs on the leader. The id is never reused.
+/// Removes a member from the cluster; runs on the leader. The ID is never reused.
 pub(crate) async fn remove_member(context: &MemberContext, id: MemberId) -> Result<(), String> {
     let _membership_lock = context.membership.lock().await;
     match members(context).into_iter().find(|m| m.id == id) {

@@ -19,7 +19,7 @@ pub struct KeyValue {
     pub mod_revision: Revision,
     /// Number of writes since the creation, starting at 1.
     pub version: u64,
-    /// The lease id, or 0.
+    /// The lease ID, or 0.
     pub lease: i64,
     /// Offset in `value` of the decimal digits of `mod_revision`, if the value contains them.
     pub revision_offset: Option<u32>,
@@ -65,7 +65,7 @@ pub enum Op {
         value: Bytes,
         /// Offset at which the revision is inserted.
         revision_offset: Option<u32>,
-        /// The lease id, or 0.
+        /// The lease ID, or 0.
         lease: i64,
         /// Seconds until the leader proposes the key's deletion (used for events). `None` means never.
         ttl: Option<u64>,

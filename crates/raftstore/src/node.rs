@@ -81,10 +81,10 @@ pub struct RaftStore {
 }
 
 impl RaftStore {
-    /// The id of the member that creates a cluster.
+    /// The ID of the member that creates a cluster.
     pub const FIRST_MEMBER: MemberId = FIRST_MEMBER;
 
-    /// Returns the cluster and member id of a data directory, or `None` if it is empty.
+    /// Returns the cluster and member ID of a data directory, or `None` if it is empty.
     ///
     /// # Errors
     /// If the directory holds data that cannot be read.
@@ -243,7 +243,7 @@ impl RaftStore {
         self.barrier.wait().await.map(drop)
     }
 
-    /// Allocates an id that no member has or ever had.
+    /// Allocates an ID that no member has or ever had.
     ///
     /// # Errors
     /// The errors of [`Store::txn`].
@@ -313,12 +313,12 @@ impl RaftStore {
         data_health::compare(&self.context).await
     }
 
-    /// Returns this member's id.
+    /// Returns this member's ID.
     pub fn id(&self) -> MemberId {
         self.context.id
     }
 
-    /// Returns the cluster's id.
+    /// Returns the cluster's ID.
     pub fn cluster(&self) -> &str {
         &self.context.cluster
     }

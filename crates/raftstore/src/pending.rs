@@ -52,7 +52,7 @@ impl Pending {
         self.run
     }
 
-    /// Returns a new proposal id and the receiver of its result.
+    /// Returns a new proposal ID and the receiver of its result.
     pub(crate) fn register(&self) -> (ProposalId, oneshot::Receiver<TxnResult>) {
         let (sender, receiver) = oneshot::channel();
         let mut inner = self.inner.lock();
@@ -62,7 +62,7 @@ impl Pending {
         (ProposalId { run: self.run, number }, receiver)
     }
 
-    /// Returns true if this member issued the id in this run.
+    /// Returns true if this member issued the ID in this run.
     pub(crate) fn is_ours(&self, id: ProposalId) -> bool {
         id.run == self.run
     }
@@ -71,7 +71,8 @@ impl Pending {
     /// caller has given up: the transaction must not be proposed then.
     pub(crate) fn mark_proposed(&self, number: u64, term: u64) -> bool {
         let mut inner = self.inner.lock();
-        // An entry of a later term may have been applied in the meantime. Nothing would resolve the proposal then.
+        // If a later term is already applied, the proposal cannot commit. It stays unmarked, because
+        // `fail_older_terms` has already run and would not resolve it.
         if term < inner.term {
             return inner.waiting.contains_key(&number);
         }

@@ -74,12 +74,12 @@ impl StoppedMember {
         })
     }
 
-    /// Returns the id of the member's cluster.
+    /// Returns the ID of the member's cluster.
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
-    /// Returns the member's id.
+    /// Returns the member's ID.
     pub fn id(&self) -> MemberId {
         self.id
     }

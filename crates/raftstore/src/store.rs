@@ -64,7 +64,7 @@ pub struct Leadership {
     pub term: u64,
     /// True if this member is the leader and holds a lease from a quorum.
     pub leading: bool,
-    /// The leader's member id, if it is known.
+    /// The leader's member ID, if it is known.
     pub leader: Option<u64>,
 }
 

@@ -5,10 +5,10 @@ use openraft::impls::leader_id_std::LeaderId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A member's id. It is never reused.
+/// A member's ID. It is never reused.
 pub type MemberId = u64;
 
-/// The id of the member that creates a cluster.
+/// The ID of the member that creates a cluster.
 pub(crate) const FIRST_MEMBER: MemberId = 1;
 
 /// The addresses of a member.
@@ -63,7 +63,7 @@ impl Member {
 /// A member's entry in the cluster's membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its id.
+    /// Its ID.
     pub id: MemberId,
     /// Its addresses.
     pub member: Member,
@@ -89,7 +89,7 @@ pub(crate) type Membership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 pub(crate) type CommittedLeader = openraft::alias::CommittedLeaderIdOf<Types>;
 
-/// Returns the id of the log entry at an index, written by the leader of a term.
+/// Returns the ID of the log entry at an index, written by the leader of a term.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeader::new(term), index)
 }

@@ -43,7 +43,7 @@ const MAX_WATCHER_PAUSE_MILLIS: usize = 6_000;
 
 /// A client's access to one member.
 pub(crate) trait Endpoint: Clone + Send + Sync + 'static {
-    /// Returns the member's id.
+    /// Returns the member's ID.
     fn member(&self) -> MemberId;
 
     /// Sends a request. Returns `None` if no response arrives.

@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 pub(crate) const CLUSTER: &str = "kybern-cluster";
 /// Metadata key for the member that the caller expects at this address.
 pub(crate) const TARGET: &str = "kybern-member";
-/// Metadata key for the id of the caller.
+/// Metadata key for the ID of the caller.
 pub(crate) const CALLER: &str = "kybern-caller";
 
 /// Maximum message size in bytes: enough for a group of transactions or a read of the log.

@@ -171,7 +171,7 @@ impl Service {
     }
 }
 
-/// Returns the id of the member that sent a request. Old versions do not send it.
+/// Returns the ID of the member that sent a request. Old versions do not send it.
 fn caller(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(CALLER)?.to_str().ok()?.parse().ok()
 }

@@ -65,7 +65,7 @@ impl Run {
     }
 }
 
-/// The running members by id.
+/// The running members by ID.
 pub(super) type Runs = Arc<Mutex<BTreeMap<MemberId, Run>>>;
 
 /// A simulated cluster.

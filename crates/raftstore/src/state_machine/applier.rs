@@ -1,7 +1,7 @@
 //! Implements openraft's state machine: applies entries with [`super::apply`], queues their rows for the disk,
 //! publishes the result to readers and watchers, and returns the outcomes to the callers.
 //!
-//! The rows of a round (values, events, applied id, membership) are one batch that reaches the disk with the
+//! The rows of a round (values, events, applied ID, membership) are one batch that reaches the disk with the
 //! next flush, see `disk`. After a crash a member therefore loads an older state and applies the rest from the
 //! log again. It serves reads only after that (`node::RaftStore::catch_up`).
 

@@ -66,7 +66,7 @@ impl SnapshotAssembler {
     }
 }
 
-/// Returns the rows of a chunk. Ends after the first damaged one.
+/// Returns the rows of a chunk. A row with invalid lengths ends the iteration with an error.
 pub(crate) fn chunk_rows(chunk: &[u8]) -> impl Iterator<Item = Result<KeyValue, CorruptRow>> {
     let mut rest = chunk;
     std::iter::from_fn(move || {

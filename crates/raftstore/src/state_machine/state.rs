@@ -54,8 +54,8 @@ impl State {
         Box::new(self.map.range::<_, [u8]>((Bound::Included(start), upper)).map(|(_, kv)| kv))
     }
 
-    /// Returns a CRC-32 of all keys, values and metadata in key order. It is the same on all members at one
-    /// revision. Members of different versions compare it, so its definition must not change.
+    /// Returns a CRC-32 of all keys with their values, revisions and versions, in key order. It is the same on all
+    /// members at one revision. Members that run different releases compare it, so it must never change.
     pub(crate) fn checksum(&self) -> u32 {
         let mut hash = crc32fast::Hasher::new();
         hash.update(&self.revision.to_be_bytes());

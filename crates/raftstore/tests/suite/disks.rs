@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The disks of a cluster's members, by id starting at 1. A full disk has no free space at all.
+/// The disks of a cluster's members, by ID starting at 1. A full disk has no free space at all.
 #[derive(Default)]
 struct Disks([AtomicBool; 3]);
 

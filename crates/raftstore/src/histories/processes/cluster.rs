@@ -27,7 +27,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the harness polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Highest id of a member.
+/// Highest ID of a member.
 const MAX_MEMBERS: MemberId = 20;
 
 /// Size of a small disk in bytes.
@@ -76,7 +76,7 @@ impl Cluster {
         move || ready.lock().values().cloned().collect()
     }
 
-    /// Returns the ids of all members.
+    /// Returns the IDs of all members.
     pub(super) fn ids(&self) -> Vec<MemberId> {
         self.members.keys().copied().collect()
     }

@@ -31,7 +31,7 @@ pub(super) fn address(id: MemberId) -> String {
 }
 
 impl Hosts {
-    /// Creates the bridge in a namespace of its own.
+    /// Creates the bridge in a separate namespace.
     pub(super) fn new() -> Self {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         delete_leftovers();
