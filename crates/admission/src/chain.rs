@@ -72,10 +72,10 @@ impl Chain {
             .map(|(plugin, _)| plugin)
             .collect();
         let chain = Self { plugins };
-        if chain.runs(EVENT_RATE_LIMIT) && options.event_limits.is_empty() {
+        if chain.is_enabled(EVENT_RATE_LIMIT) && options.event_limits.is_empty() {
             return Err(Error::NotConfigured(EVENT_RATE_LIMIT));
         }
-        if chain.runs(IMAGE_POLICY_WEBHOOK) && options.image_policy.is_none() {
+        if chain.is_enabled(IMAGE_POLICY_WEBHOOK) && options.image_policy.is_none() {
             return Err(Error::NotConfigured(IMAGE_POLICY_WEBHOOK));
         }
         Ok(chain)
@@ -92,7 +92,7 @@ impl Chain {
     }
 
     /// Returns true if the plugin with this name is enabled.
-    pub fn runs(&self, name: &str) -> bool {
+    pub fn is_enabled(&self, name: &str) -> bool {
         self.plugins.iter().any(|plugin| plugin.name() == name)
     }
 

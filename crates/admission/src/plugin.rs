@@ -69,7 +69,7 @@ pub struct AdmissionContext<'a> {
     pub is_allowed: &'a (dyn Fn(&Attributes) -> bool + Sync),
     /// Requests an external call, for example to a webhook. The plugin's current result is then ignored, and the plugin
     /// is called again when the external call has finished.
-    pub run_first: &'a (dyn Fn(ExternalCall<'static>) + Sync),
+    pub call_external: &'a (dyn Fn(ExternalCall<'static>) + Sync),
     /// Signals that the plugin rejected the request because an object is missing that a controller is about to create.
     /// The plugin is retried for about a second, until the object exists.
     pub await_object: &'a (dyn Fn() + Sync),

@@ -246,7 +246,7 @@ impl Stages {
             objects: lister.as_ref(),
             ids: &SystemIdGenerator,
             is_allowed: &allow,
-            run_first: &first,
+            call_external: &first,
             await_object: &|| {},
             add_annotation: &|_, _| {},
             warn: &|_| {},

@@ -12,10 +12,10 @@ pub enum Error {
     #[error("cannot accept connections")]
     Accept(#[source] std::io::Error),
     /// The server could not write one of the objects that it creates at startup.
-    #[error("cannot write {what}")]
+    #[error("cannot write {object_name}")]
     Bootstrap {
         /// Describes the object.
-        what: String,
+        object_name: String,
         /// The error that the write returned.
         #[source]
         source: Status,

@@ -152,7 +152,7 @@ impl OpenApi {
                     Format::Json => v2::document(&parts, format),
                     Format::Protobuf => v2::document(&self.parts(Format::Json), Format::Json),
                 };
-                parts.push(Arc::new(Part::of_remote(&decompress(&local_json), &self.remote, format)));
+                parts.push(Arc::new(Part::for_remote(&decompress(&local_json), &self.remote, format)));
             }
             v2::document(&parts, format)
         })
@@ -164,8 +164,8 @@ impl OpenApi {
         let [built_in, custom_defs] =
             [&built_in, &custom].map(|kinds| kinds.iter().map(|kind| &*kind.def).collect::<Vec<_>>());
         let mut parts = vec![
-            self.part(String::new(), format, || Part::of_built_in(&built_in, format)),
-            Arc::new(Part::of_groups(&built_in, &custom_defs, format)),
+            self.part(String::new(), format, || Part::for_built_in(&built_in, format)),
+            Arc::new(Part::for_custom_groups(&built_in, &custom_defs, format)),
         ];
         let part = |kind: &&ServedKind| self.part(kind.identity(), format, || Part::for_custom(&kind.def, format));
         parts.extend(custom.iter().map(part));

@@ -168,7 +168,7 @@ impl ApiServer {
 
     /// Returns a transport with the server's own identity, which can write objects before any RBAC role exists.
     pub fn own_transport(&self) -> LocalTransport {
-        LocalTransport::of_server(self.0.clone())
+        LocalTransport::for_server(self.0.clone())
     }
 
     /// Creates the system's namespaces and priority classes unless they exist.

@@ -4,7 +4,7 @@ use kybern_api::json::Json;
 use kybern_cel::decl_type::DeclType;
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, EvalError, Limits, Program, Type};
-use kybern_fuzz::{Run, Watched, mutate};
+use kybern_fuzz::{ExecutionGuard, Run, mutate};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ fn any_expression_is_refused_or_ends() {
         let from = run.pick();
         let text = if run.random.one_in(2) { mutate::text(&from, &mut run.random) } else { mixed(&from, &run.pick()) };
         let answer = {
-            let _watched = Watched::new("expression", text.as_bytes());
+            let _watched = ExecutionGuard::new("expression", text.as_bytes());
             answer(&text, &environment, Json::from(&document))
         };
         run.learn(text, &answer);

@@ -186,7 +186,7 @@ fn a_walk_through_a_damaged_tree_terminates() {
 /// `cargo xtask soak fuzz` runs this for longer.
 mod fuzz {
     use super::*;
-    use kybern_fuzz::{Run, Watched, mutate, told};
+    use kybern_fuzz::{ExecutionGuard, Run, mutate, result_text};
 
     #[test]
     fn malformed_databases_are_refused_or_read() {
@@ -198,8 +198,8 @@ mod fuzz {
             let (mut input, other) = (run.pick(), run.pick());
             mutate::bytes(&mut input, &other, &mut run.random);
             input.resize(input.len().next_multiple_of(PAGE_SIZE), 0);
-            let watched = Watched::new("an etcd database", &input);
-            let outcome = told(read(&input));
+            let watched = ExecutionGuard::new("an etcd database", &input);
+            let outcome = result_text(read(&input));
             drop(watched);
             run.learn(input, &outcome);
         }

@@ -69,7 +69,7 @@ pub trait Access: Send + Sync + 'static {
 pub(crate) type Permissions = BTreeSet<Permission>;
 
 /// Returns the certificates of the client that sent a request.
-pub(crate) fn client_of<T>(request: &Request<T>) -> ClientCertificates {
+pub(crate) fn client_certificates<T>(request: &Request<T>) -> ClientCertificates {
     request.extensions().get::<ClientCertificates>().cloned().unwrap_or_default()
 }
 
@@ -79,7 +79,7 @@ impl Api {
     /// # Errors
     /// `Unauthenticated`.
     pub(crate) fn user<T>(&self, request: &Request<T>) -> Result<UserInfo, Status> {
-        self.authenticate(&client_of(request))
+        self.authenticate(&client_certificates(request))
     }
 
     fn authenticate(&self, client: &ClientCertificates) -> Result<UserInfo, Status> {
@@ -116,7 +116,7 @@ impl Api {
     /// # Errors
     /// See [`Self::user`] and [`Self::authorize`].
     pub(crate) async fn check<T>(&self, request: &Request<T>, permission: Permission) -> Result<(), Status> {
-        let client = client_of(request);
+        let client = client_certificates(request);
         self.check_client(&client, Permissions::from([permission])).await
     }
 

@@ -145,14 +145,14 @@ impl Api {
             let _permit = permit;
             work(api)
         };
-        self.blocking_at_once(work).await
+        self.blocking_unthrottled(work).await
     }
 
     /// Like [`Self::blocking`], but does not wait for other long requests. The caller must limit these calls.
     ///
     /// # Errors
     /// Any error that `work` returns.
-    pub(crate) async fn blocking_at_once<T: Send + 'static>(
+    pub(crate) async fn blocking_unthrottled<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {

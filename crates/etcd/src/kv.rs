@@ -51,10 +51,10 @@ impl wire::kv_server::Kv for Handler {
             self.0.read_barrier().await?;
         }
         if request.range_end.is_empty() && request.revision == 0 {
-            return self.0.range_now(&request).map(Response::new);
+            return self.0.serve_range(&request).map(Response::new);
         }
         // Reading many keys or a past revision can be slow, and must not block other requests.
-        self.0.blocking(move |api| api.range_now(&request)).await.map(Response::new)
+        self.0.blocking(move |api| api.serve_range(&request)).await.map(Response::new)
     }
 
     async fn put(&self, request: Request<wire::PutRequest>) -> Reply<wire::PutResponse> {

@@ -15,7 +15,7 @@ impl Api {
     ///
     /// # Errors
     /// `OutOfRange` if the revision is not available.
-    pub(crate) fn range_now(&self, request: &wire::RangeRequest) -> Result<wire::RangeResponse, Status> {
+    pub(crate) fn serve_range(&self, request: &wire::RangeRequest) -> Result<wire::RangeResponse, Status> {
         let (view, current) = if request.revision > 0 {
             (self.view_at(request.revision)?, self.store.view().revision())
         } else {

@@ -78,10 +78,10 @@ impl<I: Clone> Run<I> {
     ///
     /// # Panics
     /// If the process's memory has grown too much, or there were fewer than `min_shapes` different results.
-    pub fn report(&self, what: &str, min_shapes: usize) {
+    pub fn report(&self, target_name: &str, min_shapes: usize) {
         let growth = resident_memory().saturating_sub(self.initial_memory);
         println!(
-            "fuzz {what}: {} executions, corpus of {} ({} seeds, {} kept), {} MiB more memory",
+            "fuzz {target_name}: {} executions, corpus of {} ({} seeds, {} kept), {} MiB more memory",
             self.executions,
             self.seeds.len() + self.discovered.len(),
             self.seeds.len(),
@@ -97,7 +97,7 @@ impl<I: Clone> Run<I> {
 #[derive(Debug, Clone)]
 pub struct Sample<R> {
     /// The name of the format.
-    pub what: &'static str,
+    pub target_name: &'static str,
     /// The decoder.
     pub read: R,
     /// The input.
@@ -107,37 +107,37 @@ pub struct Sample<R> {
 impl<R> Sample<R> {
     /// Creates a sample from each row of format name, decoder and input.
     pub fn table(rows: impl IntoIterator<Item = (&'static str, R, Vec<u8>)>) -> Vec<Self> {
-        rows.into_iter().map(|(what, read, bytes)| Self { what, read, bytes }).collect()
+        rows.into_iter().map(|(target_name, read, bytes)| Self { target_name, read, bytes }).collect()
     }
 }
 
 /// Returns the error message of a decoder, or "read" if it succeeded.
-pub fn told<T, E: std::fmt::Display>(result: Result<T, E>) -> String {
+pub fn result_text<T, E: std::fmt::Display>(result: Result<T, E>) -> String {
     result.map_or_else(|e| e.to_string(), |_| "read".into())
 }
 
 /// A guard for one execution. Reports the input if the execution panics or takes too long.
 #[derive(Debug)]
-pub struct Watched<'a> {
-    what: &'a str,
+pub struct ExecutionGuard<'a> {
+    target_name: &'a str,
     input: &'a [u8],
     started_at: Instant,
 }
 
-impl<'a> Watched<'a> {
+impl<'a> ExecutionGuard<'a> {
     /// Starts an execution, which ends when the guard is dropped.
-    pub fn new(what: &'a str, input: &'a [u8]) -> Self {
-        Self { what, input, started_at: now() }
+    pub fn new(target_name: &'a str, input: &'a [u8]) -> Self {
+        Self { target_name, input, started_at: now() }
     }
 }
 
-impl Drop for Watched<'_> {
+impl Drop for ExecutionGuard<'_> {
     fn drop(&mut self) {
         let slow = self.started_at.elapsed() > TIME_LIMIT;
         if std::thread::panicking() || slow {
-            eprintln!("{}: {}\n{}", self.what, String::from_utf8_lossy(self.input), hex::encode(self.input));
+            eprintln!("{}: {}\n{}", self.target_name, String::from_utf8_lossy(self.input), hex::encode(self.input));
         }
-        assert!(!slow || std::thread::panicking(), "{} took {:?}", self.what, self.started_at.elapsed());
+        assert!(!slow || std::thread::panicking(), "{} took {:?}", self.target_name, self.started_at.elapsed());
     }
 }
 

@@ -164,7 +164,7 @@ fn current_cluster(config: &mut Value) -> Option<(Value, &mut Value)> {
 
 /// Returns true if one of these certificates is a server CA of the cluster.
 fn is_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
-    let known = |c: &rustls::pki_types::CertificateDer<'_>| keys.knows_server_ca(&pki::fingerprint(c));
+    let known = |c: &rustls::pki_types::CertificateDer<'_>| keys.is_current_or_former_server_ca(&pki::fingerprint(c));
     pki::certificates(pem).is_ok_and(|list| list.iter().any(known))
 }
 

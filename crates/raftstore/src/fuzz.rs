@@ -15,7 +15,7 @@ use crate::state_machine::snapshot::{SnapshotAssembler, snapshot_chunks};
 use crate::state_machine::state::State;
 use crate::types::{Membership, log_id};
 use bytes::Bytes;
-use kybern_fuzz::{Run, Sample, Watched, mutate, told};
+use kybern_fuzz::{ExecutionGuard, Run, Sample, mutate, result_text};
 use kybern_wire::raft as wire;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
@@ -28,7 +28,7 @@ type Reader = fn(&[u8]) -> String;
 
 /// Decodes a message and returns the result as text.
 fn message<M: Message + Default, T, E: std::fmt::Display>(bytes: &[u8], read: impl Fn(M) -> Result<T, E>) -> String {
-    M::decode(bytes).map_or_else(|e| e.to_string(), |message| told(read(message)))
+    M::decode(bytes).map_or_else(|e| e.to_string(), |message| result_text(read(message)))
 }
 
 const APPEND: Reader = |bytes| {
@@ -51,7 +51,7 @@ fn decode_and_apply(batch: &Batch) -> String {
     for (_, txn) in decoded.iter().flatten() {
         drop(apply(&mut state, txn, 1));
     }
-    told(decoded)
+    result_text(decoded)
 }
 
 const CHUNK: Reader = |bytes| {
@@ -109,9 +109,9 @@ fn seeds() -> Vec<Sample<Reader>> {
         ),
         ("a snapshot", CHUNK, chunk.encode_to_vec()),
         ("transactions", BATCH, batch.to_vec()),
-        ("a log row", |b| told(decode_entry(4, b)), encode_entry(&entry).to_vec()),
-        ("a state row", |b| told(decode_value(b"k", b)), encode_value(&value).to_vec()),
-        ("an event row", |b| told(decode_events(b)), encode_events(&[event]).to_vec()),
+        ("a log row", |b| result_text(decode_entry(4, b)), encode_entry(&entry).to_vec()),
+        ("a state row", |b| result_text(decode_value(b"k", b)), encode_value(&value).to_vec()),
+        ("an event row", |b| result_text(decode_events(b)), encode_events(&[event]).to_vec()),
     ];
     Sample::table(inputs)
 }
@@ -123,10 +123,10 @@ fn peer_messages_and_rows_are_decoded_or_rejected() {
         let (mut input, other) = (run.pick(), run.pick());
         mutate::bytes(&mut input.bytes, &other.bytes, &mut run.random);
         let outcome = {
-            let _watched = Watched::new(input.what, &input.bytes);
+            let _watched = ExecutionGuard::new(input.target_name, &input.bytes);
             (input.read)(&input.bytes)
         };
-        let outcome = format!("{}: {outcome}", input.what);
+        let outcome = format!("{}: {outcome}", input.target_name);
         run.learn(input, &outcome);
     }
     run.report("members", 10);

@@ -37,7 +37,7 @@ impl<K, V> Default for LruCache<K, V> {
 
 impl<K: Eq + Hash, V> LruCache<K, V> {
     /// Returns the value of a key, and creates it if it does not exist.
-    pub(crate) fn get_or(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
+    pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         self.uses += 1;
         if self.entries.len() >= MAX_ENTRIES && !self.entries.contains_key(&key) {
             let mut uses: Vec<u64> = self.entries.values().map(|(last_use, _)| *last_use).collect();
@@ -104,7 +104,8 @@ impl EventCorrelator {
     pub(crate) fn aggregate(&mut self, event: &mut EventRecord, now: Instant) -> SeriesKey {
         let (subject, reason) = (Subject::of(event), event.reason.clone());
         let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field: None };
-        let similar = self.similar.get_or(key.clone(), || SimilarEvents { messages: HashSet::new(), last: now });
+        let similar =
+            self.similar.get_or_insert_with(key.clone(), || SimilarEvents { messages: HashSet::new(), last: now });
         if now.saturating_duration_since(similar.last) > INTERVAL {
             similar.messages.clear();
         }
@@ -123,7 +124,7 @@ impl EventCorrelator {
 
     /// Returns true if an event about this object may be written now, and counts it.
     pub(crate) fn admit(&mut self, subject: Subject, now: Instant) -> bool {
-        let bucket = self.rate_limits.get_or(subject, || TokenBucket::new(BURST, REFILL));
+        let bucket = self.rate_limits.get_or_insert_with(subject, || TokenBucket::new(BURST, REFILL));
         let is_allowed = bucket.tokens(now) > 0;
         if is_allowed {
             bucket.take(1, now);
@@ -195,10 +196,10 @@ mod tests {
     fn recently_used_entries_are_kept() {
         let mut cache = LruCache::default();
         for i in 0..MAX_ENTRIES * 3 {
-            *cache.get_or(0, || 0) += 1;
-            cache.get_or(i, || 0);
+            *cache.get_or_insert_with(0, || 0) += 1;
+            cache.get_or_insert_with(i, || 0);
         }
         assert!(cache.entries.len() <= MAX_ENTRIES);
-        assert!(*cache.get_or(0, || 0) >= MAX_ENTRIES * 3);
+        assert!(*cache.get_or_insert_with(0, || 0) >= MAX_ENTRIES * 3);
     }
 }

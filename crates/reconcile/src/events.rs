@@ -108,7 +108,7 @@ impl EventSink {
                 futures::stream::iter(pending).map(|event| self.write(event)).buffer_unordered(MAX_CONCURRENT_WRITES);
             let written: Vec<(SeriesKey, Series)> = writes.collect().await;
             for (key, series) in written {
-                *self.series.get_or(key, Series::default) = series;
+                *self.series.get_or_insert_with(key, Series::default) = series;
             }
         }
     }
@@ -121,7 +121,7 @@ impl EventSink {
         let mut indexes: HashMap<SeriesKey, usize> = HashMap::new();
         for mut record in batch {
             let key = self.correlator.aggregate(&mut record, now);
-            let series = self.series.get_or(key.clone(), Series::default);
+            let series = self.series.get_or_insert_with(key.clone(), Series::default);
             series.count = series.count.saturating_add(1);
             if let Some(&index) = indexes.get(&key) {
                 pending[index].series.count = series.count;

@@ -166,7 +166,7 @@ impl Binder {
             let Some(name) = bound.map(|bound| NamespacedName::new("", bound.volume.clone())) else { continue };
             volumes.wait_until(|store| store.get(&name).is_some()).await;
             let volume = volumes.get(&name).and_then(|item| Volume::read(&item.object).ok());
-            if volume.is_some_and(|volume| !volume.reaches(&node_info)) {
+            if volume.is_some_and(|volume| !volume.is_accessible_from(&node_info)) {
                 let message = format!("pv {:?} node affinity doesn't match node {node:?}", name.name);
                 return Err(binding_error(format!("{message}: no matching NodeSelectorTerms")));
             }

@@ -261,7 +261,7 @@ impl ClusterObjects {
             }
             StorageKind::CsiDriver => {
                 let tracks_capacity = new.map(crate::volume::tracks_capacity).transpose()?;
-                set(&mut storage.tracked, name.name.clone(), tracks_capacity);
+                set(&mut storage.capacity_tracking, name.name.clone(), tracks_capacity);
                 ClusterEvent::Storage
             }
             StorageKind::CsiStorageCapacity => {

@@ -3,7 +3,7 @@
 use crate::filters::{Histogram, PreparedFilters};
 use crate::framework::{FilterStatus, WhatIf};
 use crate::pod::PodInfo;
-use crate::preempt::{self, Draw, PreemptionOutcome};
+use crate::preempt::{self, PreemptionOutcome, RandomBelow};
 use crate::profile::{Profile, UnschedulablePlugins};
 use crate::snapshot::Snapshot;
 use smol_str::SmolStr;
@@ -46,13 +46,18 @@ struct FeasibleNodes {
     reasons: Histogram,
     rejected_by: UnschedulablePlugins,
     /// Rejected nodes on which preemption might help.
-    potential: Vec<usize>,
+    potential_nodes: Vec<usize>,
     /// Number of slots examined.
     examined: usize,
 }
 
 /// Decides on a node for a pod.
-pub(crate) fn decide(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot, draw: Draw<'_>) -> Decision {
+pub(crate) fn decide(
+    pod: &PodInfo,
+    profile: &Profile,
+    snapshot: &mut Snapshot,
+    random_below: RandomBelow<'_>,
+) -> Decision {
     if snapshot.len() == 0 {
         let message = "no nodes available to schedule pods".into();
         return Decision::Unschedulable(FitError {
@@ -62,13 +67,13 @@ pub(crate) fn decide(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot, 
         });
     }
     snapshot.refresh(pod, &profile.topologies);
-    let (decision, examined) = evaluate(pod, profile, snapshot, draw);
-    snapshot.rotation = (snapshot.rotation + examined) % snapshot.slots();
+    let (decision, examined) = evaluate(pod, profile, snapshot, random_below);
+    snapshot.next_start_slot = (snapshot.next_start_slot + examined) % snapshot.slots();
     decision
 }
 
 /// Returns the decision and the number of slots that were examined.
-fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, draw: Draw<'_>) -> (Decision, usize) {
+fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, random_below: RandomBelow<'_>) -> (Decision, usize) {
     let filters = match PreparedFilters::new(profile, pod, snapshot) {
         Ok(filters) => filters,
         Err((filter_index, reason)) => {
@@ -77,9 +82,9 @@ fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, draw: Draw<'_
     };
     let result = find_feasible_nodes(pod, profile, snapshot, &filters);
     if result.candidates.is_empty() {
-        return (unschedulable(pod, profile, snapshot, &filters, &result, draw), result.examined);
+        return (unschedulable(pod, profile, snapshot, &filters, &result, random_below), result.examined);
     }
-    let best = select_host(pod, profile, snapshot, &result.candidates, draw);
+    let best = select_host(pod, profile, snapshot, &result.candidates, random_below);
     (Decision::Place(snapshot.node(best).map(|n| n.name.clone()).unwrap_or_default()), result.examined)
 }
 
@@ -98,11 +103,11 @@ fn find_feasible_nodes(
             return nominated_only;
         }
     }
-    let mut refusal = FilterStatus::default();
+    let mut status = FilterStatus::default();
     if let Some((names, filter_index)) = &filters.node_names {
         let named_slots: Vec<usize> = names.iter().filter_map(|n| snapshot.slot(n)).collect();
         let excluded = snapshot.len() - named_slots.len();
-        named_slots.into_iter().for_each(|slot| result.test(slot, filters, &mut refusal));
+        named_slots.into_iter().for_each(|slot| result.test(slot, filters, &mut status));
         if excluded > 0 {
             let name = profile.filters[*filter_index].name();
             result.reasons.add(&format!("node(s) didn't satisfy plugin(s) [{name}]").into(), excluded);
@@ -111,13 +116,13 @@ fn find_feasible_nodes(
         return result;
     }
     let (slots, nodes_to_find) = (snapshot.slots(), profile.feasible_nodes_to_find(snapshot.len()));
-    let first = snapshot.rotation.min(slots);
+    let first = snapshot.next_start_slot.min(slots);
     for slot in (first..slots).chain(0..first) {
         result.examined += 1;
         if !snapshot.is_used(slot) {
             continue;
         }
-        result.test(slot, filters, &mut refusal);
+        result.test(slot, filters, &mut status);
         if result.candidates.len() >= nodes_to_find {
             break;
         }
@@ -126,15 +131,15 @@ fn find_feasible_nodes(
 }
 
 impl FeasibleNodes {
-    fn test(&mut self, slot: usize, filters: &PreparedFilters<'_>, refusal: &mut FilterStatus) {
-        refusal.clear();
-        match filters.run_with_nominated_pods(slot, &mut WhatIf::default(), refusal) {
+    fn test(&mut self, slot: usize, filters: &PreparedFilters<'_>, status: &mut FilterStatus) {
+        status.clear();
+        match filters.run_with_nominated_pods(slot, &mut WhatIf::default(), status) {
             None => self.candidates.push(slot),
             Some(filter) => {
                 self.rejected_by.add(filter);
-                refusal.reasons.iter().for_each(|r| self.reasons.add(r, 1));
-                if !refusal.unresolvable {
-                    self.potential.push(slot);
+                status.reasons.iter().for_each(|r| self.reasons.add(r, 1));
+                if !status.unresolvable {
+                    self.potential_nodes.push(slot);
                 }
             }
         }
@@ -173,10 +178,11 @@ fn unschedulable(
     snapshot: &Snapshot,
     filters: &PreparedFilters<'_>,
     result: &FeasibleNodes,
-    draw: Draw<'_>,
+    random_below: RandomBelow<'_>,
 ) -> Decision {
     let mut message = result.reasons.message(snapshot.len());
-    let outcome = profile.preemption.map(|a| preempt::search(pod, a, snapshot, filters, &result.potential, draw));
+    let outcome =
+        profile.preemption.map(|a| preempt::search(pod, a, snapshot, filters, &result.potential_nodes, random_below));
     let mut nomination = Nomination::Keep;
     match outcome {
         None => {}
@@ -191,14 +197,20 @@ fn unschedulable(
 }
 
 /// Returns the candidate with the highest weighted score. Ties are broken at random.
-fn select_host(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, candidates: &[usize], draw: Draw<'_>) -> usize {
+fn select_host(
+    pod: &PodInfo,
+    profile: &Profile,
+    snapshot: &Snapshot,
+    candidates: &[usize],
+    random_below: RandomBelow<'_>,
+) -> usize {
     if let [only] = candidates {
         return *only;
     }
     let totals = total_scores(pod, profile, snapshot, candidates);
     let top = totals.iter().copied().max().unwrap_or(0);
     let tied = totals.iter().filter(|t| **t == top).count();
-    let chosen = draw(tied);
+    let chosen = random_below(tied);
     let mut tied = candidates.iter().zip(&totals).filter(|(_, t)| **t == top).map(|(slot, _)| *slot);
     tied.nth(chosen).unwrap_or(candidates[0])
 }

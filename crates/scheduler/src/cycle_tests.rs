@@ -65,7 +65,7 @@ fn check(case: &Case) {
     let (profile, pod) = (profile(&case.profile), testing::pod(&case.pod));
     let mut chosen = BTreeSet::new();
     for n in 0..case.nodes.len().max(1) {
-        snapshot.rotation = 0;
+        snapshot.next_start_slot = 0;
         match decide(&pod, &profile, &mut snapshot, &mut |below| n % below) {
             Decision::Place(node) => _ = chosen.insert(node.to_string()),
             Decision::Unschedulable(fit_error) => return check_fit_error(case, &fit_error),
@@ -128,5 +128,5 @@ fn a_large_cluster_is_sampled_round_robin() {
     let pod = testing::pod(&json!({"metadata": {"name": "p"}, "spec": {"containers": [{}]}}));
     assert_eq!(feasible(&pod, &profile, &mut snapshot).len(), 420);
     decide(&pod, &profile, &mut snapshot, &mut |_| 0);
-    assert_eq!(snapshot.rotation, 420, "the next pass begins where this one ended");
+    assert_eq!(snapshot.next_start_slot, 420, "the next pass begins where this one ended");
 }

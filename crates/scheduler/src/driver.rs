@@ -131,8 +131,8 @@ impl Scheduler {
         let Some(profile) = self.profiles.get(&pod.scheduler) else { return };
         let random = &mut self.random;
         let attempt = self.queue.attempt(&pod, Instant::now());
-        let decision = decide(&pod, profile, &mut self.snapshot, &mut |bound| draw(random, bound));
-        self.metrics.record_decision(attempt.begun);
+        let decision = decide(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random, bound));
+        self.metrics.record_decision(attempt.started_at);
         match decision {
             Decision::Place(node) => {
                 tracing::debug!(pod = %pod.name.name, %node, "scheduled the pod");
@@ -192,7 +192,7 @@ impl Scheduler {
     /// Deallocates a claim that only this pod uses, if its devices may be what prevents the pod from fitting elsewhere.
     fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
         let profile = self.profiles.get(&pod.scheduler);
-        if !profile.is_some_and(|profile| profile.is_refused_by(rejected_by, dynamic_resources::NAME)) {
+        if !profile.is_some_and(|profile| profile.is_rejected_by(rejected_by, dynamic_resources::NAME)) {
             return;
         }
         let Some(claim) = self.snapshot.objects.devices.stranded_claim(pod) else { return };
@@ -356,7 +356,7 @@ impl Scheduler {
                 return;
             }
         };
-        if pod.ended {
+        if pod.is_terminal {
             self.remove_pod(&pod.uid);
         } else if !pod.node.is_empty() {
             self.queue.remove(&pod.uid);
@@ -404,7 +404,7 @@ async fn sleep_until(at: Option<Instant>) {
 }
 
 /// Returns a pseudorandom number below `bound` (xorshift64*), which is good enough to break ties.
-pub(crate) fn draw(state: &mut u64, bound: usize) -> usize {
+pub(crate) fn random_below(state: &mut u64, bound: usize) -> usize {
     *state ^= *state >> 12;
     *state ^= *state << 25;
     *state ^= *state >> 27;

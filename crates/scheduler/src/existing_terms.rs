@@ -23,7 +23,7 @@ pub(crate) enum TermKind {
 #[derive(Debug)]
 pub(crate) struct ExistingTerm {
     pub(crate) term: Term,
-    pub(crate) stance: TermKind,
+    pub(crate) kind: TermKind,
     by_slot: HashMap<usize, i64>,
     /// Number of pods that have the term.
     pods: usize,
@@ -47,12 +47,12 @@ impl ExistingTerm {
             return self.recompute_domains(topology);
         }
         self.domains.resize(topology.len(), 0);
-        add_to_domain(&mut self.domains, topology.of(slot), weight);
+        add_to_domain(&mut self.domains, topology.domain_of(slot), weight);
     }
     fn recompute_domains(&mut self, topology: &Topology) {
         self.domains = vec![0; topology.len()];
         for (slot, weight) in &self.by_slot {
-            add_to_domain(&mut self.domains, topology.of(*slot), *weight);
+            add_to_domain(&mut self.domains, topology.domain_of(*slot), *weight);
         }
     }
 }
@@ -76,8 +76,8 @@ pub(crate) fn terms_of(pod: &PodInfo) -> impl Iterator<Item = (TermKind, i64, &T
     required_anti.chain(required).chain(preferred).chain(preferred_anti)
 }
 
-fn key_of(stance: TermKind, weight: i64, term: &Term) -> Arc<str> {
-    match stance {
+fn key_of(kind: TermKind, weight: i64, term: &Term) -> Arc<str> {
+    match kind {
         TermKind::RequiredAntiAffinity => format!("!{}", term.key).into(),
         TermKind::RequiredAffinity => format!("={}", term.key).into(),
         // Each weight has its own entry, so that an entry's weight is never zero while pods have the term.
@@ -102,14 +102,14 @@ impl ExistingTerms {
         sign: i64,
         topology: impl Fn(&str) -> Option<&'t Topology>,
     ) {
-        for (stance, weight, term) in terms_of(pod) {
-            let key = key_of(stance, weight, term);
+        for (kind, weight, term) in terms_of(pod) {
+            let key = key_of(kind, weight, term);
             if !self.by_key.contains_key(&key) {
                 self.index.insert(&term.selector, Arc::clone(&key));
             }
             let existing = self.by_key.entry(Arc::clone(&key)).or_insert_with(|| ExistingTerm {
                 term: term.clone(),
-                stance,
+                kind,
                 by_slot: HashMap::new(),
                 pods: 0,
                 domains: Vec::new(),

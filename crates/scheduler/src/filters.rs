@@ -52,7 +52,7 @@ impl<'a> PreparedFilters<'a> {
                     prepared.tests.push((index, test));
                     prepared.node_names = Some((names, index));
                 }
-                PreFilterResult::Refuse(reason) => return Err((index, reason)),
+                PreFilterResult::Reject(reason) => return Err((index, reason)),
             }
         }
         Ok(prepared)
@@ -63,7 +63,7 @@ impl<'a> PreparedFilters<'a> {
         &self,
         slot: usize,
         what_if: &mut WhatIf<'p>,
-        refusal: &mut FilterStatus,
+        status: &mut FilterStatus,
     ) -> Option<usize>
     where
         'a: 'p,
@@ -75,20 +75,20 @@ impl<'a> PreparedFilters<'a> {
             let nominated_pods = snapshot.nominations.ahead_of(self.pod, &node.name);
             nominated_pods.for_each(|p| what_if.add(p));
             if !what_if.added().is_empty() {
-                let rejected_by = self.first_rejecting_filter(slot, what_if, refusal);
+                let rejected_by = self.first_rejecting_filter(slot, what_if, status);
                 what_if.remove_added();
                 if rejected_by.is_some() {
                     return rejected_by;
                 }
             }
         }
-        self.first_rejecting_filter(slot, what_if, refusal)
+        self.first_rejecting_filter(slot, what_if, status)
     }
     /// Returns the index of the first filter that rejects the node.
-    fn first_rejecting_filter(&self, slot: usize, what_if: &WhatIf<'_>, refusal: &mut FilterStatus) -> Option<usize> {
+    fn first_rejecting_filter(&self, slot: usize, what_if: &WhatIf<'_>, status: &mut FilterStatus) -> Option<usize> {
         self.tests.iter().find_map(|(index, test)| {
-            test(slot, what_if, refusal);
-            (!refusal.is_empty()).then_some(*index)
+            test(slot, what_if, status);
+            (!status.is_empty()).then_some(*index)
         })
     }
 }

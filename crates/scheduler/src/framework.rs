@@ -116,7 +116,7 @@ pub(crate) enum PreFilterResult<'a> {
     /// Only nodes with these names are eligible, and must be tested.
     Narrow(HashSet<SmolStr>, FilterFn<'a>),
     /// No node fits, for this reason.
-    Refuse(String),
+    Reject(String),
 }
 
 impl<'a> PreFilterResult<'a> {
@@ -154,7 +154,7 @@ pub(crate) enum Normalize {
     /// The highest becomes 0, zero becomes 100.
     LowestBest,
     /// The lowest becomes 100; the others lose points for their distance from it, relative to the highest.
-    Evenest,
+    LowestBestRelative,
     /// The lowest becomes 0, the highest 100.
     MinMax,
 }
@@ -183,8 +183,8 @@ impl Normalize {
                 Self::HighestBest => 100 * s / max,
                 Self::LowestBest if max == 0 => 100,
                 Self::LowestBest => 100 - 100 * s / max,
-                Self::Evenest if max == 0 => 100,
-                Self::Evenest => 100 * (max + min - s) / max,
+                Self::LowestBestRelative if max == 0 => 100,
+                Self::LowestBestRelative => 100 * (max + min - s) / max,
                 Self::MinMax if max == min => 0,
                 Self::MinMax => (100.0 * ((s - min) as f64 / (max - min) as f64)) as i64,
             },

@@ -32,9 +32,9 @@ pub(crate) struct Attempt {
     /// Name of the profile.
     pub(crate) profile: SmolStr,
     /// Start of the attempt.
-    pub(crate) begun: Instant,
+    pub(crate) started_at: Instant,
     /// When the pod started waiting for a node.
-    pub(crate) waits_since: Instant,
+    pub(crate) queued_at: Instant,
     /// The number of this attempt.
     pub(crate) number: u32,
 }
@@ -71,18 +71,18 @@ impl SchedulerMetrics {
     }
 
     /// Records a decision that began at this time.
-    pub(crate) fn record_decision(&self, begun: Instant) {
-        self.decisions.observe(begun.elapsed().as_secs_f64());
+    pub(crate) fn record_decision(&self, started_at: Instant) {
+        self.decisions.observe(started_at.elapsed().as_secs_f64());
     }
 
     /// Records the end of an attempt: `scheduled`, `unschedulable` or `error`.
     pub(crate) fn record_attempt(&self, attempt: &Attempt, result: &'static str) {
         let labels = AttemptLabels { profile: attempt.profile.to_string(), result };
-        self.attempts.get_or_create(&labels).observe(attempt.begun.elapsed().as_secs_f64());
+        self.attempts.get_or_create(&labels).observe(attempt.started_at.elapsed().as_secs_f64());
         if result == "scheduled" {
             // As in Kubernetes, attempt counts above 15 share one label value.
             let labels = PodLabels { attempts: attempt.number.min(16) };
-            self.pods.get_or_create(&labels).observe(attempt.waits_since.elapsed().as_secs_f64());
+            self.pods.get_or_create(&labels).observe(attempt.queued_at.elapsed().as_secs_f64());
         }
     }
 }
@@ -98,9 +98,9 @@ mod tests {
         let metrics = SchedulerMetrics::default();
         let mut registry = Registry::default();
         metrics.register(&mut registry);
-        let waits_since = Instant::now();
+        let queued_at = Instant::now();
         tokio::time::advance(Duration::from_secs(3)).await;
-        let attempt = Attempt { profile: "packer".into(), begun: Instant::now(), waits_since, number: 2 };
+        let attempt = Attempt { profile: "packer".into(), started_at: Instant::now(), queued_at, number: 2 };
         metrics.record_attempt(&attempt, "unschedulable");
         metrics.record_attempt(&attempt, "scheduled");
         let mut output = String::new();

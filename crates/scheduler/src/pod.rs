@@ -29,7 +29,7 @@ pub(crate) struct ResourceClaimRef {
     /// Empty until the claim is created.
     pub(crate) name: SmolStr,
     /// True if the claim was created from a template for this pod.
-    pub(crate) made_for_pod: bool,
+    pub(crate) created_for_pod: bool,
 }
 
 /// An inline disk volume, which can conflict with another pod's use of the same disk.
@@ -78,12 +78,12 @@ pub(crate) struct PodInfo {
     pub(crate) extended_requests: Vec<ExtendedRequest>,
     pub(crate) gated: bool,
     /// True if the phase is Succeeded or Failed.
-    pub(crate) ended: bool,
+    pub(crate) is_terminal: bool,
     pub(crate) deleting: bool,
     /// True if the scheduler has preempted the pod.
     pub(crate) preempted: bool,
     /// `status.startTime` as text, which sorts by time. Empty if the pod has not started.
-    pub(crate) started: SmolStr,
+    pub(crate) start_time: SmolStr,
     /// `status.nominatedNodeName`, or empty.
     pub(crate) nominated: SmolStr,
     /// Message of the PodScheduled condition while that is False.
@@ -142,17 +142,17 @@ impl PodInfo {
             gated: !spec.scheduling_gates.is_empty() || resource_claims.iter().any(|claim| claim.name.is_empty()),
             resource_claims,
             extended_requests,
-            ended: matches!(status.phase.as_str(), "Succeeded" | "Failed"),
+            is_terminal: matches!(status.phase.as_str(), "Succeeded" | "Failed"),
             deleting: metadata.deletion_timestamp.is_some(),
             preempted,
-            started: status.start_time.unwrap_or_default(),
+            start_time: status.start_time.unwrap_or_default(),
             nominated: status.nominated_node_name,
             unschedulable_message,
         })
     }
     /// Returns true if the pod needs a scheduling decision.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.node.is_empty() && !self.ended && !self.deleting
+        self.node.is_empty() && !self.is_terminal && !self.deleting
     }
     /// Returns true if the pod may need devices that are allocated to claims.
     pub(crate) fn needs_devices(&self) -> bool {
@@ -229,15 +229,15 @@ fn volumes(spec: &Spec, metadata: &ObjectMeta) -> (Vec<ClaimRef>, Vec<Disk>) {
 fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> {
     let claim = |claim: &spec::PodResourceClaim| {
         if let Some(name) = &claim.resource_claim_name {
-            return Some(ResourceClaimRef { name: name.clone(), made_for_pod: false });
+            return Some(ResourceClaimRef { name: name.clone(), created_for_pod: false });
         }
         let claim_status = status.resource_claim_statuses.iter().find(|claim_status| claim_status.name == claim.name);
         let name = claim_status
             .map_or_else(|| Some(SmolStr::default()), |claim_status| claim_status.resource_claim_name.clone())?;
-        Some(ResourceClaimRef { name, made_for_pod: true })
+        Some(ResourceClaimRef { name, created_for_pod: true })
     };
     let extended = status.extended_resource_claim_status.iter().filter_map(|claim| claim.resource_claim_name.clone());
-    let extended = extended.map(|name| ResourceClaimRef { name, made_for_pod: true });
+    let extended = extended.map(|name| ResourceClaimRef { name, created_for_pod: true });
     spec.resource_claims.iter().filter_map(claim).chain(extended).collect()
 }
 

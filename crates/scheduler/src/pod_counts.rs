@@ -60,7 +60,8 @@ pub(crate) struct DomainCounts {
 impl DomainCounts {
     fn new(by_slot: &[i64], topology: &Topology, eligible: impl Fn(usize) -> bool) -> Self {
         let slots = by_slot.len();
-        let domain: Vec<u32> = (0..slots).map(|s| if eligible(s) { topology.of(s) } else { NO_DOMAIN }).collect();
+        let domain: Vec<u32> =
+            (0..slots).map(|s| if eligible(s) { topology.domain_of(s) } else { NO_DOMAIN }).collect();
         let mut domains =
             Self { counts: vec![0; topology.len()], nodes: vec![0; topology.len()], domain, ..Self::default() };
         for (slot, count) in by_slot.iter().enumerate() {

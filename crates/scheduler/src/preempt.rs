@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// Returns a random number below its argument, which is at least 1.
-pub(crate) type Draw<'a> = &'a mut dyn FnMut(usize) -> usize;
+pub(crate) type RandomBelow<'a> = &'a mut dyn FnMut(usize) -> usize;
 
 /// The result of a search.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,25 +39,25 @@ pub(crate) fn search(
     args: PreemptionArgs,
     snapshot: &Snapshot,
     filters: &PreparedFilters<'_>,
-    potential: &[usize],
-    draw: Draw<'_>,
+    potential_nodes: &[usize],
+    random_below: RandomBelow<'_>,
 ) -> PreemptionOutcome {
     if !pod.preempts {
         return PreemptionOutcome::NotEligible("preemption: not eligible due to preemptionPolicy=Never.".into());
     }
-    if waits_for_victims(pod, snapshot, potential) {
+    if waits_for_victims(pod, snapshot, potential_nodes) {
         let text = "preemption: not eligible due to a terminating pod on the nominated node.";
         return PreemptionOutcome::NotEligible(text.into());
     }
     let mut reasons = Histogram::default();
-    let found = find_candidates(pod, args, snapshot, filters, potential, draw, &mut reasons);
+    let found = find_candidates(pod, args, snapshot, filters, potential_nodes, random_below, &mut reasons);
     match found.into_iter().reduce(|best, next| if rank(&next) < rank(&best) { next } else { best }) {
         Some(best) => {
             let node = snapshot.node(best.slot).map(|n| n.name.clone()).unwrap_or_default();
             PreemptionOutcome::Victims(node, best.victims)
         }
         None => {
-            let unresolvable_nodes = snapshot.len() - potential.len();
+            let unresolvable_nodes = snapshot.len() - potential_nodes.len();
             reasons.add(&"Preemption is not helpful for scheduling".into(), unresolvable_nodes);
             PreemptionOutcome::NotHelpful(format!("preemption: {}", reasons.message(snapshot.len())))
         }
@@ -66,9 +66,9 @@ pub(crate) fn search(
 
 /// Returns true if victims of the pod are still terminating on its nominated node. Does not wait for them if preemption
 /// can no longer help on that node.
-fn waits_for_victims(pod: &PodInfo, snapshot: &Snapshot, potential: &[usize]) -> bool {
+fn waits_for_victims(pod: &PodInfo, snapshot: &Snapshot, potential_nodes: &[usize]) -> bool {
     let node = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated);
-    let Some(slot) = snapshot.slot(node).filter(|s| potential.contains(s)) else { return false };
+    let Some(slot) = snapshot.slot(node).filter(|s| potential_nodes.contains(s)) else { return false };
     snapshot.pods(slot).iter().any(|p| p.priority < pod.priority && p.deleting && p.preempted)
 }
 
@@ -77,23 +77,23 @@ fn find_candidates(
     args: PreemptionArgs,
     snapshot: &Snapshot,
     filters: &PreparedFilters<'_>,
-    potential: &[usize],
-    draw: Draw<'_>,
+    potential_nodes: &[usize],
+    random_below: RandomBelow<'_>,
     reasons: &mut Histogram,
 ) -> Vec<Candidate> {
-    let candidates_to_find = (potential.len() * args.percentage / 100).max(args.absolute);
-    let offset = if potential.is_empty() { 0 } else { draw(potential.len()) };
+    let candidates_to_find = (potential_nodes.len() * args.percentage / 100).max(args.absolute);
+    let offset = if potential_nodes.is_empty() { 0 } else { random_below(potential_nodes.len()) };
     let mut found: Vec<Candidate> = Vec::new();
     let mut has_non_violating = false;
-    let mut refusal = FilterStatus::default();
-    for slot in potential.iter().cycle().skip(offset).take(potential.len()) {
-        refusal.clear();
-        match select_victims(*slot, pod, snapshot, filters, &mut refusal) {
+    let mut status = FilterStatus::default();
+    for slot in potential_nodes.iter().cycle().skip(offset).take(potential_nodes.len()) {
+        status.clear();
+        match select_victims(*slot, pod, snapshot, filters, &mut status) {
             Some(candidate) => {
                 has_non_violating |= candidate.violations == 0;
                 found.push(candidate);
             }
-            None => refusal.reasons.iter().for_each(|r| reasons.add(r, 1)),
+            None => status.reasons.iter().for_each(|r| reasons.add(r, 1)),
         }
         if has_non_violating && found.len() >= candidates_to_find {
             break;
@@ -109,18 +109,18 @@ fn select_victims(
     pod: &PodInfo,
     snapshot: &Snapshot,
     filters: &PreparedFilters<'_>,
-    refusal: &mut FilterStatus,
+    status: &mut FilterStatus,
 ) -> Option<Candidate> {
     let mut lower_priority: Vec<&Arc<PodInfo>> =
         snapshot.pods(slot).iter().filter(|p| p.priority < pod.priority).collect();
     if lower_priority.is_empty() {
-        refusal.reject_unresolvable("No preemption victims found for incoming pod");
+        status.reject_unresolvable("No preemption victims found for incoming pod");
         return None;
     }
     let mut what_if = WhatIf::default();
     lower_priority.iter().for_each(|p| what_if.remove(p));
-    filters.run_with_nominated_pods(slot, &mut what_if, refusal);
-    if !refusal.is_empty() {
+    filters.run_with_nominated_pods(slot, &mut what_if, status);
+    if !status.is_empty() {
         return None;
     }
     lower_priority.sort_by(|a, b| importance(a).cmp(&importance(b)));
@@ -130,9 +130,9 @@ fn select_victims(
     for (protected, list) in [(true, violating), (false, non_violating)] {
         for candidate in list {
             what_if.reprieve(candidate);
-            refusal.clear();
-            filters.run_with_nominated_pods(slot, &mut what_if, refusal);
-            if !refusal.is_empty() {
+            status.clear();
+            filters.run_with_nominated_pods(slot, &mut what_if, status);
+            if !status.is_empty() {
                 what_if.remove(candidate);
                 victims.push(Arc::clone(candidate));
                 violations += usize::from(protected);
@@ -146,7 +146,7 @@ fn select_victims(
 /// Returns a sort key that puts the most important pods first: by priority, then by start time. Pods that have not
 /// started come last.
 fn importance(pod: &PodInfo) -> (Reverse<i32>, bool, &str) {
-    (Reverse(pod.priority), pod.started.is_empty(), &pod.started)
+    (Reverse(pod.priority), pod.start_time.is_empty(), &pod.start_time)
 }
 
 /// Splits the pods into those whose eviction would violate a disruption budget and the others. Earlier pods in the list
@@ -183,6 +183,7 @@ fn rank(candidate: &Candidate) -> Rank<'_> {
     let victims = &candidate.victims;
     let top = victims.first().map_or(i32::MIN, |p| p.priority);
     let sum = victims.iter().map(|p| i64::from(p.priority) + (i64::from(i32::MAX) + 1)).sum();
-    let oldest = victims.iter().filter(|p| p.priority == top).map(|p| (p.started.is_empty(), p.started.as_str())).min();
+    let oldest =
+        victims.iter().filter(|p| p.priority == top).map(|p| (p.start_time.is_empty(), p.start_time.as_str())).min();
     (candidate.violations, top, sum, victims.len(), Reverse(oldest.unwrap_or_default()))
 }

@@ -113,7 +113,7 @@ impl Profile {
         (nodes * percentage / 100).max(MIN_FEASIBLE_NODES)
     }
     /// Returns true if the filter is among those that rejected a pod.
-    pub(crate) fn is_refused_by(&self, rejected_by: UnschedulablePlugins, name: &str) -> bool {
+    pub(crate) fn is_rejected_by(&self, rejected_by: UnschedulablePlugins, name: &str) -> bool {
         self.filters.iter().enumerate().any(|(i, filter)| rejected_by.has(i) && filter.name() == name)
     }
 
@@ -125,12 +125,12 @@ impl Profile {
         event: &ClusterEvent<'_>,
     ) -> bool {
         let mut filters = self.filters.iter().enumerate().filter(|(i, _)| rejected_by.has(*i)).map(|(_, f)| f);
-        self.concerns(rejected_by, event.kind())
+        self.is_event_relevant(rejected_by, event.kind())
             && (rejected_by == UnschedulablePlugins::NO_NODES
                 || filters.any(|f| f.events().intersects(event.kind()) && f.is_schedulable_after(pod, event)))
     }
     /// Returns true if this kind of event is relevant for pods that these filters rejected.
-    pub(crate) fn concerns(&self, rejected_by: UnschedulablePlugins, kind: EventKinds) -> bool {
+    pub(crate) fn is_event_relevant(&self, rejected_by: UnschedulablePlugins, kind: EventKinds) -> bool {
         if rejected_by == UnschedulablePlugins::NO_NODES {
             return kind.intersects(EventKinds::NODE_ADDED);
         }

@@ -70,7 +70,7 @@ struct QueuedPodInfo {
     eager_attempts: u32,
     arrival: u64,
     /// When the pod started waiting for a node. Time spent behind scheduling gates does not count.
-    waits_since: Instant,
+    queued_at: Instant,
     /// No event can shorten the backoff below this time while other pods are ready.
     not_before: Instant,
     /// The last message that was reported for the pod, and when.
@@ -120,7 +120,7 @@ impl Queue {
             |e| e.arrival,
         );
         let previous = self.entries.get(&uid).filter(|entry| entry.state != QueueState::Gated);
-        let waits_since = previous.map_or(now, |entry| entry.waits_since);
+        let queued_at = previous.map_or(now, |entry| entry.queued_at);
         self.remove(&uid);
         self.by_claim.extend(pod.claims.iter().map(|claim| (claim.name.clone(), uid.clone())));
         let state = if pod.gated { QueueState::Gated } else { QueueState::Active((Reverse(pod.priority), arrival)) };
@@ -130,7 +130,7 @@ impl Queue {
             attempts: 0,
             eager_attempts: EAGER_ATTEMPTS,
             arrival,
-            waits_since,
+            queued_at,
             not_before: now,
             reported: None,
         };
@@ -166,10 +166,10 @@ impl Queue {
     }
 
     /// Returns the current attempt to schedule a pod.
-    pub(crate) fn attempt(&self, pod: &PodInfo, begun: Instant) -> Attempt {
+    pub(crate) fn attempt(&self, pod: &PodInfo, started_at: Instant) -> Attempt {
         let entry = self.entries.get(&pod.uid);
-        let (waits_since, number) = entry.map_or((begun, 1), |entry| (entry.waits_since, entry.attempts));
-        Attempt { profile: pod.scheduler.clone(), begun, waits_since, number }
+        let (queued_at, number) = entry.map_or((started_at, 1), |entry| (entry.queued_at, entry.attempts));
+        Attempt { profile: pod.scheduler.clone(), started_at, queued_at, number }
     }
 
     /// Marks a pod as unschedulable until a relevant event occurs.
@@ -232,7 +232,7 @@ impl Queue {
         let mut affected_uids: Vec<SmolStr> = Vec::new();
         for ((scheduler, plugins), uids) in &self.unschedulable {
             let Some(profile) = profiles.get(scheduler) else { continue };
-            if !profile.concerns(*plugins, event.kind()) {
+            if !profile.is_event_relevant(*plugins, event.kind()) {
                 continue;
             }
             let may_become_schedulable = |uid: &&SmolStr| {

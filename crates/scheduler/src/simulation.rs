@@ -1,7 +1,7 @@
 //! Scheduling decisions without IO, on a snapshot that the caller fills. Used by benchmarks and comparisons.
 
 use crate::cycle::{Decision, Nomination, decide};
-use crate::driver::draw;
+use crate::driver::random_below;
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::profile::{Profile, ProfileSettings};
@@ -99,7 +99,7 @@ impl Simulation {
     /// Makes a decision for a pod.
     pub fn decide(&mut self, pod: &SimulatedPod) -> ScheduleResult {
         let random = &mut self.random;
-        match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |below| draw(random, below)) {
+        match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |below| random_below(random, below)) {
             Decision::Place(node) => ScheduleResult::Place(node.to_string()),
             Decision::Unschedulable(fit_error) => match fit_error.nomination {
                 Nomination::Node(node, victims) => ScheduleResult::Preempt(node.to_string(), victims.len()),

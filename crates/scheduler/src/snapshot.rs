@@ -76,7 +76,7 @@ pub(crate) struct Snapshot {
     /// Pods that wait for their victims to terminate.
     pub(crate) nominations: Nominations,
     /// Slot at which the next pass over the nodes starts.
-    pub(crate) rotation: usize,
+    pub(crate) next_start_slot: usize,
     nodes: Vec<Option<NodeInfo>>,
     flags: Vec<NodeFlags>,
     /// Number of nodes with each flag.

@@ -19,7 +19,7 @@ pub(crate) struct Topology {
 
 impl Topology {
     /// Returns the domain of the node in a slot.
-    pub(crate) fn of(&self, slot: usize) -> u32 {
+    pub(crate) fn domain_of(&self, slot: usize) -> u32 {
         self.domains.get(slot).copied().unwrap_or(NO_DOMAIN)
     }
     /// Returns the number of domains, including those that no longer have nodes.

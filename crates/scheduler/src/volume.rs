@@ -138,7 +138,7 @@ impl Volume {
         }))
     }
     /// Returns true if the volume is accessible from a node.
-    pub(crate) fn reaches(&self, node: &NodeInfo) -> bool {
+    pub(crate) fn is_accessible_from(&self, node: &NodeInfo) -> bool {
         self.affinity.as_ref().is_none_or(|s| s.node_selector_terms.iter().any(|t| term_matches(t, node)))
     }
     /// Returns true if the volume is reserved for a claim.
@@ -269,7 +269,7 @@ pub(crate) struct StorageObjects {
     pub(crate) classes: HashMap<SmolStr, Class>,
     pub(crate) limits: HashMap<SmolStr, Limits>,
     /// Whether each CSI driver reports its storage capacity.
-    pub(crate) tracked: HashMap<SmolStr, bool>,
+    pub(crate) capacity_tracking: HashMap<SmolStr, bool>,
     pub(crate) capacities: HashMap<NamespacedName, Capacity>,
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
@@ -370,7 +370,7 @@ impl StorageObjects {
     pub(crate) fn plan(&self, claims: &PodClaims, node: &NodeInfo) -> Result<VolumePlan, Vec<&'static str>> {
         let mut reasons = Vec::new();
         let volumes = || claims.bound.iter().map(|c| self.volumes.get(&c.volume));
-        if volumes().flatten().any(|v| !v.reaches(node)) {
+        if volumes().flatten().any(|v| !v.is_accessible_from(node)) {
             reasons.push("node(s) had volume node affinity conflict");
         }
         let plan = self.plan_unbound(&claims.unbound, node);
@@ -427,11 +427,12 @@ impl StorageObjects {
             let taken = plan.bind.iter().any(|(other, _)| other.name == v.name);
             !taken && self.assumed_bindings.get(&v.name).is_none_or(|c| *c == claim.name)
         };
-        let fitting = volumes().filter(|v| v.is_for(claim) == has_reserved && v.reaches(node)).filter(is_free);
+        let fitting =
+            volumes().filter(|v| v.is_for(claim) == has_reserved && v.is_accessible_from(node)).filter(is_free);
         fitting.min_by(|a, b| (a.size, &a.name).cmp(&(b.size, &b.name)))
     }
     fn has_capacity(&self, claim: &Claim, class: &Class, node: &NodeInfo) -> bool {
-        if !self.tracked.get(&class.provisioner).copied().unwrap_or(false) {
+        if !self.capacity_tracking.get(&class.provisioner).copied().unwrap_or(false) {
             return true;
         }
         self.capacities.values().any(|c| {

@@ -179,7 +179,7 @@ impl Plugin for ImagePolicyWebhook {
         let now = env.now.as_second();
         let Some(status) = webhook.responses.get(&spec, now) else {
             let webhook = webhook.clone();
-            (env.run_first)(Box::pin(async move { webhook.review(&spec, now).await }));
+            (env.call_external)(Box::pin(async move { webhook.review(&spec, now).await }));
             return Err(req.forbidden("the image policy webhook has not been called yet"));
         };
         for (key, value) in status.annotations {

@@ -62,7 +62,7 @@ impl Plugin for NodeRestriction {
 }
 
 impl NodeRequest<'_> {
-    fn refuse(&self, reason: &str) -> Result<(), Status> {
+    fn deny(&self, reason: &str) -> Result<(), Status> {
         Err(self.req.forbidden(&format!("node \"{}\" {reason}", self.node)))
     }
 
@@ -78,13 +78,13 @@ impl NodeRequest<'_> {
         if self.object_name(obj) == self.node {
             Ok(())
         } else {
-            self.refuse(&format!("can only access {kind} with the same name as the requesting node"))
+            self.deny(&format!("can only access {kind} with the same name as the requesting node"))
         }
     }
 
     fn lease(&self, obj: Option<&Value>) -> Result<(), Status> {
         if self.req.namespace != LEASE_NAMESPACE {
-            return self.refuse(&format!("can only access leases in the \"{LEASE_NAMESPACE}\" system namespace"));
+            return self.deny(&format!("can only access leases in the \"{LEASE_NAMESPACE}\" system namespace"));
         }
         self.require_node_name(obj, "a lease")
     }
@@ -98,7 +98,7 @@ impl NodeRequest<'_> {
         }
         match subject(request) {
             Some(subject) if subject.common_names == [self.req.user.name.as_str()] => Ok(()),
-            _ => self.refuse("can only create a node certificate request for itself"),
+            _ => self.deny("can only create a node certificate request for itself"),
         }
     }
 

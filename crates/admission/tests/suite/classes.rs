@@ -127,7 +127,8 @@ fn always_pull_images_sets_the_pull_policy_of_all_containers() {
     let pod = json!({ "spec": {
         "initContainers": [{ "name": "i", "imagePullPolicy": "Never" }], "containers": [{ "name": "c" }],
     } });
-    let stored = Call::default().send_through(&enabled("AlwaysPullImages"), &FakeLister::new(), pod).expect("admitted");
+    let stored =
+        Call::default().send_with_options(&enabled("AlwaysPullImages"), &FakeLister::new(), pod).expect("admitted");
     for kind in ["initContainers", "containers"] {
         assert_eq!(stored["spec"][kind][0]["imagePullPolicy"], "Always");
     }
@@ -142,7 +143,7 @@ fn only_new_images_change_the_pull_policy_of_an_existing_pod() {
     for (image, policy) in [("a", "Never"), ("b", "Always")] {
         let update = Call { operation: Operation::Update, old: Some(pod("a")), ..Call::default() };
         let stored =
-            update.send_through(&enabled("AlwaysPullImages"), &FakeLister::new(), pod(image)).expect("admitted");
+            update.send_with_options(&enabled("AlwaysPullImages"), &FakeLister::new(), pod(image)).expect("admitted");
         assert_eq!(stored["spec"]["containers"][0]["imagePullPolicy"], policy);
         assert_eq!(stored["spec"]["volumes"][0]["image"]["pullPolicy"], policy);
     }

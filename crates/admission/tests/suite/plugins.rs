@@ -384,7 +384,7 @@ fn rate_limit_rejects_excess_events_but_no_other_kinds() {
     let (lister, chain) = (FakeLister::new(), Chain::new(&options).expect("a chain"));
     let send = |group: &'static str, resource: &'static str, namespace: &'static str| {
         let call = Call { group, resource, namespace, ..Call::default() };
-        call.send_by(&chain, &lister, json!({ "metadata": { "name": "e", "namespace": namespace } }))
+        call.send_to_chain(&chain, &lister, json!({ "metadata": { "name": "e", "namespace": namespace } }))
             .map_err(|s| (s.code, s.message))
     };
     let outcome = |r: Result<Value, (u16, String)>| r.map(drop).map_err(|(code, text)| format!("{code} {text}"));

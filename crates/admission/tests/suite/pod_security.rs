@@ -236,7 +236,7 @@ fn options_with(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, St
 fn namespace_without_labels_uses_the_cluster_defaults() {
     let baseline =
         options_with(&json!({"enforce": "baseline", "enforce-version": "v1.30"}), &json!({})).expect("settings");
-    let send = |lister: &FakeLister| Call::default().send_through(&baseline, lister, privileged());
+    let send = |lister: &FakeLister| Call::default().send_with_options(&baseline, lister, privileged());
     let error = send(&FakeLister::new()).expect_err("refused");
     assert!(error.message.contains("violates PodSecurity \"baseline:v1.30\""), "{}", error.message);
     send(&labelled(&json!({"enforce": "privileged"}))).expect("the namespace's label takes precedence");
@@ -259,7 +259,7 @@ fn exempt_pods_are_not_checked() {
         (json!({"runtimeClasses": ["kata"]}), Some("runtimeClass")),
     ] {
         let (call, settings) = (Call::default(), options_with(&json!({"enforce": "baseline"}), &exemptions));
-        let result = call.send_through(&settings.expect("settings"), &lister, sandboxed.clone());
+        let result = call.send_with_options(&settings.expect("settings"), &lister, sandboxed.clone());
         assert_eq!(result.is_ok(), reason.is_some(), "{exemptions}");
         let annotations = call.annotations.into_inner().expect("annotations");
         assert_eq!(annotations.get("pod-security.kubernetes.io/exempt").map(String::as_str), reason);

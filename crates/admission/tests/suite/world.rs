@@ -113,16 +113,21 @@ impl Default for Call<'_> {
 impl Call<'_> {
     /// Sends the request through the default chain, running the mutating phase twice. Returns the object to be stored.
     pub fn send(&self, lister: &FakeLister, object: Value) -> Result<Value, Status> {
-        self.send_through(&ChainOptions::default(), lister, object)
+        self.send_with_options(&ChainOptions::default(), lister, object)
     }
 
     /// Sends the request through a chain with these options.
-    pub fn send_through(&self, options: &ChainOptions, lister: &FakeLister, object: Value) -> Result<Value, Status> {
-        self.send_by(&Chain::new(options).expect("a chain"), lister, object)
+    pub fn send_with_options(
+        &self,
+        options: &ChainOptions,
+        lister: &FakeLister,
+        object: Value,
+    ) -> Result<Value, Status> {
+        self.send_to_chain(&Chain::new(options).expect("a chain"), lister, object)
     }
 
     /// Sends the request through this chain, which may have state from earlier requests.
-    pub fn send_by(&self, chain: &Chain, lister: &FakeLister, object: Value) -> Result<Value, Status> {
+    pub fn send_to_chain(&self, chain: &Chain, lister: &FakeLister, object: Value) -> Result<Value, Status> {
         let mut object = object;
         let is_delete = self.operation == Operation::Delete;
         self.with_context(chain, lister, |chain, request, env| {
@@ -158,7 +163,7 @@ impl Call<'_> {
             objects: lister,
             ids: &FixedIds,
             is_allowed: &is_allowed,
-            run_first: &no_webhook,
+            call_external: &no_webhook,
             await_object: &await_object,
             add_annotation: &add_annotation,
             warn: &warn,

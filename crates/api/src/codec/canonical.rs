@@ -64,7 +64,7 @@ pub(super) fn base64(text: &str) -> Option<Cow<'_, str>> {
 }
 
 /// Returns the offset at which Go's decoder rejects invalid base64. Kubernetes' error messages include this offset.
-pub(super) fn base64_fault(text: &str) -> usize {
+pub(super) fn base64_error_offset(text: &str) -> usize {
     let mut bytes = text.bytes().enumerate().filter(|(_, b)| !matches!(b, b'\n' | b'\r'));
     // Number of characters read in the current group of four.
     let mut letters = 0;
@@ -139,7 +139,7 @@ mod tests {
         let cases =
             [("abc!", 3), ("YWJj-", 4), ("YWJjYW", 4), ("YWJ", 0), ("=", 0), ("YQ=", 3), ("YQ=a", 2), ("YQ==YQ==", 4)];
         for (text, want) in cases {
-            assert_eq!((base64(text), base64_fault(text)), (None, want), "{text}");
+            assert_eq!((base64(text), base64_error_offset(text)), (None, want), "{text}");
         }
     }
 }

@@ -61,7 +61,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
 
 impl Seed<'_> {
     fn type_error<E: serde::de::Error>(self, found: impl Into<String>) -> Result<Value, E> {
-        let mismatch = Mismatch { found: found.into(), wanted: go_type(self.node), ..Mismatch::default() };
+        let mismatch = Mismatch { found: found.into(), expected: go_type(self.node), ..Mismatch::default() };
         self.findings.mismatch = Some(mismatch);
         Err(E::custom("type mismatch"))
     }
@@ -316,7 +316,7 @@ fn format_error(ty: &Type, text: &str) -> String {
         }
         Type::Time => "time must be RFC 3339".into(),
         Type::MicroTime => "time must be RFC 3339 with six fraction digits".into(),
-        _ => format!("illegal base64 data at input byte {}", canonical::base64_fault(text)),
+        _ => format!("illegal base64 data at input byte {}", canonical::base64_error_offset(text)),
     }
 }
 

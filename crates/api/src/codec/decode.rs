@@ -347,7 +347,7 @@ pub(super) fn mismatch_text(mismatch: &Mismatch) -> String {
         Some(text) => format!("{}: {text}", mismatch.path),
         None => format!(
             "json: cannot unmarshal {} into Go struct field {}.{} of type {}",
-            mismatch.found, mismatch.owner, mismatch.path, mismatch.wanted
+            mismatch.found, mismatch.owner, mismatch.path, mismatch.expected
         ),
     }
 }

@@ -65,7 +65,7 @@ pub(super) struct Mismatch {
     /// The type or value found, such as `string` or `number 1.5`.
     pub(super) found: String,
     /// The Go type that the field has in Kubernetes, such as `int32` or `[]v1.Container`.
-    pub(super) wanted: String,
+    pub(super) expected: String,
     /// The type of the innermost object, such as `DeploymentSpec`.
     pub(super) owner: String,
     /// Path of the field without list indexes.

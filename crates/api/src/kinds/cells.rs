@@ -36,12 +36,12 @@ pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
 }
 
 /// Joins the values of the field `key` of all list items with commas.
-pub(crate) fn column_of(list: &[Value], key: &str, placeholder: &str) -> Value {
+pub(crate) fn join_field(list: &[Value], key: &str, placeholder: &str) -> Value {
     joined(list.iter().map(|v| tree::text(v, key)), ",", placeholder)
 }
 
 /// Joins a list of strings with commas.
-pub(crate) fn texts(list: &[Value], placeholder: &str) -> Value {
+pub(crate) fn join_strings(list: &[Value], placeholder: &str) -> Value {
     joined(list.iter().filter_map(Value::as_str), ",", placeholder)
 }
 

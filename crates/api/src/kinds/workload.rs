@@ -10,11 +10,11 @@ use crate::validate::{self, Field};
 pub(super) fn container_columns() -> [Column; 2] {
     [
         computed("Containers", "Names of each container in the template.", |v| {
-            cells::column_of(tree::list(v.obj, "spec.template.spec.containers"), "name", "")
+            cells::join_field(tree::list(v.obj, "spec.template.spec.containers"), "name", "")
         })
         .wide(),
         computed("Images", "Images referenced by each container in the template.", |v| {
-            cells::column_of(tree::list(v.obj, "spec.template.spec.containers"), "image", "")
+            cells::join_field(tree::list(v.obj, "spec.template.spec.containers"), "image", "")
         })
         .wide(),
     ]

@@ -10,7 +10,7 @@ const INVALID_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8
 /// The message for an invalid CIDR.
 const INVALID_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 /// The message for an IP address where a DNS name is required.
-pub const NO_ADDRESS: &str = "must be a DNS name, not an IP address";
+pub const MUST_BE_DNS_NAME: &str = "must be a DNS name, not an IP address";
 
 /// Validates an IP address.
 pub fn validate_ip(address: &Field<'_, '_>, out: &mut Causes) {
@@ -36,7 +36,7 @@ pub fn validate_load_balancer_status(list: &Field<'_, '_>, out: &mut Causes) {
         if name.is_set() {
             name.invalid_each(names::subdomain(name.text()), out);
             if name.text().parse::<IpAddr>().is_ok() {
-                name.invalid(NO_ADDRESS, out);
+                name.invalid(MUST_BE_DNS_NAME, out);
             }
         }
     }

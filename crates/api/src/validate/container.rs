@@ -53,7 +53,7 @@ pub(super) fn container<'v>(
             let sidecar = c.field("restartPolicy").text() == "Always";
             restart::restart_policy(c, out);
             names.check(&c.field("name"), out);
-            host_ports(c, &mut HashSet::new(), out);
+            validate_host_ports(c, &mut HashSet::new(), out);
             if sidecar {
                 return probes::hooks_and_probes(c, pod.grace_period, out);
             }
@@ -64,7 +64,7 @@ pub(super) fn container<'v>(
             }
         }
         ContainerType::Ephemeral => {
-            image_without_blanks(c, out);
+            validate_image_whitespace(c, out);
             names.check(&c.field("name"), out);
         }
     }
@@ -91,7 +91,7 @@ fn validate_common_fields(c: &Field<'_, '_>, pod: &PodContext<'_>, out: &mut Cau
 }
 
 /// Rejects leading and trailing whitespace in the image name. Pod templates are exempt from this check.
-pub(super) fn image_without_blanks(c: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_image_whitespace(c: &Field<'_, '_>, out: &mut Causes) {
     let image = c.field("image");
     if image.text().trim() != image.text() {
         image.invalid("must not have leading or trailing whitespace", out);
@@ -113,7 +113,7 @@ const FORBIDDEN_EPHEMERAL_FIELDS: [&str; 9] = [
 
 /// Checks the rules that apply only to ephemeral containers. `targets` holds the names of the regular and init
 /// containers.
-pub(super) fn ephemeral_rules(c: &Field<'_, '_>, targets: &HashSet<&str>, out: &mut Causes) {
+pub(super) fn validate_ephemeral(c: &Field<'_, '_>, targets: &HashSet<&str>, out: &mut Causes) {
     const MESSAGE: &str = "cannot be set for an Ephemeral Container";
     let target = c.field("targetContainerName");
     if target.is_set() && !targets.contains(target.text()) {
@@ -153,7 +153,7 @@ fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Rejects duplicate host ports: ports with the same protocol, host IP and number.
-pub(super) fn host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mut Causes) {
+pub(super) fn validate_host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mut Causes) {
     for port in c.field("ports").items() {
         let host = port.field("hostPort");
         let Some(number) = host.int().filter(|number| *number != 0) else { continue };

@@ -1,7 +1,7 @@
 //! Validation of a container's environment variables.
 
 use super::Field;
-use super::references::{ENV_FIELDS, field_reference, resource_reference};
+use super::references::{ENV_FIELDS, validate_field_ref, validate_resource_field_ref};
 use super::volumes::validate_no_backsteps;
 use crate::kind::Causes;
 use crate::meta::names;
@@ -23,10 +23,10 @@ fn validate_value_from(source: &Field<'_, '_>, has_value: bool, out: &mut Causes
     let (field, resource, file) =
         (source.field("fieldRef"), source.field("resourceFieldRef"), source.field("fileKeyRef"));
     if field.is_present() {
-        field_reference(&field, &ENV_FIELDS, out);
+        validate_field_ref(&field, &ENV_FIELDS, out);
     }
     if resource.is_present() {
-        resource_reference(&resource, false, out);
+        validate_resource_field_ref(&resource, false, out);
     }
     for key in ["configMapKeyRef", "secretKeyRef"] {
         let reference = source.field(key);

@@ -174,7 +174,7 @@ impl<'p, 'v> Field<'p, 'v> {
         self.report("FieldValueNotFound", format_args!("Not found: {}", self.value), out);
     }
     /// Adds `Not found: NAME: text`.
-    pub fn not_found_among(&self, name: &str, text: impl fmt::Display, out: &mut Causes) {
+    pub fn not_found_with_detail(&self, name: &str, text: impl fmt::Display, out: &mut Causes) {
         self.report("FieldValueNotFound", format_args!("Not found: {name:?}: {text}"), out);
     }
     /// Adds `Too long: may not be more than N bytes`.

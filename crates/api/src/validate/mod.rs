@@ -27,7 +27,8 @@ mod windows;
 mod workload;
 
 pub use addresses::{
-    NO_ADDRESS, endpoint_ip_error, validate_cidr, validate_endpoint_ip, validate_ip, validate_load_balancer_status,
+    MUST_BE_DNS_NAME, endpoint_ip_error, validate_cidr, validate_endpoint_ip, validate_ip,
+    validate_load_balancer_status,
 };
 pub use data::{Encoding, data_keys, immutable_data};
 pub(crate) use domain_path::domain_prefixed_path;

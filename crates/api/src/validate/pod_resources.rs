@@ -1,7 +1,7 @@
 //! Validation of pod-level resources, which the pod's containers share.
 
 use super::Field;
-use super::quantities::{is_hugepages, non_negative_quantity, quantity, resource_requirements};
+use super::quantities::{is_hugepages, non_negative_quantity, quantity, validate_resource_requirements};
 use crate::kind::Causes;
 use crate::quota::{ResourceList, pod::containers_resources};
 use serde_json::Value;
@@ -20,7 +20,7 @@ pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     if !claims.is_empty() {
         claims.forbidden("claims may not be set for Resources at pod-level", out);
     }
-    resource_requirements(&resources, validate_resource_entry, out);
+    validate_resource_requirements(&resources, validate_resource_entry, out);
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
     validate_covers_containers(&requests, &containers_resources(spec.value, "requests"), "requests", out);
     // Only huge pages are checked. For other resources, the containers' limits may add up to more than the pod's limit,

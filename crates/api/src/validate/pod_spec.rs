@@ -31,7 +31,7 @@ pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
         }
     }
     for list in ["containers", "initContainers"] {
-        spec.field(list).items().for_each(|c| container::image_without_blanks(&c, out));
+        spec.field(list).items().for_each(|c| container::validate_image_whitespace(&c, out));
     }
 }
 
@@ -87,12 +87,12 @@ fn validate_containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     }
     let (mut names, mut ports) = (Unique::default(), HashSet::new());
     regular.items().for_each(|c| container(&c, ContainerType::Regular, &context, &mut names, out));
-    regular.items().for_each(|c| container::host_ports(&c, &mut ports, out));
+    regular.items().for_each(|c| container::validate_host_ports(&c, &mut ports, out));
     init.items().for_each(|c| container(&c, ContainerType::Init, &context, &mut names, out));
     let targets: HashSet<&str> = regular.items().chain(init.items()).map(|c| c.field("name").text()).collect();
     for c in ephemeral.items() {
         container(&c, ContainerType::Ephemeral, &context, &mut names, out);
-        container::ephemeral_rules(&c, &targets, out);
+        container::validate_ephemeral(&c, &targets, out);
     }
 }
 

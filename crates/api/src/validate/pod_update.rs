@@ -1,6 +1,6 @@
 //! Validation of changes to a pod.
 
-use super::container::image_without_blanks;
+use super::container::validate_image_whitespace;
 use super::field::Field;
 use super::go_struct::{GoStruct, GoType};
 use super::scheduling;
@@ -23,7 +23,7 @@ pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
         }
         for c in new.field(list).items() {
             c.field("image").require(out);
-            image_without_blanks(&c, out);
+            validate_image_whitespace(&c, out);
         }
     }
     let errors_before = out.len();

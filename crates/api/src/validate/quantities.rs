@@ -71,7 +71,7 @@ pub fn is_overcommit_allowed(name: &str) -> bool {
 }
 
 /// Validates the name of any resource, which is the key of this entry.
-pub fn resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
+pub fn validate_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let reported_name = name.into();
     let problems = names::qualified_name(name);
     let is_hugepages_name = is_hugepages(name.strip_prefix("requests.").unwrap_or(name));
@@ -83,7 +83,7 @@ pub fn resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
 }
 
 /// Validates the name of a container's resource, which is the key of this entry.
-pub fn container_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
+pub fn validate_container_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let reported_name = name.into();
     for problem in names::qualified_name(name) {
         entry.invalid_value(&reported_name, &problem, out);
@@ -94,7 +94,7 @@ pub fn container_resource_name(entry: &Field<'_, '_>, name: &str, out: &mut Caus
 }
 
 fn validate_container_resource(entry: &Field<'_, '_>, name: &str, out: &mut Causes) {
-    container_resource_name(entry, name, out);
+    validate_container_resource_name(entry, name, out);
     if is_extended(name) && quantity(entry).is_some_and(|q| !q.is_integer()) {
         entry.invalid("must be an integer", out);
     }
@@ -103,7 +103,7 @@ fn validate_container_resource(entry: &Field<'_, '_>, name: &str, out: &mut Caus
 
 /// Validates a container's `resources`.
 pub fn container_resources(resources: &Field<'_, '_>, out: &mut Causes) {
-    resource_requirements(resources, validate_container_resource, out);
+    validate_resource_requirements(resources, validate_container_resource, out);
 }
 
 /// Validates the overhead of a pod's runtime.
@@ -116,7 +116,7 @@ pub(super) fn pod_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates limits and requests against each other. `validate_entry` validates a single entry, given its resource
 /// name.
-pub(super) fn resource_requirements(
+pub(super) fn validate_resource_requirements(
     resources: &Field<'_, '_>,
     validate_entry: fn(&Field<'_, '_>, &str, &mut Causes),
     out: &mut Causes,

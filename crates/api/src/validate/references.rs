@@ -25,7 +25,7 @@ pub(super) const FILE_FIELDS: [&str; 5] =
 const SELECTOR_ONLY_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
 /// Validates a `fieldRef`.
-pub(super) fn field_reference(reference: &Field<'_, '_>, allowed: &[&str], out: &mut Causes) {
+pub(super) fn validate_field_ref(reference: &Field<'_, '_>, allowed: &[&str], out: &mut Causes) {
     let (version, path) = (reference.field("apiVersion").text(), reference.field("fieldPath"));
     if !path.require(out) {
         return;
@@ -66,7 +66,7 @@ const RESOURCES: [&str; 6] = [
 ];
 
 /// Validates a `resourceFieldRef`. In a volume (`in_volume`), `containerName` is required.
-pub(super) fn resource_reference(reference: &Field<'_, '_>, in_volume: bool, out: &mut Causes) {
+pub(super) fn validate_resource_field_ref(reference: &Field<'_, '_>, in_volume: bool, out: &mut Causes) {
     let (container, resource) = (reference.field("containerName"), reference.field("resource"));
     let name = resource.text();
     let is_hugepages = ["limits.hugepages-", "requests.hugepages-"].iter().any(|prefix| name.starts_with(prefix));

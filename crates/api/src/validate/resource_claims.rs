@@ -56,7 +56,7 @@ pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&st
         }
         requests.insert(request);
         if !pod_claims.contains(name) {
-            claim.not_found_among(name, ClaimNamesMessage(pod_claims), out);
+            claim.not_found_with_detail(name, ClaimNamesMessage(pod_claims), out);
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use super::field::Field;
 use super::quantities::quantity;
-use super::references::{FILE_FIELDS, field_reference, resource_reference};
+use super::references::{FILE_FIELDS, validate_field_ref, validate_resource_field_ref};
 use crate::kind::Causes;
-use crate::kinds::core::storage_validation::{claim_spec, inline_csi_source};
+use crate::kinds::core::storage_validation::{claim_spec, validate_inline_csi_source};
 use crate::meta::{self, names};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
@@ -99,7 +99,7 @@ fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes
             items.items().for_each(|file| validate_downward_api_file(&source.with_value(file.value), out));
         }
         "projected" => validate_projected_volume(&source, out),
-        "csi" => inline_csi_source(&source, out),
+        "csi" => validate_inline_csi_source(&source, out),
         "ephemeral" => validate_ephemeral_volume(&source, out),
         "image" => {
             if is_pod {
@@ -182,13 +182,13 @@ fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
     validate_local_path(&file.field("path"), out);
     let (field, resource) = (file.field("fieldRef"), file.field("resourceFieldRef"));
     if field.is_present() {
-        field_reference(&field, &FILE_FIELDS, out);
+        validate_field_ref(&field, &FILE_FIELDS, out);
         if resource.is_present() {
             let text = "fieldRef and resourceFieldRef can not be specified simultaneously";
             file.invalid_value(&"resource".into(), text, out);
         }
     } else if resource.is_present() {
-        resource_reference(&resource, true, out);
+        validate_resource_field_ref(&resource, true, out);
     } else {
         file.required("one of fieldRef and resourceFieldRef is required", out);
     }

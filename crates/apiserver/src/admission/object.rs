@@ -15,14 +15,16 @@ use serde_json::Value;
 
 /// Returns the subresource if its request body has a different kind than the resource, such as Scale, Eviction or
 /// PodExecOptions.
-pub(super) fn other_kind<'r>(def: &'r KindDef, subresource: &str) -> Option<&'r Subresource> {
+pub(super) fn subresource_with_own_kind<'r>(def: &'r KindDef, subresource: &str) -> Option<&'r Subresource> {
     def.subresource(subresource).filter(|sub| sub.kind != def.kind)
 }
 
 /// Returns the object in the form that is sent to admission webhooks. Only for kinds without a conversion webhook.
 fn to_review_object(resource: &Resource, subresource: &str, mut tree: Value) -> Value {
     let def = resource.def();
-    let Some(sub) = other_kind(def, subresource) else { return codec::served_tree(def, resource.served(), tree) };
+    let Some(sub) = subresource_with_own_kind(def, subresource) else {
+        return codec::served_tree(def, resource.served(), tree);
+    };
     if let Some(object) = tree.as_object_mut() {
         object.insert("apiVersion".into(), api_version_of(sub).into());
         object.insert("kind".into(), sub.kind.as_str().into());
@@ -33,7 +35,11 @@ fn to_review_object(resource: &Resource, subresource: &str, mut tree: Value) -> 
 impl AdmissionPipeline<'_> {
     /// Returns the conversion webhook of the objects under admission, if only a webhook can convert them.
     fn conversion(&self) -> Option<&Conversion> {
-        self.resource.kind.conversion.as_deref().filter(|_| other_kind(self.def, self.subresource).is_none())
+        self.resource
+            .kind
+            .conversion
+            .as_deref()
+            .filter(|_| subresource_with_own_kind(self.def, self.subresource).is_none())
     }
 
     /// Returns the new and the old object for webhooks that match this version of the resource. A missing object
@@ -41,7 +47,7 @@ impl AdmissionPipeline<'_> {
     ///
     /// # Errors
     /// 500 if the objects cannot be converted.
-    pub(super) async fn reviewed_objects(
+    pub(super) async fn objects_for_review(
         &self,
         matched: &Resource,
         objects: [Option<&Value>; 2],
@@ -73,7 +79,7 @@ impl AdmissionPipeline<'_> {
         validation: FieldValidation,
     ) -> Result<Value, Status> {
         let (def, served) = (matched.def(), matched.served());
-        match other_kind(def, self.subresource) {
+        match subresource_with_own_kind(def, self.subresource) {
             Some(sub) => decode_subresource_object(sub, tree, validation),
             None => Ok(codec::decode_tree(tree, None, def, served, validation)?.tree),
         }
@@ -119,7 +125,7 @@ impl AdmissionPipeline<'_> {
     /// Restores the managed fields if a webhook or a policy has made them invalid.
     fn restore_invalid_managed_fields(&self, patched: &mut Value, before: &Value) {
         let Err(error) = check_managed_fields(&patched["metadata"]["managedFields"]) else { return };
-        let metadata = metadata::of_mut(patched);
+        let metadata = metadata::fields_mut(patched);
         match before["metadata"].get("managedFields") {
             Some(valid) => metadata.insert("managedFields".into(), valid.clone()),
             None => metadata.remove("managedFields"),

@@ -21,7 +21,7 @@ pub(crate) struct MutationRounds {
 
 impl MutationRounds {
     /// Returns true if a webhook or a policy has changed the object, so that a second round is needed.
-    pub(crate) fn is_second_needed(&self) -> bool {
+    pub(crate) fn needs_second_round(&self) -> bool {
         self.webhook_calls.is_needed || self.policy_calls.is_needed
     }
 }
@@ -68,7 +68,7 @@ impl<K: Ord> Reinvocation<K> {
     /// Records a call. If it changed the object, the reinvocable webhooks that were called before it are due again.
     pub(super) fn add_call(&mut self, webhook: K, is_reinvocable: bool, changed: bool) {
         if changed {
-            self.require_called();
+            self.schedule_reinvocation();
         }
         if is_reinvocable {
             self.called.insert(webhook);
@@ -76,7 +76,7 @@ impl<K: Ord> Reinvocation<K> {
     }
 
     /// Schedules a second round for all reinvocable webhooks that have been called so far.
-    pub(super) fn require_called(&mut self) {
+    pub(super) fn schedule_reinvocation(&mut self) {
         self.is_needed = true;
         self.due.append(&mut self.called);
     }

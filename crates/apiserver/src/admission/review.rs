@@ -1,6 +1,6 @@
 //! Encodes AdmissionReview requests and decodes their responses.
 
-use super::object::other_kind;
+use super::object::subresource_with_own_kind;
 use crate::admission::pipeline::AdmissionPipeline;
 use crate::registry::kinds::Resource;
 use base64::Engine as _;
@@ -41,7 +41,7 @@ impl ReviewRequest {
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> Result<Self, Status> {
-        let [object, old_object] = pipeline.reviewed_objects(matched, [obj, request.old]).await?;
+        let [object, old_object] = pipeline.objects_for_review(matched, [obj, request.old]).await?;
         let user = request.user;
         let mut attributes = json!({
             "kind": kind(matched, pipeline.subresource),
@@ -129,7 +129,7 @@ impl Reviews {
 
 fn kind(resource: &Resource, subresource: &str) -> Value {
     let (def, served) = (resource.def(), resource.served());
-    match other_kind(def, subresource) {
+    match subresource_with_own_kind(def, subresource) {
         Some(sub) => json!({"group": sub.group, "version": sub.version, "kind": sub.kind}),
         None => json!({"group": def.group, "version": served.version, "kind": def.kind}),
     }

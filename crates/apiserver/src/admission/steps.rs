@@ -70,7 +70,7 @@ impl AdmissionPipeline<'_> {
     async fn mutate_object(&self, request: &Request<'_>, mut obj: Option<&mut Value>) -> Result<bool, Status> {
         let mut rounds = MutationRounds::default();
         self.mutate_once(request, &mut obj, &mut rounds).await?;
-        let is_changed = rounds.is_second_needed();
+        let is_changed = rounds.needs_second_round();
         if is_changed {
             self.mutate_once(request, &mut obj, &mut rounds).await?;
         }
@@ -161,12 +161,12 @@ impl AdmissionPipeline<'_> {
         let decide = |calls: &ExternalCalls<'_>| {
             awaits_object.store(false, Ordering::Relaxed);
             let is_allowed = |attributes: &Attributes| calls.is_allowed(attributes);
-            let run_first = |call: ExternalCall<'static>| calls.add(call);
+            let call_external = |call: ExternalCall<'static>| calls.add(call);
             let context = AdmissionContext {
                 objects,
                 ids,
                 is_allowed: &is_allowed,
-                run_first: &run_first,
+                call_external: &call_external,
                 await_object: &await_object,
                 add_annotation: &add_annotation,
                 warn: &warn,

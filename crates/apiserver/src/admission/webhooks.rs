@@ -95,7 +95,7 @@ impl AdmissionPipeline<'_> {
         let (configuration, name) = (&hook.configuration, &hook.name);
         let annotation =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
-        self.auth.note_at(Level::Request, call.annotation("patch"), annotation.to_string());
+        self.auth.add_audit_annotation_at(Level::Request, call.annotation("patch"), annotation.to_string());
         Ok(changed)
     }
 

@@ -44,7 +44,7 @@ pub struct Event {
 
 impl Event {
     /// Returns the approximate size of the event in memory.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn approximate_size(&self) -> usize {
         let object = |o: &Option<Bytes>| o.as_ref().map_or(0, Bytes::len);
         size_of::<Self>()
             + 512

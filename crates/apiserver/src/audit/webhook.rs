@@ -33,10 +33,10 @@ impl Queue {
     fn take_batch(&mut self) -> Vec<Event> {
         let (mut count, mut bytes) = (0, 0);
         for event in self.events.iter().take(BATCH_MAX_EVENTS) {
-            if count > 0 && bytes + event.weight() > BATCH_MAX_BYTES {
+            if count > 0 && bytes + event.approximate_size() > BATCH_MAX_BYTES {
                 break;
             }
-            (count, bytes) = (count + 1, bytes + event.weight());
+            (count, bytes) = (count + 1, bytes + event.approximate_size());
         }
         self.bytes -= bytes;
         self.events.drain(..count).collect()
@@ -122,7 +122,7 @@ fn event_list(events: &[Event]) -> Vec<u8> {
 
 impl Sink for Webhook {
     fn push(&self, event: Event) {
-        let size = event.weight();
+        let size = event.approximate_size();
         let mut queue = self.queue.lock();
         if queue.bytes + size > QUEUE_BYTES {
             drop(queue);
@@ -222,7 +222,7 @@ mod tests {
     async fn events_are_dropped_without_blocking_when_the_queue_is_full() {
         let (_, webhook, cancel, task) = start(0);
         // The task has not run yet, so all events are queued.
-        let capacity = QUEUE_BYTES / Event::default().weight();
+        let capacity = QUEUE_BYTES / Event::default().approximate_size();
         (0..capacity + 10).for_each(|_| webhook.push(Event::default()));
         assert_eq!(webhook.dropped.get(), 10);
         cancel.cancel();

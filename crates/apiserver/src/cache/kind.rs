@@ -144,8 +144,8 @@ impl KindCache {
     }
 
     /// Drops changes that exceed the window's limits at `now` (seconds).
-    pub(super) fn forget_old(&self, now: i64) {
-        self.state.write().window.forget_old(now);
+    pub(super) fn drop_old_changes(&self, now: i64) {
+        self.state.write().window.drop_old_changes(now);
     }
 
     /// Returns the revision of the kind's last change.

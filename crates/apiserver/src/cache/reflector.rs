@@ -183,7 +183,7 @@ impl Caches {
             };
             let now = self.clock.now().as_second();
             if now - last_pruned >= PRUNE_INTERVAL_SECONDS {
-                self.table.load().values().for_each(|entry| entry.cache.forget_old(now));
+                self.table.load().values().for_each(|entry| entry.cache.drop_old_changes(now));
                 if let Some(expired) = past.add(now, revision) {
                     self.oldest_listed.fetch_max(expired, Ordering::Relaxed);
                 }

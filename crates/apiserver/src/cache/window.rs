@@ -115,11 +115,11 @@ impl Window {
         if let Some(at) = self.changes.len().checked_sub(MAX_CHANGES_WITH_FRAMES) {
             self.changes[at].1.drop_frames();
         }
-        self.forget_old(now);
+        self.drop_old_changes(now);
     }
 
     /// Drops changes that exceed the limits.
-    pub fn forget_old(&mut self, now: i64) {
+    pub fn drop_old_changes(&mut self, now: i64) {
         while let Some((at, oldest)) = self.changes.front() {
             if self.bytes <= self.bounds.bytes && now - at <= self.bounds.age {
                 break;
@@ -179,9 +179,9 @@ mod tests {
     fn drops_old_changes_without_a_new_change() {
         let mut w = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
         w.push(change(11), 0);
-        w.forget_old(300);
+        w.drop_old_changes(300);
         assert_eq!(w.base(), 10);
-        w.forget_old(301);
+        w.drop_old_changes(301);
         assert_eq!((w.base(), w.end(), w.index_after(11)), (11, 1, Some(1)));
     }
 

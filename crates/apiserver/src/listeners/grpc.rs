@@ -218,7 +218,7 @@ impl Node for NodeService {
         let user = self.authenticate(&request, "/kybern.node.v1.Node/Policies").await?;
         let node = user.node_name().filter(|node| !node.is_empty());
         let node = node.ok_or_else(|| tonic::Status::permission_denied("not a node"))?;
-        let transport = Arc::new(LocalTransport::of_server(Arc::clone(&self.0)));
+        let transport = Arc::new(LocalTransport::for_server(Arc::clone(&self.0)));
         let (kinds, tasks) = (&self.0.storage.kinds, &self.0.tasks);
         let (updates, task) = self.0.connections.policy_streams.subscribe(node, transport, kinds, tasks);
         self.spawn(task);

@@ -53,7 +53,7 @@ impl LocalTransport {
     }
 
     /// Creates a transport with the server's own identity, which can write objects before any RBAC role exists.
-    pub(crate) fn of_server(server: Arc<ServerState>) -> Self {
+    pub(crate) fn for_server(server: Arc<ServerState>) -> Self {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
         Self::new(server, UserInfo { name: "system:apiserver".into(), groups, ..UserInfo::default() }, SERVER_AGENT)
     }
@@ -98,13 +98,13 @@ fn collection_info(
     let selectors = [("labelSelector", selection.labels.as_str()), ("fieldSelector", selection.fields.as_str())];
     let selectors = selectors.iter().filter(|(_, selector)| !selector.is_empty());
     let query = selectors.chain(extra_query).map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-    RequestInfo::of_resource(verb, resource, &selection.namespace, "", "", Query::from_pairs(query))
+    RequestInfo::for_resource(verb, resource, &selection.namespace, "", "", Query::from_pairs(query))
 }
 
 #[async_trait::async_trait]
 impl Transport for LocalTransport {
     async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status> {
-        let info = RequestInfo::of_resource(Verb::Get, resource, namespace, name, "", Query::default());
+        let info = RequestInfo::for_resource(Verb::Get, resource, namespace, name, "", Query::default());
         let response = self.send(info, 0, RequestBody::default()).await?;
         match response.output {
             VerbOutput::Object(object, _) => convert(response.resource.as_ref(), object),
@@ -155,7 +155,7 @@ impl Transport for LocalTransport {
         };
         let Target { resource, namespace, name, subresource, query, term } = target;
         let query = Query::from_pairs(query.clone());
-        let info = RequestInfo::of_resource(verb, resource, namespace, name, subresource, query);
+        let info = RequestInfo::for_resource(verb, resource, namespace, name, subresource, query);
         let response = self.send(info, *term, RequestBody { content_type: media_type.to_owned(), bytes }).await?;
         match (response.output, response.resource) {
             (VerbOutput::Object(object, _), Some(served)) => codec::render(served.def(), served.served(), &object),

@@ -9,11 +9,11 @@ use tokio::sync::mpsc;
 /// A queue of messages to a node, used as the output of a link.
 pub(crate) trait ToNodeQueue {
     /// Returns a sink that converts channel frames to messages.
-    fn into_out(self) -> FrameSink;
+    fn into_frame_sink(self) -> FrameSink;
 }
 
 impl ToNodeQueue for mpsc::UnboundedSender<ToNode> {
-    fn into_out(self) -> FrameSink {
+    fn into_frame_sink(self) -> FrameSink {
         Box::new(move |channel, body| {
             let frame = match body {
                 FrameBody::Data(d) => to_node::Frame::Data(pb::Data { stream: d.stream, bytes: d.bytes, end: d.end }),

@@ -139,7 +139,7 @@ impl Nodes {
         match link.open(request).await {
             Ok(channel) => Ok(Some(channel)),
             Err(OpenError::Lost) => Ok(None),
-            Err(OpenError::Refused(status)) => Err(status),
+            Err(OpenError::Rejected(status)) => Err(status),
             Err(OpenError::TimedOut) => {
                 Err(Status::new(Reason::Timeout, format!("node \"{node}\" did not respond in time")))
             }
@@ -152,14 +152,14 @@ pub(crate) enum OpenError {
     /// The stream was lost. The node may be reachable through another server.
     Lost,
     /// The node rejected the channel.
-    Refused(Status),
+    Rejected(Status),
     /// The node did not respond.
     TimedOut,
 }
 
 impl NodeLink {
     fn new(out: mpsc::UnboundedSender<ToNode>) -> Arc<Self> {
-        let link = Link::new(out.clone().into_out());
+        let link = Link::new(out.clone().into_frame_sink());
         Arc::new(Self { link, out, next: AtomicU64::new(1), pending: Mutex::new(HashMap::new()) })
     }
     /// Handles a frame from the node.
@@ -203,7 +203,7 @@ impl NodeLink {
         self.pending.lock().remove(&id);
         match result {
             Ok(Ok(Ok(opened))) => Ok(NodeChannel { opened, channel }),
-            Ok(Ok(Err(ChannelError::Remote(text)))) => Err(OpenError::Refused(close_reason(&text))),
+            Ok(Ok(Err(ChannelError::Remote(text)))) => Err(OpenError::Rejected(close_reason(&text))),
             Ok(_) => Err(OpenError::Lost),
             Err(_) => Err(OpenError::TimedOut),
         }

@@ -105,7 +105,7 @@ async fn relay(channel: Channel, node: &str, request: open::What) -> Result<Opti
     match tokio::join!(open_channel, call_relay).0 {
         Ok(channel) => Ok(Some(channel)),
         Err(OpenError::Lost) => Ok(None),
-        Err(OpenError::Refused(status)) => Err(status),
+        Err(OpenError::Rejected(status)) => Err(status),
         Err(OpenError::TimedOut) => {
             Err(Status::new(Reason::Timeout, format!("node \"{node}\" did not respond in time")))
         }

@@ -161,7 +161,7 @@ pub(super) fn entries_of(field: &str, map: &Value) -> Vec<u8> {
 }
 
 /// Encodes the header of the document's map `field`, whose entries have `length` bytes in total.
-pub(super) fn beginning(field: &str, length: usize) -> Vec<u8> {
+pub(super) fn map_header(field: &str, length: usize) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some((_, number, _)) = DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
         encode_key(*number, WireType::LengthDelimited, &mut out);

@@ -38,7 +38,7 @@ impl Part {
     }
 
     /// Builds the part of the built-in kinds, with all shared definitions.
-    pub(super) fn of_built_in(kinds: &[&KindDef], format: Format) -> Self {
+    pub(super) fn for_built_in(kinds: &[&KindDef], format: Format) -> Self {
         let mut paths = Paths::new(SpecVersion::V2);
         for (group, version) in group_versions(kinds) {
             paths.add_version(kinds, group, version);
@@ -59,7 +59,7 @@ impl Part {
     }
 
     /// Builds the extension API servers' part. `local_json` is this server's own document in JSON.
-    pub(super) fn of_remote(local_json: &[u8], specs: &[Arc<RemoteSpec>], format: Format) -> Self {
+    pub(super) fn for_remote(local_json: &[u8], specs: &[Arc<RemoteSpec>], format: Format) -> Self {
         let mut document: Value = serde_json::from_slice(local_json).unwrap_or_default();
         let names = |document: &Value, field: &str| -> HashSet<String> {
             document[field].as_object().into_iter().flat_map(Map::keys).cloned().collect()
@@ -76,7 +76,7 @@ impl Part {
     }
 
     /// Builds the discovery paths of groups and versions that only custom resources have.
-    pub(super) fn of_groups(built_in: &[&KindDef], custom: &[&KindDef], format: Format) -> Self {
+    pub(super) fn for_custom_groups(built_in: &[&KindDef], custom: &[&KindDef], format: Format) -> Self {
         let (built_in_group_versions, built_in_groups) = (group_versions(built_in), groups(built_in));
         let mut paths = Paths::new(SpecVersion::V2);
         for (group, version) in
@@ -116,7 +116,7 @@ pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
         Format::Protobuf => {
             stream.add(&protobuf::document(&head));
             for (field, pieces) in [("paths", paths), ("definitions", definitions)] {
-                stream.add(&protobuf::beginning(field, pieces.iter().map(|piece| piece.len()).sum()));
+                stream.add(&protobuf::map_header(field, pieces.iter().map(|piece| piece.len()).sum()));
                 stream.join(&pieces, None);
             }
         }

@@ -149,12 +149,12 @@ pub struct Allocations<'a> {
 
 impl<'a> Allocations<'a> {
     /// Returns the allocations of a new object.
-    pub fn of_new(storage: &Storage, def: &'a KindDef, obj: &Value) -> Self {
-        Self::of_update(storage, def, obj, &Value::Null)
+    pub fn for_create(storage: &Storage, def: &'a KindDef, obj: &Value) -> Self {
+        Self::for_update(storage, def, obj, &Value::Null)
     }
 
     /// Returns the allocations and releases of a changed object.
-    pub fn of_update(storage: &Storage, def: &'a KindDef, obj: &Value, old: &Value) -> Self {
+    pub fn for_update(storage: &Storage, def: &'a KindDef, obj: &Value, old: &Value) -> Self {
         let owner = Owner::of(def, obj);
         let (mut old_requests, mut allocate) =
             (def.strategy.allocation_requests(old), def.strategy.allocation_requests(obj));
@@ -169,7 +169,7 @@ impl<'a> Allocations<'a> {
     }
 
     /// Returns true if no value has to be chosen, so the object stays unchanged.
-    pub fn take_nothing(&self) -> bool {
+    pub fn allocates_nothing(&self) -> bool {
         self.allocate.is_empty()
     }
 

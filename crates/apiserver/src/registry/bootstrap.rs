@@ -64,5 +64,5 @@ pub(crate) async fn ensure(
 
 pub(crate) fn bootstrap_error(resource: &Resource, body: &Value, source: Status) -> Error {
     let name = body["metadata"]["name"].as_str().unwrap_or_default();
-    Error::Bootstrap { what: format!("{}/{name}", resource.plural), source }
+    Error::Bootstrap { object_name: format!("{}/{name}", resource.plural), source }
 }

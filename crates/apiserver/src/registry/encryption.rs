@@ -70,7 +70,7 @@ impl ObjectDecoder {
     }
 
     /// Creates the decoder of a custom resource whose schema changed at `revision`.
-    pub(crate) fn of_custom(format: StorageFormat, encryptor: Arc<dyn Encryptor>, revision: u64) -> Self {
+    pub(crate) fn for_custom(format: StorageFormat, encryptor: Arc<dyn Encryptor>, revision: u64) -> Self {
         let decoder = Self::new(format.def.clone(), encryptor);
         Self { custom: Some(CustomStorage::new(format, revision)), ..decoder }
     }
@@ -84,7 +84,7 @@ impl ObjectDecoder {
     /// objects.
     pub(crate) fn with_format(&self, format: StorageFormat) -> Self {
         let revision = self.custom.as_ref().map_or(0, |custom| custom.old_schema_until);
-        Self::of_custom(format, self.encryptor.clone(), revision)
+        Self::for_custom(format, self.encryptor.clone(), revision)
     }
 
     /// Returns the JSON of an entry, with its revision.

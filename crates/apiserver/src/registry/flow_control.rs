@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// Interval of the checks, as in Kubernetes.
-pub(super) const CHECK_EVERY: Duration = Duration::from_secs(60);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 /// If this annotation is true, the server keeps the object's spec equal to its default.

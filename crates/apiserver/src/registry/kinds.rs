@@ -174,7 +174,7 @@ impl Kinds {
             }
             None => {
                 let (encryptor, revision) = (self.encryptor.clone(), store.view().revision());
-                let decoder = Arc::new(ObjectDecoder::of_custom(storage, encryptor, revision));
+                let decoder = Arc::new(ObjectDecoder::for_custom(storage, encryptor, revision));
                 let keys = Keys::new(&first.group, &first.plural, first.namespaced());
                 let cache = Arc::new(KindCache::new(keys, None, self.bounds));
                 self.caches.add_filled(cache.clone(), decoder.clone(), store);

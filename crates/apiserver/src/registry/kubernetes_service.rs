@@ -76,7 +76,7 @@ pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
 async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), Error> {
     // Until the server has recovered, every object seems to be missing.
     let recovered = server.storage.recovery.wait().await;
-    recovered.map_err(|source| Error::Bootstrap { what: "the system's objects".to_owned(), source })?;
+    recovered.map_err(|source| Error::Bootstrap { object_name: "the system's objects".to_owned(), source })?;
     let store = &server.storage.store;
     let mut objects = SystemObjects::watch(&server.storage, system_objects(server))?;
     let mut lease_watches = [store.watch(bytes::Bytes::from_static(SERVER_LEASES), 0)?];
@@ -86,7 +86,7 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
     update_service_cidr(server, client).await?;
     let mut last_live = BTreeMap::new();
     let mut repair_at: Option<Instant> = None;
-    let mut flow_control = tokio::time::interval(flow_control::CHECK_EVERY);
+    let mut flow_control = tokio::time::interval(flow_control::CHECK_INTERVAL);
     loop {
         let live = live_servers(store.as_ref());
         if last_live != live && !live.is_empty() {

@@ -11,7 +11,7 @@ pub const FOREGROUND: &str = "foregroundDeletion";
 pub const ORPHAN: &str = "orphan";
 
 /// Returns a tree's metadata. Absent or malformed metadata is replaced with an empty object.
-pub fn of_mut(tree: &mut Value) -> &mut Map<String, Value> {
+pub fn fields_mut(tree: &mut Value) -> &mut Map<String, Value> {
     object(object(tree).entry("metadata").or_insert(Value::Null))
 }
 
@@ -45,7 +45,7 @@ pub fn finalizers(tree: &Value) -> Vec<&str> {
 
 /// Replaces the finalizers.
 pub fn set_finalizers(tree: &mut Value, finalizers: Vec<String>) {
-    let meta = of_mut(tree);
+    let meta = fields_mut(tree);
     if finalizers.is_empty() {
         meta.remove("finalizers");
     } else {
@@ -60,7 +60,7 @@ const SYSTEM_FIELDS: [&str; 6] =
 /// Fills in the metadata of a new object. If the kind does not track generations, the generation that the client sent
 /// is kept.
 pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, tracks_generation: bool) {
-    let meta = of_mut(tree);
+    let meta = fields_mut(tree);
     for key in SYSTEM_FIELDS {
         meta.remove(key);
     }
@@ -75,7 +75,7 @@ pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, t
 /// deletion timestamp or a different grace period is left in place, so that validation rejects it.
 pub fn keep_system_fields(tree: &mut Value, old: &Value) {
     let is_deleting = is_deleting(old);
-    let meta = of_mut(tree);
+    let meta = fields_mut(tree);
     let has_grace = meta.get("deletionGracePeriodSeconds").is_some_and(|grace| !grace.is_null());
     let restored_keys = SYSTEM_FIELDS.into_iter().filter(|key| match *key {
         "deletionTimestamp" => is_deleting,
@@ -95,7 +95,7 @@ pub fn keep_system_fields(tree: &mut Value, old: &Value) {
 pub fn mark_deleting(tree: &mut Value, now: jiff::Timestamp, grace: i64, raise_generation: bool) {
     let at = now.saturating_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
     let generation = number(tree, "generation").filter(|_| raise_generation);
-    let meta = of_mut(tree);
+    let meta = fields_mut(tree);
     meta.insert("deletionTimestamp".into(), time(at).into());
     meta.insert("deletionGracePeriodSeconds".into(), grace.into());
     if let Some(g) = generation {
@@ -146,7 +146,7 @@ fn other_namespace<'a>(tree: &'a Value, namespace: &str) -> Option<&'a str> {
 }
 
 fn set_namespace(tree: &mut Value, namespace: &str) {
-    let meta = of_mut(tree);
+    let meta = fields_mut(tree);
     if namespace.is_empty() {
         meta.remove("namespace");
     } else {

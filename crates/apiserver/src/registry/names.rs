@@ -43,7 +43,7 @@ pub fn assign_name(def: &KindDef, tree: &mut Value, ids: &dyn IdGenerator) -> Re
 /// Generates another name from the prefix.
 pub fn generate(tree: &mut Value, ids: &dyn IdGenerator) {
     let name = format!("{}{}", truncate(metadata::text(tree, "generateName")), ids.name_suffix());
-    metadata::of_mut(tree).insert("name".into(), name.into());
+    metadata::fields_mut(tree).insert("name".into(), name.into());
 }
 
 /// Returns the part of a prefix that generated names contain.

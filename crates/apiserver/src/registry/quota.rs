@@ -65,7 +65,7 @@ impl QuotaDelta {
         old: Option<&Value>,
     ) -> Result<Self, Status> {
         let mut quota_delta = Self::default();
-        if namespace.is_empty() || !server.admission.plugins.runs(PLUGIN) {
+        if namespace.is_empty() || !server.admission.plugins.is_enabled(PLUGIN) {
             return Ok(quota_delta);
         }
         quota_delta.own_counters = own_counter_ops(&server.storage, (def, namespace), new, old)?;

@@ -32,7 +32,7 @@ impl SystemObject {
         let served = by_kind(group, &kind).and_then(|def| kinds.resource(group, &def.plural));
         let Some(served) = served else {
             let source = Status::internal(format!("no kind {kind} in {api_version}"));
-            return Err(Error::Bootstrap { what: text("/metadata/name"), source });
+            return Err(Error::Bootstrap { object_name: text("/metadata/name"), source });
         };
         let namespace = text("/metadata/namespace");
         let key = served.cache.keys().object(&namespace, &text("/metadata/name"));

@@ -156,7 +156,7 @@ impl ObjectWriter<'_> {
             return Ok(None);
         }
         let charges = self.quota_delta(&name, Some(obj), None).await?;
-        let allocations = allocator::Allocations::of_new(&self.server.storage, self.resource.def(), obj);
+        let allocations = allocator::Allocations::for_create(&self.server.storage, self.resource.def(), obj);
         if self.options.dry_run {
             allocations.preview(self.server, obj).await?;
             self.encode(obj).await?;
@@ -227,7 +227,7 @@ impl ObjectWriter<'_> {
                 let create = Verb::Create.as_str().into();
                 self.server.access.check_access(&Attributes { verb: create, ..self.auth.attributes.clone() }).await?;
                 // A new object cannot have a resource version as precondition.
-                metadata::of_mut(&mut obj).remove("resourceVersion");
+                metadata::fields_mut(&mut obj).remove("resourceVersion");
                 return self.create(obj).await;
             };
             let checked = old.object.clone();
@@ -269,7 +269,7 @@ impl ObjectWriter<'_> {
         let tracks_generation = self.subresource != "status" && def.strategy.tracks_generation(def);
         if tracks_generation && def.strategy.spec_changed(&obj, &old.tree) {
             let generation = metadata::number(&old.tree, "generation").unwrap_or_default() + 1;
-            metadata::of_mut(&mut obj).insert("generation".into(), generation.into());
+            metadata::fields_mut(&mut obj).insert("generation".into(), generation.into());
         }
         if managed_fields::is_unchanged(&obj, &old.tree) && !self.is_stale(name) {
             return self.confirm_unchanged(&old.object, pinned).await;
@@ -307,7 +307,8 @@ impl ObjectWriter<'_> {
     ) -> Result<WriteAttempt, Status> {
         let charges = self.quota_delta(&old.object.metadata.name, Some(&obj), Some(&old.tree)).await?;
         codec::keep_stored_template(self.resource.def(), &mut obj, &old.object.bytes);
-        let allocations = allocator::Allocations::of_update(&self.server.storage, self.resource.def(), &obj, &old.tree);
+        let allocations =
+            allocator::Allocations::for_update(&self.server.storage, self.resource.def(), &obj, &old.tree);
         drop(old.tree);
         let old = old.object;
         if self.options.dry_run {
@@ -319,7 +320,7 @@ impl ObjectWriter<'_> {
             let (guards, ops) = allocations.assign_values(self.server, &mut obj).await?;
             let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
             let (encoded, unconverted) = (self.encode_within_limit(&mut obj).await?, self.encode_unconverted(&obj));
-            if allocations.take_nothing() {
+            if allocations.allocates_nothing() {
                 obj = Value::Null;
             }
             let meta = Arc::new(encoded.head.clone());
@@ -520,7 +521,7 @@ impl ObjectWriter<'_> {
     async fn encode_within_limit(&self, obj: &mut Value) -> Result<Encoded, Status> {
         let encoded = self.encode(obj).await?;
         let is_too_large = encoded.bytes.len() > MAX_TRACKED_BYTES && !self.options.applied;
-        if is_too_large && metadata::of_mut(obj).remove("managedFields").is_some() {
+        if is_too_large && metadata::fields_mut(obj).remove("managedFields").is_some() {
             return self.encode(obj).await;
         }
         Ok(encoded)

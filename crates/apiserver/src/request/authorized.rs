@@ -104,11 +104,11 @@ impl AuthorizedRequest {
 
     /// Adds an annotation to the audit event.
     pub(crate) fn add_audit_annotation(&self, key: String, value: String) {
-        self.note_at(Level::Metadata, key, value);
+        self.add_audit_annotation_at(Level::Metadata, key, value);
     }
 
     /// Adds an annotation to audit events of this level and above.
-    pub(crate) fn note_at(&self, level: Level, key: String, value: String) {
+    pub(crate) fn add_audit_annotation_at(&self, level: Level, key: String, value: String) {
         self.audit.annotate(level, key, value);
     }
 

@@ -99,7 +99,7 @@ impl RequestInfo {
     }
 
     /// Creates the request info of an in-process request, which has no URL path.
-    pub(crate) fn of_resource(
+    pub(crate) fn for_resource(
         verb: Verb,
         resource: &Resource,
         namespace: &str,
@@ -330,7 +330,7 @@ mod tests {
     fn in_process_requests_have_the_same_attributes_as_http_requests() {
         let get = |group: &str, plural: &str, namespace: &str, uri: &str| {
             let resource = Resource::new(group, "v1", plural);
-            let info = RequestInfo::of_resource(Verb::Get, &resource, namespace, "a", "", Query::default());
+            let info = RequestInfo::for_resource(Verb::Get, &resource, namespace, "a", "", Query::default());
             let parsed = RequestInfo::parse(&Method::GET, uri, None).expect("a request");
             assert_eq!((info.verb, info.attributes), (parsed.verb, parsed.attributes), "{uri}");
         };

@@ -95,7 +95,7 @@ pub struct DeleteOptions {
     pub propagation_policy: Option<String>,
     /// True if the deprecated `orphanDependents` is explicitly false. The response is then 202 if the object still
     /// exists.
-    pub distinguishes_accepted: bool,
+    pub returns_202_if_pending: bool,
     /// Precondition: the UID that the object must have.
     pub uid: Option<String>,
     /// Precondition: the resource version that the object must have.
@@ -133,7 +133,7 @@ impl DeleteOptions {
         Ok(Self {
             grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
             propagation_policy: policy(text(&body["propagationPolicy"]), orphan)?,
-            distinguishes_accepted: orphan == Some(false),
+            returns_202_if_pending: orphan == Some(false),
             uid: text(&body["preconditions"]["uid"]),
             revision: text(&body["preconditions"]["resourceVersion"]),
             dry_run: dry_run(dry_run_values, DELETE_OPTIONS)?,
@@ -147,7 +147,7 @@ impl DeleteOptions {
         Ok(Self {
             grace_period_seconds: query.integer("gracePeriodSeconds")?,
             propagation_policy: policy(text("propagationPolicy"), orphan)?,
-            distinguishes_accepted: orphan == Some(false),
+            returns_202_if_pending: orphan == Some(false),
             uid: text("uid"),
             revision: text("resourceVersion"),
             ..Self::default()

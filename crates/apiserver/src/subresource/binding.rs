@@ -97,7 +97,7 @@ fn binding_conflict(pod: &Value, name: &str) -> Option<String> {
 
 fn apply_binding(stored: &StoredObject, binding: &Value, node: &str, now: jiff::Timestamp) -> Value {
     let mut pod = stored.tree.clone();
-    let meta = metadata::of_mut(&mut pod);
+    let meta = metadata::fields_mut(&mut pod);
     for key in ["uid", "resourceVersion"] {
         // The preconditions, checked as for any update.
         match binding["metadata"].get(key) {

@@ -85,7 +85,7 @@ fn requested_scale(
             let body = RequestBody { content_type: "application/yaml".into(), bytes: payload.bytes.clone() };
             let mut scale = decode(resource, auth, &body)?;
             if metadata::text(&scale, "name").is_empty() {
-                metadata::of_mut(&mut scale).insert("name".into(), auth.name().into());
+                metadata::fields_mut(&mut scale).insert("name".into(), auth.name().into());
             }
             scale
         }

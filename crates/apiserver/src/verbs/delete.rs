@@ -85,7 +85,7 @@ fn deletion_output(resource: &Resource, written: WrittenObject, options: &Delete
     let def = resource.def();
     let remains = written.outcome != WriteOutcome::Deleted;
     if remains || def.strategy.returns_deleted_object() {
-        let code = if remains && options.distinguishes_accepted { 202 } else { 200 };
+        let code = if remains && options.returns_202_if_pending { 202 } else { 200 };
         return VerbOutput::Object(written.object, code);
     }
     let meta = &written.object.metadata;

@@ -47,7 +47,7 @@ pub async fn run(
 fn clear_stored_revision(mut tree: Value, stored: Option<&StoredObject>) -> Value {
     let revision = stored.map(|s| s.object.revision.to_string()).unwrap_or_default();
     if metadata::text(&tree, "resourceVersion") == revision {
-        metadata::of_mut(&mut tree).remove("resourceVersion");
+        metadata::fields_mut(&mut tree).remove("resourceVersion");
     }
     tree
 }
@@ -147,7 +147,7 @@ fn apply(
         let mut tree = s.tree.clone();
         let managed_fields = take_managed_fields(&mut tree);
         let mut live = codec::served_tree(def, served, tree);
-        metadata::of_mut(&mut live).extend(managed_fields);
+        metadata::fields_mut(&mut live).extend(managed_fields);
         live
     });
     let writer = Writer {
@@ -161,14 +161,14 @@ fn apply(
     let managed_fields = take_managed_fields(&mut applied);
     let stored_tree = stored.filter(|_| resource.is_stored_form()).map(|s| &s.tree);
     let mut decoded = codec::decode_tree(applied, stored_tree, def, served, options.field_validation)?;
-    metadata::of_mut(&mut decoded.tree).extend(managed_fields);
+    metadata::fields_mut(&mut decoded.tree).extend(managed_fields);
     auth.warn(decoded.warnings);
     Ok(decoded.tree)
 }
 
 /// Removes the managed fields from a tree. They are in the stored form (a JSON string), which no schema allows.
 fn take_managed_fields(tree: &mut Value) -> Option<(String, Value)> {
-    metadata::of_mut(tree).remove_entry("managedFields")
+    metadata::fields_mut(tree).remove_entry("managedFields")
 }
 
 /// Checks an applied configuration whose object does not exist yet.

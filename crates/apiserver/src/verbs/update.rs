@@ -22,7 +22,7 @@ pub async fn run(
     let options = WriteOptions::parse(&auth.query, &auth.user_agent, "UpdateOptions")?;
     let mut obj = decode(resource, &auth, &payload, &options)?;
     if managed_fields::is_reset(&payload.bytes) {
-        metadata::of_mut(&mut obj).insert("managedFields".into(), json!([{}]));
+        metadata::fields_mut(&mut obj).insert("managedFields".into(), json!([{}]));
     }
     metadata::match_object(&mut obj, auth.namespace(), auth.name())?;
     let def = resource.def();

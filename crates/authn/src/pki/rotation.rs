@@ -150,7 +150,7 @@ impl ClusterKeys {
     }
 
     /// Returns true if this is the SHA-256 of a current or former server CA of the cluster.
-    pub fn knows_server_ca(&self, hash: &str) -> bool {
+    pub fn is_current_or_former_server_ca(&self, hash: &str) -> bool {
         let is_current = self.server_ca.trusted().iter().any(|ca| fingerprint(ca) == hash);
         is_current || self.rotation.retired.iter().any(|old| old == hash)
     }

@@ -42,8 +42,11 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
         assert_eq!(ca(&s.dropped), [new]);
     }
     assert_eq!(s.dropped.rotation.retired, [s.initial.server_ca.fingerprint()]);
-    assert!(s.dropped.knows_server_ca(&s.initial.server_ca.fingerprint()), "join tokens may still contain its hash");
-    assert!(!s.dropped.knows_server_ca(&s.initial.client_ca.fingerprint()));
+    assert!(
+        s.dropped.is_current_or_former_server_ca(&s.initial.server_ca.fingerprint()),
+        "join tokens may still contain its hash"
+    );
+    assert!(!s.dropped.is_current_or_former_server_ca(&s.initial.client_ca.fingerprint()));
 }
 
 #[test]

@@ -6,7 +6,7 @@ pub(crate) mod deadlines;
 pub(crate) mod expiry;
 mod revoke;
 
-use crate::access::{Permission, Permissions, client_of};
+use crate::access::{Permission, Permissions, client_certificates};
 use crate::api::Api;
 use crate::error::{self, from_store};
 use crate::keys::{self, LEASES};
@@ -108,7 +108,7 @@ impl wire::lease_server::Lease for Handler {
         &self,
         request: Request<Streaming<wire::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
-        let (api, client) = (self.0.clone(), client_of(&request));
+        let (api, client) = (self.0.clone(), client_certificates(&request));
         api.check_client(&client, Permissions::from([Permission::WriteKeys])).await?;
         let responses = request.into_inner().then(move |request| {
             let (api, client) = (api.clone(), client.clone());

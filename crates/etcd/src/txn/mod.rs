@@ -19,7 +19,7 @@ use kybern_api::attributes::UserInfo;
 use kybern_raftstore::model::{Revision, Txn, TxnOutcome};
 use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{RequestOp, TxnRequest, TxnResponse};
-use plan::{Plan, Unplanned, plan};
+use plan::{Plan, PlanError, plan};
 use prost::Message;
 use response::Results;
 use std::sync::Arc;
@@ -75,9 +75,9 @@ impl Api {
                     let respond = move |api: &Self| Results::unchanged(api, view).respond(&plan.branch);
                     return self.blocking_if(is_long, respond).await;
                 }
-                Err(Unplanned::Refused(status)) if is_current => return Err(status),
-                Err(Unplanned::NeedsLock) => return self.clone().run_exclusively(txn).await,
-                Ok(_) | Err(Unplanned::Refused(_)) => {
+                Err(PlanError::Rejected(status)) if is_current => return Err(status),
+                Err(PlanError::NeedsLock) => return self.clone().run_exclusively(txn).await,
+                Ok(_) | Err(PlanError::Rejected(_)) => {
                     self.read_barrier().await?;
                     is_current = true;
                 }
@@ -121,10 +121,10 @@ impl Api {
     async fn run_once(self: &Arc<Self>, txn: Arc<TxnRequest>, holder: Revision) -> Result<Option<TxnResponse>, Status> {
         // All writers wait for the lock holder, so the holder must not queue behind long reads.
         let make_plan = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, true));
-        let plan = match self.blocking_at_once(make_plan).await? {
+        let plan = match self.blocking_unthrottled(make_plan).await? {
             Ok(plan) => plan,
-            Err(Unplanned::Refused(status)) => return Err(status),
-            Err(Unplanned::NeedsLock) => return Ok(None),
+            Err(PlanError::Rejected(status)) => return Err(status),
+            Err(PlanError::NeedsLock) => return Ok(None),
         };
         match self.propose(plan, Some(holder), true).await? {
             ProposalOutcome::Applied(response) => Ok(Some(response)),

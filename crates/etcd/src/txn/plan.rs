@@ -52,27 +52,27 @@ pub(super) enum Step {
 }
 
 /// The reason why a transaction could not be planned.
-pub(super) enum Unplanned {
+pub(super) enum PlanError {
     /// The transaction depends on a range of keys, so it needs the lock.
     NeedsLock,
     /// The request is invalid in this state.
-    Refused(Status),
+    Rejected(Status),
 }
 
-impl From<Status> for Unplanned {
+impl From<Status> for PlanError {
     fn from(status: Status) -> Self {
-        Self::Refused(status)
+        Self::Rejected(status)
     }
 }
 
-impl From<EtcdError> for Unplanned {
+impl From<EtcdError> for PlanError {
     fn from(error: EtcdError) -> Self {
-        Self::Refused(error.into())
+        Self::Rejected(error.into())
     }
 }
 
 /// Plans a transaction that passed all checks.
-pub(super) fn plan(api: &Api, view: &dyn View, txn: &TxnRequest, has_lock: bool) -> Result<Plan, Unplanned> {
+pub(super) fn plan(api: &Api, view: &dyn View, txn: &TxnRequest, has_lock: bool) -> Result<Plan, PlanError> {
     let mut planner = Planner {
         api,
         view,
@@ -90,7 +90,7 @@ pub(super) fn plan(api: &Api, view: &dyn View, txn: &TxnRequest, has_lock: bool)
         return Err(Status::unimplemented(reason).into());
     }
     if !ops.is_empty() && depends_on_range && !has_lock {
-        return Err(Unplanned::NeedsLock);
+        return Err(PlanError::NeedsLock);
     }
     Ok(Plan { guards, ops, branch })
 }
@@ -108,7 +108,7 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     /// Plans a transaction. All comparisons, including nested ones, see the state before the first operation.
-    fn branch(&mut self, txn: &TxnRequest) -> Result<Branch, Unplanned> {
+    fn branch(&mut self, txn: &TxnRequest) -> Result<Branch, PlanError> {
         let mut succeeded = true;
         for compare in &txn.compare {
             if !self.evaluate(compare)? {
@@ -122,7 +122,7 @@ impl Planner<'_> {
         Ok(Branch { succeeded, steps })
     }
 
-    fn step(&mut self, operation: &Operation) -> Result<Step, Unplanned> {
+    fn step(&mut self, operation: &Operation) -> Result<Step, PlanError> {
         Ok(match operation {
             Operation::Range(request) => {
                 let past = (request.revision > 0).then(|| self.api.view_at(request.revision)).transpose()?;

@@ -6,7 +6,7 @@ mod session;
 mod source;
 mod watcher;
 
-use crate::access::client_of;
+use crate::access::client_certificates;
 use crate::error;
 use crate::server::{Handler, Reply};
 use futures::StreamExt;
@@ -41,7 +41,7 @@ impl wire::watch_server::Watch for Handler {
             return Err(error::NO_LEADER.into());
         }
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-        let session = Session::new(self.0.clone(), client_of(&request), sender.clone());
+        let session = Session::new(self.0.clone(), client_certificates(&request), sender.clone());
         let requests = request.into_inner();
         tokio::spawn(async move {
             tokio::select! {

@@ -125,18 +125,18 @@ impl Session {
         };
         match source {
             Ok(source) => {
-                let reading = self.read(watch_id, source);
+                let pending_read = self.read(watch_id, source);
                 let watcher = Watcher {
                     range,
                     start,
-                    seen: view.revision().min(start - 1),
+                    synced_revision: view.revision().min(start - 1),
                     filters: filters(&request),
                     wants_previous: request.prev_kv,
                     wants_fragments: request.fragment,
                     wants_progress: request.progress_notify,
                     is_active: false,
-                    checked: Instant::now(),
-                    reading,
+                    checked_at: Instant::now(),
+                    pending_read,
                 };
                 self.watchers.insert(watch_id, watcher);
                 Ok(())
@@ -163,9 +163,9 @@ impl Session {
 
     /// Checks, at most once per `CHECK_INTERVAL`, whether the client may still read the range of a watch.
     async fn check_again(&mut self, id: i64) -> Result<(), Status> {
-        let watcher = self.watchers.get_mut(&id).filter(|watcher| watcher.checked.elapsed() >= CHECK_INTERVAL);
+        let watcher = self.watchers.get_mut(&id).filter(|watcher| watcher.checked_at.elapsed() >= CHECK_INTERVAL);
         let Some(watcher) = watcher else { return Ok(()) };
-        watcher.checked = Instant::now();
+        watcher.checked_at = Instant::now();
         let needed = self.api.keyspace.permissions_to_read(&watcher.range);
         self.api.check_again(&self.client, needed).await
     }
@@ -180,12 +180,12 @@ impl Session {
 
     /// Starts reading the next batch of events for a watch.
     fn read(&self, id: i64, mut source: EventSource) -> AbortHandle {
-        let reading = async move {
+        let pending_read = async move {
             let batch = source.next().await;
             (id, source, batch)
         };
-        let (reading, handle) = abortable(reading.boxed());
-        self.pending_reads.push(reading);
+        let (pending_read, handle) = abortable(pending_read.boxed());
+        self.pending_reads.push(pending_read);
         handle
     }
 
@@ -208,18 +208,18 @@ impl Session {
             }
         };
         let is_active = !events.is_empty();
-        let mut parts = if is_active { watcher.divide(events) } else { Vec::new() }.into_iter().peekable();
-        let header = Some(self.api.header(batch.seen));
+        let mut parts = if is_active { watcher.split_events(events) } else { Vec::new() }.into_iter().peekable();
+        let header = Some(self.api.header(batch.synced_revision));
         while let Some(events) = parts.next() {
             let fragment = parts.peek().is_some();
             let response = wire::WatchResponse { header, watch_id: id, events, fragment, ..Default::default() };
             self.send(response).await?;
         }
-        let reading = self.read(id, source);
+        let pending_read = self.read(id, source);
         if let Some(watcher) = self.watchers.get_mut(&id) {
-            watcher.seen = batch.seen;
+            watcher.synced_revision = batch.synced_revision;
             watcher.is_active |= is_active;
-            watcher.reading = reading;
+            watcher.pending_read = pending_read;
         }
         self.answer_progress_request().await
     }
@@ -241,7 +241,7 @@ impl Session {
     /// Answers a pending progress request once all watches have reached its revision.
     async fn answer_progress_request(&mut self) -> Result<(), Closed> {
         let (Some(progress_revision), Some(min_revision)) =
-            (self.progress_revision, self.watchers.values().map(|w| w.seen).min())
+            (self.progress_revision, self.watchers.values().map(|w| w.synced_revision).min())
         else {
             return Ok(());
         };
@@ -259,12 +259,12 @@ impl Session {
         let mut idle = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {
             let was_active = std::mem::take(&mut watcher.is_active);
-            if !was_active && watcher.start <= watcher.seen + 1 {
-                idle.push((*id, watcher.seen));
+            if !was_active && watcher.start <= watcher.synced_revision + 1 {
+                idle.push((*id, watcher.synced_revision));
             }
         }
-        for (watch_id, seen) in idle {
-            let header = Some(self.api.header(seen));
+        for (watch_id, synced_revision) in idle {
+            let header = Some(self.api.header(synced_revision));
             self.send(wire::WatchResponse { header, watch_id, ..Default::default() }).await?;
         }
         Ok(())

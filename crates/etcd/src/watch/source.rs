@@ -18,7 +18,7 @@ pub(super) struct Batch {
     /// The events, grouped by revision. Empty if only other keys have changed.
     pub(super) revisions: Vec<Arc<[Event]>>,
     /// This batch and the earlier ones contain all events up to this revision.
-    pub(super) seen: Revision,
+    pub(super) synced_revision: Revision,
 }
 
 /// The events of all keys with a prefix.
@@ -26,7 +26,7 @@ pub(super) struct EventSource {
     store: Arc<dyn Store>,
     prefix: Bytes,
     watch: Box<dyn Watch>,
-    seen: Revision,
+    synced_revision: Revision,
 }
 
 impl EventSource {
@@ -36,14 +36,14 @@ impl EventSource {
     /// `Compacted` if these events are no longer available.
     pub(super) fn new(store: Arc<dyn Store>, prefix: Bytes, from: Revision) -> Result<Self, Error> {
         loop {
-            let (watch, seen) = match store.watch(prefix.clone(), from) {
+            let (watch, synced_revision) = match store.watch(prefix.clone(), from) {
                 Ok(watch) => (watch, from - 1),
                 Err(Error::Future(current)) => (store.watch(prefix.clone(), 0)?, current),
                 Err(error) => return Err(error),
             };
             // Retry if the store has reached `from` in the meantime, because the second watch may have missed it.
-            if seen + 1 == from || store.view().revision() < from {
-                return Ok(Self { store, prefix, watch, seen });
+            if synced_revision + 1 == from || store.view().revision() < from {
+                return Ok(Self { store, prefix, watch, synced_revision });
             }
         }
     }
@@ -63,21 +63,21 @@ impl EventSource {
             };
             match item {
                 Ok(WatchItem::Events(revision, events)) => {
-                    self.seen = revision;
+                    self.synced_revision = revision;
                     bytes += events.iter().map(event_size).sum::<usize>();
                     revisions.push(events);
                 }
                 Ok(WatchItem::Progress(revision)) => {
-                    self.seen = revision;
+                    self.synced_revision = revision;
                     break;
                 }
                 // Return the events first. The next call gets the same error.
                 Err(_) if !revisions.is_empty() => break,
-                Err(Error::Lagged) => self.watch = self.store.watch(self.prefix.clone(), self.seen + 1)?,
+                Err(Error::Lagged) => self.watch = self.store.watch(self.prefix.clone(), self.synced_revision + 1)?,
                 Err(error) => return Err(error),
             }
         }
-        Ok(Batch { revisions, seen: self.seen })
+        Ok(Batch { revisions, synced_revision: self.synced_revision })
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
             store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
         }
         let (last, mut revisions) = (store.view().revision(), Vec::new());
-        while source.seen < last {
+        while source.synced_revision < last {
             let batch = source.next().await.unwrap();
             revisions.extend(batch.revisions.iter().flat_map(|events| events.iter()).map(|event| event.revision));
         }

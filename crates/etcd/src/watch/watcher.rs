@@ -19,7 +19,7 @@ pub(super) struct Watcher {
     /// The first revision whose events are sent.
     pub(super) start: Revision,
     /// The client has received all events up to this revision.
-    pub(super) seen: Revision,
+    pub(super) synced_revision: Revision,
     /// Whether puts and deletions, in that order, are filtered out.
     pub(super) filters: [bool; 2],
     pub(super) wants_previous: bool,
@@ -28,14 +28,14 @@ pub(super) struct Watcher {
     /// True if the client has received events since its progress was last reported.
     pub(super) is_active: bool,
     /// When the client's permission to read the range was last checked.
-    pub(super) checked: Instant,
+    pub(super) checked_at: Instant,
     /// Aborts the pending read from the store.
-    pub(super) reading: AbortHandle,
+    pub(super) pending_read: AbortHandle,
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.reading.abort();
+        self.pending_read.abort();
     }
 }
 
@@ -77,13 +77,13 @@ impl Watcher {
     }
 
     /// Splits events into responses below [`MAX_MESSAGE`], as etcd does. All but the last are marked as fragments.
-    pub(super) fn divide(&self, events: Vec<wire::Event>) -> Vec<Vec<wire::Event>> {
-        if self.wants_fragments { divide(events, MAX_MESSAGE) } else { vec![events] }
+    pub(super) fn split_events(&self, events: Vec<wire::Event>) -> Vec<Vec<wire::Event>> {
+        if self.wants_fragments { split_events(events, MAX_MESSAGE) } else { vec![events] }
     }
 }
 
 /// Splits events into lists of less than `limit` bytes. A larger event gets its own list.
-fn divide(events: Vec<wire::Event>, limit: usize) -> Vec<Vec<wire::Event>> {
+fn split_events(events: Vec<wire::Event>, limit: usize) -> Vec<Vec<wire::Event>> {
     let mut lists = vec![Vec::new()];
     let mut bytes = 0;
     for event in events {
@@ -111,7 +111,7 @@ mod tests {
             wire::Event { kv: Some(kv), ..wire::Event::default() }
         };
         let lengths = |sizes: &[usize]| -> Vec<usize> {
-            divide(sizes.iter().copied().map(event).collect(), 100).iter().map(Vec::len).collect()
+            split_events(sizes.iter().copied().map(event).collect(), 100).iter().map(Vec::len).collect()
         };
         assert_eq!(lengths(&[10, 10, 10]), [3]);
         assert_eq!(lengths(&[40, 40, 40]), [2, 1]);

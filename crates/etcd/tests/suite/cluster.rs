@@ -1,6 +1,6 @@
 //! The calls behind `etcdctl member`, `endpoint`, `alarm`, `auth` and `snapshot`.
 
-use crate::support::{World, refusal, text};
+use crate::support::{TestServer, error_text, text};
 use kybern_etcd_snapshot::Snapshot;
 use kybern_wire::etcd::auth_client::AuthClient;
 use kybern_wire::etcd::{
@@ -12,8 +12,8 @@ use std::io::Cursor;
 
 #[tokio::test]
 async fn members_are_listed_but_not_changed() {
-    let world = World::start().await;
-    let members = world.cluster().member_list(MemberListRequest { linearizable: true }).await.unwrap().into_inner();
+    let server = TestServer::start().await;
+    let members = server.cluster().member_list(MemberListRequest { linearizable: true }).await.unwrap().into_inner();
     let lines = members.members.iter().map(|member| {
         format!("{} {} {:?} {:?} {}", member.id, member.name, member.peer_urls, member.client_urls, member.is_learner)
     });
@@ -28,14 +28,14 @@ async fn members_are_listed_but_not_changed() {
         "PermissionDenied: etcdserver: permission denied: ",
         "servers join with `kybern server --server` and leave with `kybern server remove`"
     );
-    assert_eq!(refusal(world.cluster().member_add(MemberAddRequest::default()).await), expected_error);
-    assert_eq!(refusal(world.cluster().member_remove(MemberRemoveRequest { id: 2 }).await), expected_error);
+    assert_eq!(error_text(server.cluster().member_add(MemberAddRequest::default()).await), expected_error);
+    assert_eq!(error_text(server.cluster().member_remove(MemberRemoveRequest { id: 2 }).await), expected_error);
 }
 
 #[tokio::test]
 async fn the_state_of_a_member_is_reported() {
-    let world = World::start().await;
-    let mut maintenance = world.maintenance();
+    let server = TestServer::start().await;
+    let mut maintenance = server.maintenance();
     let status = maintenance.status(StatusRequest {}).await.unwrap().into_inner();
     assert!(status.version.starts_with("3.5."));
     assert_eq!((status.leader, status.raft_index, status.raft_applied_index, status.db_size), (1, 9, 8, 4_096));
@@ -50,50 +50,50 @@ async fn the_state_of_a_member_is_reported() {
     maintenance.defragment(DefragmentRequest {}).await.unwrap();
     for target_id in [3, 4, 9] {
         let result = maintenance.move_leader(MoveLeaderRequest { target_id }).await;
-        assert_eq!(refusal(result), "FailedPrecondition: etcdserver: bad leader transferee", "{target_id}");
+        assert_eq!(error_text(result), "FailedPrecondition: etcdserver: bad leader transferee", "{target_id}");
     }
     maintenance.move_leader(MoveLeaderRequest { target_id: 2 }).await.unwrap();
 }
 
 #[tokio::test]
 async fn hash_depends_on_the_revision() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     let hash = async |revision| {
-        let response = world.maintenance().hash_kv(HashKvRequest { revision }).await.unwrap().into_inner();
+        let response = server.maintenance().hash_kv(HashKvRequest { revision }).await.unwrap().into_inner();
         (response.hash, response.compact_revision)
     };
-    let first = world.put("a", "1").await;
+    let first = server.put("a", "1").await;
     let before = hash(0).await;
     assert_eq!(before.1, -1, "nothing was compacted");
-    world.put("a", "2").await;
+    server.put("a", "2").await;
     assert_ne!(hash(0).await.0, before.0);
     assert_eq!(hash(first).await, before);
 }
 
 #[tokio::test]
 async fn authentication_is_reported_as_disabled() {
-    let world = World::start().await;
-    let mut auth = AuthClient::new(world.channel());
+    let server = TestServer::start().await;
+    let mut auth = AuthClient::new(server.channel());
     let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
     assert!(!status.enabled);
     let enabled = auth.auth_enable(AuthEnableRequest {}).await;
-    assert_eq!(refusal(enabled), "FailedPrecondition: etcdserver: root user does not exist");
+    assert_eq!(error_text(enabled), "FailedPrecondition: etcdserver: root user does not exist");
     let token = auth.authenticate(AuthenticateRequest::default()).await;
-    assert_eq!(refusal(token), "FailedPrecondition: etcdserver: authentication is not enabled");
+    assert_eq!(error_text(token), "FailedPrecondition: etcdserver: authentication is not enabled");
     let user = auth.user_get(AuthUserGetRequest { name: "anna".into() }).await;
-    assert_eq!(refusal(user), "FailedPrecondition: etcdserver: user name not found");
+    assert_eq!(error_text(user), "FailedPrecondition: etcdserver: user name not found");
     let added = auth.user_add(AuthUserAddRequest::default()).await;
-    assert!(refusal(added).starts_with("PermissionDenied: etcdserver: permission denied: users have certificates"));
+    assert!(error_text(added).starts_with("PermissionDenied: etcdserver: permission denied: users have certificates"));
 }
 
 #[tokio::test]
 async fn a_snapshot_has_all_keys_in_etcds_format() {
-    let world = World::start().await;
-    world.lease().lease_grant(LeaseGrantRequest { id: 5, ttl: 600 }).await.unwrap();
+    let server = TestServer::start().await;
+    server.lease().lease_grant(LeaseGrantRequest { id: 5, ttl: 600 }).await.unwrap();
     let leased = PutRequest { key: "b".into(), value: "2".into(), lease: 5, ..PutRequest::default() };
-    world.kv().put(leased).await.unwrap();
-    let revision = world.put("a", "1").await;
-    let mut chunks = world.maintenance().snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    server.kv().put(leased).await.unwrap();
+    let revision = server.put("a", "1").await;
+    let mut chunks = server.maintenance().snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let mut file = Vec::new();
     loop {
         let chunk = chunks.message().await.unwrap().expect("the rest of the file");

@@ -1,6 +1,6 @@
 //! Leases, as used by `etcdctl lease` and by the locks in client libraries.
 
-use crate::support::{World, put, range, refusal, shown, text};
+use crate::support::{TestServer, error_text, format_range, put, range, text};
 use kybern_raftstore::model::WatchItem;
 use kybern_wire::etcd::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -8,7 +8,7 @@ use kybern_wire::etcd::{
 };
 use std::time::Duration;
 
-impl World {
+impl TestServer {
     async fn grant(&self, id: i64, ttl: i64) {
         let response = self.lease().lease_grant(LeaseGrantRequest { id, ttl }).await.unwrap().into_inner();
         assert_eq!(response.id, id);
@@ -25,72 +25,72 @@ impl World {
 
     /// Returns all keys that the test has written.
     async fn keys(&self) -> String {
-        shown(&self.kv().range(range("a", "z")).await.unwrap().into_inner())
+        format_range(&self.kv().range(range("a", "z")).await.unwrap().into_inner())
     }
 }
 
 #[tokio::test]
 async fn revoking_a_lease_deletes_its_keys() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     for id in [1, 2] {
-        world.grant(id, 600).await;
+        server.grant(id, 600).await;
     }
-    world.put_leased("a", 1).await;
-    world.put_leased("b", 1).await;
-    world.put_leased("c", 2).await;
+    server.put_leased("a", 1).await;
+    server.put_leased("b", 1).await;
+    server.put_leased("c", 2).await;
     // The last write to a key determines its lease.
-    world.put_leased("b", 2).await;
-    world.put_leased("d", 1).await;
-    world.put("d", "2").await;
+    server.put_leased("b", 2).await;
+    server.put_leased("d", 1).await;
+    server.put("d", "2").await;
     let keep_lease = PutRequest { ignore_lease: true, ..put("a", "3") };
-    world.kv().put(keep_lease).await.unwrap();
-    let first = world.time_to_live(1).await;
+    server.kv().put(keep_lease).await.unwrap();
+    let first = server.time_to_live(1).await;
     assert_eq!((first.granted_ttl, first.keys), (600, vec!["a".into()]));
     assert!((1..=600).contains(&first.ttl));
-    let second = world.time_to_live(2).await;
+    let second = server.time_to_live(2).await;
     assert_eq!(second.keys.iter().map(|key| text(key)).collect::<Vec<_>>(), ["b", "c"]);
-    world.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
-    assert_eq!(world.keys().await, "b=1 c=1 d=2 (3)");
-    let leases = world.lease().lease_leases(LeaseLeasesRequest {}).await.unwrap().into_inner().leases;
+    server.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
+    assert_eq!(server.keys().await, "b=1 c=1 d=2 (3)");
+    let leases = server.lease().lease_leases(LeaseLeasesRequest {}).await.unwrap().into_inner().leases;
     assert_eq!(leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [2]);
 }
 
 #[tokio::test]
 async fn a_lease_with_many_keys_is_revoked() {
-    let world = World::start().await;
-    world.grant(1, 600).await;
+    let server = TestServer::start().await;
+    server.grant(1, 600).await;
     // These keys are too large to delete in one transaction.
     for first in ["a", "b", "c", "d"] {
         let key = format!("{first}{}", "x".repeat(600_000));
-        world.kv().put(PutRequest { lease: 1, ..put(key, "1") }).await.unwrap();
+        server.kv().put(PutRequest { lease: 1, ..put(key, "1") }).await.unwrap();
     }
-    world.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
-    assert_eq!(world.keys().await, "(0)");
-    assert_eq!(world.time_to_live(1).await.ttl, -1);
+    server.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
+    assert_eq!(server.keys().await, "(0)");
+    assert_eq!(server.time_to_live(1).await.ttl, -1);
 }
 
 #[tokio::test]
 async fn leases_have_etcds_limits_and_errors() {
-    let world = World::start().await;
-    let grant = async |id, ttl| world.lease().lease_grant(LeaseGrantRequest { id, ttl }).await;
+    let server = TestServer::start().await;
+    let grant = async |id, ttl| server.lease().lease_grant(LeaseGrantRequest { id, ttl }).await;
     let granted = grant(0, 1).await.unwrap().into_inner();
     assert!(granted.id > 0);
     assert_eq!(granted.ttl, 2, "the shortest time to live");
     let exists = "FailedPrecondition: etcdserver: lease already exists";
-    assert_eq!(refusal(grant(granted.id, 60).await), exists);
-    assert_eq!(refusal(grant(5, 9_000_000_001).await), "OutOfRange: etcdserver: too large lease TTL");
-    let revoked = world.lease().lease_revoke(LeaseRevokeRequest { id: 5 }).await;
-    assert_eq!(refusal(revoked), "NotFound: etcdserver: requested lease not found");
-    let unknown = world.time_to_live(5).await;
+    assert_eq!(error_text(grant(granted.id, 60).await), exists);
+    assert_eq!(error_text(grant(5, 9_000_000_001).await), "OutOfRange: etcdserver: too large lease TTL");
+    let revoked = server.lease().lease_revoke(LeaseRevokeRequest { id: 5 }).await;
+    assert_eq!(error_text(revoked), "NotFound: etcdserver: requested lease not found");
+    let unknown = server.time_to_live(5).await;
     assert_eq!((unknown.id, unknown.ttl, unknown.granted_ttl), (5, -1, 0));
 }
 
 #[tokio::test]
 async fn renewals_return_the_time_to_live() {
-    let world = World::start().await;
-    world.grant(1, 600).await;
+    let server = TestServer::start().await;
+    server.grant(1, 600).await;
     let requests = [1, 5, 1].map(|id| LeaseKeepAliveRequest { id });
-    let mut responses = world.lease().lease_keep_alive(tokio_stream::iter(requests)).await.unwrap().into_inner();
+    let mut responses = server.lease().lease_keep_alive(tokio_stream::iter(requests)).await.unwrap().into_inner();
     for expected in [(1, 600), (5, 0), (1, 600)] {
         let response = responses.message().await.unwrap().unwrap();
         assert_eq!((response.id, response.ttl), expected);
@@ -100,12 +100,12 @@ async fn renewals_return_the_time_to_live() {
 /// K8. `src/lease/deadlines.rs` uses a simulated clock to test that no lease expires early.
 #[tokio::test]
 async fn an_expired_lease_is_deleted_with_its_keys() {
-    let world = World::start().await;
-    world.grant(1, 2).await;
-    world.grant(2, 600).await;
-    world.put_leased("a", 1).await;
-    world.put_leased("b", 2).await;
-    let mut changes = world.store.watch("etcd/leases/".into(), 0).unwrap();
+    let server = TestServer::start().await;
+    server.grant(1, 2).await;
+    server.grant(2, 600).await;
+    server.put_leased("a", 1).await;
+    server.put_leased("b", 2).await;
+    let mut changes = server.store.watch("etcd/leases/".into(), 0).unwrap();
     let deleted = async {
         loop {
             if let WatchItem::Events(_, events) = changes.next().await.unwrap()
@@ -116,6 +116,6 @@ async fn an_expired_lease_is_deleted_with_its_keys() {
         }
     };
     tokio::time::timeout(Duration::from_secs(60), deleted).await.expect("the lease expires");
-    assert_eq!(world.keys().await, "b=1 (1)");
-    assert_eq!(world.time_to_live(1).await.ttl, -1);
+    assert_eq!(server.keys().await, "b=1 (1)");
+    assert_eq!(server.time_to_live(1).await.ttl, -1);
 }

@@ -1,6 +1,6 @@
 //! Messages that no client library sends.
 
-use crate::support::{World, put, range, shown};
+use crate::support::{TestServer, format_range, put, range};
 use bytes::{Buf, BufMut, Bytes};
 use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{MemberAddRequest, RequestOp, TxnRequest};
@@ -49,8 +49,8 @@ impl Decoder for RawCodec {
 }
 
 /// Sends a message as a transaction, and returns the status code of the response.
-async fn send(world: &World, message: Vec<u8>) -> Code {
-    let mut client = Grpc::new(world.channel());
+async fn send(server: &TestServer, message: Vec<u8>) -> Code {
+    let mut client = Grpc::new(server.channel());
     client.ready().await.unwrap();
     let path = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
     let result = client.unary(Request::new(Bytes::from(message)), path, RawCodec).await;
@@ -63,7 +63,7 @@ fn single_op_txn(operation: Operation) -> TxnRequest {
 
 #[tokio::test]
 async fn malformed_messages_are_rejected_and_change_nothing() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     let write = single_op_txn(Operation::Put(put("a", "1")));
     let valid = write.encode_to_vec();
     let nested = (0..60).fold(write, |inner, _| single_op_txn(Operation::Txn(inner)));
@@ -74,29 +74,29 @@ async fn malformed_messages_are_rejected_and_change_nothing() {
         ("nested too deeply", nested.encode_to_vec()),
     ];
     for (name, message) in cases {
-        assert_eq!(send(&world, message).await, Code::Internal, "{name}");
+        assert_eq!(send(&server, message).await, Code::Internal, "{name}");
     }
-    let read_key = async || shown(&world.kv().range(range("a", "")).await.unwrap().into_inner());
+    let read_key = async || format_range(&server.kv().range(range("a", "")).await.unwrap().into_inner());
     assert_eq!(read_key().await, "(0)");
-    assert_eq!(send(&world, valid).await, Code::Ok);
+    assert_eq!(send(&server, valid).await, Code::Ok);
     assert_eq!(read_key().await, "a=1 (1)");
 }
 
 #[tokio::test]
 async fn messages_with_long_lists_are_rejected_before_decoding() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     // Decoding would reach the last byte, which is malformed.
     let empty_operations = [[0x12_u8, 0].repeat(500_000), vec![0xff]].concat();
-    assert_eq!(send(&world, empty_operations).await, Code::InvalidArgument);
+    assert_eq!(send(&server, empty_operations).await, Code::InvalidArgument);
 
     let repeated = |operation: Operation, count: usize| TxnRequest {
         success: vec![RequestOp { request: Some(operation) }; count],
         ..TxnRequest::default()
     };
     let nested = |reads: usize| repeated(Operation::Txn(repeated(Operation::Range(range("a", "")), reads)), 64);
-    assert_eq!(send(&world, nested(63).encode_to_vec()).await, Code::Ok);
-    assert_eq!(send(&world, nested(64).encode_to_vec()).await, Code::InvalidArgument);
+    assert_eq!(send(&server, nested(63).encode_to_vec()).await, Code::Ok);
+    assert_eq!(send(&server, nested(64).encode_to_vec()).await, Code::InvalidArgument);
 
     let request = MemberAddRequest { peer_urls: vec![String::new(); 40_000], ..MemberAddRequest::default() };
-    assert_eq!(world.cluster().member_add(request).await.unwrap_err().code(), Code::OutOfRange);
+    assert_eq!(server.cluster().member_add(request).await.unwrap_err().code(), Code::OutOfRange);
 }

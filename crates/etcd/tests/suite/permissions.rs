@@ -1,6 +1,6 @@
 //! Kubernetes objects under `/registry/`, and the permissions of clients.
 
-use crate::support::{World, delete, put, range, refusal, shown};
+use crate::support::{TestServer, delete, error_text, format_range, put, range};
 use kybern_etcd::Permission;
 use kybern_raftstore::model::{Op, Txn};
 use kybern_wire::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,15 +11,15 @@ use kybern_wire::etcd::{
 use tonic::{Code, Response, Status};
 
 /// Starts a server whose store has a pod, a Secret, an internal API server entry and a client key.
-async fn server_with_objects() -> World {
-    let world = World::start().await;
+async fn server_with_objects() -> TestServer {
+    let server = TestServer::start().await;
     let keys = ["/registry/core/pods/default/a", "/registry/core/secrets/default/b", "/servers/10.0.0.1:6443"];
     for key in keys {
         let put = Op::Put { key: key.into(), value: "{}".into(), revision_offset: None, lease: 0, ttl: None };
-        world.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
+        server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
     }
-    world.put("own", "1").await;
-    world
+    server.put("own", "1").await;
+    server
 }
 
 fn single_op_txn(operation: Operation) -> TxnRequest {
@@ -35,7 +35,7 @@ fn is_newer(key: &'static str, range_end: &'static str) -> Compare {
 
 #[tokio::test]
 async fn objects_have_the_keys_and_values_of_kube_apiserver() {
-    let world = server_with_objects().await;
+    let server = server_with_objects().await;
     let cases = [
         (range("/registry/pods/default/a", ""), "/registry/pods/default/a=k8s\0{} (1)"),
         (range("/registry/pods/", "/registry/pods0"), "/registry/pods/default/a=k8s\0{} (1)"),
@@ -43,36 +43,36 @@ async fn objects_have_the_keys_and_values_of_kube_apiserver() {
         (range("\0", "\0"), "/registry/pods/default/a=k8s\0{} /registry/secrets/default/b=k8s\0{} own=1 (3)"),
     ];
     for (request, expected) in cases {
-        assert_eq!(shown(&world.kv().range(request).await.unwrap().into_inner()), expected);
+        assert_eq!(format_range(&server.kv().range(request).await.unwrap().into_inner()), expected);
     }
 }
 
 #[tokio::test]
 async fn objects_are_read_only() {
-    let world = server_with_objects().await;
+    let server = server_with_objects().await;
     let expected_error = concat!(
         "PermissionDenied: etcdserver: permission denied: ",
         "keys under /registry/ are Kubernetes' objects; change them through the Kubernetes API"
     );
     let pod = "/registry/pods/default/a";
-    assert_eq!(refusal(world.kv().put(put(pod, "x")).await), expected_error);
-    assert_eq!(refusal(world.kv().put(put("/registry/new.example/things/x", "x")).await), expected_error);
-    assert_eq!(refusal(world.kv().delete_range(delete(pod, "")).await), expected_error);
-    assert_eq!(refusal(world.kv().delete_range(delete("\0", "\0")).await), expected_error);
+    assert_eq!(error_text(server.kv().put(put(pod, "x")).await), expected_error);
+    assert_eq!(error_text(server.kv().put(put("/registry/new.example/things/x", "x")).await), expected_error);
+    assert_eq!(error_text(server.kv().delete_range(delete(pod, "")).await), expected_error);
+    assert_eq!(error_text(server.kv().delete_range(delete("\0", "\0")).await), expected_error);
     let nested = single_op_txn(Operation::Txn(single_op_txn(Operation::Put(put(pod, "x")))));
-    assert_eq!(refusal(world.kv().txn(nested).await), expected_error);
+    assert_eq!(error_text(server.kv().txn(nested).await), expected_error);
     // A write to a client key can be conditional on one object, but not on a range of objects.
     let write = || single_op_txn(Operation::Put(put("own", "2")));
     let single = TxnRequest { compare: vec![is_newer(pod, "")], ..write() };
-    assert!(world.kv().txn(single).await.unwrap().into_inner().succeeded);
+    assert!(server.kv().txn(single).await.unwrap().into_inner().succeeded);
     let all = TxnRequest { compare: vec![is_newer("/registry/pods/", "/registry/pods0")], ..write() };
-    assert!(refusal(world.kv().txn(all).await).starts_with("Unimplemented: "));
+    assert!(error_text(server.kv().txn(all).await).starts_with("Unimplemented: "));
 }
 
 /// The runtime of this test has only one thread.
 #[tokio::test]
 async fn transactions_encode_ranges_of_objects_outside_the_runtime() {
-    let world = server_with_objects().await;
+    let server = server_with_objects().await;
     let (start, end) = ("/registry/pods/", "/registry/pods0");
     let read = || single_op_txn(Operation::Range(range(start, end)));
     let read_after = |operation: Operation| {
@@ -88,21 +88,21 @@ async fn transactions_encode_ranges_of_objects_outside_the_runtime() {
         TxnRequest { compare: vec![by_value], ..TxnRequest::default() },
     ];
     for request in cases {
-        world.kv().txn(request.clone()).await.unwrap();
-        let threads = world.take_encoding_threads();
+        server.kv().txn(request.clone()).await.unwrap();
+        let threads = server.take_encoding_threads();
         assert!(!threads.is_empty() && !threads.contains(&std::thread::current().id()), "{request:?}");
     }
 }
 
 #[tokio::test]
 async fn limits_are_checked_before_permissions() {
-    let world = World::start().await;
-    world.deny([Permission::ReadKeys]);
+    let server = TestServer::start().await;
+    server.deny([Permission::ReadKeys]);
     let with_comparisons =
         |count: usize| TxnRequest { compare: vec![is_newer("own", ""); count], ..TxnRequest::default() };
     let too_many = "InvalidArgument: etcdserver: too many operations in txn request";
-    assert_eq!(refusal(world.kv().txn(with_comparisons(129)).await), too_many);
-    assert!(is_denied(world.kv().txn(with_comparisons(128)).await));
+    assert_eq!(error_text(server.kv().txn(with_comparisons(129)).await), too_many);
+    assert!(is_denied(server.kv().txn(with_comparisons(128)).await));
 }
 
 fn is_denied<T>(result: Result<Response<T>, Status>) -> bool {
@@ -110,8 +110,8 @@ fn is_denied<T>(result: Result<Response<T>, Status>) -> bool {
 }
 
 /// Returns the names of the requests that are denied.
-async fn denied_requests(world: &World) -> String {
-    let (mut kv, mut lease) = (world.kv(), world.lease());
+async fn denied_requests(server: &TestServer) -> String {
+    let (mut kv, mut lease) = (server.kv(), server.lease());
     let compare_secret =
         TxnRequest { compare: vec![is_newer("/registry/secrets/default/b", "")], ..TxnRequest::default() };
     let requests = [
@@ -122,9 +122,9 @@ async fn denied_requests(world: &World) -> String {
         ("everything", is_denied(kv.range(range("\0", "\0")).await)),
         ("put", is_denied(kv.put(put("own", "2")).await)),
         ("leases", is_denied(lease.lease_leases(LeaseLeasesRequest {}).await)),
-        ("members", is_denied(world.cluster().member_list(MemberListRequest::default()).await)),
+        ("members", is_denied(server.cluster().member_list(MemberListRequest::default()).await)),
         ("compact", is_denied(kv.compact(CompactionRequest { revision: 1, physical: false }).await)),
-        ("snapshot", is_denied(world.maintenance().snapshot(SnapshotRequest {}).await)),
+        ("snapshot", is_denied(server.maintenance().snapshot(SnapshotRequest {}).await)),
     ];
     let denied = requests.iter().filter(|(_, is_denied)| *is_denied);
     denied.map(|(name, _)| *name).collect::<Vec<_>>().join(" ")
@@ -132,7 +132,7 @@ async fn denied_requests(world: &World) -> String {
 
 #[tokio::test]
 async fn every_request_needs_its_permissions() {
-    let world = server_with_objects().await;
+    let server = server_with_objects().await;
     let cases = [
         (Permission::ReadObjects, "pod secret compare everything snapshot"),
         (Permission::ReadSecrets, "secret compare everything snapshot"),
@@ -141,12 +141,12 @@ async fn every_request_needs_its_permissions() {
         (Permission::ReadCluster, "members"),
         (Permission::ManageCluster, "compact"),
     ];
-    assert_eq!(denied_requests(&world).await, "");
+    assert_eq!(denied_requests(&server).await, "");
     for (permission, expected) in cases {
-        world.deny([permission]);
-        assert_eq!(denied_requests(&world).await, expected, "{permission:?}");
+        server.deny([permission]);
+        assert_eq!(denied_requests(&server).await, expected, "{permission:?}");
     }
-    world.deny(cases.map(|(permission, _)| permission));
+    server.deny(cases.map(|(permission, _)| permission));
     let all = "pod secret compare key everything put leases members compact snapshot";
-    assert_eq!(denied_requests(&world).await, all);
+    assert_eq!(denied_requests(&server).await, all);
 }

@@ -1,6 +1,6 @@
 //! Puts, gets, deletions and compactions, as `etcdctl put`, `get`, `del` and `compact` send them.
 
-use crate::support::{World, delete, put, range, refusal, shown, text};
+use crate::support::{TestServer, delete, error_text, format_range, put, range, text};
 use futures::future::join_all;
 use kybern_raftstore::Retention;
 use kybern_raftstore::memory::MemoryStore;
@@ -10,12 +10,12 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn ranges_have_etcds_order_limits_and_revisions() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     // Revisions: a is written at 2, b at 3 and 5, c at 4, and d at 6. d is deleted at 7.
     for (key, value) in [("a", "1"), ("b", "2"), ("c", "3"), ("b", "22"), ("d", "4")] {
-        world.put(key, value).await;
+        server.put(key, value).await;
     }
-    world.kv().delete_range(delete("d", "")).await.unwrap();
+    server.kv().delete_range(delete("d", "")).await.unwrap();
     let (ascend, descend) = (SortOrder::Ascend.into(), SortOrder::Descend.into());
     let sorted = |target: SortTarget, sort_order: i32| RangeRequest {
         sort_target: target.into(),
@@ -46,8 +46,8 @@ async fn ranges_have_etcds_order_limits_and_revisions() {
         ("a serializable read", RangeRequest { serializable: true, ..range("a", "") }, "a=1 (1)"),
     ];
     for (name, request, expected) in cases {
-        let response = world.kv().range(request).await.unwrap().into_inner();
-        assert_eq!(shown(&response), expected, "{name}");
+        let response = server.kv().range(request).await.unwrap().into_inner();
+        assert_eq!(format_range(&response), expected, "{name}");
         let header = response.header.unwrap();
         // The header has the store's current revision, regardless of the keys in the response.
         assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (7, 1, 7, 1), "{name}");
@@ -56,7 +56,7 @@ async fn ranges_have_etcds_order_limits_and_revisions() {
 
 #[tokio::test]
 async fn invalid_requests_have_etcds_errors() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     let ranges = [
         (range("", ""), "InvalidArgument: etcdserver: key is not provided"),
         (
@@ -65,7 +65,7 @@ async fn invalid_requests_have_etcds_errors() {
         ),
     ];
     for (request, expected) in ranges {
-        assert_eq!(refusal(world.kv().range(request).await), expected);
+        assert_eq!(error_text(server.kv().range(request).await), expected);
     }
     let puts = [
         (put("", "1"), "InvalidArgument: etcdserver: key is not provided"),
@@ -79,10 +79,10 @@ async fn invalid_requests_have_etcds_errors() {
         ),
     ];
     for (request, expected) in puts {
-        assert_eq!(refusal(world.kv().put(request).await), expected);
+        assert_eq!(error_text(server.kv().put(request).await), expected);
     }
-    let deleted = world.kv().delete_range(delete("", "")).await;
-    assert_eq!(refusal(deleted), "InvalidArgument: etcdserver: key is not provided");
+    let deleted = server.kv().delete_range(delete("", "")).await;
+    assert_eq!(error_text(deleted), "InvalidArgument: etcdserver: key is not provided");
 }
 
 /// Formats an entry as `key=value create_revision/mod_revision/version`.
@@ -93,7 +93,7 @@ fn format_kv(kv: &KeyValue) -> String {
 /// K5
 #[tokio::test]
 async fn keys_have_revisions_and_versions() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     let with_previous = |request: PutRequest| PutRequest { prev_kv: true, ..request };
     let puts = [
         (put("a", "1"), ""),
@@ -102,68 +102,68 @@ async fn keys_have_revisions_and_versions() {
         (with_previous(put("a", "3")), "a=2 2/4/3"),
     ];
     for (revision, (request, previous)) in (2..).zip(puts) {
-        let response = world.kv().put(request).await.unwrap().into_inner();
+        let response = server.kv().put(request).await.unwrap().into_inner();
         assert_eq!(response.header.unwrap().revision, revision);
         assert_eq!(response.prev_kv.as_ref().map(format_kv).unwrap_or_default(), previous);
     }
     for (deleted, previous) in [(1, vec!["a=3 2/5/4".to_owned()]), (0, vec![])] {
-        let response = world.kv().delete_range(delete("a", "")).await.unwrap().into_inner();
+        let response = server.kv().delete_range(delete("a", "")).await.unwrap().into_inner();
         assert_eq!(response.header.unwrap().revision, 6, "a no-op deletion creates no revision");
         assert_eq!(response.deleted, deleted);
         assert_eq!(response.prev_kvs.iter().map(format_kv).collect::<Vec<_>>(), previous);
     }
-    world.put("a", "4").await;
-    let found = world.kv().range(range("a", "")).await.unwrap().into_inner();
+    server.put("a", "4").await;
+    let found = server.kv().range(range("a", "")).await.unwrap().into_inner();
     assert_eq!(found.kvs.iter().map(format_kv).collect::<Vec<_>>(), ["a=4 7/7/1"]);
 }
 
 /// K7
 #[tokio::test]
 async fn compacted_revisions_are_not_available() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     for value in ["1", "2", "3", "4", "5"] {
-        world.put("a", value).await;
+        server.put("a", value).await;
     }
     let compacted = "OutOfRange: etcdserver: mvcc: required revision has been compacted";
     let compact = async |revision| {
         let compaction = CompactionRequest { revision, physical: true };
-        world.kv().compact(compaction).await
+        server.kv().compact(compaction).await
     };
-    let read_at = async |revision| world.kv().range(RangeRequest { revision, ..range("a", "") }).await;
+    let read_at = async |revision| server.kv().range(RangeRequest { revision, ..range("a", "") }).await;
     compact(4).await.unwrap();
-    assert_eq!(refusal(read_at(3).await), compacted);
-    assert_eq!(shown(&read_at(4).await.unwrap().into_inner()), "a=3 (1)", "the compacted revision itself stays");
-    assert_eq!(refusal(compact(4).await), compacted);
+    assert_eq!(error_text(read_at(3).await), compacted);
+    assert_eq!(format_range(&read_at(4).await.unwrap().into_inner()), "a=3 (1)", "the compacted revision itself stays");
+    assert_eq!(error_text(compact(4).await), compacted);
     let future = "OutOfRange: etcdserver: mvcc: required revision is a future revision";
-    assert_eq!(refusal(compact(99).await), future);
+    assert_eq!(error_text(compact(99).await), future);
     compact(5).await.unwrap();
-    assert_eq!(refusal(read_at(4).await), compacted);
-    assert_eq!(shown(&read_at(0).await.unwrap().into_inner()), "a=5 (1)");
+    assert_eq!(error_text(read_at(4).await), compacted);
+    assert_eq!(format_range(&read_at(0).await.unwrap().into_inner()), "a=5 (1)");
 }
 
 #[tokio::test]
 async fn revisions_beyond_the_history_count_as_compacted() {
     let retention = Retention { bytes: 1, ..Retention::default() };
-    let world = World::with_store(MemoryStore::with_retention(retention), Duration::from_secs(600)).await;
+    let server = TestServer::with_store(MemoryStore::with_retention(retention), Duration::from_secs(600)).await;
     for value in ["1", "2", "3"] {
-        world.put("a", value).await;
+        server.put("a", value).await;
     }
-    let old = world.kv().range(RangeRequest { revision: 2, ..range("a", "") }).await;
-    assert_eq!(refusal(old), "OutOfRange: etcdserver: mvcc: required revision has been compacted");
+    let old = server.kv().range(RangeRequest { revision: 2, ..range("a", "") }).await;
+    assert_eq!(error_text(old), "OutOfRange: etcdserver: mvcc: required revision has been compacted");
 }
 
 #[tokio::test]
 async fn a_deleted_range_contains_exactly_the_earlier_puts() {
-    let world = World::start().await;
-    let puts = join_all((0..100).map(|number| world.put(format!("k/{number}"), "1")));
-    let mut kv = world.kv();
+    let server = TestServer::start().await;
+    let puts = join_all((0..100).map(|number| server.put(format!("k/{number}"), "1")));
+    let mut kv = server.kv();
     let delete_all = async { kv.delete_range(delete("k/", "k0")).await.unwrap().into_inner() };
     let (revisions, deletion) = tokio::join!(puts, delete_all);
     let revision = deletion.header.unwrap().revision;
     let earlier = revisions.iter().filter(|put| **put <= revision).count();
     assert_eq!(deletion.prev_kvs.len(), earlier);
     let remaining =
-        world.kv().range(RangeRequest { count_only: true, ..range("k/", "k0") }).await.unwrap().into_inner();
+        server.kv().range(RangeRequest { count_only: true, ..range("k/", "k0") }).await.unwrap().into_inner();
     assert_eq!(remaining.count, 100 - deletion.deleted);
     let distinct: std::collections::BTreeSet<i64> = revisions.iter().copied().collect();
     assert_eq!(distinct.len(), revisions.len(), "every put has its own revision");

@@ -143,7 +143,7 @@ impl Objects for TestObjects {
 }
 
 /// An etcd API server and a connection to it.
-pub struct World {
+pub struct TestServer {
     pub store: Arc<dyn Store>,
     channel: Channel,
     access: Arc<TestAccess>,
@@ -151,7 +151,7 @@ pub struct World {
     _stop: DropGuard,
 }
 
-impl World {
+impl TestServer {
     pub async fn start() -> Self {
         Self::with_store(MemoryStore::new(), Duration::from_secs(600)).await
     }
@@ -233,14 +233,14 @@ pub fn delete(key: impl Into<Bytes>, range_end: impl Into<Bytes>) -> DeleteRange
 }
 
 /// Formats the keys and values of a response, followed by the number of keys in the range.
-pub fn shown(response: &RangeResponse) -> String {
+pub fn format_range(response: &RangeResponse) -> String {
     let kvs = response.kvs.iter().map(|kv| format!("{}={} ", text(&kv.key), text(&kv.value)));
     let more = if response.more { ", more" } else { "" };
     format!("{}({}{more})", kvs.collect::<String>(), response.count)
 }
 
 /// Returns the code and the text of an error.
-pub fn refusal<T: std::fmt::Debug>(result: Result<Response<T>, Status>) -> String {
+pub fn error_text<T: std::fmt::Debug>(result: Result<Response<T>, Status>) -> String {
     let status = result.unwrap_err();
     format!("{:?}: {}", status.code(), status.message())
 }

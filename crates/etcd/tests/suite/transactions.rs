@@ -1,6 +1,6 @@
 //! Transactions, as sent by `etcdctl txn` and by the locks in client libraries.
 
-use crate::support::{World, delete, put, range, refusal, shown, text};
+use crate::support::{TestServer, delete, error_text, format_range, put, range, text};
 use futures::future::join_all;
 use kybern_wire::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
 use kybern_wire::etcd::request_op::Request as Operation;
@@ -32,7 +32,7 @@ fn txn<const N: usize, const M: usize>(
 /// Formats the selected branch and its responses.
 fn outcome(response: &TxnResponse) -> String {
     let responses = response.responses.iter().map(|op| match op.response.as_ref().unwrap() {
-        OperationResponse::Range(range) => shown(range),
+        OperationResponse::Range(range) => format_range(range),
         OperationResponse::Put(put) => {
             put.prev_kv.as_ref().map_or("put".to_owned(), |kv| format!("put over {}", text(&kv.value)))
         }
@@ -44,7 +44,7 @@ fn outcome(response: &TxnResponse) -> String {
 
 #[tokio::test]
 async fn transactions_choose_a_branch_and_see_their_own_writes() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     let all = || Operation::Range(range("a", "z"));
     let write = |key: &'static str, value: &'static str| Operation::Put(put(key, value));
     let replace = Operation::Put(PutRequest { prev_kv: true, ..put("a", "2") });
@@ -75,14 +75,14 @@ async fn transactions_choose_a_branch_and_see_their_own_writes() {
         ),
     ];
     for (name, request, expected) in cases {
-        let response = world.kv().txn(request).await.unwrap().into_inner();
+        let response = server.kv().txn(request).await.unwrap().into_inner();
         assert_eq!(outcome(&response), expected, "{name}");
     }
 }
 
 #[tokio::test]
 async fn invalid_transactions_have_etcds_errors() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     let write = || Operation::Put(put("a", "1"));
     let too_many = std::array::from_fn::<_, 129, _>(|_| Operation::Range(range("a", "")));
     let cases = [
@@ -91,21 +91,21 @@ async fn invalid_transactions_have_etcds_errors() {
         (txn([], [Operation::Put(put("", ""))], []), "InvalidArgument: etcdserver: key is not provided"),
     ];
     for (request, expected) in cases {
-        assert_eq!(refusal(world.kv().txn(request).await), expected);
+        assert_eq!(error_text(server.kv().txn(request).await), expected);
     }
-    let found = world.kv().range(range("a", "")).await.unwrap().into_inner();
-    assert_eq!(shown(&found), "(0)", "a rejected transaction changes nothing");
+    let found = server.kv().range(range("a", "")).await.unwrap().into_inner();
+    assert_eq!(format_range(&found), "(0)", "a rejected transaction changes nothing");
 }
 
 /// Adds 1 to a counter with the comparisons that client libraries use.
-async fn increment(world: &World) {
+async fn increment(server: &TestServer) {
     loop {
-        let found = world.kv().range(range("counter", "")).await.unwrap().into_inner();
+        let found = server.kv().range(range("counter", "")).await.unwrap().into_inner();
         let value = found.kvs[0].value.clone();
         let next = (text(&value).parse::<u32>().unwrap() + 1).to_string();
         let is_same = compare("counter", CompareResult::Equal, TargetUnion::Value(value));
         let request = txn([is_same], [Operation::Put(put("counter", next))], []);
-        if world.kv().txn(request).await.unwrap().into_inner().succeeded {
+        if server.kv().txn(request).await.unwrap().into_inner().succeeded {
             return;
         }
     }
@@ -114,24 +114,24 @@ async fn increment(world: &World) {
 /// K2
 #[tokio::test]
 async fn no_concurrent_increment_is_lost() {
-    let world = World::start().await;
-    world.put("counter", "0").await;
-    join_all((0..20).map(|_| increment(&world))).await;
-    let found = world.kv().range(range("counter", "")).await.unwrap().into_inner();
-    assert_eq!(shown(&found), "counter=20 (1)");
+    let server = TestServer::start().await;
+    server.put("counter", "0").await;
+    join_all((0..20).map(|_| increment(&server))).await;
+    let found = server.kv().range(range("counter", "")).await.unwrap().into_inner();
+    assert_eq!(format_range(&found), "counter=20 (1)");
 }
 
 #[tokio::test]
 async fn size_of_a_transaction_response_is_limited() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     for key in ["a", "b", "c"] {
-        world.put(key, vec![0_u8; 1 << 20]).await;
+        server.put(key, vec![0_u8; 1 << 20]).await;
     }
     let read = |count: usize| {
         let all = RequestOp { request: Some(Operation::Range(range("a", "z"))) };
         TxnRequest { success: vec![all; count], ..TxnRequest::default() }
     };
-    let message = refusal(world.kv().txn(read(128)).await);
+    let message = error_text(server.kv().txn(read(128)).await);
     assert!(message.starts_with("ResourceExhausted: ") && message.contains("more than 256 MiB"), "{message}");
-    assert_eq!(world.kv().txn(read(1)).await.unwrap().into_inner().responses.len(), 1);
+    assert_eq!(server.kv().txn(read(1)).await.unwrap().into_inner().responses.len(), 1);
 }

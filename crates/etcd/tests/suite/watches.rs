@@ -1,6 +1,6 @@
 //! Watches, as used by `etcdctl watch` and by the caches in client libraries.
 
-use crate::support::{World, delete, put, text};
+use crate::support::{TestServer, delete, put, text};
 use futures::future::join_all;
 use kybern_etcd::Permission;
 use kybern_raftstore::memory::MemoryStore;
@@ -24,15 +24,15 @@ struct Watches {
 }
 
 impl Watches {
-    async fn open(world: &World) -> Self {
+    async fn open(server: &TestServer) -> Self {
         let (commands, receiver) = mpsc::channel(8);
-        let responses = world.watch().watch(ReceiverStream::new(receiver)).await.unwrap().into_inner();
+        let responses = server.watch().watch(ReceiverStream::new(receiver)).await.unwrap().into_inner();
         Self { commands, responses }
     }
 
     /// Opens a stream with one watch.
-    async fn with(world: &World, request: WatchCreateRequest) -> Self {
-        let mut watches = Self::open(world).await;
+    async fn with(server: &TestServer, request: WatchCreateRequest) -> Self {
+        let mut watches = Self::open(server).await;
         let created = watches.create(request).await;
         assert!(created.created && !created.canceled, "{created:?}");
         watches
@@ -93,13 +93,13 @@ fn watch(key: &'static str, range_end: &'static str) -> WatchCreateRequest {
 /// W1 to W10
 #[tokio::test]
 async fn watches_return_matching_events_in_order() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     for (key, value) in [("a", "1"), ("aa", "2"), ("a", "3")] {
-        world.put(key, value).await;
+        server.put(key, value).await;
     }
-    world.kv().delete_range(delete("a", "")).await.unwrap();
+    server.kv().delete_range(delete("a", "")).await.unwrap();
     let both = ["a", "c"].map(|key| RequestOp { request: Some(Operation::Put(put(key, "5"))) });
-    world.kv().txn(TxnRequest { success: both.into(), ..TxnRequest::default() }).await.unwrap();
+    server.kv().txn(TxnRequest { success: both.into(), ..TxnRequest::default() }).await.unwrap();
     let filtered = |filter: FilterType| WatchCreateRequest { filters: vec![filter.into()], ..watch("a", "z") };
     let cases = [
         ("a key", watch("a", ""), "a=1@2, a=3@4, a deleted@5, a=5@6"),
@@ -118,21 +118,21 @@ async fn watches_return_matching_events_in_order() {
         ("without deletions", filtered(FilterType::Nodelete), "a=1@2, aa=2@3, a=3@4, a=5@6, c=5@6"),
     ];
     for (name, request, expected) in cases {
-        assert_eq!(Watches::with(&world, request).await.events().await, expected, "{name}");
+        assert_eq!(Watches::with(&server, request).await.events().await, expected, "{name}");
     }
-    let mut watches = Watches::with(&world, WatchCreateRequest { start_revision: 0, ..watch("a", "z") }).await;
+    let mut watches = Watches::with(&server, WatchCreateRequest { start_revision: 0, ..watch("a", "z") }).await;
     assert_eq!(watches.events().await, "", "only new events");
-    world.put("b", "6").await;
+    server.put("b", "6").await;
     assert_eq!(watches.events().await, "b=6@7");
 }
 
 /// W10
 #[tokio::test]
 async fn a_watch_can_begin_in_the_future() {
-    let world = World::start().await;
-    let mut watches = Watches::with(&world, WatchCreateRequest { start_revision: 5, ..watch("a", "z") }).await;
+    let server = TestServer::start().await;
+    let mut watches = Watches::with(&server, WatchCreateRequest { start_revision: 5, ..watch("a", "z") }).await;
     for value in ["2", "3", "4", "5", "6"] {
-        world.put("a", value).await;
+        server.put("a", value).await;
     }
     assert_eq!(watches.events().await, "a=5@5, a=6@6");
 }
@@ -140,26 +140,26 @@ async fn a_watch_can_begin_in_the_future() {
 /// K7
 #[tokio::test]
 async fn watch_from_a_compacted_revision_is_cancelled() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     for value in ["2", "3", "4"] {
-        world.put("a", value).await;
+        server.put("a", value).await;
     }
-    world.kv().compact(CompactionRequest { revision: 3, physical: false }).await.unwrap();
-    let mut watches = Watches::open(&world).await;
+    server.kv().compact(CompactionRequest { revision: 3, physical: false }).await.unwrap();
+    let mut watches = Watches::open(&server).await;
     let created = watches.create(WatchCreateRequest { start_revision: 2, ..watch("a", "") }).await;
     assert!(created.created && !created.canceled);
     let cancellation = watches.next().await;
     assert!(cancellation.canceled && cancellation.watch_id == created.watch_id);
     assert_eq!(cancellation.compact_revision, 3);
     assert_eq!(cancellation.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
-    let mut from_compacted = Watches::with(&world, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
+    let mut from_compacted = Watches::with(&server, WatchCreateRequest { start_revision: 3, ..watch("a", "") }).await;
     assert_eq!(from_compacted.events().await, "a=3@3, a=4@4", "the compacted revision itself is available");
 }
 
 #[tokio::test]
 async fn watches_of_a_stream_have_ids() {
-    let world = World::start().await;
-    let mut watches = Watches::open(&world).await;
+    let server = TestServer::start().await;
+    let mut watches = Watches::open(&server).await;
     let mut created = Vec::new();
     for watch_id in [0, 5, 0, 5] {
         let response = watches.create(WatchCreateRequest { watch_id, start_revision: 0, ..watch("a", "") }).await;
@@ -176,21 +176,21 @@ async fn watches_of_a_stream_have_ids() {
         let cancellation = watches.next().await;
         assert!(cancellation.canceled && cancellation.watch_id == watch_id && cancellation.cancel_reason.is_empty());
     }
-    world.put("a", "1").await;
+    server.put("a", "1").await;
     assert_eq!(watches.events().await, "a=1@2", "only one watch is left");
 }
 
 #[tokio::test]
 async fn a_watch_ends_when_its_client_may_no_longer_read() {
-    let world = World::start().await;
-    let mut watches = Watches::with(&world, watch("a", "")).await;
-    world.put("a", "1").await;
+    let server = TestServer::start().await;
+    let mut watches = Watches::with(&server, watch("a", "")).await;
+    server.put("a", "1").await;
     assert_eq!(watches.events().await, "a=1@2");
-    world.deny([Permission::ReadKeys]);
+    server.deny([Permission::ReadKeys]);
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(31)).await;
     tokio::time::resume();
-    world.put("a", "2").await;
+    server.put("a", "2").await;
     let cancellation = watches.next().await;
     assert!(cancellation.canceled && cancellation.events.is_empty(), "{cancellation:?}");
     assert_eq!(cancellation.cancel_reason, "etcdserver: permission denied");
@@ -199,9 +199,9 @@ async fn a_watch_ends_when_its_client_may_no_longer_read() {
 /// W12
 #[tokio::test]
 async fn an_idle_watch_reports_the_revision() {
-    let world = World::with_store(MemoryStore::new(), Duration::from_millis(20)).await;
-    let mut watches = Watches::with(&world, WatchCreateRequest { progress_notify: true, ..watch("a", "") }).await;
-    let current = world.put("b", "1").await;
+    let server = TestServer::with_store(MemoryStore::new(), Duration::from_millis(20)).await;
+    let mut watches = Watches::with(&server, WatchCreateRequest { progress_notify: true, ..watch("a", "") }).await;
+    let current = server.put("b", "1").await;
     loop {
         let report = watches.next().await;
         assert!(report.events.is_empty() && report.watch_id == 0);
@@ -215,16 +215,16 @@ async fn an_idle_watch_reports_the_revision() {
 
 #[tokio::test]
 async fn large_responses_are_fragmented_on_request() {
-    let world = World::start().await;
+    let server = TestServer::start().await;
     for _ in 0..2 {
         let large = ["a", "b"].map(|key| Operation::Put(put(key, vec![b'x'; 700 << 10])));
         let success = large.map(|request| RequestOp { request: Some(request) }).into();
-        world.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+        server.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
     }
     let request = WatchCreateRequest { start_revision: 3, prev_kv: true, ..watch("a", "z") };
-    let mut whole = Watches::with(&world, request.clone()).await;
+    let mut whole = Watches::with(&server, request.clone()).await;
     assert_eq!(whole.next().await.events.len(), 2);
-    let mut fragmented = Watches::with(&world, WatchCreateRequest { fragment: true, ..request }).await;
+    let mut fragmented = Watches::with(&server, WatchCreateRequest { fragment: true, ..request }).await;
     for fragment in [true, false] {
         let part = fragmented.next().await;
         assert_eq!((part.events.len(), part.fragment), (1, fragment));
@@ -234,9 +234,9 @@ async fn large_responses_are_fragmented_on_request() {
 /// W11: a client that stops reading receives all events when it resumes.
 #[tokio::test]
 async fn a_slow_client_misses_no_event() {
-    let world = World::start().await;
-    let mut watches = Watches::with(&world, watch("k/", "k0")).await;
-    join_all((0..500).map(|number| world.put(format!("k/{number}"), vec![b'x'; 2_000]))).await;
+    let server = TestServer::start().await;
+    let mut watches = Watches::with(&server, watch("k/", "k0")).await;
+    join_all((0..500).map(|number| server.put(format!("k/{number}"), vec![b'x'; 2_000]))).await;
     let events = watches.events().await;
     assert_eq!(events.split(", ").count(), 500);
 }
@@ -244,8 +244,8 @@ async fn a_slow_client_misses_no_event() {
 /// W2, W3: creating and cancelling many watches does not affect the others.
 #[tokio::test]
 async fn each_of_many_watches_gets_an_event_once() {
-    let world = World::start().await;
-    let mut watches = Watches::open(&world).await;
+    let server = TestServer::start().await;
+    let mut watches = Watches::open(&server).await;
     for watch_id in 1..=1_000 {
         let created = watches.create(WatchCreateRequest { watch_id, ..watch("a", "") }).await;
         assert!(created.created && !created.canceled, "{created:?}");
@@ -254,7 +254,7 @@ async fn each_of_many_watches_gets_an_event_once() {
             assert!(watches.next().await.canceled);
         }
     }
-    world.put("a", "1").await;
+    server.put("a", "1").await;
     assert_eq!(next_watch_ids(&mut watches, 500).await, (1..=1_000).step_by(2).collect::<Vec<i64>>());
     assert_eq!(watches.events().await, "");
 }

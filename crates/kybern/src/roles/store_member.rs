@@ -176,7 +176,7 @@ fn check_same_cluster(config: &ServerConfig, keys: &ClusterKeys, cluster: &str) 
     let Some(token) = &config.token else { return Ok(()) };
     let token: JoinToken = token.parse().context("--token can't be used")?;
     // A token may be older than the current CA.
-    if !keys.knows_server_ca(&hex::encode(token.ca_hash)) {
+    if !keys.is_current_or_former_server_ca(&hex::encode(token.ca_hash)) {
         bail!(
             "{} holds the data of cluster {cluster}, but the token belongs to another cluster; choose another --data-dir, or this cluster's server and token",
             config.data_dir.display()

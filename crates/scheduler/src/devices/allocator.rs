@@ -106,8 +106,8 @@ struct Search<'s, 'a> {
 
 impl Search<'_, '_> {
     /// Returns the position and index of each device that the node may be able to access, starting at position `from`.
-    fn near(&self, from: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
-        let [local, shared] = self.allocator.inventory.near(self.node);
+    fn candidate_devices(&self, from: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
+        let [local, shared] = self.allocator.inventory.candidate_devices(self.node);
         local.iter().chain(shared).copied().enumerate().skip(from)
     }
 
@@ -131,7 +131,7 @@ impl Search<'_, '_> {
         count: usize,
     ) -> Result<bool, String> {
         let mut found = 0;
-        for (_, device) in self.near(from) {
+        for (_, device) in self.candidate_devices(from) {
             let choice = self.choice(request, alternative, device);
             found += usize::from(self.is_free(choice) && self.matches(request, choice)?);
             if found >= count {
@@ -251,7 +251,7 @@ impl Search<'_, '_> {
         if count > RESULTS_MAX || count > 1 && !self.has_candidates(request, alternative, from, count)? {
             return Ok(false);
         }
-        let [local, shared] = allocator.inventory.near(self.node);
+        let [local, shared] = allocator.inventory.candidate_devices(self.node);
         let mut failed: Vec<usize> = Vec::new();
         for (position, device) in local.iter().chain(shared).copied().enumerate().skip(from) {
             let choice = self.choice(request, alternative, device);
@@ -278,7 +278,7 @@ impl Search<'_, '_> {
         let allocator = self.allocator;
         let request = &allocator.requests[index];
         let before = self.chosen.len();
-        let [local, shared] = allocator.inventory.near(self.node);
+        let [local, shared] = allocator.inventory.candidate_devices(self.node);
         let mut is_complete = !allocator.inventory.is_changing(self.node);
         for device in local.iter().chain(shared).copied() {
             let choice = self.choice(request, alternative, device);

@@ -54,7 +54,7 @@ pub(crate) struct Allocation {
 
 impl Allocation {
     /// Returns true if the devices can be used on a node.
-    pub(crate) fn reaches(&self, node: &NodeInfo) -> bool {
+    pub(crate) fn is_accessible_from(&self, node: &NodeInfo) -> bool {
         self.nodes.as_ref().is_none_or(|nodes| nodes.node_selector_terms.iter().any(|term| term_matches(term, node)))
     }
 }

@@ -113,7 +113,7 @@ pub(crate) struct NodeAllocator<'a> {
 
 impl NodeAllocator<'_> {
     /// Returns true if the pod needs no devices on any node.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(crate) fn needs_no_devices(&self) -> bool {
         self.claims.is_empty() && self.with_extended.claims.is_empty()
     }
 

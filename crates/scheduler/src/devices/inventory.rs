@@ -109,7 +109,7 @@ impl Inventory {
         &self.devices[position]
     }
     /// Returns the devices that a node may be able to access: its local devices, and the shared devices.
-    pub(crate) fn near(&self, node: &NodeInfo) -> [&[usize]; 2] {
+    pub(crate) fn candidate_devices(&self, node: &NodeInfo) -> [&[usize]; 2] {
         [self.by_node.get(&node.name).map(Vec::as_slice).unwrap_or_default(), &self.shared]
     }
     /// Returns true if the node can access a pool that is being updated, so its list of devices is incomplete.

@@ -117,7 +117,7 @@ impl DeviceObjects {
         if claim.deleting {
             return Err(format!("resourceclaim \"{}\" is being deleted", claim_ref.name));
         }
-        if claim_ref.made_for_pod && claim.owner != pod.uid {
+        if claim_ref.created_for_pod && claim.owner != pod.uid {
             return Err(format!(
                 "ResourceClaim {namespace}/{} was not created for pod {namespace}/{pod_name} (pod is not owner)",
                 claim_ref.name

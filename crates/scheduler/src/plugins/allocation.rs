@@ -20,7 +20,7 @@ impl ResourceWeight {
 }
 
 /// A pod's request for one resource, and the weight of that resource in the score.
-pub(super) struct Share<'a> {
+pub(super) struct WeightedRequest<'a> {
     column: &'a Column,
     /// Selects this resource from a pair of non-zero requests (CPU, memory). If None, the actual requests are used.
     select_non_zero: Option<fn((i64, i64)) -> i64>,
@@ -28,10 +28,10 @@ pub(super) struct Share<'a> {
     pub(super) weight: i64,
 }
 
-impl Share<'_> {
+impl WeightedRequest<'_> {
     /// Returns the amount that would be in use on a node, and the allocatable amount. Returns None if the node lacks
     /// the resource.
-    pub(super) fn on(&self, snapshot: &Snapshot, slot: usize) -> Option<(i64, i64)> {
+    pub(super) fn usage_on(&self, snapshot: &Snapshot, slot: usize) -> Option<(i64, i64)> {
         let allocatable = self.column.allocatable[slot];
         if allocatable == 0 {
             return None;
@@ -45,12 +45,12 @@ impl Share<'_> {
 
 /// Returns the pod's requests for the scored resources. If `use_defaults` is true, containers without CPU or memory
 /// requests count with small default requests.
-pub(super) fn shares<'a>(
+pub(super) fn weighted_requests<'a>(
     pod: &PodInfo,
     snapshot: &'a Snapshot,
     resources: &[ResourceWeight],
     use_defaults: bool,
-) -> Vec<Share<'a>> {
+) -> Vec<WeightedRequest<'a>> {
     let weighted_request = |r: &ResourceWeight| {
         let select: Option<fn((i64, i64)) -> i64> = match r.resource.as_str() {
             CPU if use_defaults => Some(|pair| pair.0),
@@ -62,7 +62,12 @@ pub(super) fn shares<'a>(
         if requested == 0 && is_extended(&r.resource) {
             return None;
         }
-        Some(Share { column: snapshot.column(&r.resource)?, select_non_zero: select, requested, weight: r.weight })
+        Some(WeightedRequest {
+            column: snapshot.column(&r.resource)?,
+            select_non_zero: select,
+            requested,
+            weight: r.weight,
+        })
     };
     resources.iter().filter_map(weighted_request).collect()
 }

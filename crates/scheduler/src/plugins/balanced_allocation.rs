@@ -1,6 +1,6 @@
 //! Prefers nodes whose resources would be used evenly.
 
-use super::allocation::{ResourceWeight, Share, shares};
+use super::allocation::{ResourceWeight, WeightedRequest, weighted_requests};
 use crate::framework::{Normalize, Score, ScoreFn};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
@@ -21,15 +21,15 @@ impl Score for BalancedAllocation {
         if self.resources.iter().all(|r| pod.request(&r.resource) == 0) {
             return None;
         }
-        let shares = shares(pod, snapshot, &self.resources, false);
-        Some(Box::new(move |slot| balance_score(&shares, snapshot, slot)))
+        let weighted_requests = weighted_requests(pod, snapshot, &self.resources, false);
+        Some(Box::new(move |slot| balance_score(&weighted_requests, snapshot, slot)))
     }
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
-fn balance_score(shares: &[Share<'_>], snapshot: &Snapshot, slot: usize) -> i64 {
+fn balance_score(weighted_requests: &[WeightedRequest<'_>], snapshot: &Snapshot, slot: usize) -> i64 {
     let fractions = || {
-        let used = shares.iter().filter_map(|s| s.on(snapshot, slot));
+        let used = weighted_requests.iter().filter_map(|s| s.usage_on(snapshot, slot));
         used.map(|(used, allocatable)| (used as f64 / allocatable as f64).min(1.0))
     };
     let deviation = match fractions().count() {

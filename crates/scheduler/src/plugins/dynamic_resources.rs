@@ -35,18 +35,18 @@ impl Filter for DynamicResources {
         let prepared = devices.claims_of(pod).and_then(|claims| Ok((devices.node_allocator(pod, &claims)?, claims)));
         let (allocator, claims) = match prepared {
             Ok(prepared) => prepared,
-            Err(reason) => return PreFilterResult::Refuse(reason),
+            Err(reason) => return PreFilterResult::Reject(reason),
         };
-        if allocator.is_idle() {
+        if allocator.needs_no_devices() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, refusal| {
+        PreFilterResult::test(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             let mut allocations = claims.iter().filter_map(|claim| claim.allocation.as_ref());
-            if !allocations.all(|allocation| allocation.reaches(node)) {
-                refusal.reject_unresolvable("resourceclaim not available on the node");
+            if !allocations.all(|allocation| allocation.is_accessible_from(node)) {
+                status.reject_unresolvable("resourceclaim not available on the node");
             } else if let Err(reason) = allocator.check(node) {
-                refusal.reject_unresolvable(reason);
+                status.reject_unresolvable(reason);
             }
         })
     }

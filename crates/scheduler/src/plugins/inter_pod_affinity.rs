@@ -59,11 +59,11 @@ fn satisfies_affinity(
     matches_self: bool,
     snapshot: &Snapshot,
 ) -> bool {
-    if required.iter().any(|c| c.topology.of(slot) == NO_DOMAIN) {
+    if required.iter().any(|c| c.topology.domain_of(slot) == NO_DOMAIN) {
         return false;
     }
     let delta = count_delta(what_if, combined_selector, snapshot);
-    if required.iter().all(|c| c.domains.count(c.topology.of(slot)) + delta > 0) {
+    if required.iter().all(|c| c.domains.count(c.topology.domain_of(slot)) + delta > 0) {
         return true;
     }
     // The first pod of a group with affinity to itself finds no match yet.
@@ -107,7 +107,7 @@ impl Filter for InterPodAffinity {
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let existing_anti_affinity: Vec<(&ExistingTerm, &Topology)> = snapshot
             .existing_terms_for(pod)
-            .filter(|existing| existing.stance == TermKind::RequiredAntiAffinity)
+            .filter(|existing| existing.kind == TermKind::RequiredAntiAffinity)
             .filter_map(|existing| Some((existing, snapshot.topology(&existing.term.topology)?)))
             .collect();
         let affinity = &pod.affinity;
@@ -124,27 +124,27 @@ impl Filter for InterPodAffinity {
             return PreFilterResult::Skip;
         }
         let matches_self = snapshot.matches(&combined_selector, pod);
-        PreFilterResult::test(move |slot, what_if, refusal| {
+        PreFilterResult::test(move |slot, what_if, status| {
             if !required.is_empty()
                 && !satisfies_affinity(slot, what_if, &combined_selector, &required, matches_self, snapshot)
             {
-                return refusal.reject_unresolvable("node(s) didn't match pod affinity rules");
+                return status.reject_unresolvable("node(s) didn't match pod affinity rules");
             }
             let has_match_in_domain = |c: &TermCounts<'_>| {
-                let domain = c.topology.of(slot);
+                let domain = c.topology.domain_of(slot);
                 domain != NO_DOMAIN && c.domains.count(domain) + count_delta(what_if, &c.term.selector, snapshot) > 0
             };
             if avoided.iter().any(has_match_in_domain) {
-                return refusal.reject("node(s) didn't match pod anti-affinity rules");
+                return status.reject("node(s) didn't match pod anti-affinity rules");
             }
             let excludes_pod = |(existing, topology): &(&ExistingTerm, &Topology)| {
-                let domain = topology.of(slot);
+                let domain = topology.domain_of(slot);
                 let delta =
                     if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| anti_affinity_count(p, existing)) };
                 domain != NO_DOMAIN && existing.weight(domain) + delta > 0
             };
             if existing_anti_affinity.iter().any(excludes_pod) || added_pods_exclude(what_if, pod, slot, snapshot) {
-                refusal.reject("node(s) didn't satisfy existing pods anti-affinity rules");
+                status.reject("node(s) didn't satisfy existing pods anti-affinity rules");
             }
         })
     }
@@ -187,7 +187,7 @@ impl Score for InterPodAffinity {
         });
         let has_preferences = !affinity.preferred_affinity.is_empty() || !affinity.preferred_anti_affinity.is_empty();
         let existing_sources = snapshot.existing_terms_for(pod).filter_map(|existing| {
-            let factor = match existing.stance {
+            let factor = match existing.kind {
                 TermKind::RequiredAntiAffinity => return None,
                 TermKind::RequiredAffinity => self.args.hard_weight,
                 TermKind::Preferred => 1,
@@ -201,8 +201,8 @@ impl Score for InterPodAffinity {
         }
         Some(Box::new(move |slot| {
             let add = |(topology, source): &(&Topology, Source<'_>)| match source {
-                Source::Pods(domains, weight) => domains.count(topology.of(slot)) * weight,
-                Source::Existing(existing, factor) => existing.weight(topology.of(slot)) * factor,
+                Source::Pods(domains, weight) => domains.count(topology.domain_of(slot)) * weight,
+                Source::Existing(existing, factor) => existing.weight(topology.domain_of(slot)) * factor,
             };
             sources.iter().map(add).sum()
         }))

@@ -48,16 +48,16 @@ impl Filter for NodeAffinityPlugin {
         if pod.required_node_affinity.is_none() && self.added.is_none() {
             return PreFilterResult::Skip;
         }
-        let test: FilterFn<'a> = Box::new(move |slot, _, refusal| {
+        let test: FilterFn<'a> = Box::new(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             if self.added.as_ref().is_some_and(|a| !any_matches(a, node)) {
-                refusal.reject_unresolvable("node(s) didn't match scheduler-enforced node affinity");
+                status.reject_unresolvable("node(s) didn't match scheduler-enforced node affinity");
             } else if pod.required_node_affinity.as_ref().is_some_and(|affinity| !affinity.fits(node)) {
-                refusal.reject_unresolvable("node(s) didn't match Pod's node affinity/selector");
+                status.reject_unresolvable("node(s) didn't match Pod's node affinity/selector");
             }
         });
         match pod.required_node_affinity.as_ref().and_then(|affinity| affinity.names()) {
-            Some(names) if names.is_empty() => PreFilterResult::Refuse("pod affinity terms conflict".into()),
+            Some(names) if names.is_empty() => PreFilterResult::Reject("pod affinity terms conflict".into()),
             Some(names) => PreFilterResult::Narrow(names, test),
             None => PreFilterResult::Test(test),
         }

@@ -29,9 +29,9 @@ impl Filter for NodeDeclaredFeatures {
         if pod.required_features.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, refusal| {
+        PreFilterResult::test(move |slot, _, status| {
             if !snapshot.node(slot).is_some_and(|node| has_features(node, pod)) {
-                refusal.reject_unresolvable("node(s) didn't match Pod's required features");
+                status.reject_unresolvable("node(s) didn't match Pod's required features");
             }
         })
     }

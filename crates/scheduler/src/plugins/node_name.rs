@@ -21,9 +21,9 @@ impl Filter for NodeName {
         if pod.node.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, refusal| {
+        PreFilterResult::test(move |slot, _, status| {
             if snapshot.node(slot).is_none_or(|n| n.name != pod.node) {
-                refusal.reject_unresolvable("node(s) didn't match the requested node name");
+                status.reject_unresolvable("node(s) didn't match the requested node name");
             }
         })
     }

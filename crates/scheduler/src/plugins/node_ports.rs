@@ -28,10 +28,10 @@ impl Filter for NodePorts {
         if pod.ports.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, what_if, refusal| {
+        PreFilterResult::test(move |slot, what_if, status| {
             let taken = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
             if taken || what_if.added().iter().any(|p| collide(pod, p)) {
-                refusal.reject("node(s) didn't have free ports for the requested pod ports");
+                status.reject("node(s) didn't have free ports for the requested pod ports");
             }
         })
     }

@@ -25,9 +25,9 @@ impl Filter for NodeUnschedulable {
         if snapshot.flag_counts().unschedulable == 0 || pod.tolerations.iter().any(|t| tolerates(t, &taint)) {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, refusal| {
+        PreFilterResult::test(move |slot, _, status| {
             if snapshot.flags(slot).unschedulable {
-                refusal.reject_unresolvable("node(s) were unschedulable");
+                status.reject_unresolvable("node(s) were unschedulable");
             }
         })
     }

@@ -1,6 +1,6 @@
 //! The pod's requests must fit into the node's free resources. A strategy scores the node's utilization.
 
-use super::allocation::{ResourceWeight, shares};
+use super::allocation::{ResourceWeight, weighted_requests};
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, Normalize, PreFilterResult, Reason, Score, ScoreFn};
 use crate::node::NodeInfo;
@@ -106,7 +106,7 @@ impl Filter for ResourcesFit {
         };
         let requests: Vec<ResourceRequest<'a>> =
             pod.requests.iter().filter(|(name, _)| self.is_checked(name)).map(request).collect();
-        PreFilterResult::test(move |slot, what_if, refusal| {
+        PreFilterResult::test(move |slot, what_if, status| {
             for request in &requests {
                 let (allocatable, used) = request.column.map_or((0, 0), |c| (c.allocatable[slot], c.used(slot)));
                 if request.is_claimable && allocatable == 0 {
@@ -118,9 +118,9 @@ impl Filter for ResourcesFit {
                     continue;
                 }
                 if request.amount > allocatable && request.name != PODS {
-                    refusal.reject_unresolvable(request.reason.clone());
+                    status.reject_unresolvable(request.reason.clone());
                 } else {
-                    refusal.reject(request.reason.clone());
+                    status.reject(request.reason.clone());
                 }
             }
         })
@@ -135,12 +135,12 @@ impl Score for ResourcesFit {
         Normalize::AsIs
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let shares = shares(pod, snapshot, &self.args.resources, true);
+        let weighted_requests = weighted_requests(pod, snapshot, &self.args.resources, true);
         let strategy = &self.args.strategy;
         Some(Box::new(move |slot| {
             let (mut sum, mut weights) = (0, 0);
-            for request in &shares {
-                let Some((used, allocatable)) = request.on(snapshot, slot) else { continue };
+            for request in &weighted_requests {
+                let Some((used, allocatable)) = request.usage_on(snapshot, slot) else { continue };
                 let score = strategy.score(used, allocatable);
                 // Resources that the shape scores 0 do not lower the mean.
                 if score > 0 || !matches!(strategy, ScoringStrategy::RequestedToCapacityRatio(_)) {

@@ -33,11 +33,11 @@ impl Filter for TaintToleration {
         if snapshot.flag_counts().no_schedule == 0 {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, refusal| {
+        PreFilterResult::test(move |slot, _, status| {
             if snapshot.flags(slot).no_schedule
                 && !snapshot.node(slot).is_some_and(|n| tolerates_node(&pod.tolerations, n))
             {
-                refusal.reject_unresolvable("node(s) had untolerated taint(s)");
+                status.reject_unresolvable("node(s) had untolerated taint(s)");
             }
         })
     }

@@ -144,12 +144,12 @@ impl Filter for TopologySpread {
         if rules.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, what_if, refusal| {
+        PreFilterResult::test(move |slot, what_if, status| {
             for rule in &rules {
-                let domain = rule.topology.of(slot);
+                let domain = rule.topology.domain_of(slot);
                 if domain == NO_DOMAIN {
                     let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
-                    return refusal.reject_unresolvable(reason);
+                    return status.reject_unresolvable(reason);
                 }
                 let delta = if what_if.is_empty() || !rule.domains.includes(slot) {
                     0
@@ -158,7 +158,7 @@ impl Filter for TopologySpread {
                 };
                 let domain_count = rule.domains.count(domain) + delta + rule.self_match;
                 if domain_count - rule.lowest(slot, delta) > rule.spread.max_skew {
-                    return refusal.reject("node(s) didn't match pod topology spread constraints");
+                    return status.reject("node(s) didn't match pod topology spread constraints");
                 }
             }
         })
@@ -184,7 +184,7 @@ impl Score for TopologySpread {
         "PodTopologySpread"
     }
     fn normalize(&self) -> Normalize {
-        Normalize::Evenest
+        Normalize::LowestBestRelative
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a score")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {
@@ -196,7 +196,7 @@ impl Score for TopologySpread {
         }
         let is_scored = {
             let topologies = topologies.clone();
-            move |slot: usize| !require_all_keys || topologies.iter().all(|t| t.of(slot) != NO_DOMAIN)
+            move |slot: usize| !require_all_keys || topologies.iter().all(|t| t.domain_of(slot) != NO_DOMAIN)
         };
         let soft_constraint = |(c, topology): (&SpreadConstraint, &'a Topology)| {
             let is_per_node = c.topology == HOST;
@@ -217,7 +217,7 @@ impl Score for TopologySpread {
             }
             let mut score = 0.0;
             for constraint in &constraints {
-                let domain = constraint.topology.of(slot);
+                let domain = constraint.topology.domain_of(slot);
                 if domain == NO_DOMAIN {
                     continue;
                 }
@@ -236,7 +236,7 @@ impl Score for TopologySpread {
 fn count_domains(slots: impl Iterator<Item = usize>, topology: &Topology) -> usize {
     let mut seen = vec![false; topology.len() + 1];
     for slot in slots {
-        let domain = usize::try_from(topology.of(slot)).unwrap_or(usize::MAX).min(topology.len());
+        let domain = usize::try_from(topology.domain_of(slot)).unwrap_or(usize::MAX).min(topology.len());
         seen[domain] = true;
     }
     seen.into_iter().filter(|s| *s).count()

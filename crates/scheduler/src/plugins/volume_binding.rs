@@ -28,12 +28,12 @@ impl Filter for VolumeBinding {
         let storage = &snapshot.objects.storage;
         let claims = match storage.claims_of(pod) {
             Ok(claims) => claims,
-            Err(reason) => return PreFilterResult::Refuse(reason),
+            Err(reason) => return PreFilterResult::Reject(reason),
         };
-        PreFilterResult::test(move |slot, _, refusal| {
+        PreFilterResult::test(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             if let Err(reasons) = storage.plan(&claims, node) {
-                reasons.into_iter().for_each(|r| refusal.reject_unresolvable(r));
+                reasons.into_iter().for_each(|r| status.reject_unresolvable(r));
             }
         })
     }

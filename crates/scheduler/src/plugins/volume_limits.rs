@@ -51,7 +51,7 @@ impl Filter for VolumeLimits {
             return PreFilterResult::Skip;
         }
         let drivers: HashSet<SmolStr> = new.iter().map(|(driver, _)| driver.clone()).collect();
-        PreFilterResult::test(move |slot, what_if, refusal| {
+        PreFilterResult::test(move |slot, what_if, status| {
             let Some(node) = snapshot.node(slot) else { return };
             let Some(limits) = limits.get(&node.name) else { return };
             let remaining_pods = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));
@@ -67,7 +67,7 @@ impl Filter for VolumeLimits {
                 additional > 0 && i64::try_from(count_for_driver(&used) + additional).is_ok_and(|n| n > *limit)
             };
             if drivers.iter().any(exceeds_limit) {
-                refusal.reject("node(s) exceed max volume count");
+                status.reject("node(s) exceed max volume count");
             }
         })
     }

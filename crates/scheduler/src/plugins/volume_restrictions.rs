@@ -47,7 +47,7 @@ impl Filter for VolumeRestrictions {
         let mut exclusive: Vec<&ClaimRef> = Vec::new();
         for claim_ref in pod.claims.iter().filter(|c| !c.ephemeral) {
             match snapshot.objects.storage.claim(&claim_ref.name) {
-                None => return PreFilterResult::Refuse(not_found(&claim_ref.name.name)),
+                None => return PreFilterResult::Reject(not_found(&claim_ref.name.name)),
                 Some(claim) if claim.exclusive => exclusive.push(claim_ref),
                 Some(_) => {}
             }
@@ -56,10 +56,10 @@ impl Filter for VolumeRestrictions {
         if pod.disks.is_empty() && exclusive.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, what_if, refusal| {
+        PreFilterResult::test(move |slot, what_if, status| {
             let has_collision = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
             if has_collision || what_if.added().iter().any(|p| collide(pod, p)) {
-                return refusal.reject("node(s) had no available disk");
+                return status.reject("node(s) had no available disk");
             }
             let uses = |p: &PodInfo| {
                 let is_used_by_pod = |c: &&&ClaimRef| p.claims.iter().any(|o| o.name == c.name);
@@ -68,7 +68,7 @@ impl Filter for VolumeRestrictions {
             if users + what_if.pod_delta(uses) > 0 {
                 let reason =
                     "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
-                refusal.reject(reason);
+                status.reject(reason);
             }
         })
     }

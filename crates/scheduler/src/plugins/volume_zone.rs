@@ -81,14 +81,14 @@ impl Filter for VolumeZone {
         let topologies = match volume_topologies(pod, snapshot) {
             Ok(topologies) if topologies.is_empty() => return PreFilterResult::Skip,
             Ok(topologies) => topologies,
-            Err(reason) => return PreFilterResult::Refuse(reason),
+            Err(reason) => return PreFilterResult::Reject(reason),
         };
-        PreFilterResult::test(move |slot, _, refusal| {
+        PreFilterResult::test(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             // In a single-zone cluster, nodes do not need topology labels.
             let has_topology_labels = LABELS.iter().any(|(label, _)| node.label(label).is_some());
             if has_topology_labels && !topologies.iter().all(|p| p.matches(node)) {
-                refusal.reject_unresolvable("node(s) had no available volume zone");
+                status.reject_unresolvable("node(s) had no available volume zone");
             }
         })
     }

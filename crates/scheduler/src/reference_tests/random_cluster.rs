@@ -1,7 +1,7 @@
 //! Generates random nodes and pods as JSON.
 
 use super::{HOST, ZONE};
-use crate::driver::draw;
+use crate::driver::random_below;
 use serde_json::{Value, json};
 
 /// A generator of random nodes and pods.
@@ -9,7 +9,7 @@ pub(super) struct RandomCluster(pub(super) u64);
 
 impl RandomCluster {
     pub(super) fn below(&mut self, n: usize) -> usize {
-        draw(&mut self.0, n)
+        random_below(&mut self.0, n)
     }
     pub(super) fn once_in(&mut self, n: usize) -> bool {
         self.below(n) == 0

@@ -63,7 +63,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             let seconds = args.field("bindTimeoutSeconds");
             seconds.not_negative(out);
             if let Some(n) = seconds.int() {
-                settings.bind_timeout = Duration::from_secs(n.unsigned_abs().min(super::LONGEST_BACKOFF));
+                settings.bind_timeout = Duration::from_secs(n.unsigned_abs().min(super::MAX_SECONDS));
             }
         }
         _ => {

@@ -12,12 +12,12 @@ impl NodeRequest<'_> {
     pub(super) fn claim(&self, obj: Option<&Value>) -> Result<(), Status> {
         let updates_status = self.req.subresource == "status" && self.req.operation == Operation::Update;
         let (Some(new), Some(old)) = (obj.filter(|_| updates_status), self.req.old) else {
-            return self.refuse("may only update PVC status");
+            return self.deny("may only update PVC status");
         };
         if without_expansion(new) == without_expansion(old) {
             return Ok(());
         }
-        self.refuse("is not allowed to update fields other than status.quantity and status.conditions")
+        self.deny("is not allowed to update fields other than status.quantity and status.conditions")
     }
 }
 

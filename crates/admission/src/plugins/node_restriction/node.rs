@@ -28,7 +28,7 @@ const ALLOWED_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io
 impl NodeRequest<'_> {
     pub(super) fn node(&self, obj: Option<&Value>) -> Result<(), Status> {
         if self.object_name(obj) != self.node {
-            return self.refuse(&format!("is not allowed to modify node \"{}\"", self.object_name(obj)));
+            return self.deny(&format!("is not allowed to modify node \"{}\"", self.object_name(obj)));
         }
         let Some(new) = obj else { return Ok(()) };
         let empty = Value::Null;
@@ -43,11 +43,11 @@ impl NodeRequest<'_> {
         }
         // Without its taints, a node would receive pods that must not run on it.
         if differs(new, old, "/spec/taints") {
-            return self.refuse("is not allowed to modify taints");
+            return self.deny("is not allowed to modify taints");
         }
         // With a nonexistent owner, the garbage collector would delete the Node (CVE-2025-5187).
         if differs(new, old, "/metadata/ownerReferences") {
-            return self.refuse("is not allowed to modify ownerReferences");
+            return self.deny("is not allowed to modify ownerReferences");
         }
         Ok(())
     }
@@ -58,7 +58,7 @@ impl NodeRequest<'_> {
         if forbidden_labels.is_empty() {
             return Ok(());
         }
-        self.refuse(&format!("is not allowed to modify labels: {}", forbidden_labels.join(", ")))
+        self.deny(&format!("is not allowed to modify labels: {}", forbidden_labels.join(", ")))
     }
 }
 

@@ -15,8 +15,8 @@ impl NodeRequest<'_> {
                 self.require_bound_to_node()?;
                 obj.map_or(Ok(()), |pod| self.pod_status(pod))
             }
-            ("", _) => self.refuse("can only create and delete mirror pods, and delete pods bound to itself"),
-            (other, _) => self.refuse(&format!("may not use the pod subresource \"{other}\"")),
+            ("", _) => self.deny("can only create and delete mirror pods, and delete pods bound to itself"),
+            (other, _) => self.deny(&format!("may not use the pod subresource \"{other}\"")),
         }
     }
 
@@ -28,23 +28,23 @@ impl NodeRequest<'_> {
         };
         match is_bound {
             true => Ok(()),
-            false => self.refuse("can only act on pods with spec.nodeName set to itself"),
+            false => self.deny("can only act on pods with spec.nodeName set to itself"),
         }
     }
 
     /// Nodes may only create mirror pods for their static pods, and these must not refer to other objects.
     fn mirror_pod(&self, pod: &Value) -> Result<(), Status> {
         if !is_mirror_pod(pod) {
-            return self.refuse("can only create mirror pods");
+            return self.deny("can only create mirror pods");
         }
         if text(pod, "/spec/nodeName") != self.node {
-            return self.refuse("can only create pods with spec.nodeName set to itself");
+            return self.deny("can only create pods with spec.nodeName set to itself");
         }
         if !matches!(list(pod, "/metadata/ownerReferences"), [owner] if is_self(self, owner)) {
-            return self.refuse("can only create pods with an owner reference set to itself");
+            return self.deny("can only create pods with an owner reference set to itself");
         }
         match forbidden_reference(pod) {
-            Some(kind) => self.refuse(&format!("can not create pods that reference {kind}")),
+            Some(kind) => self.deny(&format!("can not create pods that reference {kind}")),
             None => Ok(()),
         }
     }
@@ -53,17 +53,17 @@ impl NodeRequest<'_> {
     fn pod_status(&self, pod: &Value) -> Result<(), Status> {
         let old = self.req.old.unwrap_or(&Value::Null);
         if !changed_labels(pod, old).is_empty() {
-            return self.refuse("cannot update labels through pod status");
+            return self.deny("cannot update labels through pod status");
         }
         if differs(pod, old, "/metadata/ownerReferences") {
-            return self.refuse("cannot update ownerReferences through pod status");
+            return self.deny("cannot update ownerReferences through pod status");
         }
         // A claim in the status would give the node access to it (CVE-2025-4563).
         if differs(pod, old, "/status/resourceClaimStatuses") {
-            return self.refuse("cannot update resource claim statuses");
+            return self.deny("cannot update resource claim statuses");
         }
         if differs(pod, old, "/status/extendedResourceClaimStatus") {
-            return self.refuse("cannot update extended resource claim status");
+            return self.deny("cannot update extended resource claim status");
         }
         Ok(())
     }

@@ -13,26 +13,26 @@ impl NodeRequest<'_> {
             return self.proxy_token(request, bound_ref("name"));
         }
         if bound_ref("kind") != "Pod" || bound_ref("apiVersion") != "v1" {
-            return self.refuse("may only create tokens bound to a pod");
+            return self.deny("may only create tokens bound to a pod");
         }
         let Some(pod) = self.bound_pod(bound_ref("name")) else {
-            return self.refuse("requested token bound to a pod scheduled on a different node");
+            return self.deny("requested token bound to a pod scheduled on a different node");
         };
         if bound_ref("uid").is_empty() || bound_ref("uid") != text(&pod, "/metadata/uid") {
-            return self.refuse("requested token with a pod binding without the pod's uid");
+            return self.deny("requested token with a pod binding without the pod's uid");
         }
         if text(&pod, "/spec/serviceAccountName") != self.req.name {
-            return self.refuse("requested token for a service account that the pod does not run as");
+            return self.deny("requested token for a service account that the pod does not run as");
         }
         let audience = match list(request, "/spec/audiences") {
             [] => "",
             [only] => only.as_str().unwrap_or_default(),
-            _ => return self.refuse("may only request a token for one audience at a time"),
+            _ => return self.deny("may only request a token for one audience at a time"),
         };
         if audiences(&pod).any(|projected| projected == audience) || self.is_csi_audience(&pod, audience) {
             return Ok(());
         }
-        self.refuse(&format!("requested a token for audience \"{audience}\", which the pod does not use"))
+        self.deny(&format!("requested a token for audience \"{audience}\", which the pod does not use"))
     }
 }
 
@@ -41,10 +41,10 @@ impl NodeRequest<'_> {
     /// server.
     fn proxy_token(&self, request: &Value, node: &str) -> Result<(), Status> {
         if node != self.node {
-            return self.refuse("requested token bound to a different node");
+            return self.deny("requested token bound to a different node");
         }
         if !list(request, "/spec/audiences").is_empty() {
-            return self.refuse("may not choose the audience of the Ingress proxy's token");
+            return self.deny("may not choose the audience of the Ingress proxy's token");
         }
         Ok(())
     }

@@ -112,7 +112,7 @@ impl DepthLimit {
         node: &SchemaNode,
         object: &mut Map<String, Value>,
     ) -> Result<(), ProtobufError> {
-        let wrong_type = || ProtobufError::Form(json_field.name.to_owned());
+        let wrong_type = || ProtobufError::WrongWireType(json_field.name.to_owned());
         match &node.ty {
             Type::List(item) if !json_field.wrapped => {
                 let slot = object.entry(json_field.name).or_insert_with(|| Value::Array(Vec::new()));
@@ -222,7 +222,7 @@ impl DepthLimit {
 impl ProtobufError {
     /// Adds the name of the malformed field, unless the error already has a field name.
     fn in_field(self, json_field: &JsonField) -> Self {
-        if self == Self::Tag { Self::Form(json_field.name.to_owned()) } else { self }
+        if self == Self::Tag { Self::WrongWireType(json_field.name.to_owned()) } else { self }
     }
 }
 

@@ -79,7 +79,7 @@ pub(super) enum ProtobufError {
     Tag,
     /// A known field has the wrong wire type.
     #[error("proto: wrong wireType for field {0}")]
-    Form(String),
+    WrongWireType(String),
     /// Text that is not UTF-8.
     #[error("proto: invalid UTF-8")]
     Utf8,

@@ -219,7 +219,7 @@ fn malformed_messages_return_specific_errors() {
     let container = definition("io.k8s.api.core.v1.Container");
     let cases: [(&[u8], ProtobufError); 6] = [
         (&[0x0a, 2, b'a'], ProtobufError::Truncated),
-        (&[0x08, 1], ProtobufError::Form("name".into())),
+        (&[0x08, 1], ProtobufError::WrongWireType("name".into())),
         (&[0x0a, 1, 0xff], ProtobufError::Utf8),
         (&[0x03], ProtobufError::Tag),
         (&[0xff; 11], ProtobufError::Overflow),

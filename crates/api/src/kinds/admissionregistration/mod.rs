@@ -12,19 +12,19 @@ use super::cells;
 use crate::kind::{Column, KindDef};
 use crate::tree;
 
-pub(super) fn rows() -> Vec<KindDef> {
+pub(super) fn kind_defs() -> Vec<KindDef> {
     vec![
-        mutating_admission_policy::row(),
-        mutating_admission_policy_binding::row(),
-        mutating_webhook_configuration::row(),
-        validating_admission_policy::row(),
-        validating_admission_policy_binding::row(),
-        validating_webhook_configuration::row(),
+        mutating_admission_policy::kind_def(),
+        mutating_admission_policy_binding::kind_def(),
+        mutating_webhook_configuration::kind_def(),
+        validating_admission_policy::kind_def(),
+        validating_admission_policy_binding::kind_def(),
+        validating_webhook_configuration::kind_def(),
     ]
 }
 
 /// Returns the column that shows a policy's `paramKind`.
-fn param_kind() -> Column {
+fn param_kind_column() -> Column {
     computed("ParamKind", "ParamKind specifies the kind of resources used to parameterize this policy", |v| {
         match tree::at(v.obj, "spec.paramKind") {
             Some(p) => format!("{}/{}", tree::text(p, "apiVersion"), tree::text(p, "kind")).into(),
@@ -34,7 +34,7 @@ fn param_kind() -> Column {
 }
 
 /// Returns the column that shows a binding's `paramRef`.
-fn param_ref() -> Column {
+fn param_ref_column() -> Column {
     computed("ParamRef", "ParamRef indicates the param resource which sets the configuration param", |v| {
         let Some(p) = tree::at(v.obj, "spec.paramRef") else { return cells::UNSET.into() };
         match (tree::text(p, "namespace"), tree::text(p, "name")) {

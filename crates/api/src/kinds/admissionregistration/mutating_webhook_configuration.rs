@@ -4,7 +4,7 @@ use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new(
         "admissionregistration.k8s.io",
         "v1",

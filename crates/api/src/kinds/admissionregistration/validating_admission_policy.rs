@@ -4,7 +4,7 @@ use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new(
         "admissionregistration.k8s.io",
         "v1",
@@ -23,7 +23,7 @@ pub(super) fn row() -> KindDef {
             |v| cells::length(v, "spec.validations"),
         )
         .typed("integer"),
-        super::param_kind(),
+        super::param_kind_column(),
         age(),
     ])
     .build()

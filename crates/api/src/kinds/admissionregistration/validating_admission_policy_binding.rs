@@ -3,7 +3,7 @@
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, age, name, text};
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new(
         "admissionregistration.k8s.io",
         "v1",
@@ -17,7 +17,7 @@ pub(super) fn row() -> KindDef {
         name(),
         text("PolicyName", "spec.policyName")
             .described("PolicyName indicates the policy definition which the policy binding binded to"),
-        super::param_ref(),
+        super::param_ref_column(),
         age(),
     ])
     .build()

@@ -4,7 +4,7 @@
 use crate::kind::KindDef;
 use crate::kinds::builder::KindDefBuilder;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions")
         .cluster_scoped()
         .short_names(&["crd", "crds"])

@@ -4,6 +4,6 @@ mod custom_resource_definition;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![custom_resource_definition::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![custom_resource_definition::kind_def()]
 }

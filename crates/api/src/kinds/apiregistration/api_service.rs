@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// Status, reason and message of the `Available` condition for a group version that the API server serves itself.
 pub const LOCAL_API_SERVICE: (&str, &str, &str) = ("True", "Local", "Local APIServices are always available");
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("apiregistration.k8s.io", "v1", "APIService", "apiservices")
         .cluster_scoped()
         .category("api-extensions")

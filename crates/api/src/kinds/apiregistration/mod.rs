@@ -6,6 +6,6 @@ pub use api_service::LOCAL_API_SERVICE;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![api_service::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![api_service::kind_def()]
 }

@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("apps", "v1", "ControllerRevision", "controllerrevisions")
         .columns([
             name(),

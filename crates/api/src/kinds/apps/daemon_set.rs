@@ -11,7 +11,7 @@ use crate::validate;
 use crate::validate::{Field, TemplateOwner};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     let [containers, images] = workload::container_columns();
     KindDefBuilder::new("apps", "v1", "DaemonSet", "daemonsets")
         .pod_template("/spec/template")

@@ -8,6 +8,12 @@ mod stateful_set;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![controller_revision::row(), daemon_set::row(), deployment::row(), replica_set::row(), stateful_set::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![
+        controller_revision::kind_def(),
+        daemon_set::kind_def(),
+        deployment::kind_def(),
+        replica_set::kind_def(),
+        stateful_set::kind_def(),
+    ]
 }

@@ -9,7 +9,7 @@ use crate::validate;
 use crate::validate::{Field, TemplateOwner};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     let [desired, current, ready] = workload::replica_columns();
     let [containers, images] = workload::container_columns();
     KindDefBuilder::new("apps", "v1", "ReplicaSet", "replicasets")

@@ -11,7 +11,7 @@ use crate::validate::{Field, GoStruct, GoType, TemplateOwner};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     let [containers, images] = workload::container_columns();
     KindDefBuilder::new("apps", "v1", "StatefulSet", "statefulsets")
         .pod_template("/spec/template")

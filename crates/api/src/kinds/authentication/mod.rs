@@ -5,6 +5,6 @@ mod token_review;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![self_subject_review::row(), token_review::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![self_subject_review::kind_def(), token_review::kind_def()]
 }

@@ -8,12 +8,12 @@ mod subject_access_review;
 use crate::kind::{Causes, KindDef};
 use crate::validate::{Field, GoStruct, GoType};
 
-pub(super) fn rows() -> Vec<KindDef> {
+pub(super) fn kind_defs() -> Vec<KindDef> {
     vec![
-        local_subject_access_review::row(),
-        self_subject_access_review::row(),
-        self_subject_rules_review::row(),
-        subject_access_review::row(),
+        local_subject_access_review::kind_def(),
+        self_subject_access_review::kind_def(),
+        self_subject_rules_review::kind_def(),
+        subject_access_review::kind_def(),
     ]
 }
 

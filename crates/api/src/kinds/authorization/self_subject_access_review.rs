@@ -5,7 +5,7 @@ use crate::kinds::builder::KindDefBuilder;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("authorization.k8s.io", "v1", "SelfSubjectAccessReview", "selfsubjectaccessreviews")
         .cluster_scoped()
         .create_only()

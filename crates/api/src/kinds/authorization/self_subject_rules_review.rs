@@ -3,7 +3,7 @@
 use crate::kind::KindDef;
 use crate::kinds::builder::KindDefBuilder;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("authorization.k8s.io", "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews")
         .cluster_scoped()
         .create_only()

@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::{Value, json};
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .additional_version("v1", v1::from_stored, v1::to_stored)
         .short_names(&["hpa"])
@@ -91,7 +91,8 @@ impl Strategy for HorizontalPodAutoscaler {
             status.field("desiredReplicas").not_negative(out);
         } else {
             let old_version = old.map(|old| tree::text(old, "spec.scaleTargetRef.apiVersion"));
-            let old_target_is_invalid = old_version.is_some_and(|version| validation::target_version(version).is_err());
+            let old_target_is_invalid =
+                old_version.is_some_and(|version| validation::validate_target_version(version).is_err());
             validation::spec(&root.field("spec"), old_target_is_invalid, out);
         }
     }

@@ -6,6 +6,6 @@ mod validation;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![horizontal_pod_autoscaler::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![horizontal_pod_autoscaler::kind_def()]
 }

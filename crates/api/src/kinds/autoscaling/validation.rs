@@ -37,7 +37,7 @@ pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut 
     let target = spec.field("scaleTargetRef");
     validate_reference(&target, out);
     let version = target.field("apiVersion");
-    if !old_target_is_invalid && let Err(reason) = target_version(version.text()) {
+    if !old_target_is_invalid && let Err(reason) = validate_target_version(version.text()) {
         version.invalid_value(&version.text().into(), &reason, out);
     }
     for metric in spec.field("metrics").items() {
@@ -56,7 +56,7 @@ pub(super) fn spec(spec: &Field<'_, '_>, old_target_is_invalid: bool, out: &mut 
 ///
 /// # Errors
 /// Returns the validation message if the version has no group or more than one slash.
-pub(super) fn target_version(version: &str) -> Result<(), String> {
+pub(super) fn validate_target_version(version: &str) -> Result<(), String> {
     match version.split('/').count() {
         1 => Err("apiVersion must specify API group".to_owned()),
         2 if version.starts_with('/') => Err("apiVersion must specify API group".to_owned()),

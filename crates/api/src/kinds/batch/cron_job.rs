@@ -10,7 +10,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("batch", "v1", "CronJob", "cronjobs")
         .pod_template("/spec/jobTemplate/spec/template")
         .short_names(&["cj"])
@@ -32,11 +32,11 @@ pub(super) fn row() -> KindDef {
             }),
             age(),
             computed("Containers", "Names of each container in the template.", |v| {
-                cells::column_of(tree::list(v.obj, "spec.jobTemplate.spec.template.spec.containers"), "name", "")
+                cells::join_field(tree::list(v.obj, "spec.jobTemplate.spec.template.spec.containers"), "name", "")
             })
             .wide(),
             computed("Images", "Images referenced by each container in the template.", |v| {
-                cells::column_of(tree::list(v.obj, "spec.jobTemplate.spec.template.spec.containers"), "image", "")
+                cells::join_field(tree::list(v.obj, "spec.jobTemplate.spec.template.spec.containers"), "image", "")
             })
             .wide(),
             computed("Selector", ".spec.jobTemplate.spec.selector", |v| {

@@ -14,7 +14,7 @@ use crate::validate::Field;
 use crate::validate::selectors::{validate_label_selector, validate_template_labels};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     let [containers, images] = workload::container_columns();
     KindDefBuilder::new("batch", "v1", "Job", "jobs")
         .pod_template("/spec/template")
@@ -72,7 +72,7 @@ impl Strategy for Job {
     fn set_defaults(&self, obj: &mut Value) {
         pod_defaults::labels_from_template(obj);
         if let Some(spec) = obj.get_mut("spec") {
-            job_spec::defaults(spec);
+            job_spec::set_defaults(spec);
         }
     }
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {

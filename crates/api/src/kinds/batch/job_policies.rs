@@ -23,7 +23,7 @@ fn require_supported_value(field: &Field<'_, '_>, supported: &[&str], out: &mut 
     }
 }
 
-pub(super) fn failure_policy(spec: &Field<'_, '_>, policy: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_failure_policy(spec: &Field<'_, '_>, policy: &Field<'_, '_>, out: &mut Causes) {
     let rules = policy.field("rules");
     if rules.len() > RULES_MAX {
         rules.too_many(RULES_MAX, out);
@@ -95,7 +95,7 @@ fn validate_pod_conditions(conditions: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-pub(super) fn success_policy(spec: &Field<'_, '_>, policy: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_success_policy(spec: &Field<'_, '_>, policy: &Field<'_, '_>, out: &mut Causes) {
     let rules = policy.field("rules");
     if rules.is_empty() {
         rules.required("at least one rules must be specified when the successPolicy is specified", out);

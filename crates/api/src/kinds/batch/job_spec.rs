@@ -1,6 +1,6 @@
 //! Defaults and validation of a job's spec, used for Jobs and for the job template of CronJobs.
 
-use super::job_policies::{failure_policy, success_policy};
+use super::job_policies::{validate_failure_policy, validate_success_policy};
 use crate::kind::Causes;
 use crate::kinds::pod_defaults;
 use crate::tree;
@@ -19,7 +19,7 @@ const HIGH_COMPLETIONS_LIMIT: i64 = 10_000;
 const MANAGED_BY_MAX: usize = 63;
 
 /// Sets the defaults of a job's spec.
-pub(super) fn defaults(spec: &mut Value) {
+pub(super) fn set_defaults(spec: &mut Value) {
     if spec.get("parallelism").is_none_or(Value::is_null) {
         tree::set_if_absent(spec, "completions", 1);
     }
@@ -135,11 +135,11 @@ const SUCCESS_RULE: GoStruct = GoStruct(&[
 fn validate_policies(spec: &Field<'_, '_>, out: &mut Causes) {
     let (failure, success) = (spec.field("podFailurePolicy"), spec.field("successPolicy"));
     if failure.is_present() {
-        failure_policy(spec, &failure, out);
+        validate_failure_policy(spec, &failure, out);
     }
     if success.is_present() {
         if is_indexed(spec) {
-            success_policy(spec, &success, out);
+            validate_success_policy(spec, &success, out);
         } else {
             success.invalid_struct(&SUCCESS_POLICY, "requires indexed completion mode", out);
         }

@@ -12,8 +12,8 @@ use crate::meta::names;
 use crate::tree;
 use serde_json::Value;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![cron_job::row(), job::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![cron_job::kind_def(), job::kind_def()]
 }
 
 /// Warns if a new object's name is not a valid DNS label, because it becomes part of pod names and hostnames.

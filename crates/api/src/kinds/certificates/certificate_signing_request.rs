@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
         .cluster_scoped()
         .short_names(&["csr"])

@@ -4,6 +4,6 @@ mod certificate_signing_request;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![certificate_signing_request::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![certificate_signing_request::kind_def()]
 }

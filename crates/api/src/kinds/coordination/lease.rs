@@ -6,7 +6,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("coordination.k8s.io", "v1", "Lease", "leases")
         .create_on_update()
         .requires_resource_version()

@@ -4,6 +4,6 @@ mod lease;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![lease::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![lease::kind_def()]
 }

@@ -6,7 +6,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Binding", "bindings").create_only().strategy(&Binding).build()
 }
 

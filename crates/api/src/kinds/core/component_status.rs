@@ -5,7 +5,7 @@ use crate::kinds::builder::{KindDefBuilder, computed, name};
 use crate::tree;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "ComponentStatus", "componentstatuses")
         .cluster_scoped()
         .short_names(&["cs"])

@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::validate::{self, Encoding, Field};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "ConfigMap", "configmaps")
         .short_names(&["cm"])
         .columns([

@@ -9,7 +9,7 @@ use crate::validate;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Endpoints", "endpoints")
         .short_names(&["ep"])
         .create_on_update()

@@ -8,14 +8,14 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     let builder = KindDefBuilder::new("", "v1", "Event", "events")
         .short_names(&["ev"])
         .create_on_update()
         .ttl(super::super::events::TTL_SECONDS);
     // An event's name contains the name of its object, which need not be a DNS name (a Role's name, for example).
     let builder = builder.name_rule(NameRule::Path);
-    FIELDS
+    SELECTABLE_REFERENCE_FIELDS
         .iter()
         .fold(builder, |builder, field| builder.selectable_field(&format!("involvedObject.{field}")))
         .selectable_field("reason")
@@ -29,7 +29,7 @@ pub(super) fn row() -> KindDef {
 }
 
 /// The fields of `involvedObject` that field selectors may use.
-pub(in crate::kinds) const FIELDS: [&str; 7] =
+pub(in crate::kinds) const SELECTABLE_REFERENCE_FIELDS: [&str; 7] =
     ["kind", "namespace", "name", "uid", "apiVersion", "resourceVersion", "fieldPath"];
 
 /// The strategy for events of both groups, in the stored form.

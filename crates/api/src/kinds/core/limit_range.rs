@@ -7,7 +7,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "LimitRange", "limitranges")
         .short_names(&["limits"])
         .create_on_update()

@@ -3,7 +3,9 @@
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::meta::quantity::Quantity;
-use crate::validate::quantities::{container_resource_name, is_overcommit_allowed, quantity, resource_name};
+use crate::validate::quantities::{
+    is_overcommit_allowed, quantity, validate_container_resource_name, validate_resource_name,
+};
 use crate::validate::{Field, field::Unique};
 use std::collections::BTreeSet;
 
@@ -51,9 +53,9 @@ fn validate_resource_lists(limit: &Field<'_, '_>, out: &mut Causes) {
         }
         for (resource, amount) in list.entries() {
             if uses_container_resources {
-                container_resource_name(&amount, resource, out);
+                validate_container_resource_name(&amount, resource, out);
             } else {
-                resource_name(&amount, resource, out);
+                validate_resource_name(&amount, resource, out);
             }
         }
     }

@@ -32,25 +32,25 @@ use crate::kind::{CellInput, KindDef};
 use crate::tree;
 use serde_json::Value;
 
-pub(super) fn rows() -> Vec<KindDef> {
+pub(super) fn kind_defs() -> Vec<KindDef> {
     vec![
-        binding::row(),
-        component_status::row(),
-        config_map::row(),
-        endpoints::row(),
-        event::row(),
-        limit_range::row(),
-        namespace::row(),
-        node::row(),
-        persistent_volume::row(),
-        persistent_volume_claim::row(),
-        pod::row(),
-        pod_template::row(),
-        replication_controller::row(),
-        resource_quota::row(),
-        secret::row(),
-        service::row(),
-        service_account::row(),
+        binding::kind_def(),
+        component_status::kind_def(),
+        config_map::kind_def(),
+        endpoints::kind_def(),
+        event::kind_def(),
+        limit_range::kind_def(),
+        namespace::kind_def(),
+        node::kind_def(),
+        persistent_volume::kind_def(),
+        persistent_volume_claim::kind_def(),
+        pod::kind_def(),
+        pod_template::kind_def(),
+        replication_controller::kind_def(),
+        resource_quota::kind_def(),
+        secret::kind_def(),
+        service::kind_def(),
+        service_account::kind_def(),
     ]
 }
 

@@ -10,7 +10,7 @@ use crate::validate::Field;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Node", "nodes")
         .cluster_scoped()
         .short_names(&["no"])

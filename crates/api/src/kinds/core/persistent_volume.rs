@@ -9,7 +9,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "PersistentVolume", "persistentvolumes")
         .cluster_scoped()
         .short_names(&["pv"])

@@ -14,7 +14,7 @@ use smol_str::format_smolstr;
 /// The domain in per-class quota resource names: `CLASS.storageclass.storage.k8s.io/RESOURCE`.
 const STORAGE_CLASS_SUFFIX: &str = "storageclass.storage.k8s.io";
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims")
         .short_names(&["pvc"])
         .status()

@@ -13,7 +13,7 @@ use crate::tree;
 use crate::validate::{self, Field};
 use serde_json::{Value, json};
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Pod", "pods")
         .short_names(&["po"])
         .category("all")

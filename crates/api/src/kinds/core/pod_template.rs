@@ -10,16 +10,16 @@ use crate::validate::Field;
 use crate::validate::TemplateOwner;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "PodTemplate", "podtemplates")
         .pod_template("/template")
         .columns([
             name(),
             computed("Containers", "Names of each container in the template.", |v| {
-                cells::column_of(tree::list(v.obj, "template.spec.containers"), "name", "")
+                cells::join_field(tree::list(v.obj, "template.spec.containers"), "name", "")
             }),
             computed("Images", "Images referenced by each container in the template.", |v| {
-                cells::column_of(tree::list(v.obj, "template.spec.containers"), "image", "")
+                cells::join_field(tree::list(v.obj, "template.spec.containers"), "image", "")
             }),
             computed("Pod Labels", "The labels for the pod template.", |v| {
                 cells::pairs(tree::at(v.obj, "template.metadata.labels"))

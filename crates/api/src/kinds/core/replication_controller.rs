@@ -12,7 +12,7 @@ use crate::validate::Field;
 use crate::validate::TemplateOwner;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     let [desired, current, ready] = workload::replica_columns();
     let [containers, images] = workload::container_columns();
     KindDefBuilder::new("", "v1", "ReplicationController", "replicationcontrollers")

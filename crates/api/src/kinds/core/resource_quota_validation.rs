@@ -1,7 +1,7 @@
 //! Validation of ResourceQuotas.
 
 use crate::kind::Causes;
-use crate::validate::quantities::{non_negative_quantity, quantity, resource_name};
+use crate::validate::quantities::{non_negative_quantity, quantity, validate_resource_name};
 use crate::validate::{Field, field::Unique};
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ fn is_standard(name: &str) -> bool {
 /// Validates hard limits or usage.
 pub(super) fn validate_resource_list(list: &Field<'_, '_>, out: &mut Causes) {
     for (name, entry) in list.entries() {
-        resource_name(&entry, name, out);
+        validate_resource_name(&entry, name, out);
         if !name.contains('/') && !is_standard(name) {
             entry.invalid_value(&name.into(), "must be a standard resource for quota", out);
         }

@@ -7,7 +7,7 @@ use crate::kinds::cells;
 use crate::tree;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Service", "services")
         .short_names(&["svc"])
         .category("all")

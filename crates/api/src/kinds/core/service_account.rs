@@ -3,7 +3,7 @@
 use crate::kind::{KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "ServiceAccount", "serviceaccounts")
         .short_names(&["sa"])
         .subresource_in_group("token", "authentication.k8s.io", "v1", "TokenRequest", &["create"])

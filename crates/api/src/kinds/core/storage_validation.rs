@@ -1,7 +1,7 @@
 //! Validation of persistent volumes and claims.
 
 use crate::kind::Causes;
-use crate::kinds::storage::validation::driver_name;
+use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::meta::quantity::Quantity;
 use crate::tree;
@@ -239,7 +239,7 @@ const SECRET_REFERENCES: [&str; 4] =
 
 /// Validates the source of a CSI driver's volume.
 fn validate_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
-    driver_name(&source.field("driver"), out);
+    validate_driver_name(&source.field("driver"), out);
     source.field("volumeHandle").require(out);
     for key in SECRET_REFERENCES {
         let secret = source.field(key);
@@ -251,8 +251,8 @@ fn validate_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates an inline CSI volume of a pod.
-pub(crate) fn inline_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
-    driver_name(&source.field("driver"), out);
+pub(crate) fn validate_inline_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
+    validate_driver_name(&source.field("driver"), out);
     let secret = source.field("nodePublishSecretRef");
     if !secret.is_present() {
         return;
@@ -300,7 +300,9 @@ pub(super) fn default_data_sources(spec: &mut Value, old: Option<&Value>) {
     let source = spec.get("dataSource").filter(|s| s.is_object()).cloned();
     let reference = spec.get("dataSourceRef").filter(|s| s.is_object()).cloned();
     match (source, reference) {
-        (Some(source), None) if had_data_source || is_supported_kind(&source) => tree::set_if_absent(spec, "dataSourceRef", source),
+        (Some(source), None) if had_data_source || is_supported_kind(&source) => {
+            tree::set_if_absent(spec, "dataSourceRef", source)
+        }
         (Some(_), None) => drop(tree::remove(spec, "dataSource")),
         (None, Some(reference)) if tree::text(&reference, "namespace").is_empty() => {
             let mut source = reference;

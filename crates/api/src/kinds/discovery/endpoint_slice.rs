@@ -10,7 +10,7 @@ use crate::validate::validate_endpoint_ip;
 use serde_json::Value;
 use std::collections::HashSet;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices")
         .columns([
             name(),

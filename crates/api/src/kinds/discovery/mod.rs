@@ -4,6 +4,6 @@ mod endpoint_slice;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![endpoint_slice::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![endpoint_slice::kind_def()]
 }

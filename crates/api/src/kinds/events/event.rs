@@ -2,18 +2,18 @@
 
 use crate::kind::KindDef;
 use crate::kinds::builder::KindDefBuilder;
-use crate::kinds::core::event::{Event, FIELDS};
+use crate::kinds::core::event::{Event, SELECTABLE_REFERENCE_FIELDS};
 use crate::tree;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     let builder = KindDefBuilder::new("events.k8s.io", "v1", "Event", "events")
         .short_names(&["ev"])
         .create_on_update()
         .ttl(super::TTL_SECONDS)
         .stored_as("", from_stored, to_stored);
     // The order must match the core group's, because both groups read the same cached field values.
-    FIELDS
+    SELECTABLE_REFERENCE_FIELDS
         .iter()
         .fold(builder, |builder, field| {
             builder.selectable_field_from(&format!("regarding.{field}"), &format!("involvedObject.{field}"))

@@ -13,8 +13,8 @@ use serde_json::Value;
 /// How long an event is kept after its last update, in seconds.
 pub(super) const TTL_SECONDS: u64 = 3600;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![event::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![event::kind_def()]
 }
 
 /// Returns the columns for events in both API groups. The cells are computed from the stored form.

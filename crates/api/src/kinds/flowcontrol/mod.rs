@@ -5,6 +5,6 @@ mod priority_level_configuration;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![flow_schema::row(), priority_level_configuration::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![flow_schema::kind_def(), priority_level_configuration::kind_def()]
 }

@@ -7,7 +7,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     const QUEUING: &str = "spec.limited.limitResponse.queuing";
     KindDefBuilder::new(
         "flowcontrol.apiserver.k8s.io",

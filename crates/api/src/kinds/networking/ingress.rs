@@ -5,10 +5,10 @@ use crate::kinds::builder::{KindDefBuilder, age, computed, name, text_or};
 use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
-use crate::validate::{Field, NO_ADDRESS, validate_load_balancer_status};
+use crate::validate::{Field, MUST_BE_DNS_NAME, validate_load_balancer_status};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "Ingress", "ingresses")
         .short_names(&["ing"])
         .status()
@@ -96,7 +96,7 @@ fn validate_rules(spec: &Field<'_, '_>, out: &mut Causes) {
         let host = rule.field("host");
         if host.is_set() {
             if host.text().parse::<std::net::IpAddr>().is_ok() {
-                host.invalid(NO_ADDRESS, out);
+                host.invalid(MUST_BE_DNS_NAME, out);
             }
             validate_host(&host, out);
         }

@@ -9,7 +9,7 @@ use crate::tree;
 use crate::validate::{Field, domain_prefixed_path};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "IngressClass", "ingressclasses")
         .cluster_scoped()
         .columns([

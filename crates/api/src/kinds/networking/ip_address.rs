@@ -9,7 +9,7 @@ use crate::validate::field::IMMUTABLE;
 use crate::validate::{Field, GoStruct, GoType};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "IPAddress", "ipaddresses")
         .cluster_scoped()
         .short_names(&["ip"])

@@ -8,6 +8,12 @@ mod service_cidr;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![ingress_class::row(), ingress::row(), ip_address::row(), network_policy::row(), service_cidr::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![
+        ingress_class::kind_def(),
+        ingress::kind_def(),
+        ip_address::kind_def(),
+        network_policy::kind_def(),
+        service_cidr::kind_def(),
+    ]
 }

@@ -8,7 +8,7 @@ use crate::validate::{self, Field, selectors::validate_label_selector};
 use ipnet::IpNet;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies")
         .short_names(&["netpol"])
         .columns([

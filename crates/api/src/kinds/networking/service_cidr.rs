@@ -10,13 +10,13 @@ use crate::validate::{Field, GoStruct, GoType, validate_cidr};
 use ipnet::IpNet;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "ServiceCIDR", "servicecidrs")
         .cluster_scoped()
         .status()
         .columns([
             name(),
-            computed("CIDRs", ".spec.cidrs", |v| cells::texts(tree::list(v.obj, "spec.cidrs"), "")),
+            computed("CIDRs", ".spec.cidrs", |v| cells::join_strings(tree::list(v.obj, "spec.cidrs"), "")),
             age(),
         ])
         .strategy(&ServiceCidr)

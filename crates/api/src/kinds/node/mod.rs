@@ -4,6 +4,6 @@ mod runtime_class;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![runtime_class::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![runtime_class::kind_def()]
 }

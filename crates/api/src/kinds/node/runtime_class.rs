@@ -7,7 +7,7 @@ use crate::validate;
 use crate::validate::Field;
 use serde_json::{Value, json};
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses")
         .cluster_scoped()
         .create_on_update()

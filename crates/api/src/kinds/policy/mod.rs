@@ -4,6 +4,6 @@ mod pod_disruption_budget;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![pod_disruption_budget::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![pod_disruption_budget::kind_def()]
 }

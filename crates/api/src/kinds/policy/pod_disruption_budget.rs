@@ -6,7 +6,7 @@ use crate::tree;
 use crate::validate::{self, Field, GoStruct, GoType, selectors::validate_label_selector};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")
         .short_names(&["pdb"])
         .status()

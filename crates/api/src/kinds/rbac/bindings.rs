@@ -39,7 +39,7 @@ fn subject_names(view: &CellInput<'_>, kind: &str) -> Value {
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// Sets the defaults of a RoleBinding or ClusterRoleBinding.
-pub(super) fn default(obj: &mut Value) {
+pub(super) fn set_defaults(obj: &mut Value) {
     if let Some(role) = obj.get_mut("roleRef") {
         tree::set_default(role, "apiGroup", GROUP);
     }

@@ -6,7 +6,7 @@ use crate::validate::Field;
 use crate::validate::selectors::validate_label_selector;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("rbac.authorization.k8s.io", "v1", "ClusterRole", "clusterroles")
         .cluster_scoped()
         .create_on_update()
@@ -19,7 +19,7 @@ struct ClusterRole;
 
 impl Strategy for ClusterRole {
     fn set_defaults(&self, obj: &mut Value) {
-        super::rules::default(obj);
+        super::rules::set_defaults(obj);
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);

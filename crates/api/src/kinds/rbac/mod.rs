@@ -9,6 +9,6 @@ mod rules;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![cluster_role_binding::row(), cluster_role::row(), role_binding::row(), role::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![cluster_role_binding::kind_def(), cluster_role::kind_def(), role_binding::kind_def(), role::kind_def()]
 }

@@ -5,7 +5,7 @@ use crate::kinds::builder::KindDefBuilder;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("rbac.authorization.k8s.io", "v1", "Role", "roles")
         .create_on_update()
         .name_rule(NameRule::Path)
@@ -17,7 +17,7 @@ struct Role;
 
 impl Strategy for Role {
     fn set_defaults(&self, obj: &mut Value) {
-        super::rules::default(obj);
+        super::rules::set_defaults(obj);
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);

@@ -5,7 +5,7 @@ use crate::kinds::builder::KindDefBuilder;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("rbac.authorization.k8s.io", "v1", "RoleBinding", "rolebindings")
         .create_on_update()
         .name_rule(NameRule::Path)
@@ -18,7 +18,7 @@ struct RoleBinding;
 
 impl Strategy for RoleBinding {
     fn set_defaults(&self, obj: &mut Value) {
-        super::bindings::default(obj);
+        super::bindings::set_defaults(obj);
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         super::bindings::validate(&Field::root(obj), old, true, out);

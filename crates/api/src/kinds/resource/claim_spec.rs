@@ -1,8 +1,8 @@
 //! Defaults and validation of a ResourceClaim's spec: device requests, constraints and configuration.
 
-use super::configuration::{CONFIGURATIONS_MAX, driver_configuration, tolerations};
-use super::is_within;
-use super::names::{fully_qualified_name, validate_qualified_name};
+use super::check_max_items;
+use super::configuration::{CONFIGURATIONS_MAX, validate_driver_configuration, validate_tolerations};
+use super::names::{validate_fully_qualified_name, validate_qualified_name};
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::tree;
@@ -71,7 +71,7 @@ impl<'v> RequestNames<'v> {
 
     /// Validates a list of references to requests or subrequests.
     pub(super) fn check_all(&self, list: &Field<'_, '_>, out: &mut Causes) {
-        if !is_within(list, REQUESTS_MAX, out) {
+        if !check_max_items(list, REQUESTS_MAX, out) {
             return;
         }
         let mut seen = Unique::default();
@@ -86,28 +86,28 @@ impl<'v> RequestNames<'v> {
 pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     let devices = spec.field("devices");
     let request_names = RequestNames::of(spec.value);
-    named_items(&devices.field("requests"), REQUESTS_MAX, out, check_request);
+    validate_named_items(&devices.field("requests"), REQUESTS_MAX, out, check_request);
     let constraints = devices.field("constraints");
-    if is_within(&constraints, CONSTRAINTS_MAX, out) {
+    if check_max_items(&constraints, CONSTRAINTS_MAX, out) {
         constraints.items().for_each(|constraint| check_constraint(&constraint, &request_names, out));
     }
     let config = devices.field("config");
-    if is_within(&config, CONFIGURATIONS_MAX, out) {
+    if check_max_items(&config, CONFIGURATIONS_MAX, out) {
         for config in config.items() {
             request_names.check_all(&config.field("requests"), out);
-            driver_configuration(&config, out);
+            validate_driver_configuration(&config, out);
         }
     }
 }
 
 /// Validates a list of at most `max` items with unique names, and calls `check` for each item.
-pub(super) fn named_items(
+pub(super) fn validate_named_items(
     list: &Field<'_, '_>,
     max: usize,
     out: &mut Causes,
     check: impl Fn(&Field<'_, '_>, &mut Causes),
 ) {
-    if !is_within(list, max, out) {
+    if !check_max_items(list, max, out) {
         return;
     }
     let mut seen = Unique::default();
@@ -127,7 +127,7 @@ fn check_request(request: &Field<'_, '_>, out: &mut Causes) {
             request.invalid_value(&Value::Null, &format!("{EXACTLY_ONE_MESSAGE}, but multiple fields are set"), out);
         }
         (true, false) => check_device_request(&exactly, out),
-        (false, true) => named_items(&subrequests, SUBREQUESTS_MAX, out, check_device_request),
+        (false, true) => validate_named_items(&subrequests, SUBREQUESTS_MAX, out, check_device_request),
     }
 }
 
@@ -144,7 +144,7 @@ fn check_device_request(request: &Field<'_, '_>, out: &mut Causes) {
         EXACT_COUNT => {}
         _ => mode.unsupported(&["All", EXACT_COUNT], out),
     }
-    tolerations(&request.field("tolerations"), out);
+    validate_tolerations(&request.field("tolerations"), out);
     let capacity = request.field("capacity");
     let amounts = capacity.field("requests");
     amounts.entries().for_each(|(name, _)| validate_qualified_name(name, &amounts, out));
@@ -152,7 +152,7 @@ fn check_device_request(request: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates a list of selectors except their CEL expressions.
 pub(super) fn validate_selectors(selectors: &Field<'_, '_>, out: &mut Causes) {
-    if is_within(selectors, SELECTORS_MAX, out) {
+    if check_max_items(selectors, SELECTORS_MAX, out) {
         selectors.items().for_each(|selector| _ = selector.field("cel").require(out));
     }
 }
@@ -170,6 +170,6 @@ fn check_constraint(constraint: &Field<'_, '_>, request_names: &RequestNames<'_>
         ),
     }
     for attribute in attributes.iter().filter(|attribute| attribute.is_present()) {
-        fully_qualified_name(attribute, out);
+        validate_fully_qualified_name(attribute, out);
     }
 }

@@ -1,12 +1,15 @@
 //! Validates the status of a ResourceClaim: its allocation, its consumers, and the data that drivers publish about its
 //! devices.
 
+use super::check_max_items;
 use super::claim_spec::RequestNames;
-use super::configuration::{CONFIGURATIONS_MAX, binding_conditions, driver_configuration, json_object, tolerations};
-use super::is_within;
-use super::names::{pool_name, validate_qualified_name};
+use super::configuration::{
+    CONFIGURATIONS_MAX, require_json_object, validate_binding_conditions, validate_driver_configuration,
+    validate_tolerations,
+};
+use super::names::{validate_pool_name, validate_qualified_name};
 use crate::kind::Causes;
-use crate::kinds::storage::validation::driver_name;
+use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::field::Unique;
@@ -37,7 +40,7 @@ pub(super) fn validate(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
 fn check_consumers(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let status = claim.field("status");
     let consumers = status.field("reservedFor");
-    if !is_within(&consumers, CONSUMERS_MAX, out) {
+    if !check_max_items(&consumers, CONSUMERS_MAX, out) {
         return;
     }
     let mut seen = Unique::default();
@@ -59,16 +62,16 @@ fn check_consumers(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
 fn check_allocation(allocation: &Field<'_, '_>, requests: &RequestNames<'_>, out: &mut Causes) {
     let devices = allocation.field("devices");
     let results = devices.field("results");
-    if is_within(&results, RESULTS_MAX, out) {
+    if check_max_items(&results, RESULTS_MAX, out) {
         results.items().for_each(|result| check_result(&result, requests, out));
     }
     let config = devices.field("config");
     // The list contains the configurations of the class and of the claim.
-    if is_within(&config, 2 * CONFIGURATIONS_MAX, out) {
+    if check_max_items(&config, 2 * CONFIGURATIONS_MAX, out) {
         for config in config.items() {
             config.field("source").one_of(&["FromClaim", "FromClass"], out);
             requests.check_all(&config.field("requests"), out);
-            driver_configuration(&config, out);
+            validate_driver_configuration(&config, out);
         }
     }
     let nodes = allocation.field("nodeSelector");
@@ -80,15 +83,15 @@ fn check_allocation(allocation: &Field<'_, '_>, requests: &RequestNames<'_>, out
 fn check_result(result: &Field<'_, '_>, requests: &RequestNames<'_>, out: &mut Causes) {
     requests.check(&result.field("request"), out);
     check_device_id(result, out);
-    binding_conditions(result, out);
-    tolerations(&result.field("tolerations"), out);
+    validate_binding_conditions(result, out);
+    validate_tolerations(&result.field("tolerations"), out);
     let amounts = result.field("consumedCapacity");
     amounts.entries().for_each(|(name, _)| validate_qualified_name(name, &amounts, out));
 }
 
 fn check_device_id(device: &Field<'_, '_>, out: &mut Causes) {
-    driver_name(&device.field("driver"), out);
-    pool_name(&device.field("pool"), out);
+    validate_driver_name(&device.field("driver"), out);
+    validate_pool_name(&device.field("pool"), out);
     device.field("device").require_valid(names::label, out);
 }
 
@@ -111,10 +114,10 @@ fn check_devices(status: &Field<'_, '_>, out: &mut Causes) {
         if !seen.insert(id) {
             device.with_value(&reported_id).duplicate(out);
         }
-        is_within(&device.field("conditions"), DEVICE_CONDITIONS_MAX, out);
+        check_max_items(&device.field("conditions"), DEVICE_CONDITIONS_MAX, out);
         let data = device.field("data");
         if data.is_present() {
-            json_object(&data, DATA_MAX, out);
+            require_json_object(&data, DATA_MAX, out);
         }
         check_network(&device.field("networkData"), out);
     }
@@ -128,7 +131,7 @@ fn check_network(network: &Field<'_, '_>, out: &mut Causes) {
         }
     }
     let addresses = network.field("ips");
-    if !is_within(&addresses, ADDRESSES_MAX, out) {
+    if !check_max_items(&addresses, ADDRESSES_MAX, out) {
         return;
     }
     let mut seen = Unique::default();

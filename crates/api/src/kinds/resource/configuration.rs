@@ -1,8 +1,8 @@
 //! Validation of driver configurations, tolerations and binding conditions, which several kinds in this group share.
 
-use super::is_within;
+use super::check_max_items;
 use crate::kind::Causes;
-use crate::kinds::storage::validation::driver_name;
+use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::validate::Field;
 use crate::validate::field::Unique;
@@ -19,17 +19,17 @@ const CONDITIONS_MAX: usize = 4;
 pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
 /// Validates the opaque, driver-specific part of a configuration.
-pub(super) fn driver_configuration(config: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_driver_configuration(config: &Field<'_, '_>, out: &mut Causes) {
     let opaque = config.field("opaque");
     if !opaque.require(out) {
         return;
     }
-    driver_name(&opaque.field("driver"), out);
-    json_object(&opaque.field("parameters"), PARAMETERS_MAX, out);
+    validate_driver_name(&opaque.field("driver"), out);
+    require_json_object(&opaque.field("parameters"), PARAMETERS_MAX, out);
 }
 
 /// Requires a JSON object of at most `max` bytes.
-pub(super) fn json_object(value: &Field<'_, '_>, max: usize, out: &mut Causes) {
+pub(super) fn require_json_object(value: &Field<'_, '_>, max: usize, out: &mut Causes) {
     if !value.is_present() {
         value.required("", out);
     } else if value.value.to_string().len() > max {
@@ -40,8 +40,8 @@ pub(super) fn json_object(value: &Field<'_, '_>, max: usize, out: &mut Causes) {
 }
 
 /// Validates the device tolerations of a request or an allocation result.
-pub(super) fn tolerations(list: &Field<'_, '_>, out: &mut Causes) {
-    if !is_within(list, TOLERATIONS_MAX, out) {
+pub(super) fn validate_tolerations(list: &Field<'_, '_>, out: &mut Causes) {
+    if !check_max_items(list, TOLERATIONS_MAX, out) {
         return;
     }
     for toleration in list.items() {
@@ -61,11 +61,11 @@ pub(super) fn tolerations(list: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates the binding conditions and the binding failure conditions of a device.
-pub(super) fn binding_conditions(device: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_binding_conditions(device: &Field<'_, '_>, out: &mut Causes) {
     let (conditions, failures) = (device.field("bindingConditions"), device.field("bindingFailureConditions"));
     for list in [&conditions, &failures] {
         let mut seen = Unique::default();
-        if is_within(list, CONDITIONS_MAX, out) {
+        if check_max_items(list, CONDITIONS_MAX, out) {
             list.items().for_each(|condition| condition.invalid_each(names::qualified_name(condition.text()), out));
         }
         list.items().for_each(|condition| seen.check(&condition, out));

@@ -1,8 +1,8 @@
 //! Validates the devices of a slice: attributes, taints, counters and node selection.
 
-use super::configuration::{TAINT_EFFECTS, binding_conditions};
+use super::check_max_items;
+use super::configuration::{TAINT_EFFECTS, validate_binding_conditions};
 use super::device_capacity::check_capacities;
-use super::is_within;
 use super::names::validate_qualified_name;
 use crate::kind::Causes;
 use crate::meta::names;
@@ -31,7 +31,7 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
     check_capacities(&capacity, device.field("allowMultipleAllocations").flag(), out);
     check_taints(&device.field("taints"), out);
     let counter_sets = device.field("consumesCounters");
-    if is_within(&counter_sets, CONSUMED_COUNTER_SETS_MAX, out) {
+    if check_max_items(&counter_sets, CONSUMED_COUNTER_SETS_MAX, out) {
         let mut seen = Unique::default();
         for set in counter_sets.items() {
             let name = set.field("counterSet");
@@ -40,7 +40,7 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
             seen.check(&set.with_value(name.value), out);
         }
     }
-    binding_conditions(device, out);
+    validate_binding_conditions(device, out);
 }
 
 fn check_attribute(attribute: &Field<'_, '_>, out: &mut Causes) {
@@ -80,7 +80,7 @@ fn is_semantic_version(text: &str) -> bool {
 }
 
 fn check_taints(taints: &Field<'_, '_>, out: &mut Causes) {
-    if !is_within(taints, TAINTS_MAX, out) {
+    if !check_max_items(taints, TAINTS_MAX, out) {
         return;
     }
     for taint in taints.items() {
@@ -95,7 +95,7 @@ pub(super) fn check_counters(counters: &Field<'_, '_>, out: &mut Causes) {
     if counters.is_empty() {
         counters.required("", out);
     }
-    if is_within(counters, COUNTERS_MAX, out) {
+    if check_max_items(counters, COUNTERS_MAX, out) {
         for (name, _) in counters.entries() {
             names::label(name).iter().for_each(|problem| counters.invalid_value(&name.into(), problem, out));
         }
@@ -108,7 +108,7 @@ pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Ca
     const KEYS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
     const EXACTLY_ONE_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
     if per_device {
-        return exactly_one(device, &KEYS, (EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE), out);
+        return require_exactly_one(device, &KEYS, (EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE), out);
     }
     if KEYS.iter().any(|key| device.field(key).is_present()) {
         let text = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
@@ -118,7 +118,7 @@ pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Ca
 
 /// Requires exactly one of the node selection fields in `keys`, and validates its value. `messages` holds the error for
 /// no field and the error for several fields.
-pub(super) fn exactly_one(parent: &Field<'_, '_>, keys: &[&str], messages: (&str, &str), out: &mut Causes) {
+pub(super) fn require_exactly_one(parent: &Field<'_, '_>, keys: &[&str], messages: (&str, &str), out: &mut Causes) {
     let mut set_fields = Vec::new();
     for key in keys {
         let field = parent.field(key);

@@ -1,6 +1,6 @@
 //! Validates the capacities of a device and their request policies.
 
-use super::is_within;
+use super::check_max_items;
 use super::names::validate_qualified_name;
 use crate::kind::Causes;
 use crate::meta::quantity::Quantity;
@@ -57,7 +57,7 @@ fn check_values(
     capacity: Quantity,
     out: &mut Causes,
 ) {
-    if !is_within(values, VALUES_MAX, out) {
+    if !check_max_items(values, VALUES_MAX, out) {
         return;
     }
     let mut last = None;

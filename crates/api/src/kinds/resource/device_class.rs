@@ -1,14 +1,14 @@
 //! DeviceClass: selectors and configuration that the device requests of ResourceClaims refer to.
 
+use super::check_max_items;
 use super::claim_spec::validate_selectors;
-use super::configuration::{CONFIGURATIONS_MAX, driver_configuration};
-use super::is_within;
+use super::configuration::{CONFIGURATIONS_MAX, validate_driver_configuration};
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
 use crate::validate::{Field, quantities};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("resource.k8s.io", "v1", "DeviceClass", "deviceclasses")
         .cluster_scoped()
         .columns([name(), age()])
@@ -27,8 +27,8 @@ impl Strategy for DeviceClass {
         let spec = root.field("spec");
         validate_selectors(&spec.field("selectors"), out);
         let config = spec.field("config");
-        if is_within(&config, CONFIGURATIONS_MAX, out) {
-            config.items().for_each(|config| driver_configuration(&config, out));
+        if check_max_items(&config, CONFIGURATIONS_MAX, out) {
+            config.items().for_each(|config| validate_driver_configuration(&config, out));
         }
         let resource = spec.field("extendedResourceName");
         if resource.is_present() && !quantities::is_extended_resource(resource.text()) {

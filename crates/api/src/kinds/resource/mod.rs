@@ -14,13 +14,18 @@ mod resource_slice;
 use crate::kind::{Causes, KindDef};
 use crate::validate::Field;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![device_class::row(), resource_claim::row(), resource_claim_template::row(), resource_slice::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![
+        device_class::kind_def(),
+        resource_claim::kind_def(),
+        resource_claim_template::kind_def(),
+        resource_slice::kind_def(),
+    ]
 }
 
 /// Returns true if a list or map has at most `max` entries. Otherwise adds an error and returns false, and callers skip
 /// the entries.
-fn is_within(list: &Field<'_, '_>, max: usize, out: &mut Causes) -> bool {
+fn check_max_items(list: &Field<'_, '_>, max: usize, out: &mut Causes) -> bool {
     if list.len() > max {
         list.too_many(max, out);
     }

@@ -1,7 +1,7 @@
 //! Validation of the names of pools, attributes and capacities.
 
 use crate::kind::Causes;
-use crate::kinds::storage::validation::driver_name;
+use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::validate::Field;
 
@@ -13,7 +13,7 @@ const POOL_NAME_MAX: usize = 253;
 const IDENTIFIER_MESSAGE: &str = "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName', regex used for validation is '[A-Za-z_][A-Za-z0-9_]*')";
 
 /// Requires a valid pool name: subdomains separated by slashes.
-pub(super) fn pool_name(name: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_pool_name(name: &Field<'_, '_>, out: &mut Causes) {
     if !name.require(out) {
         return;
     }
@@ -35,7 +35,7 @@ pub(super) fn validate_qualified_name(name: &str, field: &Field<'_, '_>, out: &m
     }
     match domain {
         "" => field.invalid_value(&"".into(), "the domain must not be empty", out),
-        _ => driver_name(&field.with_value(&domain.into()), out),
+        _ => validate_driver_name(&field.with_value(&domain.into()), out),
     }
     match identifier {
         "" => field.invalid_value(&"".into(), "the name must not be empty", out),
@@ -44,7 +44,7 @@ pub(super) fn validate_qualified_name(name: &str, field: &Field<'_, '_>, out: &m
 }
 
 /// Validates the name of an attribute, whose domain is required.
-pub(super) fn fully_qualified_name(name: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_fully_qualified_name(name: &Field<'_, '_>, out: &mut Causes) {
     validate_qualified_name(name.text(), name, out);
     if !name.text().contains('/') {
         name.invalid("a fully qualified name must be a domain and a name separated by a slash", out);

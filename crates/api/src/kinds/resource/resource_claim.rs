@@ -11,7 +11,7 @@ use crate::validate::Field;
 use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("resource.k8s.io", "v1", "ResourceClaim", "resourceclaims")
         .status()
         .columns([
@@ -117,7 +117,7 @@ mod tests {
         let alternative = |class: &str, count: i64| json!({"deviceClassName": class, "count": count});
         let alternatives = [alternative("gpu", 4), alternative("gpu", 2), alternative("tpu", 1)];
         let requests = json!([exactly("gpu", 1), exactly("gpu", 2), all, {"firstAvailable": alternatives}]);
-        let def = row();
+        let def = kind_def();
         let used = def.strategy.usage(&def, &json!({"spec": {"devices": {"requests": requests}}}));
         let actual: Vec<String> = used.iter().map(|(name, amount)| format!("{name}={amount}")).collect();
         let expected = ["gpu.deviceclass.resource.k8s.io/devices=7", "tpu.deviceclass.resource.k8s.io/devices=33"];

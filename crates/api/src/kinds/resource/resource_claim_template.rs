@@ -7,7 +7,7 @@ use crate::tree;
 use crate::validate::{Field, claim_template_metadata};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("resource.k8s.io", "v1", "ResourceClaimTemplate", "resourceclaimtemplates")
         .columns([name(), age()])
         .strategy(&ResourceClaimTemplate)

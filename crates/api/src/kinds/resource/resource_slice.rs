@@ -1,11 +1,11 @@
 //! ResourceSlice: devices that a driver offers.
 
-use super::claim_spec::named_items;
+use super::claim_spec::validate_named_items;
 use super::device;
-use super::names::pool_name;
+use super::names::validate_pool_name;
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text};
-use crate::kinds::storage::validation::driver_name;
+use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::time;
 use crate::tree;
 use crate::validate::Field;
@@ -26,7 +26,7 @@ const MULTIPLE_NODE_FIELDS_MESSAGE: &str = "exactly one of `nodeName`, `nodeSele
 const ALPHA_ATTRIBUTE_FIELDS: [&str; 4] = ["bools", "ints", "strings", "versions"];
 const ALPHA_DEVICE_FIELD: &str = "nodeAllocatableResourceMappings";
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("resource.k8s.io", "v1", "ResourceSlice", "resourceslices")
         .cluster_scoped()
         .selectable_field("spec.nodeName")
@@ -63,7 +63,7 @@ impl Strategy for ResourceSlice {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");
-        driver_name(&spec.field("driver"), out);
+        validate_driver_name(&spec.field("driver"), out);
         check_pool(&spec.field("pool"), out);
         if let Some(old) = old {
             let old = Field::root(old);
@@ -71,17 +71,19 @@ impl Strategy for ResourceSlice {
             spec.field("pool").field("name").immutable(&old.field("pool").field("name"), out);
             ["driver", "nodeName"].iter().for_each(|key| spec.field(key).immutable(&old.field(key), out));
         }
-        device::exactly_one(&spec, &NODE_KEYS, (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE), out);
+        device::require_exactly_one(&spec, &NODE_KEYS, (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE), out);
         let (devices, counters) = (spec.field("devices"), spec.field("sharedCounters"));
         if devices.is_present() && counters.is_present() {
             spec.invalid_value(&"".into(), "only one of `sharedCounters` or `devices` is allowed", out);
         }
         let per_device = spec.field("perDeviceNodeSelection").flag();
-        named_items(&devices, devices_max(devices.value), out, |device, out| {
+        validate_named_items(&devices, devices_max(devices.value), out, |device, out| {
             device::validate(device, out);
             device::check_nodes(device, per_device, out);
         });
-        named_items(&counters, COUNTER_SETS_MAX, out, |set, out| device::check_counters(&set.field("counters"), out));
+        validate_named_items(&counters, COUNTER_SETS_MAX, out, |set, out| {
+            device::check_counters(&set.field("counters"), out)
+        });
     }
 }
 
@@ -93,7 +95,7 @@ fn devices_max(devices: &Value) -> usize {
 }
 
 fn check_pool(pool: &Field<'_, '_>, out: &mut Causes) {
-    pool_name(&pool.field("name"), out);
+    validate_pool_name(&pool.field("name"), out);
     let (count, generation) = (pool.field("resourceSliceCount"), pool.field("generation"));
     if count.int().unwrap_or_default() <= 0 {
         count.or_zero().invalid(POSITIVE, out);

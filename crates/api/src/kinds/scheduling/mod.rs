@@ -6,6 +6,6 @@ pub use priority_class::SYSTEM_PRIORITIES;
 
 use crate::kind::KindDef;
 
-pub(super) fn rows() -> Vec<KindDef> {
-    vec![priority_class::row()]
+pub(super) fn kind_defs() -> Vec<KindDef> {
+    vec![priority_class::kind_def()]
 }

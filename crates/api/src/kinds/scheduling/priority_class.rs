@@ -12,7 +12,7 @@ pub const SYSTEM_PRIORITIES: [(&str, i64); 2] =
 /// Maximum value of all other priority classes.
 const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses")
         .cluster_scoped()
         .short_names(&["pc"])

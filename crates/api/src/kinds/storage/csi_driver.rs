@@ -9,7 +9,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "CSIDriver", "csidrivers")
         .cluster_scoped()
         .requires_resource_version()
@@ -20,11 +20,11 @@ pub(super) fn row() -> KindDef {
             field("PodInfoOnMount", "boolean", "spec.podInfoOnMount", false),
             field("StorageCapacity", "boolean", "spec.storageCapacity", false),
             computed("TokenRequests", ".spec.tokenRequests", |v| {
-                cells::column_of(tree::list(v.obj, "spec.tokenRequests"), "audience", cells::UNSET)
+                cells::join_field(tree::list(v.obj, "spec.tokenRequests"), "audience", cells::UNSET)
             }),
             field("RequiresRepublish", "boolean", "spec.requiresRepublish", false),
             computed("Modes", ".spec.volumeLifecycleModes", |v| {
-                cells::texts(tree::list(v.obj, "spec.volumeLifecycleModes"), cells::NONE)
+                cells::join_strings(tree::list(v.obj, "spec.volumeLifecycleModes"), cells::NONE)
             }),
             age(),
         ])

@@ -11,7 +11,7 @@ use crate::validate::{Field, GoStruct, GoType};
 use serde_json::Value;
 use std::collections::HashMap;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "CSINode", "csinodes")
         .cluster_scoped()
         .requires_resource_version()
@@ -43,7 +43,7 @@ impl Strategy for CsiNode {
         let old_drivers = old.map_or(&[][..], |old| tree::list(old, "spec.drivers"));
         let old_drivers: HashMap<&str, &Value> = old_drivers.iter().map(|b| (tree::text(b, "name"), b)).collect();
         for entry in spec.field("drivers").items() {
-            validation::driver_name(&entry.field("name"), out);
+            validation::validate_driver_name(&entry.field("name"), out);
             validate_driver(&entry, out);
             names.check(&entry.field("name"), out);
             if old_drivers

@@ -8,7 +8,7 @@ use crate::validate::quantities::non_negative_quantity;
 use crate::validate::selectors::validate_label_selector;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "CSIStorageCapacity", "csistoragecapacities")
         .requires_resource_version()
         .strategy(&CsiStorageCapacity)

@@ -12,14 +12,14 @@ use super::builder::name;
 use crate::kind::{Cell, Column, KindDef};
 use crate::tree;
 
-pub(super) fn rows() -> Vec<KindDef> {
+pub(super) fn kind_defs() -> Vec<KindDef> {
     vec![
-        csi_driver::row(),
-        csi_node::row(),
-        csi_storage_capacity::row(),
-        storage_class::row(),
-        volume_attachment::row(),
-        volume_attributes_class::row(),
+        csi_driver::kind_def(),
+        csi_node::kind_def(),
+        csi_storage_capacity::kind_def(),
+        storage_class::kind_def(),
+        volume_attachment::kind_def(),
+        volume_attributes_class::kind_def(),
     ]
 }
 

@@ -7,7 +7,7 @@ use crate::tree;
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "StorageClass", "storageclasses")
         .cluster_scoped()
         .short_names(&["sc"])

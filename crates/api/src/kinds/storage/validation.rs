@@ -21,7 +21,7 @@ pub(super) fn provisioner(name: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Requires the name of a volume or device driver.
-pub(in crate::kinds) fn driver_name(name: &Field<'_, '_>, out: &mut Causes) {
+pub(in crate::kinds) fn validate_driver_name(name: &Field<'_, '_>, out: &mut Causes) {
     name.require(out);
     if name.text().len() > names::LABEL_MAX {
         name.too_long(names::LABEL_MAX, out);

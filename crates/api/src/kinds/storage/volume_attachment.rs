@@ -9,7 +9,7 @@ use crate::validate::field::IMMUTABLE;
 use crate::validate::{Field, GoStruct, GoType};
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "VolumeAttachment", "volumeattachments")
         .cluster_scoped()
         .status()
@@ -68,7 +68,7 @@ impl Strategy for VolumeAttachment {
 
 /// Requires a driver, a node, and exactly one volume, by name or inline.
 fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
-    validation::driver_name(&spec.field("attacher"), out);
+    validation::validate_driver_name(&spec.field("attacher"), out);
     let source = spec.field("source");
     let (inline, name) = (source.field("inlineVolumeSpec"), source.field("persistentVolumeName"));
     let message = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";

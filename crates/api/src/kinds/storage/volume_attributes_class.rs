@@ -6,7 +6,7 @@ use crate::kinds::builder::{KindDefBuilder, age, text};
 use crate::validate::Field;
 use serde_json::Value;
 
-pub(super) fn row() -> KindDef {
+pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "VolumeAttributesClass", "volumeattributesclasses")
         .cluster_scoped()
         .short_names(&["vac"])

@@ -4,7 +4,7 @@ use super::cache::AdmissionPolicy;
 use super::{ConfigurationError, Invocation};
 use crate::access::external_calls::ExternalCalls;
 use crate::admission::conditions::RequestAuthorizer;
-use crate::admission::object::other_kind;
+use crate::admission::object::subresource_with_own_kind;
 use crate::admission::pipeline::AdmissionPipeline;
 use crate::admission::reinvocation::{MutationRounds, PolicyCall, Reinvocation};
 use crate::admission::review::ReviewRequest;
@@ -120,7 +120,7 @@ impl AdmissionPipeline<'_> {
         }
         // Kubernetes repeats all reinvocable policies after any mutation, even one that changed nothing.
         if round.has_mutated {
-            round.calls.require_called();
+            round.calls.schedule_reinvocation();
         }
         round.calls.end_round(Some(obj));
         self.reject_if_denied(request.name, round.denials)
@@ -243,7 +243,7 @@ impl AdmissionPipeline<'_> {
     /// Returns the schema that is used to merge apply configurations into the object.
     fn merge_schema(&self, resource: &Resource) -> Result<MergeSchema, Status> {
         let (def, served) = (resource.def(), resource.served());
-        let Some(sub) = other_kind(def, self.subresource) else {
+        let Some(sub) = subresource_with_own_kind(def, self.subresource) else {
             return Ok(MergeSchema { definition: served.schema.to_string(), node: served_schema(resource)? });
         };
         let definition = definition_of(&sub.group, &sub.version, &sub.kind);

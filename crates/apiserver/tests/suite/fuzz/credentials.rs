@@ -8,7 +8,7 @@ use kybern_authn::pki::signer::Signer;
 use kybern_authn::pki::{CertificateRequest, ClusterKeys, Usages, certificates, new_key_pem};
 use kybern_authn::{AuthOutcome, Authentication, Authenticator, Credentials, TokenConfig};
 use kybern_client::kubeconfig::Kubeconfig;
-use kybern_fuzz::{Random, Run, Sample, Watched, mutate, told};
+use kybern_fuzz::{ExecutionGuard, Random, Run, Sample, mutate, result_text};
 use kybern_testkit::{Builder, START};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ fn request(place: &Fixture, read: kybern_authn::Result<CertificateRequest>) -> S
     let mut said = String::new();
     for name in ["kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving", "legacy-unknown"] {
         let signer = Signer::from_name(&format!("kubernetes.io/{name}")).expect("a signer");
-        said += &told(signer.check(&request, &usages));
+        said += &result_text(signer.check(&request, &usages));
         said += &format!("{:?}", signer.approval(&request, &usages, &node));
     }
     let (at, hour) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
@@ -89,11 +89,11 @@ const CERTIFICATES: Reader = |place, bytes| match certificates(&String::from_utf
 };
 const CHAIN: Reader = |place, bytes| shown(place, &[bytes.to_vec()]);
 const KUBECONFIG: Reader = |_, bytes| match Kubeconfig::parse(&String::from_utf8_lossy(bytes)) {
-    Ok(config) => told(config.http_config()),
+    Ok(config) => result_text(config.http_config()),
     Err(e) => e.to_string(),
 };
-const JOIN: Reader = |_, bytes| told(String::from_utf8_lossy(bytes).parse::<JoinToken>());
-const BUNDLE: Reader = |_, bytes| told(ClusterKeys::from_bundle(&String::from_utf8_lossy(bytes)));
+const JOIN: Reader = |_, bytes| result_text(String::from_utf8_lossy(bytes).parse::<JoinToken>());
+const BUNDLE: Reader = |_, bytes| result_text(ClusterKeys::from_bundle(&String::from_utf8_lossy(bytes)));
 const SEALED: Reader = |place, bytes| match place.keys.sealing.open(bytes, b"here") {
     Ok(plain) => {
         assert_eq!(plain, b"a secret", "what opens is what was sealed");
@@ -171,22 +171,22 @@ async fn credentials_are_read_or_refused() {
     let (place, seeds) = fixture().await;
     for seed in &seeds {
         let said = (seed.read)(&place, &seed.bytes);
-        assert!(!said.contains("malformed") && !said.contains("Rejected"), "{}: {said}", seed.what);
+        assert!(!said.contains("malformed") && !said.contains("Rejected"), "{}: {said}", seed.target_name);
     }
     let mut run = Run::new(SHORT, seeds);
     while run.should_continue() {
         let (mut input, other) = (run.pick(), run.pick());
         let random = &mut run.random;
-        match input.what {
+        match input.target_name {
             "a token" if random.one_in(2) => input.bytes = forged(&input.bytes, random),
             "a request in DER" if random.one_in(2) => input.bytes = asked(|good| mutate::text(good, random)),
             _ => mutate::bytes(&mut input.bytes, &other.bytes, random),
         }
         let answer = {
-            let _watched = Watched::new(input.what, &input.bytes);
+            let _watched = ExecutionGuard::new(input.target_name, &input.bytes);
             (input.read)(&place, &input.bytes)
         };
-        let answer = format!("{}: {answer}", input.what);
+        let answer = format!("{}: {answer}", input.target_name);
         run.learn(input, &answer);
     }
     run.report("credentials", 20);

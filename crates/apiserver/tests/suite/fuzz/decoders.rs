@@ -9,7 +9,7 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::selector::{FieldSelector, Selector};
 use kybern_api::meta::time;
 use kybern_api::validate;
-use kybern_fuzz::{Random, Watched, mutate};
+use kybern_fuzz::{ExecutionGuard, Random, mutate};
 use serde_json::{Value, json};
 
 /// Number of inputs in a short run.
@@ -60,7 +60,7 @@ fn decoders_take_anything() {
 /// Decodes a body and runs every step before it is stored.
 fn body(input: &Input, media: BodyType, bytes: &[u8]) -> String {
     let def = input.def;
-    let _watched = Watched::new(&def.kind, bytes);
+    let _watched = ExecutionGuard::new(&def.kind, bytes);
     let version = def.served.last().expect("a version");
     let tree = match codec::decode_body(media, bytes, def, version, FieldValidation::Warn) {
         Ok(decoded) => decoded.tree,
@@ -117,7 +117,7 @@ fn config(input: &Input) -> String {
         object.insert("apiVersion".into(), input.def.api_version(&input.def.served[0]).into());
     }
     let text = codec::to_yaml(&tree).expect("YAML");
-    let _watched = Watched::new("an apply", text.as_bytes());
+    let _watched = ExecutionGuard::new("an apply", text.as_bytes());
     match codec::decode_config(text.as_bytes(), input.def, &input.def.served[0], FieldValidation::Strict) {
         Ok(decoded) => format!("apply {}", decoded.warnings.len()),
         Err(status) => {
@@ -147,7 +147,7 @@ fn words(input: &Input, random: &mut Random) -> String {
     ];
     let text = mutate::text(random.of::<&str>(GOOD), random);
     let text = mutate::text(&text, random);
-    let _watched = Watched::new("words", text.as_bytes());
+    let _watched = ExecutionGuard::new("words", text.as_bytes());
     let labels = Selector::parse(&text);
     let fields = FieldSelector::parse(input.def, &text);
     let quantity = text.parse::<Quantity>();

@@ -9,7 +9,7 @@ use kybern_api::external::{HttpClient, HttpFuture};
 use kybern_authn::oidc::OidcAuthenticator;
 use kybern_authn::webhook::WebhookAuthenticator;
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
-use kybern_fuzz::{Run, Watched, mutate};
+use kybern_fuzz::{ExecutionGuard, Run, mutate};
 use kybern_testkit::rbac::config::{AuthorizerKind, WebhookSettings};
 use kybern_testkit::rbac::{Authorizer, Decision, UnionAuthorizer, WebhookAuthorizer};
 use kybern_testkit::{Builder, START, TestServer, objects};
@@ -196,7 +196,7 @@ async fn answers_from_outside_lead_to_a_decision() {
         }
         number += 1;
         let answer = {
-            let _watched = Watched::new("an answer from outside", &bytes);
+            let _watched = ExecutionGuard::new("an answer from outside", &bytes);
             place.decide(what, &tree, &bytes, number).await
         };
         let kind = char::from(b'a' + what as u8);

@@ -6,7 +6,7 @@ use crate::helpers::{MAPS, maps, no_body};
 use crate::sockets::serve;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use kybern_fuzz::{Random, Watched, mutate};
+use kybern_fuzz::{ExecutionGuard, Random, mutate};
 use kybern_testkit::{TestServer, objects};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -195,7 +195,7 @@ async fn requests_are_answered_whatever_they_say() {
             .body(Full::new(Bytes::from(body.clone())));
         let Ok(request) = request else { continue };
         let what = format!("{method} {path} {:?}", request.headers());
-        let watched = Watched::new(&what, &body);
+        let watched = ExecutionGuard::new(&what, &body);
         let response = world.server.handle(request).await;
         let (parts, stream) = response.into_parts();
         let code = parts.status.as_u16();
@@ -227,7 +227,7 @@ async fn malformed_http_ends_only_its_connection() {
         )
         .into_bytes();
         mutate::bytes(&mut bytes, other.tree.to_string().as_bytes(), &mut run.random);
-        let _watched = Watched::new("a connection", &bytes);
+        let _watched = ExecutionGuard::new("a connection", &bytes);
         let mut stream = tokio::net::TcpStream::connect(served.address).await.expect("a connection");
         // The server may refuse the request before it has read everything.
         let _ = stream.write_all(&bytes).await;

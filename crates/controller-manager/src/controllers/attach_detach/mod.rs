@@ -186,9 +186,11 @@ impl<'a> NodeVolumes<'a> {
         for (name, volume) in &self.needed {
             let problem = match self.attachments.iter().find(|attachment| attachment.name() == name) {
                 Some(attachment) if attachment.is_deleting() => None,
-                Some(attachment) if attachment.extract.is_attached => {
-                    problems::multi_attach(context.view, volume, &problems::rivals(context.view, attachment))
-                }
+                Some(attachment) if attachment.extract.is_attached => problems::multi_attach(
+                    context.view,
+                    volume,
+                    &problems::conflicting_attachments(context.view, attachment),
+                ),
                 Some(attachment) => problems::attach_failure(volume, attachment, context.now, plan),
                 None => match (!volume.is_shared).then(|| holders.get(volume.csi)).flatten() {
                     Some(holders) => problems::multi_attach(context.view, volume, holders),
@@ -226,7 +228,8 @@ impl<'a> NodeVolumes<'a> {
                     }
                 }
             }
-            let may_mount = attachment.extract.is_attached && problems::rivals(context.view, attachment).is_empty();
+            let may_mount = attachment.extract.is_attached
+                && problems::conflicting_attachments(context.view, attachment).is_empty();
             if let Some(volume) = volume.filter(|_| may_mount) {
                 attached.insert(volume, name);
             }

@@ -59,7 +59,7 @@ impl<'a> IndexState<'a> {
     /// Returns the first `count` indexes that need a pod.
     pub(super) fn pending(&self, spec: JobSpecView<'_>, pods: &[TrackedPod<'_>], count: usize) -> Vec<u32> {
         let occupies =
-            |p: &&TrackedPod<'_>| p.member.is_active() || spec.only_replaces_failed() && p.member.is_terminating();
+            |p: &&TrackedPod<'_>| p.inner.is_active() || spec.only_replaces_failed() && p.inner.is_terminating();
         let occupied: Indexes = pods.iter().filter(occupies).filter_map(|p| p.index(&spec)).collect();
         let excluded = self.succeeded.union(&occupied).union(self.failed.as_ref().unwrap_or(&Indexes::default()));
         excluded.first_missing(count, spec.index_count())
@@ -72,7 +72,7 @@ fn retryable_pods<'a>(
     pods: &[TrackedPod<'a>],
     finished: &Indexes,
 ) -> HashMap<u32, TrackedPod<'a>> {
-    let active: Indexes = pods.iter().filter(|p| p.member.is_active()).filter_map(|p| p.index(&spec)).collect();
+    let active: Indexes = pods.iter().filter(|p| p.inner.is_active()).filter_map(|p| p.index(&spec)).collect();
     let mut retryable: HashMap<u32, TrackedPod<'a>> = HashMap::new();
     for pod in pods.iter().filter(|p| p.is_tracked() && p.has_failed(&spec)) {
         let Some(index) = pod.index(&spec).filter(|i| !finished.has(*i) && !active.has(*i)) else { continue };

@@ -107,8 +107,8 @@ fn check_backoff_limit(sync: &JobSync<'_>) -> Option<JobOutcome> {
 
 /// With restartPolicy OnFailure, container restarts count as failures.
 fn exceeds_restart_limit(sync: &JobSync<'_>, limit: i32) -> bool {
-    let running = sync.pods.iter().filter(|p| !p.member.extract.phase.is_terminal());
-    let restarts: i32 = running.map(|p| p.member.extract.restarts + p.job.init_restarts).sum();
+    let running = sync.pods.iter().filter(|p| !p.inner.extract.phase.is_terminal());
+    let restarts: i32 = running.map(|p| p.inner.extract.restarts + p.job.init_restarts).sum();
     if limit == 0 { restarts > 0 } else { restarts >= limit }
 }
 

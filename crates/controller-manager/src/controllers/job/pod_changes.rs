@@ -66,7 +66,7 @@ pub(super) fn manage_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
     }
     // If only failed pods are replaced, terminating pods count until they have failed.
     let terminating =
-        if sync.spec.only_replaces_failed() { count(&sync.pods, |p| p.member.is_terminating()) } else { 0 };
+        if sync.spec.only_replaces_failed() { count(&sync.pods, |p| p.inner.is_terminating()) } else { 0 };
     let missing = usize::try_from(desired - terminating - to_i32(running.len())).unwrap_or(0).min(MAX_CHANGES_PER_PLAN);
     if missing == 0 || sync.spec.is_suspended() {
         return Ok(PodChanges::default());
@@ -79,7 +79,7 @@ fn to_i32(n: usize) -> i32 {
 }
 
 fn active_pods<'a>(sync: &JobSync<'a>) -> impl Iterator<Item = TrackedPod<'a>> {
-    sync.pods.iter().filter(|p| p.member.is_active()).copied()
+    sync.pods.iter().filter(|p| p.inner.is_active()).copied()
 }
 
 /// Returns the desired number of active pods.
@@ -122,14 +122,14 @@ fn pods_to_delete<'a>(sync: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus:
 
 /// Sorts by progress: unassigned, not running, not ready, recently ready, often restarted and young pods come first.
 fn deletion_rank(pod: &TrackedPod<'_>) -> impl Ord + use<> {
-    let extract = pod.member.extract;
+    let extract = pod.inner.extract;
     let ready_since = if extract.ready { extract.ready_since } else { 0 };
     let progress = (!extract.node.is_empty(), extract.phase, extract.ready, Reverse(ready_since));
     (
         progress,
         Reverse(extract.restarts),
-        Reverse(pod.member.object.metadata.creation_timestamp),
-        pod.member.object.metadata.name.clone(),
+        Reverse(pod.inner.object.metadata.creation_timestamp),
+        pod.inner.object.metadata.name.clone(),
     )
 }
 
@@ -140,10 +140,10 @@ fn delete_pods(sync: &JobSync<'_>, victims: &[TrackedPod<'_>]) -> PodChanges {
         remove_finalizers: victims
             .iter()
             .filter(|p| p.is_tracked())
-            .map(|p| tracking::remove_finalizer(p.member.object))
+            .map(|p| tracking::remove_finalizer(p.inner.object))
             .collect(),
-        delete: victims.iter().map(|p| delete(&resource, p.member.object, events())).collect(),
-        ready_deleted: count(victims, |p| p.member.extract.ready),
+        delete: victims.iter().map(|p| delete(&resource, p.inner.object, events())).collect(),
+        ready_deleted: count(victims, |p| p.inner.extract.ready),
         ..PodChanges::default()
     }
 }

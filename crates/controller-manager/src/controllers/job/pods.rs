@@ -11,7 +11,7 @@ pub(super) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 /// A pod of a Job.
 #[derive(Clone, Copy)]
 pub(super) struct TrackedPod<'a> {
-    pub(super) member: OwnedPod<'a>,
+    pub(super) inner: OwnedPod<'a>,
     pub(super) job: &'a JobPodExtract,
     pub(super) item: &'a Item,
 }
@@ -19,26 +19,26 @@ pub(super) struct TrackedPod<'a> {
 impl<'a> TrackedPod<'a> {
     /// Returns None for a pod whose extract has no Job.
     pub(super) fn from_item(item: &'a Item) -> Option<Self> {
-        let member = OwnedPod::from_item(item)?;
-        Some(Self { member, job: member.extract.job.as_deref()?, item })
+        let inner = OwnedPod::from_item(item)?;
+        Some(Self { inner, job: inner.extract.job.as_deref()?, item })
     }
     pub(super) fn uid(&self) -> &'a str {
-        &self.member.object.metadata.uid
+        &self.inner.object.metadata.uid
     }
     /// Returns true if the pod is not fully counted yet.
     pub(super) fn is_tracked(&self) -> bool {
-        self.member.object.metadata.finalizers.iter().any(|f| f == TRACKING_FINALIZER)
+        self.inner.object.metadata.finalizers.iter().any(|f| f == TRACKING_FINALIZER)
     }
     pub(super) fn has_succeeded(&self) -> bool {
-        self.member.extract.phase == Phase::Succeeded
+        self.inner.extract.phase == Phase::Succeeded
     }
     /// Returns true if the pod counts as failed. This includes pods that are being deleted, whose result may never be
     /// reported, unless only failed pods are replaced.
     pub(super) fn has_failed(&self, spec: &JobSpecView<'_>) -> bool {
-        match self.member.extract.phase {
+        match self.inner.extract.phase {
             Phase::Failed => true,
             Phase::Succeeded => false,
-            _ => self.member.is_deleting() && !spec.only_replaces_failed(),
+            _ => self.inner.is_deleting() && !spec.only_replaces_failed(),
         }
     }
     /// Returns the pod's index if it is valid for the Job.

@@ -54,7 +54,7 @@ impl<'a> JobSync<'a> {
     }
 
     pub(super) fn active(&self) -> i32 {
-        count(&self.pods, |p| p.member.is_active())
+        count(&self.pods, |p| p.inner.is_active())
     }
 
     /// Plans the changes. The status is written first, and already accounts for the pod changes that follow.
@@ -124,9 +124,9 @@ impl<'a> JobSync<'a> {
     fn update_pod_counts(&mut self, changes: &PodChanges, has_failed_before: bool) {
         let (created, deleted) =
             if has_failed_before { (0, 0) } else { (changes.created_count(), changes.deleted_count()) };
-        let ready = count(&self.pods, |p| p.member.is_active() && p.member.extract.ready);
+        let ready = count(&self.pods, |p| p.inner.is_active() && p.inner.extract.ready);
         let ready_deleted = if has_failed_before { 0 } else { changes.ready_deleted_count() };
-        let terminating = count(&self.pods, |p| p.member.is_terminating());
+        let terminating = count(&self.pods, |p| p.inner.is_terminating());
         self.status.active = nonzero(self.active() + created - deleted);
         self.status.ready = Some(ready - ready_deleted);
         self.status.terminating = Some(terminating + deleted);
@@ -144,7 +144,7 @@ impl<'a> JobSync<'a> {
         let stored = self.job.status.as_ref().and_then(JobOutcome::from_status).is_some();
         outcome::set_condition(&mut self.status, (job_outcome.interim_condition(), "True"), text, now);
         let has_running_pods =
-            self.active() > 0 || changes.deleted_count() > 0 || self.pods.iter().any(|p| p.member.is_terminating());
+            self.active() > 0 || changes.deleted_count() > 0 || self.pods.iter().any(|p| p.inner.is_terminating());
         if !stored || has_running_pods || !tracking::is_everything_counted(self) {
             return;
         }

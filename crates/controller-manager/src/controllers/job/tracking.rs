@@ -66,7 +66,7 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
             }
             entries.add_pod(sync, pod, outcome);
         }
-        released.push(remove_finalizer(pod.member.object));
+        released.push(remove_finalizer(pod.inner.object));
     }
     entries.store(&mut status, sync);
     sync.status = status;

@@ -131,7 +131,7 @@ impl<'a> ClaimSync<'a> {
     /// Returns the default StorageClass for a claim that has no class because there was no default when it was created.
     /// If there are several defaults, selects the newest, as admission does.
     fn default_class(&self) -> Option<&'a Item> {
-        let classes = self.view.of::<StorageClass>().iter().filter(|_| !self.extract.names_class);
+        let classes = self.view.of::<StorageClass>().iter().filter(|_| !self.extract.specifies_class);
         let defaults = classes.filter(|i| i.extract::<StorageClassExtract>().is_some_and(|c| c.is_default));
         defaults.min_by_key(|i| (Reverse(i.object.metadata.creation_timestamp), i.object.metadata.name.clone()))
     }

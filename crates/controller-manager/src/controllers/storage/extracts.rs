@@ -60,7 +60,7 @@ pub(crate) struct VolumeExtract {
 pub(crate) struct ClaimExtract {
     pub(super) class: SmolStr,
     /// False if the claim does not specify a class. True if it explicitly specifies the empty class "".
-    pub(super) names_class: bool,
+    pub(super) specifies_class: bool,
     pub(super) attributes_class: SmolStr,
     /// The current and the target VolumeAttributesClass in the claim's status.
     pub(super) current_attributes_classes: Vec<SmolStr>,
@@ -161,7 +161,7 @@ fn parse_claim(claim: PersistentVolumeClaim) -> Result<ClaimExtract, serde_json:
     let target_class = status.modify_volume_status.and_then(|s| s.target_volume_attributes_class_name);
     let current_classes = [status.current_volume_attributes_class_name, target_class];
     Ok(ClaimExtract {
-        names_class: class.is_some(),
+        specifies_class: class.is_some(),
         class: class.unwrap_or_default(),
         attributes_class: text(spec.volume_attributes_class_name),
         current_attributes_classes: current_classes.into_iter().flatten().map(SmolStr::from).collect(),

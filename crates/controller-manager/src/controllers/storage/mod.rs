@@ -94,7 +94,7 @@ fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
 fn keys_for_class(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(class) = delta.latest() else { return Vec::new() };
     let is_default = class.extract::<StorageClassExtract>().is_some_and(|c| c.is_default);
-    unbound_claim_keys(view, |c| c.class == class.object.metadata.name || is_default && !c.names_class)
+    unbound_claim_keys(view, |c| c.class == class.object.metadata.name || is_default && !c.specifies_class)
 }
 
 /// Returns the volume that a pod recycles, or the unbound claims of a pod that the scheduler could not place.

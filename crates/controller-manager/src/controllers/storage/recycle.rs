@@ -3,7 +3,7 @@
 
 use super::extracts::VolumeExtract;
 use super::merge_patch;
-use super::volumes::{fail, unbind};
+use super::volumes::{mark_failed, unbind};
 use crate::extracts::{Phase, PodExtract};
 use k8s_openapi::api::core::v1::{
     Affinity, Container, NodeAffinity, PersistentVolume, PersistentVolumeSpec, Pod, PodSpec, Volume, VolumeMount,
@@ -58,7 +58,7 @@ pub(super) fn plan(
                 plan.add_action(create(&pod, None)?);
             }
             None if is_new_failure => {
-                fail(context, item, FAILED, "No recycler plugin found for the volume!".into(), plan);
+                mark_failed(context, item, FAILED, "No recycler plugin found for the volume!".into(), plan);
             }
             None => {}
         }
@@ -87,7 +87,7 @@ pub(super) fn plan(
         }
         Some(Phase::Failed) => {
             if is_new_failure {
-                fail(context, item, FAILED, "Recycle failed: pod failed, see its log".into(), plan);
+                mark_failed(context, item, FAILED, "Recycle failed: pod failed, see its log".into(), plan);
             }
             let age = context.now.as_second().saturating_sub(pod.object.metadata.creation_timestamp).max(0);
             match RETRY_DELAY.checked_sub(Duration::from_secs(age.unsigned_abs())) {

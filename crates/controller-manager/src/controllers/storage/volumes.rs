@@ -37,7 +37,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         } else if extract.phase == "Released" && extract.has_delete_policy && !has_deleter(extract) {
             let prefix = format!("error getting deleter volume plugin for volume {:?}", item.object.metadata.name);
             let message = format!("{prefix}: no deletable volume plugin matched");
-            fail(context, item, "VolumeFailedDelete", message, &mut plan);
+            mark_failed(context, item, "VolumeFailedDelete", message, &mut plan);
         } else if extract.is_recycled && item.object.metadata.deletion_timestamp.is_none() {
             recycle::plan(context, item, (extract, uid.as_str()), &mut plan)?;
         }
@@ -77,7 +77,13 @@ pub(super) fn unbind(item: &Item, extract: &VolumeExtract) -> Action {
 }
 
 /// Sets the phase of a released volume to Failed and records an event, because its data cannot be deleted.
-pub(super) fn fail(context: &PlanContext<'_>, item: &Item, reason: &'static str, message: String, plan: &mut Plan) {
+pub(super) fn mark_failed(
+    context: &PlanContext<'_>,
+    item: &Item,
+    reason: &'static str,
+    message: String,
+    plan: &mut Plan,
+) {
     let status = json!({"phase": "Failed", "lastPhaseTransitionTime": context.time(), "message": message});
     plan.add_action(merge_patch::<PersistentVolume>(item, "status", json!({ "status": status })));
     plan.add_event(EventRecord {

@@ -10,7 +10,7 @@ use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::KindDef;
 use kybern_api::schema;
 use kybern_apiserver::managed_fields::{Writer, update_managers};
-use kybern_fuzz::{Random, Watched, mutate};
+use kybern_fuzz::{ExecutionGuard, Random, mutate};
 use serde_json::{Value, json};
 
 /// Number of objects in a short run. With KYBERN_FUZZ_SECONDS=120, it is more than a hundred thousand.
@@ -71,7 +71,7 @@ fn send_managed_fields(new: &mut Value, stored: Option<&Bytes>, random: &mut Ran
 /// Writes an object with both implementations, checks that they agree, and returns the stored bytes.
 fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &Writer<'_>) -> Bytes {
     let text = new.to_string();
-    let _watched = Watched::new(&def.kind, text.as_bytes());
+    let _watched = ExecutionGuard::new(&def.kind, text.as_bytes());
     let node = schema::node(&def.stored_version().schema).expect("a schema");
     let encode = |old: Option<Value>, update: &dyn Fn(Option<&Value>, &mut Value)| {
         let mut new = new.clone();
