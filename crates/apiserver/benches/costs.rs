@@ -51,7 +51,7 @@ fn pod(name: &str) -> Value {
     pod
 }
 
-async fn send(world: &TestServer, method: &str, path: &str, media: &str, body: Bytes) -> u16 {
+async fn send(server: &TestServer, method: &str, path: &str, media: &str, body: Bytes) -> u16 {
     let request = http::Request::builder()
         .method(method)
         .uri(path)
@@ -60,27 +60,27 @@ async fn send(world: &TestServer, method: &str, path: &str, media: &str, body: B
         .header("content-type", media)
         .body(body)
         .expect("a request");
-    world.http(request).await.code
+    server.http(request).await.code
 }
 
 /// Runs `work` for each number up to `count` and prints the mean duration.
-async fn cost(what: &str, count: usize, work: impl AsyncFn(usize) -> u16) {
-    let began = Instant::now();
+async fn measure(label: &str, count: usize, work: impl AsyncFn(usize) -> u16) {
+    let start = Instant::now();
     for i in 0..count {
         let code = work(i).await;
-        assert!(code < 300, "{what}: {code}");
+        assert!(code < 300, "{label}: {code}");
     }
-    print(what, began.elapsed(), count);
+    print(label, start.elapsed(), count);
 }
 
-fn print(what: &str, took: Duration, count: usize) {
-    let each = took.as_secs_f64() / count as f64;
-    println!("{what:28} {:9.1} us {:10.0}/s", each * 1e6, 1.0 / each);
+fn print(label: &str, elapsed: Duration, count: usize) {
+    let seconds_each = elapsed.as_secs_f64() / count as f64;
+    println!("{label:28} {:9.1} us {:10.0}/s", seconds_each * 1e6, 1.0 / seconds_each);
 }
 
 /// Reads a number from the environment. Profilers make every run slow, so they need lower counts.
-fn number(name: &str, otherwise: usize) -> usize {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
+fn env_number(name: &str, default: usize) -> usize {
+    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 fn main() {
@@ -103,101 +103,101 @@ fn main() {
 }
 
 /// True when the benchmark is selected.
-fn is_selected(what: &str) -> bool {
-    std::env::var("ONLY").map_or(true, |only| only.is_empty() || only == what)
+fn is_selected(label: &str) -> bool {
+    std::env::var("ONLY").map_or(true, |only| only.is_empty() || only == label)
 }
 
-async fn create_pods(what: &str, world: &TestServer, count: usize) {
-    cost(what, count, async |i| {
+async fn create_pods(label: &str, server: &TestServer, count: usize) {
+    measure(label, count, async |i| {
         let body = pod(&format!("pod-{i:05}")).to_string().into();
-        send(world, "POST", PODS, "application/json", body).await
+        send(server, "POST", PODS, "application/json", body).await
     })
     .await;
 }
 
 async fn requests() {
-    let world =
+    let server =
         Builder::default().authorizer(std::sync::Arc::new(kybern_testkit::rbac::UnionAuthorizer::new())).start().await;
-    let count = number("COUNT", 20_000);
-    create_pods("create pod", &world, count).await;
-    println!("a pod has {} bytes", world.call("GET", &format!("{PODS}/pod-00001"), &json!(null)).await.bytes.len());
+    let count = env_number("COUNT", 20_000);
+    create_pods("create pod", &server, count).await;
+    println!("a pod has {} bytes", server.call("GET", &format!("{PODS}/pod-00001"), &json!(null)).await.bytes.len());
     if is_selected("get") {
-        cost("get pod", count, async |i| {
-            send(&world, "GET", &format!("{PODS}/pod-{:05}", i % count), "", Bytes::new()).await
+        measure("get pod", count, async |i| {
+            send(&server, "GET", &format!("{PODS}/pod-{:05}", i % count), "", Bytes::new()).await
         })
         .await;
     }
     if is_selected("patch") {
-        cost("merge-patch pod label", count, async |i| {
+        measure("merge-patch pod label", count, async |i| {
             let body = json!({"metadata": {"labels": {"round": format!("r{i}")}}}).to_string().into();
-            send(&world, "PATCH", &format!("{PODS}/pod-{i:05}"), "application/merge-patch+json", body).await
+            send(&server, "PATCH", &format!("{PODS}/pod-{i:05}"), "application/merge-patch+json", body).await
         })
         .await;
     }
     if is_selected("status") {
-        cost("strategic patch pod status", count, async |i| {
+        measure("strategic patch pod status", count, async |i| {
             let status = json!({"status": {"phase": "Running", "podIP": "10.42.0.7", "conditions": [{"type": "Ready", "status": "True"}]}});
             let path = format!("{PODS}/pod-{i:05}/status");
-            send(&world, "PATCH", &path, "application/strategic-merge-patch+json", status.to_string().into()).await
+            send(&server, "PATCH", &path, "application/strategic-merge-patch+json", status.to_string().into()).await
         })
         .await;
     }
     if is_selected("list") {
-        cost("list all pods", 20, async |_| send(&world, "GET", PODS, "", Bytes::new()).await).await;
+        measure("list all pods", 20, async |_| send(&server, "GET", PODS, "", Bytes::new()).await).await;
         let none = format!("{PODS}?labelSelector=app%3Dnone");
-        cost("list none of all pods", 50, async |_| send(&world, "GET", &none, "", Bytes::new()).await).await;
+        measure("list none of all pods", 50, async |_| send(&server, "GET", &none, "", Bytes::new()).await).await;
     }
 }
 
 async fn watches() {
     const WATCHERS: usize = 500;
     const EVENTS: usize = 1_000;
-    let world = TestServer::start().await;
-    let mut open = Vec::new();
+    let test_server = TestServer::start().await;
+    let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
         let request = http::Request::get(format!("{MAPS}?watch=true"))
             .header("authorization", "Bearer admin")
             .body(http_body_util::Empty::<Bytes>::new())
             .expect("a request");
-        let mut body = world.server.handle(request).await.into_body().into_data_stream();
-        open.push(tokio::spawn(async move {
-            let (mut events, mut pieces) = (0, 0);
-            while let Some(Ok(piece)) = body.next().await {
+        let mut body = test_server.server.handle(request).await.into_body().into_data_stream();
+        watchers.push(tokio::spawn(async move {
+            let (mut events, mut chunks) = (0, 0);
+            while let Some(Ok(chunk)) = body.next().await {
                 // Each event is a line that begins like this; the initial object comes first.
-                events += piece.windows(9).filter(|w| w == b"\"name\":\"m").count();
-                pieces += 1;
+                events += chunk.windows(9).filter(|w| w == b"\"name\":\"m").count();
+                chunks += 1;
                 if events >= EVENTS {
                     break;
                 }
             }
-            pieces
+            chunks
         }));
     }
-    let began = Instant::now();
+    let start = Instant::now();
     for i in 0..EVENTS {
         let map = objects::config_map(&format!("m{i}"), &"x".repeat(512));
-        assert_eq!(world.call("POST", MAPS, &map).await.code, 201);
+        assert_eq!(test_server.call("POST", MAPS, &map).await.code, 201);
     }
-    let mut pieces = 0;
-    for watcher in open {
-        pieces += watcher.await.expect("the watcher ran");
+    let mut chunks = 0;
+    for watcher in watchers {
+        chunks += watcher.await.expect("the watcher ran");
     }
-    print("delivery to a watcher", began.elapsed(), WATCHERS * EVENTS);
-    println!("{:.1} events in a piece", (WATCHERS * EVENTS) as f64 / f64::from(pieces));
+    print("delivery to a watcher", start.elapsed(), WATCHERS * EVENTS);
+    println!("{:.1} events in a piece", (WATCHERS * EVENTS) as f64 / f64::from(chunks));
 }
 
 /// Prints the mean duration of `work` with a copy of `input`. Making the copy and dropping the result do not count.
-fn stage<T: Clone, R>(what: &str, input: &T, work: impl Fn(&mut T) -> R) {
-    let count = number("COUNT", 20_000);
-    let mut took = Duration::ZERO;
+fn stage<T: Clone, R>(label: &str, input: &T, work: impl Fn(&mut T) -> R) {
+    let count = env_number("COUNT", 20_000);
+    let mut elapsed = Duration::ZERO;
     for _ in 0..count {
         let mut input = input.clone();
-        let began = Instant::now();
+        let start = Instant::now();
         let result = black_box(work(&mut input));
-        took += began.elapsed();
+        elapsed += start.elapsed();
         drop(result);
     }
-    print(what, took, count);
+    print(label, elapsed, count);
 }
 
 /// The steps of a write that need no server.
@@ -215,38 +215,38 @@ impl Stages {
     /// Prints the steps from the body to an object that is ready for admission, and returns it.
     fn decode(&self) -> Value {
         let served = self.def.stored_version();
-        let mut sent = pod("pod");
-        sent["metadata"]["namespace"] = "default".into();
-        let sent = sent.to_string();
-        let read = |sent: &mut String| {
-            codec::decode_body(BodyType::Json, sent.as_bytes(), self.def, served, FieldValidation::Strict)
+        let mut body = pod("pod");
+        body["metadata"]["namespace"] = "default".into();
+        let body = body.to_string();
+        let read = |body: &mut String| {
+            codec::decode_body(BodyType::Json, body.as_bytes(), self.def, served, FieldValidation::Strict)
         };
-        stage("decode the body", &sent, read);
-        let mut pod = read(&mut sent.clone()).expect("a pod").tree;
+        stage("decode the body", &body, read);
+        let mut pod = read(&mut body.clone()).expect("a pod").tree;
         codec::reset_status(self.def, &mut pod);
-        let own = |pod: &mut Value| update_managers(self.def, &self.node, None, pod, &self.writer());
-        stage("create managed fields", &pod, own);
-        own(&mut pod);
+        let track_fields = |pod: &mut Value| update_managers(self.def, &self.node, None, pod, &self.writer());
+        stage("create managed fields", &pod, track_fields);
+        track_fields(&mut pod);
         pod
     }
 
     /// Prints the steps of admission and validation, which complete the object.
-    async fn admit(&self, world: &TestServer, pod: &mut Value) {
+    async fn admit(&self, test_server: &TestServer, pod: &mut Value) {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-        let code = world.call("POST", "/api/v1/namespaces/default/serviceaccounts", &account).await.code;
+        let code = test_server.call("POST", "/api/v1/namespaces/default/serviceaccounts", &account).await.code;
         assert!(code < 300, "the service account: {code}");
-        let lister = world.server.lister();
+        let lister = test_server.server.lister();
         while lister.get("", "serviceaccounts", "default", "default").is_none() {
             tokio::task::yield_now().await;
         }
         let chain = Chain::new(&ChainOptions::default()).expect("a chain");
         let user = UserInfo { name: "admin".into(), ..UserInfo::default() };
-        let (allow, first) = (|_: &Attributes| true, |_| unreachable!("no webhook is configured"));
+        let (allow, call_external) = (|_: &Attributes| true, |_| unreachable!("no webhook is configured"));
         let env = AdmissionContext {
             objects: lister.as_ref(),
             ids: &SystemIdGenerator,
             is_allowed: &allow,
-            call_external: &first,
+            call_external: &call_external,
             await_object: &|| {},
             add_annotation: &|_, _| {},
             warn: &|_| {},
@@ -287,7 +287,7 @@ impl Stages {
         stage("encode", pod, |pod| codec::encode(self.def, pod));
         let encoded = codec::encode(self.def, pod);
         let store = MemoryStore::new();
-        cost("store in memory", number("COUNT", 20_000), async |i| {
+        measure("store in memory", env_number("COUNT", 20_000), async |i| {
             let (key, value) = (Bytes::from(format!("/pods/{i}")), encoded.bytes.clone());
             let guards = vec![Guard::Absent(key.clone())];
             let put = Op::Put { key, value, revision_offset: Some(encoded.stamp), lease: 0, ttl: None };
@@ -295,8 +295,8 @@ impl Stages {
         })
         .await;
         let bytes = codec::stamp(&encoded, 1_000_000);
-        let heads = ObjectMetaReader::new(Arc::new(self.def.clone()));
-        stage("each server: metadata", &bytes, |bytes| heads.read(bytes).expect("a pod"));
+        let metadata_reader = ObjectMetaReader::new(Arc::new(self.def.clone()));
+        stage("each server: metadata", &bytes, |bytes| metadata_reader.read(bytes).expect("a pod"));
         let object = Object { metadata: Arc::new(encoded.head), revision: 1_000_000, bytes: bytes.clone() };
         stage("each component: typed pod", &object, |object| object.deserialize::<Pod>().expect("a pod"));
         stage("drop the tree", pod, |pod| drop(std::mem::take(pod)));
@@ -310,18 +310,18 @@ impl Stages {
             let decode = if is_text { codec::decode_for_update } else { codec::decode_stored };
             decode(bytes, self.def).expect("a pod")
         };
-        let own = |stored: &Value, pod: &mut Value| {
+        let track_fields = |stored: &Value, pod: &mut Value| {
             update_managers(self.def, &self.node, Some(stored), pod, &self.writer());
         };
         stage("patch: decode stored pod", bytes, |bytes| decode(bytes, true));
         let stored = decode(bytes, true);
         stage("patch: apply and decode", &stored, |stored| self.patch_label(stored, true));
         let patched = self.patch_label(&stored, true);
-        stage("patch: managed fields", &patched, |pod| own(&stored, pod));
+        stage("patch: managed fields", &patched, |pod| track_fields(&stored, pod));
         let patch = |bytes: &Bytes, is_text: bool| {
             let stored = decode(bytes, is_text);
             let mut pod = self.patch_label(&stored, is_text);
-            own(&stored, &mut pod);
+            track_fields(&stored, &mut pod);
             if !is_text {
                 codec::expand_managed_fields(&mut pod);
             }
@@ -340,8 +340,8 @@ impl Stages {
             metadata.remove("managedFields");
         }
         let current = codec::served_tree(self.def, served, current);
-        let sent = br#"{"metadata":{"labels":{"round":"1"}}}"#;
-        let patched = patch::apply_patch(PatchType::Merge, current, sent, &self.node).expect("a patched pod");
+        let body = br#"{"metadata":{"labels":{"round":"1"}}}"#;
+        let patched = patch::apply_patch(PatchType::Merge, current, body, &self.node).expect("a patched pod");
         let read = codec::decode_tree(patched.tree, Some(stored), self.def, served, FieldValidation::Strict);
         read.expect("a pod").tree
     }
@@ -349,24 +349,24 @@ impl Stages {
 
 /// Prints the cost of each step of a create and of a merge patch, and of a create with the default audit log.
 async fn stages() {
-    let world = Builder::default().start().await;
+    let test_server = Builder::default().start().await;
     let def = kinds::find("", "pods").expect("pods are in the table");
     let node = schema::node(&def.stored_version().schema).expect("pods have a schema");
-    let stages = Stages { def, node, now: world.clock.now() };
+    let stages = Stages { def, node, now: test_server.clock.now() };
     let mut pod = stages.decode();
-    stages.admit(&world, &mut pod).await;
+    stages.admit(&test_server, &mut pod).await;
     let bytes = stages.store(&pod).await;
     stages.patch(&bytes);
     let request = http::Request::new(http_body_util::Empty::<Bytes>::new());
-    println!("the future of a request has {} bytes", size_of_val(&world.server.handle(request)));
+    println!("the future of a request has {} bytes", size_of_val(&test_server.server.handle(request)));
 
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("audit.log");
     let settings = LogSettings { path, max_size: 100 << 20, max_backups: 1, max_age: SignedDuration::from_hours(1) };
-    let log = Log::open(settings, world.clock.clone(), &mut prometheus_client::registry::Registry::default());
+    let log = Log::open(settings, test_server.clock.clone(), &mut prometheus_client::registry::Registry::default());
     let policy = Arc::new(Policy::standard().expect("a policy"));
     let audited = Builder::default().audit(Audit { policy, sink: Arc::new(log.expect("a log")) }).start().await;
-    for (what, world) in [("create pod", &world), ("create pod, audited", &audited)] {
-        create_pods(what, world, number("COUNT", 20_000)).await;
+    for (label, test_server) in [("create pod", &test_server), ("create pod, audited", &audited)] {
+        create_pods(label, test_server, env_number("COUNT", 20_000)).await;
     }
 }

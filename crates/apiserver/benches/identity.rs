@@ -30,18 +30,18 @@ fn main() {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let signature = signature();
-    row("a signature of the crypto library (P-256)", signature, "");
+    print_row("a signature of the crypto library (P-256)", signature, "");
     runtime.block_on(async {
-        let place = Fixture::new().await;
-        place.requests();
-        place.bindings().await;
+        let fixture = Fixture::new().await;
+        fixture.requests();
+        fixture.bindings().await;
         handshakes(signature);
         quotas().await;
     });
 }
 
 /// Returns the CPU time of this thread.
-fn cpu() -> Duration {
+fn cpu_time() -> Duration {
     let usage = getrusage(UsageWho::RUSAGE_THREAD).expect("the thread's own usage");
     let part =
         |t: nix::sys::time::TimeVal| Duration::from_micros((t.tv_sec() * 1_000_000 + t.tv_usec()).unsigned_abs());
@@ -51,17 +51,17 @@ fn cpu() -> Duration {
 /// Returns the CPU time of one round of `work`, in microseconds.
 fn cost(rounds: usize, mut work: impl FnMut()) -> f64 {
     work();
-    let began = cpu();
+    let start = cpu_time();
     (0..rounds).for_each(|_| work());
-    each(cpu() - began, rounds)
+    micros_per_round(cpu_time() - start, rounds)
 }
 
-fn each(took: Duration, rounds: usize) -> f64 {
-    took.as_secs_f64() * 1e6 / rounds as f64
+fn micros_per_round(elapsed: Duration, rounds: usize) -> f64 {
+    elapsed.as_secs_f64() * 1e6 / rounds as f64
 }
 
-fn row(what: &str, us: f64, target: &str) {
-    println!("{what:<58} {us:>10.2} us   {target}");
+fn print_row(label: &str, us: f64, target: &str) {
+    println!("{label:<58} {us:>10.2} us   {target}");
 }
 
 fn signature() -> f64 {
@@ -75,7 +75,7 @@ fn signature() -> f64 {
 /// A cluster's keys and a test server with a service account and roles.
 struct Fixture {
     keys: ClusterKeys,
-    assembly: Authentication,
+    authentication: Authentication,
     world: TestServer,
     objects: Arc<dyn Lister>,
     token: String,
@@ -95,46 +95,53 @@ impl Fixture {
     async fn new() -> Self {
         let start: jiff::Timestamp = START.parse().expect("a time");
         let keys = ClusterKeys::create(start).expect("keys");
-        let assembly = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly");
-        let world = Builder::default().issuer(assembly.issuer.clone()).start().await;
+        let authentication =
+            Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly");
+        let test_server = Builder::default().issuer(authentication.issuer.clone()).start().await;
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
-        create(&world, accounts, &json!({"metadata": {"name": "web"}})).await;
-        let minted = create(&world, &format!("{accounts}/web/token"), &json!({"spec": {}})).await;
+        create(&test_server, accounts, &json!({"metadata": {"name": "web"}})).await;
+        let minted = create(&test_server, &format!("{accounts}/web/token"), &json!({"spec": {}})).await;
         let token = minted["status"]["token"].as_str().expect("a token").to_owned();
         let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list"]}]);
-        create(&world, &format!("{RBAC}/clusterroles"), &json!({"metadata": {"name": "reader"}, "rules": rules})).await;
+        create(&test_server, &format!("{RBAC}/clusterroles"), &json!({"metadata": {"name": "reader"}, "rules": rules}))
+            .await;
         for (i, user) in ["jane", "system:serviceaccount:default:web"].into_iter().enumerate() {
-            create(&world, &format!("{RBAC}/clusterrolebindings"), &binding(&format!("b{i}"), user)).await;
+            create(&test_server, &format!("{RBAC}/clusterrolebindings"), &binding(&format!("b{i}"), user)).await;
         }
-        wait_for_caches(&world).await;
-        let objects = world.server.lister();
-        Self { keys, assembly, world, objects, token, now: start.as_second() + 60 }
+        wait_for_caches(&test_server).await;
+        let objects = test_server.server.lister();
+        Self { keys, authentication, world: test_server, objects, token, now: start.as_second() + 60 }
     }
 
     /// Authenticates the credentials and checks that their user may list pods.
-    fn decide(&self, standard: &UnionAuthorizer, credentials: &Credentials<'_>) {
+    fn decide(&self, authorizer: &UnionAuthorizer, credentials: &Credentials<'_>) {
         let AuthOutcome::Authenticated(user) =
-            self.assembly.authenticator.authenticate(credentials, self.objects.as_ref())
+            self.authentication.authenticator.authenticate(credentials, self.objects.as_ref())
         else {
             panic!("nobody");
         };
-        let decision = standard.authorize(&pods_of(user), self.objects.as_ref());
+        let decision = authorizer.authorize(&list_pods_attributes(user), self.objects.as_ref());
         assert!(matches!(black_box(&decision), Decision::Allow(_)), "{decision:?}");
     }
 
     fn requests(&self) {
-        let (start, standard) = (START.parse().expect("a time"), UnionAuthorizer::new());
+        let (start, authorizer) = (START.parse().expect("a time"), UnionAuthorizer::new());
         let hour = jiff::SignedDuration::from_hours(1);
         let issued = self.keys.client_certificate("jane", &["devs"], start, hour).expect("issued");
         let chain: Vec<Vec<u8>> = certificates(&issued.chain).expect("a chain").iter().map(|c| c.to_vec()).collect();
-        let shown = Credentials { chain: &chain, now: self.now, path: "/api", ..Credentials::default() };
-        row(
+        let credentials = Credentials { chain: &chain, now: self.now, path: "/api", ..Credentials::default() };
+        print_row(
             "authenticate and authorise: certificate, warm",
-            cost(ROUNDS, || self.decide(&standard, &shown)),
+            cost(ROUNDS, || self.decide(&authorizer, &credentials)),
             "<= 15 us",
         );
-        let shown = Credentials { bearer: Some(&self.token), now: self.now, path: "/api", ..Credentials::default() };
-        row("authenticate and authorise: token, warm", cost(ROUNDS, || self.decide(&standard, &shown)), "<= 40 us");
+        let credentials =
+            Credentials { bearer: Some(&self.token), now: self.now, path: "/api", ..Credentials::default() };
+        print_row(
+            "authenticate and authorise: token, warm",
+            cost(ROUNDS, || self.decide(&authorizer, &credentials)),
+            "<= 40 us",
+        );
     }
 
     async fn bindings(&self) {
@@ -143,38 +150,38 @@ impl Fixture {
             create(&self.world, &path, &binding(&format!("b{i}"), &format!("user-{i}"))).await;
         }
         wait_for_caches(&self.world).await;
-        let standard = UnionAuthorizer::new();
+        let authorizer = UnionAuthorizer::new();
         for (user, allowed) in [("user-7000", true), ("nobody", false)] {
-            let asked = pods_of(UserInfo {
+            let attributes = list_pods_attributes(UserInfo {
                 name: user.into(),
                 groups: vec!["system:authenticated".into()],
                 ..UserInfo::default()
             });
-            let decided = || matches!(standard.authorize(&asked, self.objects.as_ref()), Decision::Allow(_));
-            assert_eq!(decided(), allowed);
-            let what = if allowed { "a yes" } else { "a no" };
-            let us = cost(ROUNDS, || _ = black_box(decided()));
-            row(&format!("RBAC with {BINDINGS} bindings: {what}"), us, "<= 5 us");
+            let is_allowed = || matches!(authorizer.authorize(&attributes, self.objects.as_ref()), Decision::Allow(_));
+            assert_eq!(is_allowed(), allowed);
+            let label = if allowed { "a yes" } else { "a no" };
+            let us = cost(ROUNDS, || _ = black_box(is_allowed()));
+            print_row(&format!("RBAC with {BINDINGS} bindings: {label}"), us, "<= 5 us");
         }
     }
 }
 
-fn pods_of(user: UserInfo) -> Attributes {
+fn list_pods_attributes(user: UserInfo) -> Attributes {
     let (version, resource, namespace) = ("v1".into(), "pods".into(), "default".into());
     Attributes { user, verb: "list".into(), version, resource, namespace, ..Attributes::default() }
 }
 
 /// Waits until the server's cache, which the authoriser reads, holds every write so far. A list waits for the
 /// same.
-async fn wait_for_caches(world: &TestServer) {
-    let answer = world.call("GET", &format!("{RBAC}/clusterrolebindings"), &Value::Null).await;
-    assert_eq!(answer.code, 200, "{}", answer.text());
+async fn wait_for_caches(server: &TestServer) {
+    let response = server.call("GET", &format!("{RBAC}/clusterrolebindings"), &Value::Null).await;
+    assert_eq!(response.code, 200, "{}", response.text());
 }
 
-async fn create(world: &TestServer, path: &str, body: &Value) -> Value {
-    let answer = world.call("POST", path, body).await;
-    assert_eq!(answer.code, 201, "{}", answer.text());
-    answer.json()
+async fn create(server: &TestServer, path: &str, body: &Value) -> Value {
+    let response = server.call("POST", path, body).await;
+    assert_eq!(response.code, 201, "{}", response.text());
+    response.json()
 }
 
 /// Measures the server's part of full handshakes; the client runs on another thread.
@@ -184,13 +191,13 @@ fn handshakes(signature: f64) {
     let keys = ClusterKeys::create(now).expect("keys");
     let serving = keys.serving_certificate("a", &[], "cluster.local", now).expect("issued");
     let server = Arc::new(tls::api_server(Identity::new(&serving).expect("an identity")).expect("settings"));
-    let shown = Identity::new(&keys.admin_certificate(now).expect("issued")).expect("an identity");
+    let client_identity = Identity::new(&keys.admin_certificate(now).expect("issued")).expect("an identity");
     let trust = TrustStore::new(keys.server_ca.trusted()).expect("trust");
-    let mut client = tls::client(trust, Some(shown)).expect("settings");
+    let mut client = tls::client(trust, Some(client_identity)).expect("settings");
     client.resumption = Resumption::disabled();
     let (client, listener) = (Arc::new(client), TcpListener::bind("127.0.0.1:0").expect("a port"));
     let address = listener.local_addr().expect("an address");
-    let other = std::thread::spawn(move || {
+    let client_thread = std::thread::spawn(move || {
         for _ in 0..HANDSHAKES {
             let mut socket = TcpStream::connect(address).expect("connected");
             let name = "localhost".try_into().expect("a name");
@@ -200,7 +207,7 @@ fn handshakes(signature: f64) {
             std::io::copy(&mut rustls::Stream::new(&mut session, &mut socket), &mut std::io::sink()).ok();
         }
     });
-    let began = cpu();
+    let start = cpu_time();
     for _ in 0..HANDSHAKES {
         let (mut socket, _) = listener.accept().expect("a connection");
         let mut session = rustls::ServerConnection::new(server.clone()).expect("a session");
@@ -209,36 +216,44 @@ fn handshakes(signature: f64) {
         }
         assert!(session.peer_certificates().is_some(), "the client showed its certificate");
     }
-    let us = each(cpu() - began, HANDSHAKES);
-    other.join().expect("the client ended well");
-    row("full TLS handshake with a client certificate", us, &format!("<= 667 us (1,500/s); now {:.0}/s", 1e6 / us));
+    let us = micros_per_round(cpu_time() - start, HANDSHAKES);
+    client_thread.join().expect("the client ended well");
+    print_row(
+        "full TLS handshake with a client certificate",
+        us,
+        &format!("<= 667 us (1,500/s); now {:.0}/s", 1e6 / us),
+    );
     println!("{:<58} {:>10.1}", "  in signatures of the crypto library", us / signature);
 }
 
 /// Alternates between the two namespaces, so that other load on the machine affects both alike.
 async fn quotas() {
-    const TURNS: usize = 20;
-    let world = Builder::default().start().await;
+    const BATCHES: usize = 20;
+    let server = Builder::default().start().await;
     for name in ["free", "counted"] {
-        create(&world, "/api/v1/namespaces", &objects::namespace(name)).await;
+        create(&server, "/api/v1/namespaces", &objects::namespace(name)).await;
     }
     let hard = json!({"pods": "1000000", "requests.cpu": "1000000", "limits.memory": "1000000Gi"});
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
-    create(&world, "/api/v1/namespaces/counted/resourcequotas", &quota).await;
-    let mut took = [Duration::ZERO; 2];
-    for turn in 0..TURNS {
-        for (namespace, took) in ["free", "counted"].into_iter().zip(&mut took) {
-            let began = cpu();
-            for i in 0..PODS / TURNS {
-                let mut pod = objects::pod(&format!("p-{turn}-{i}"));
+    create(&server, "/api/v1/namespaces/counted/resourcequotas", &quota).await;
+    let mut elapsed = [Duration::ZERO; 2];
+    for batch in 0..BATCHES {
+        for (namespace, elapsed) in ["free", "counted"].into_iter().zip(&mut elapsed) {
+            let start = cpu_time();
+            for i in 0..PODS / BATCHES {
+                let mut pod = objects::pod(&format!("p-{batch}-{i}"));
                 let resources = json!({"requests": {"cpu": "100m"}, "limits": {"memory": "64Mi"}});
                 pod["spec"]["containers"][0]["resources"] = resources;
-                create(&world, &format!("/api/v1/namespaces/{namespace}/pods"), &pod).await;
+                create(&server, &format!("/api/v1/namespaces/{namespace}/pods"), &pod).await;
             }
-            *took += cpu() - began;
+            *elapsed += cpu_time() - start;
         }
     }
-    let [free, counted] = took.map(|t| each(t, PODS));
-    row("create a pod", free, "");
-    row("create a pod that a quota counts", counted, &format!(">= 80 % as many; now {:.0} %", free / counted * 100.0));
+    let [free, counted] = elapsed.map(|t| micros_per_round(t, PODS));
+    print_row("create a pod", free, "");
+    print_row(
+        "create a pod that a quota counts",
+        counted,
+        &format!(">= 80 % as many; now {:.0} %", free / counted * 100.0),
+    );
 }

@@ -58,8 +58,8 @@ struct Served {
     _stop: DropGuard,
 }
 
-fn admin(world: &TestServer) -> Arc<dyn Transport> {
-    world.client(UserInfo { name: "admin".into(), groups: vec!["system:masters".into()], ..UserInfo::default() })
+fn admin(server: &TestServer) -> Arc<dyn Transport> {
+    server.client(UserInfo { name: "admin".into(), groups: vec!["system:masters".into()], ..UserInfo::default() })
 }
 
 fn pod_target(name: &str) -> Target {
@@ -75,17 +75,17 @@ fn pod_target(name: &str) -> Target {
 
 /// Serves a test server with a pod `web` (containers `main` and `side`) on node `n1`.
 async fn serve() -> Served {
-    let world = Builder::default().authenticator(Arc::new(AnyUser)).start().await;
+    let test_server = Builder::default().authenticator(Arc::new(AnyUser)).start().await;
     let mut pod = objects::pod("web");
     pod["spec"]["nodeName"] = json!("n1");
     pod["spec"]["containers"] = json!([{"name": "main", "image": "x"}, {"name": "side", "image": "x"}]);
-    admin(&world).write(&pod_target(""), Write::Create(pod.to_string().into())).await.expect("a pod");
+    admin(&test_server).write(&pod_target(""), Write::Create(pod.to_string().into())).await.expect("a pod");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let (server, stop) = (world.server.clone(), CancellationToken::new());
+    let (server, stop) = (test_server.server.clone(), CancellationToken::new());
     let shutdown = stop.clone();
     tokio::spawn(async move { server.serve(listener, None, shutdown).await });
-    Served { world, address, _stop: stop.drop_guard() }
+    Served { world: test_server, address, _stop: stop.drop_guard() }
 }
 
 /// Connects a node to the real listener. Commands echo their input in upper case and exit with 3 at its end;
@@ -102,54 +102,58 @@ async fn node(served: &Served) {
     tokio::spawn(async move {
         let mut open = HashMap::new();
         while let Ok(Some(frame)) = commands.message().await {
-            answer(&out, &mut open, frame);
+            handle_frame(&out, &mut open, frame);
         }
     });
 }
 
 /// Returns the response of a pod's web server: a page with links, and the request that it received.
 fn page(dial: &pb::Dial, request: &[u8]) -> Bytes {
-    let seen = String::from_utf8_lossy(request).replace(['<', '>'], "");
-    let page = format!("<a href=\"/next\">{}:{}</a><pre>{seen}</pre>", dial.ip, dial.port);
+    let request_text = String::from_utf8_lossy(request).replace(['<', '>'], "");
+    let page = format!("<a href=\"/next\">{}:{}</a><pre>{request_text}</pre>", dial.ip, dial.port);
     let head = "HTTP/1.1 201 Created\r\ncontent-type: text/html\r\nconnection: close\r\nlocation: /made";
     format!("{head}\r\ncontent-length: {}\r\n\r\n{page}", page.len()).into()
 }
 
-fn answer(out: &mpsc::UnboundedSender<FromNode>, open: &mut HashMap<u64, What>, ToNode { channel, frame }: ToNode) {
+fn handle_frame(
+    out: &mpsc::UnboundedSender<FromNode>,
+    open: &mut HashMap<u64, What>,
+    ToNode { channel, frame }: ToNode,
+) {
     let send = |frame| out.send(FromNode { channel, frame: Some(frame) }).expect("send");
     let data = |stream, bytes: Bytes| send(from_node::Frame::Data(pb::Data { stream, bytes, end: false }));
     let close = || send(from_node::Frame::Close(pb::Close::default()));
     match frame {
         Some(to_node::Frame::Open(o)) => {
-            let what = o.what.expect("something to open");
-            if matches!(&what, What::Blob(blob) if blob.digest != "sha256:abc") {
+            let target = o.what.expect("something to open");
+            if matches!(&target, What::Blob(blob) if blob.digest != "sha256:abc") {
                 let error = kybern_api::error::Status::new(kybern_api::error::Reason::NotFound, "no content").to_json();
                 let error = String::from_utf8(error).expect("text");
                 return send(from_node::Frame::Close(pb::Close { error }));
             }
-            let is_directory = matches!(&what, What::Http(request) if request.path == "/logs");
+            let is_directory = matches!(&target, What::Http(request) if request.path == "/logs");
             let location = is_directory.then(|| "logs/".to_owned());
             send(from_node::Frame::Opened(Opened { code: 200, length: 11, location, ..Opened::default() }));
-            if let What::Blob(blob) = &what {
+            if let What::Blob(blob) = &target {
                 let from = usize::try_from(blob.offset).expect("small");
                 data(0, Bytes::from_static(b"hello world").slice(from..));
                 close();
             }
-            if let What::Logs(logs) = &what {
+            if let What::Logs(logs) = &target {
                 data(0, format!("{} says hello\n", logs.container).into());
                 close();
             }
             if is_directory {
                 data(0, "a page for older servers".into());
                 close();
-            } else if let What::Http(request) = &what {
+            } else if let What::Http(request) = &target {
                 let is_echo = request.path == "/echo";
                 assert!(is_echo || request.path == "/stats/summary", "{}", request.path);
                 let usage = json!({ "cpu": { "usageNanoCores": 1_000_000 }, "memory": { "workingSetBytes": 1 << 20 } });
                 data(0, if is_echo { request.body.clone() } else { json!({ "node": usage }).to_string().into() });
                 close();
             }
-            open.insert(channel, what);
+            open.insert(channel, target);
         }
         Some(to_node::Frame::Data(d)) => match open.get(&channel) {
             Some(What::Exec(_)) if d.end => {
@@ -220,8 +224,8 @@ async fn a_command_runs_over_spdy_and_websocket() {
     ];
     for (method, headers, framing) in cases {
         let io = request(&served, method, EXEC, headers).await.expect("switched");
-        let wanted = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
-        let mut session = Session::open(io, framing, wanted).await.expect("session");
+        let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+        let mut session = Session::open(io, framing, options).await.expect("session");
         session.sender.send(Channel::Stdin, Bytes::from_static(b"hello")).await.expect("send");
         session.sender.end(Channel::Stdin).await.expect("end");
         let (mut out, mut status) = (Vec::new(), Vec::new());
@@ -268,7 +272,7 @@ async fn socket(served: &Served, path: &str, protocol: &str) -> WebSocketStream<
 }
 
 #[tokio::test]
-async fn the_ports_of_a_websocket_are_in_its_query() {
+async fn websocket_port_forward_reads_ports_from_the_query() {
     let served = serve().await;
     node(&served).await;
     let path = "/api/v1/namespaces/default/pods/web/portforward";
@@ -305,12 +309,12 @@ async fn a_log_is_read_over_websocket() {
 }
 
 #[tokio::test]
-async fn logs_are_text_and_mistakes_are_statuses() {
+async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
     let served = serve().await;
     let pod = "/api/v1/namespaces/default/pods/web";
     let get = |path: String| request(&served, "GET", Box::leak(path.into_boxed_str()), http::HeaderMap::new());
-    let lost = get(format!("{pod}/log?container=side")).await.err();
-    assert!(matches!(&lost, Some((503, text)) if text.contains("n1")), "{lost:?}");
+    let unavailable = get(format!("{pod}/log?container=side")).await.err();
+    assert!(matches!(&unavailable, Some((503, text)) if text.contains("n1")), "{unavailable:?}");
     node(&served).await;
     assert_eq!(get(format!("{pod}/log?container=side")).await.err(), Some((200, "side says hello\n".into())));
     let cases = [
@@ -323,8 +327,8 @@ async fn logs_are_text_and_mistakes_are_statuses() {
         ("/api/v1/namespaces/default/pods/none/log".into(), 404, "pods \\\"none\\\" not found"),
     ];
     for (path, code, part) in cases {
-        let (got, text) = get(path.clone()).await.expect_err("no upgrade");
-        assert!(got == code && text.contains(part), "{path}: {got} {text}");
+        let (actual_code, text) = get(path.clone()).await.expect_err("no upgrade");
+        assert!(actual_code == code && text.contains(part), "{path}: {actual_code} {text}");
     }
 }
 
@@ -348,14 +352,14 @@ async fn pods_services_and_nodes_are_proxied() {
         "ports": [{ "name": "http", "port": 8080 }],
         "endpoints": [{ "addresses": ["10.42.0.9"], "nodeName": "n1" }] });
     create(Resource::new("discovery.k8s.io", "v1", "endpointslices"), slice).await;
-    let ask = async |path: &'static str| {
+    let get = async |path: &'static str| {
         let mut headers = http::HeaderMap::new();
         for (name, value) in [("x-mine", "1"), ("te", "trailers"), ("proxy-authorization", "Basic eA==")] {
             headers.insert(name, value.parse().expect("a value"));
         }
         request(&served, "GET", path, headers).await.expect_err("an answer")
     };
-    let (code, text) = ask("/api/v1/namespaces/default/pods/web:81/proxy/a%2Fb?c=d").await;
+    let (code, text) = get("/api/v1/namespaces/default/pods/web:81/proxy/a%2Fb?c=d").await;
     let link = "<a href=\"/api/v1/namespaces/default/pods/web:81/proxy/next\">10.42.0.7:81</a>";
     assert!(code == 201 && text.starts_with(link), "{code} {text}");
     let lower = text.to_ascii_lowercase();
@@ -368,7 +372,7 @@ async fn pods_services_and_nodes_are_proxied() {
     for path in
         ["/api/v1/namespaces/default/services/web:http/proxy/", "/api/v1/namespaces/default/services/web:80/proxy/"]
     {
-        let (code, text) = ask(path).await;
+        let (code, text) = get(path).await;
         assert!(code == 201 && text.contains(">10.42.0.9:8080</a>"), "{path}: {code} {text}");
     }
     for path in ["/api/v1/namespaces/default/pods/web:81/proxy", "/api/v1/namespaces/default/services/web:80/proxy/"] {
@@ -377,26 +381,26 @@ async fn pods_services_and_nodes_are_proxied() {
     }
     let trace = request(&served, "TRACE", "/api/v1/namespaces/default/pods/web:81/proxy/", http::HeaderMap::new());
     assert_eq!(trace.await.err().map(|(code, _)| code), Some(405));
-    let (code, text) = ask("/api/v1/namespaces/default/services/web:81/proxy/").await;
+    let (code, text) = get("/api/v1/namespaces/default/services/web:81/proxy/").await;
     assert!(code == 503 && text.contains("no service port 81 found for service \\\"web\\\""), "{code} {text}");
-    let (code, _) = ask("/api/v1/namespaces/default/pods/web/proxy").await;
+    let (code, _) = get("/api/v1/namespaces/default/pods/web/proxy").await;
     assert_eq!(code, 301);
-    let (code, text) = ask("/api/v1/namespaces/default/pods/ftp:web:21/proxy/").await;
+    let (code, text) = get("/api/v1/namespaces/default/pods/ftp:web:21/proxy/").await;
     assert!(code == 400 && text.contains("invalid pod request"), "{code} {text}");
 }
 
 /// A server without a stream to the node reaches it through the one that has it.
 #[tokio::test]
-async fn a_node_reads_image_content_of_another_and_nobody_else_does() {
+async fn only_nodes_can_read_image_blobs_from_another_node() {
     let served = serve().await;
     node(&served).await;
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", served.address)).expect("endpoint");
     let client = NodeClient::new(channel.connect().await.expect("connected"));
-    let ask = async |node: &str, digest: &str, offset, asker: Option<&str>| {
+    let read_blob = async |node: &str, digest: &str, offset, caller: Option<&str>| {
         let blob = pb::BlobRequest { node: node.into(), digest: digest.into(), offset };
         let mut request = tonic::Request::new(blob);
-        if let Some(asker) = asker {
-            request.metadata_mut().insert("authorization", format!("Bearer {asker}").parse().expect("a header"));
+        if let Some(caller) = caller {
+            request.metadata_mut().insert("authorization", format!("Bearer {caller}").parse().expect("a header"));
         }
         let mut chunks = client.clone().blob(request).await.map_err(|e| e.code())?.into_inner();
         let (mut size, mut bytes) = (0, Vec::new());
@@ -406,47 +410,50 @@ async fn a_node_reads_image_content_of_another_and_nobody_else_does() {
         }
         Ok((size, String::from_utf8(bytes).expect("text")))
     };
-    assert_eq!(ask("n1", "sha256:abc", 0, Some("n2")).await, Ok((11, "hello world".into())));
-    assert_eq!(ask("n1", "sha256:abc", 6, Some("n2")).await, Ok((11, "world".into())));
-    assert_eq!(ask("n1", "sha256:def", 0, Some("n2")).await, Err(tonic::Code::NotFound));
-    assert_eq!(ask("n3", "sha256:abc", 0, Some("n2")).await, Err(tonic::Code::Unavailable), "not connected");
-    assert_eq!(ask("n1", "sha256:abc", 0, None).await, Err(tonic::Code::PermissionDenied), "no node");
+    assert_eq!(read_blob("n1", "sha256:abc", 0, Some("n2")).await, Ok((11, "hello world".into())));
+    assert_eq!(read_blob("n1", "sha256:abc", 6, Some("n2")).await, Ok((11, "world".into())));
+    assert_eq!(read_blob("n1", "sha256:def", 0, Some("n2")).await, Err(tonic::Code::NotFound));
+    assert_eq!(read_blob("n3", "sha256:abc", 0, Some("n2")).await, Err(tonic::Code::Unavailable), "not connected");
+    assert_eq!(read_blob("n1", "sha256:abc", 0, None).await, Err(tonic::Code::PermissionDenied), "no node");
 }
 
 #[tokio::test]
 async fn a_peer_relays_to_its_node() {
-    let (with_node, without) = (serve().await, serve().await);
+    let (with_node, without_node) = (serve().await, serve().await);
     node(&with_node).await;
     let peer = pb::Server { id: 1, address: with_node.address.to_string() };
-    without.world.server.publish_servers(vec![peer, pb::Server { id: 2, address: without.address.to_string() }]);
+    without_node
+        .world
+        .server
+        .publish_servers(vec![peer, pb::Server { id: 2, address: without_node.address.to_string() }]);
     let connect: Connect = Arc::new(|address| {
         tonic::transport::Endpoint::from_shared(format!("http://{address}")).expect("endpoint").connect_lazy()
     });
-    let peers = GrpcPeers::new(2, without.world.server.servers(), connect);
-    without.world.server.nodes().set_peers(Arc::new(peers));
+    let peers = GrpcPeers::new(2, without_node.world.server.servers(), connect);
+    without_node.world.server.nodes().set_peers(Arc::new(peers));
     let headers = spdy_request(REMOTE_COMMAND_V4);
-    let io = request(&without, "POST", EXEC, headers).await.expect("switched");
-    let wanted = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
-    let mut session = Session::open(io, Framing::Spdy, wanted).await.expect("session");
+    let io = request(&without_node, "POST", EXEC, headers).await.expect("switched");
+    let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+    let mut session = Session::open(io, Framing::Spdy, options).await.expect("session");
     session.sender.send(Channel::Stdin, Bytes::from_static(b"far")).await.expect("send");
     session.sender.end(Channel::Stdin).await.expect("end");
-    let mut seen = Vec::new();
+    let mut received = Vec::new();
     while let Some(item) = session.receiver.next().await.expect("item") {
         if let StreamEvent::Data(channel, bytes) = item {
-            seen.push((channel, String::from_utf8_lossy(&bytes).into_owned()));
+            received.push((channel, String::from_utf8_lossy(&bytes).into_owned()));
         }
     }
-    seen.sort_by_key(|(channel, _)| channel.number());
-    assert_eq!(seen, [(Channel::Stdout, "FAR".into()), (Channel::Error, EXIT.into())]);
+    received.sort_by_key(|(channel, _)| channel.number());
+    assert_eq!(received, [(Channel::Stdout, "FAR".into()), (Channel::Error, EXIT.into())]);
     session.close().await;
-    let unknown = without.world.server.nodes().open("n9", What::Dial(pb::Dial::default())).await;
+    let unknown = without_node.world.server.nodes().open("n9", What::Dial(pb::Dial::default())).await;
     assert_eq!(unknown.expect_err("nobody has it").code, 503);
 }
 
 /// Tests a feed over the real listener: existing objects, then changes. A node sees only the objects that it
 /// may access.
 #[tokio::test]
-async fn a_feed_lists_and_follows() {
+async fn feed_lists_objects_then_streams_changes() {
     use pb::feed_event::Type;
     let served = serve().await;
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", served.address)).expect("endpoint");
@@ -482,15 +489,15 @@ async fn a_feed_lists_and_follows() {
         ..pb::CallRequest::default()
     });
     call.metadata_mut().insert("authorization", "Bearer n1".parse().expect("a header"));
-    let answer = client.call(call).await.expect("call").into_inner();
-    assert_eq!(answer.code, 200);
-    assert!(answer.body.starts_with(br#"{"kind":"Pod""#), "{:?}", answer.body);
+    let response = client.call(call).await.expect("call").into_inner();
+    assert_eq!(response.code, 200);
+    assert!(response.body.starts_with(br#"{"kind":"Pod""#), "{:?}", response.body);
 }
 
 /// Tests real kubectl against the same server, over its WebSocket and its SPDY transport.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs kubectl on the machine"]
-async fn kubectl_speaks_with_it() {
+async fn kubectl_exec_works_over_websocket_and_spdy() {
     let served = serve().await;
     node(&served).await;
     let server = format!("--server=http://{}", served.address);
@@ -532,8 +539,8 @@ async fn usage_is_requested_from_the_nodes() {
     let list = admin(&served.world).list(&metrics, &Default::default()).await.expect("usage");
     let names: Vec<&str> = list.items.iter().map(|o| o.metadata.name.as_str()).collect();
     assert_eq!(names, ["n1"], "who does not answer is left out");
-    let one: serde_json::Value = list.items[0].tree().expect("JSON");
-    assert_eq!(one["usage"], json!({ "cpu": "1000000n", "memory": "1024Ki" }));
+    let node_metrics: serde_json::Value = list.items[0].tree().expect("JSON");
+    assert_eq!(node_metrics["usage"], json!({ "cpu": "1000000n", "memory": "1024Ki" }));
     for path in ["/api/v1/nodes/n1/proxy/stats/summary", "/api/v1/nodes/n1:10250/proxy/stats/summary"] {
         let (code, text) = request(&served, "GET", path, http::HeaderMap::new()).await.expect_err("an answer");
         assert!(code == 200 && text.contains("usageNanoCores"), "{path}: {code} {text}");
@@ -543,14 +550,14 @@ async fn usage_is_requested_from_the_nodes() {
         let head = format!("{line} HTTP/1.1\r\nhost: kybern\r\nconnection: close\r\ncontent-length: {}", body.len());
         let request = format!("{head}\r\n\r\n{body}");
         tokio::io::AsyncWriteExt::write_all(&mut client, request.as_bytes()).await.expect("write");
-        let mut answer = String::new();
-        tokio::io::AsyncReadExt::read_to_string(&mut client, &mut answer).await.expect("read");
-        answer
+        let mut response = String::new();
+        tokio::io::AsyncReadExt::read_to_string(&mut client, &mut response).await.expect("read");
+        response
     };
-    let answer = send("GET /api/v1/nodes/n1/proxy/logs", "").await;
-    assert!(answer.starts_with("HTTP/1.1 301 ") && answer.contains("\r\nlocation: logs/\r\n"), "{answer}");
-    let answer = send("POST /api/v1/nodes/n1/proxy/echo", "a body").await;
-    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("a body"), "{answer}");
+    let response = send("GET /api/v1/nodes/n1/proxy/logs", "").await;
+    assert!(response.starts_with("HTTP/1.1 301 ") && response.contains("\r\nlocation: logs/\r\n"), "{response}");
+    let response = send("POST /api/v1/nodes/n1/proxy/echo", "a body").await;
+    assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("a body"), "{response}");
     let missing = admin(&served.world).get(&metrics, "", "n2").await.expect_err("n2 does not answer");
     assert_eq!((missing.code, missing.message.as_str()), (404, "nodes.metrics.k8s.io \"n2\" not found"));
 }
@@ -573,10 +580,10 @@ async fn policies(served: &Served, node: &str) -> Result<tonic::Streaming<pb::Po
 }
 
 #[tokio::test]
-async fn a_node_is_told_the_policies_of_its_own_pods_and_only_those() {
+async fn node_receives_only_the_policies_of_its_own_pods() {
     let served = serve().await;
-    let refused = policies(&served, "").await.expect_err("only nodes are told");
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+    let response = policies(&served, "").await.expect_err("only nodes are told");
+    assert_eq!(response.code(), tonic::Code::PermissionDenied);
     let (mut n1, mut n2) = (policies(&served, "n1").await.expect("told"), policies(&served, "n2").await.expect("told"));
     let first = n1.message().await.expect("a message").expect("an update");
     assert!(first.whole && first.policies.is_empty());

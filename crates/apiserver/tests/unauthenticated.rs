@@ -18,10 +18,10 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// An empty SETTINGS frame.
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-async fn serve(world: &TestServer) -> (SocketAddr, DropGuard) {
+async fn serve(test_server: &TestServer) -> (SocketAddr, DropGuard) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let (server, stop) = (world.server.clone(), CancellationToken::new());
+    let (server, stop) = (test_server.server.clone(), CancellationToken::new());
     let shutdown = stop.clone();
     tokio::spawn(async move { server.serve(listener, None, shutdown).await });
     (address, stop.drop_guard())
@@ -29,21 +29,21 @@ async fn serve(world: &TestServer) -> (SocketAddr, DropGuard) {
 
 #[tokio::test]
 async fn idle_unauthenticated_connections_are_closed() {
-    let world = Builder::default().configure(|c| c.header_timeout = Duration::from_millis(300)).start().await;
-    let (address, _stop) = serve(&world).await;
+    let server = Builder::default().configure(|c| c.header_timeout = Duration::from_millis(300)).start().await;
+    let (address, _stop) = serve(&server).await;
     let cases: [(&str, Vec<u8>); 4] = [
         ("silence", Vec::new()),
         ("half a preface", PREFACE[..10].to_vec()),
         ("a preface alone", PREFACE.to_vec()),
         ("no answer to the server's last words", [PREFACE, SETTINGS].concat()),
     ];
-    for (what, said) in cases {
+    for (description, client_bytes) in cases {
         let mut stream = TcpStream::connect(address).await.expect("connected");
-        stream.write_all(&said).await.expect("sent");
-        let mut heard = Vec::new();
+        stream.write_all(&client_bytes).await.expect("sent");
+        let mut received = Vec::new();
         // A reset also ends the connection.
-        let end = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut heard)).await;
-        assert!(end.is_ok(), "{what}: still open");
+        let end = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut received)).await;
+        assert!(end.is_ok(), "{description}: still open");
     }
 }
 
@@ -57,9 +57,9 @@ impl Authenticator for TrustingAuthenticator {
 }
 
 #[tokio::test]
-async fn no_token_makes_its_bearer_a_server() {
-    let world = Builder::default().authenticator(Arc::new(TrustingAuthenticator)).start().await;
-    let (address, _stop) = serve(&world).await;
+async fn bearer_token_cannot_authenticate_a_server() {
+    let server = Builder::default().authenticator(Arc::new(TrustingAuthenticator)).start().await;
+    let (address, _stop) = serve(&server).await;
     for (token, code) in [(Some("Bearer x"), tonic::Code::PermissionDenied), (None, tonic::Code::InvalidArgument)] {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).expect("an endpoint");
         let mut peer = RelayClient::new(endpoint.connect().await.expect("connected"));

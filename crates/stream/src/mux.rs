@@ -74,7 +74,7 @@ impl std::fmt::Debug for Link {
 struct Entry {
     inbound: mpsc::Sender<Result<Data, ChannelError>>,
     /// Number of bytes that the peer may still send.
-    allowed: Arc<Mutex<i64>>,
+    peer_credit: Arc<Mutex<i64>>,
     /// One permit for each byte that this side may still send.
     credit: Arc<Semaphore>,
 }
@@ -89,12 +89,12 @@ pub struct Channel {
 }
 
 #[derive(Debug)]
-struct Core {
+struct ChannelHandle {
     id: u64,
     link: Arc<Link>,
 }
 
-impl Drop for Core {
+impl Drop for ChannelHandle {
     fn drop(&mut self) {
         if self.link.forget(self.id).is_some() {
             (self.link.out)(self.id, FrameBody::Close("abandoned".into()));
@@ -105,16 +105,16 @@ impl Drop for Core {
 /// The sending half of a channel.
 #[derive(Debug, Clone)]
 pub struct Sender {
-    core: Arc<Core>,
+    handle: Arc<ChannelHandle>,
     credit: Arc<Semaphore>,
 }
 
 /// The receiving half of a channel.
 #[derive(Debug)]
 pub struct Receiver {
-    core: Arc<Core>,
+    handle: Arc<ChannelHandle>,
     inbound: mpsc::Receiver<Result<Data, ChannelError>>,
-    allowed: Arc<Mutex<i64>>,
+    peer_credit: Arc<Mutex<i64>>,
     /// Number of bytes read since the last credit was sent.
     consumed: u32,
     finished: bool,
@@ -135,33 +135,33 @@ impl Link {
     pub fn register(self: &Arc<Self>, id: u64) -> Option<Channel> {
         let (inbound, queue) = mpsc::channel(MAX_QUEUED);
         let credit = Arc::new(Semaphore::new(CREDIT as usize));
-        let allowed = Arc::new(Mutex::new(i64::from(CREDIT)));
+        let peer_credit = Arc::new(Mutex::new(i64::from(CREDIT)));
         {
             let mut channels = lock(&self.channels);
             let channels = channels.as_mut().filter(|c| c.len() < MAX_CHANNELS && !c.contains_key(&id))?;
-            channels.insert(id, Entry { inbound, allowed: allowed.clone(), credit: credit.clone() });
+            channels.insert(id, Entry { inbound, peer_credit: peer_credit.clone(), credit: credit.clone() });
         }
-        let core = Arc::new(Core { id, link: self.clone() });
-        let receiver = Receiver { core: core.clone(), inbound: queue, allowed, consumed: 0, finished: false };
-        Some(Channel { sender: Sender { core, credit }, receiver })
+        let handle = Arc::new(ChannelHandle { id, link: self.clone() });
+        let receiver = Receiver { handle: handle.clone(), inbound: queue, peer_credit, consumed: 0, finished: false };
+        Some(Channel { sender: Sender { handle, credit }, receiver })
     }
     /// Handles a frame from the peer without waiting. Frames of closed channels are dropped.
     pub fn deliver(&self, id: u64, body: FrameBody) {
-        let broken = {
+        let result = {
             let channels = lock(&self.channels);
             let Some(entry) = channels.as_ref().and_then(|c| c.get(&id)) else { return };
             match body {
                 FrameBody::Data(data) => entry.data(data),
-                FrameBody::Credit(more) => entry.more_credit(more),
+                FrameBody::Credit(more) => entry.add_credit(more),
                 FrameBody::Close(text) => {
                     drop(channels);
                     return self.end(id, (!text.is_empty()).then_some(ChannelError::Remote(text)));
                 }
             }
         };
-        if let Err(why) = broken {
-            (self.out)(id, FrameBody::Close(format!("protocol error: {why}")));
-            self.end(id, Some(ChannelError::Protocol(why)));
+        if let Err(reason) = result {
+            (self.out)(id, FrameBody::Close(format!("protocol error: {reason}")));
+            self.end(id, Some(ChannelError::Protocol(reason)));
         }
     }
     /// Ends every channel after the transport was closed. No channel can be added afterwards.
@@ -190,9 +190,9 @@ impl Link {
 impl Entry {
     fn data(&self, data: Data) -> Result<(), &'static str> {
         {
-            let mut allowed = lock(&self.allowed);
-            *allowed -= data.bytes.len() as i64;
-            if *allowed < 0 {
+            let mut peer_credit = lock(&self.peer_credit);
+            *peer_credit -= data.bytes.len() as i64;
+            if *peer_credit < 0 {
                 return Err("more data than credit");
             }
         }
@@ -203,7 +203,7 @@ impl Entry {
         }
     }
 
-    fn more_credit(&self, more: u32) -> Result<(), &'static str> {
+    fn add_credit(&self, more: u32) -> Result<(), &'static str> {
         if self.credit.available_permits() + more as usize > 2 * CREDIT as usize {
             return Err("more credit than can be used");
         }
@@ -228,13 +228,13 @@ impl Sender {
         while !bytes.is_empty() {
             let first = self.credit.acquire().await.map_err(|_| ChannelError::Lost)?;
             first.forget();
-            let wanted = bytes.len().min(MAX_FRAME) - 1;
-            let more = wanted.min(self.credit.available_permits());
-            let more = self.credit.try_acquire_many(more as u32).map_or(0, |p| {
+            let max_extra = bytes.len().min(MAX_FRAME) - 1;
+            let extra = max_extra.min(self.credit.available_permits());
+            let extra = self.credit.try_acquire_many(extra as u32).map_or(0, |p| {
                 p.forget();
-                more
+                extra
             });
-            self.frame(FrameBody::Data(Data { stream, bytes: bytes.split_to(1 + more), end: false }))?;
+            self.send_frame(FrameBody::Data(Data { stream, bytes: bytes.split_to(1 + extra), end: false }))?;
         }
         Ok(())
     }
@@ -243,21 +243,21 @@ impl Sender {
     /// # Errors
     /// [`ChannelError::Lost`] if the link is closed.
     pub fn end(&self, stream: u32) -> Result<(), ChannelError> {
-        self.frame(FrameBody::Data(Data { stream, bytes: Bytes::new(), end: true }))
+        self.send_frame(FrameBody::Data(Data { stream, bytes: Bytes::new(), end: true }))
     }
     /// Closes the channel. `error` is empty unless there was an error.
     pub fn close(&self, error: &str) {
-        if let Some(entry) = self.core.link.forget(self.core.id) {
+        if let Some(entry) = self.handle.link.forget(self.handle.id) {
             entry.finish(None);
-            self.frame(FrameBody::Close(error.to_owned())).ok();
+            self.send_frame(FrameBody::Close(error.to_owned())).ok();
         }
     }
 
-    fn frame(&self, body: FrameBody) -> Result<(), ChannelError> {
+    fn send_frame(&self, body: FrameBody) -> Result<(), ChannelError> {
         if self.credit.is_closed() && !matches!(body, FrameBody::Close(_)) {
             return Err(ChannelError::Lost);
         }
-        if (self.core.link.out)(self.core.id, body) { Ok(()) } else { Err(ChannelError::Lost) }
+        if (self.handle.link.out)(self.handle.id, body) { Ok(()) } else { Err(ChannelError::Lost) }
     }
 }
 
@@ -272,7 +272,7 @@ impl Receiver {
         }
         match self.inbound.recv().await {
             Some(Ok(data)) => {
-                self.credit(data.bytes.len() as u32);
+                self.return_credit(data.bytes.len() as u32);
                 Ok(Some(data))
             }
             Some(Err(error)) => {
@@ -286,12 +286,12 @@ impl Receiver {
         }
     }
 
-    fn credit(&mut self, bytes: u32) {
+    fn return_credit(&mut self, bytes: u32) {
         self.consumed += bytes;
         if self.consumed >= CREDIT / 2 {
             let more = std::mem::take(&mut self.consumed);
-            *lock(&self.allowed) += i64::from(more);
-            (self.core.link.out)(self.core.id, FrameBody::Credit(more));
+            *lock(&self.peer_credit) += i64::from(more);
+            (self.handle.link.out)(self.handle.id, FrameBody::Credit(more));
         }
     }
 }
@@ -299,7 +299,7 @@ impl Receiver {
 /// Connects two channels until one is closed, and closes the other with the same reason.
 pub async fn splice(a: Channel, b: Channel) {
     async fn pump(mut from: Receiver, to: Sender) {
-        let end = loop {
+        let close_reason = loop {
             match from.recv().await {
                 Ok(Some(data)) => {
                     let sent = to.send(data.stream, data.bytes).await;
@@ -311,7 +311,7 @@ pub async fn splice(a: Channel, b: Channel) {
                 Err(error) => break error.to_string(),
             }
         };
-        to.close(&end);
+        to.close(&close_reason);
     }
     tokio::join!(pump(a.receiver, b.sender), pump(b.receiver, a.sender));
 }
@@ -345,64 +345,64 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_ends_and_the_close_arrive_in_order() {
+    async fn data_end_and_close_arrive_in_order() {
         let (a, b) = pair();
-        let (ours, mut theirs) = (a.register(7).expect("a"), b.register(7).expect("b"));
-        ours.sender.send(1, Bytes::from("one")).await.expect("send");
-        ours.sender.end(1).expect("end");
-        ours.sender.close("");
+        let (local, mut remote) = (a.register(7).expect("a"), b.register(7).expect("b"));
+        local.sender.send(1, Bytes::from("one")).await.expect("send");
+        local.sender.end(1).expect("end");
+        local.sender.close("");
         let data = |bytes, end| Some(Data { stream: 1, bytes: Bytes::from(bytes), end });
-        assert_eq!(theirs.receiver.recv().await, Ok(data("one", false)));
-        assert_eq!(theirs.receiver.recv().await, Ok(data("", true)));
-        assert_eq!(theirs.receiver.recv().await, Ok(None));
-        assert!(theirs.sender.send(0, Bytes::from("x")).await.is_err());
+        assert_eq!(remote.receiver.recv().await, Ok(data("one", false)));
+        assert_eq!(remote.receiver.recv().await, Ok(data("", true)));
+        assert_eq!(remote.receiver.recv().await, Ok(None));
+        assert!(remote.sender.send(0, Bytes::from("x")).await.is_err());
     }
 
     #[tokio::test]
-    async fn a_slow_channel_stops_its_sender_and_nobody_else() {
+    async fn slow_channel_blocks_only_its_own_sender() {
         let (a, b) = pair();
         let (slow, mut slow_end) = (a.register(1).expect("a"), b.register(1).expect("b"));
         let (quick, mut quick_end) = (a.register(2).expect("a"), b.register(2).expect("b"));
-        let all = Bytes::from(vec![1_u8; 3 * CREDIT as usize]);
+        let payload = Bytes::from(vec![1_u8; 3 * CREDIT as usize]);
         let sender = slow.sender.clone();
-        let sending = tokio::spawn(async move { sender.send(0, all).await });
+        let send_task = tokio::spawn(async move { sender.send(0, payload).await });
         quick.sender.send(0, Bytes::from("quick")).await.expect("send");
         assert!(quick_end.receiver.recv().await.expect("recv").is_some());
-        assert!(!sending.is_finished());
-        let mut got = 0;
-        while got < 3 * CREDIT as usize {
-            got += slow_end.receiver.recv().await.expect("recv").map_or(0, |d| d.bytes.len());
+        assert!(!send_task.is_finished());
+        let mut received = 0;
+        while received < 3 * CREDIT as usize {
+            received += slow_end.receiver.recv().await.expect("recv").map_or(0, |d| d.bytes.len());
         }
-        assert_eq!(sending.await.expect("task"), Ok(()));
+        assert_eq!(send_task.await.expect("task"), Ok(()));
     }
 
     #[tokio::test]
     async fn the_credit_may_be_spent_on_single_bytes() {
         let (a, b) = pair();
-        let (ours, mut theirs) = (a.register(1).expect("a"), b.register(1).expect("b"));
+        let (local, mut remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
         for _ in 0..20_000 {
-            ours.sender.send(0, Bytes::from("x")).await.expect("send");
+            local.sender.send(0, Bytes::from("x")).await.expect("send");
         }
-        ours.sender.end(0).expect("end");
-        let mut got = 0;
-        while let Some(data) = theirs.receiver.recv().await.expect("an open channel") {
-            got += data.bytes.len();
+        local.sender.end(0).expect("end");
+        let mut received = 0;
+        while let Some(data) = remote.receiver.recv().await.expect("an open channel") {
+            received += data.bytes.len();
             if data.end {
                 break;
             }
         }
-        assert_eq!(got, 20_000);
+        assert_eq!(received, 20_000);
     }
 
     #[tokio::test]
     async fn an_interrupted_channel_returns_the_reason() {
         let (a, b) = pair();
-        let (ours, mut theirs) = (a.register(1).expect("a"), b.register(1).expect("b"));
-        ours.sender.close("no such container");
-        assert_eq!(theirs.receiver.recv().await, Err(ChannelError::Remote("no such container".into())));
-        let (ours, mut theirs) = (a.register(2).expect("a"), b.register(2).expect("b"));
-        drop(ours);
-        assert!(matches!(theirs.receiver.recv().await, Err(ChannelError::Remote(_))));
+        let (local, mut remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
+        local.sender.close("no such container");
+        assert_eq!(remote.receiver.recv().await, Err(ChannelError::Remote("no such container".into())));
+        let (local, mut remote) = (a.register(2).expect("a"), b.register(2).expect("b"));
+        drop(local);
+        assert!(matches!(remote.receiver.recv().await, Err(ChannelError::Remote(_))));
         let mut open = b.register(3).expect("b");
         b.close();
         assert_eq!(open.receiver.recv().await, Err(ChannelError::Lost));
@@ -421,7 +421,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn spliced_channels_are_one() {
+    async fn spliced_channels_forward_data_and_errors() {
         let ((a, b), (c, d)) = (pair(), pair());
         let (near, mid, mid2, mut far) = (
             a.register(1).expect("a"),

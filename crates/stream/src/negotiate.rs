@@ -53,16 +53,19 @@ pub fn remote_command(request: &HeaderMap) -> Result<Upgrade, Error> {
     if is_websocket(request) {
         let offered: Vec<&str> = tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
         // A client that names no subprotocol gets the oldest one, as in Kubernetes.
-        let chosen = if offered.is_empty() {
+        let selected = if offered.is_empty() {
             Some(Subprotocol::V1)
         } else {
             offered.iter().find_map(|n| Subprotocol::by_name(n))
         };
-        let chosen = chosen.ok_or_else(|| unsupported(&offered, "v5.channel.k8s.io, v4.channel.k8s.io"))?;
-        let named = (!offered.is_empty()).then_some(chosen.name());
-        return Ok(Upgrade { framing: Framing::Channels(chosen), headers: websocket_answer(request, named)? });
+        let selected = selected.ok_or_else(|| unsupported(&offered, "v5.channel.k8s.io, v4.channel.k8s.io"))?;
+        let response_protocol = (!offered.is_empty()).then_some(selected.name());
+        return Ok(Upgrade {
+            framing: Framing::Channels(selected),
+            headers: websocket_response(request, response_protocol)?,
+        });
     }
-    Ok(Upgrade { framing: Framing::Spdy, headers: spdy_answer(request, REMOTE_COMMAND_V4)? })
+    Ok(Upgrade { framing: Framing::Spdy, headers: spdy_response(request, REMOTE_COMMAND_V4)? })
 }
 
 /// Selects the framing of a port-forward from a request's headers.
@@ -73,19 +76,22 @@ pub fn port_forward(request: &HeaderMap) -> Result<Upgrade, Error> {
     if is_websocket(request) {
         let offered: Vec<&str> = tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
         if offered.contains(&SPDY_PORT_FORWARD) {
-            let headers = websocket_answer(request, Some(SPDY_PORT_FORWARD))?;
+            let headers = websocket_response(request, Some(SPDY_PORT_FORWARD))?;
             return Ok(Upgrade { framing: Framing::SpdyInWebSocket, headers });
         }
-        let channels =
+        let v4_protocol =
             |name: &&str| Subprotocol::by_name(name).filter(|p| matches!(p, Subprotocol::V4 | Subprotocol::V4Base64));
-        let chosen = offered.iter().find_map(channels);
-        let named = chosen.map(Subprotocol::name);
-        let chosen = chosen.or(offered.is_empty().then_some(Subprotocol::V4)).ok_or_else(|| {
+        let selected = offered.iter().find_map(v4_protocol);
+        let response_protocol = selected.map(Subprotocol::name);
+        let selected = selected.or(offered.is_empty().then_some(Subprotocol::V4)).ok_or_else(|| {
             unsupported(&offered, &format!("{SPDY_PORT_FORWARD}, v4.channel.k8s.io, v4.base64.channel.k8s.io"))
         })?;
-        return Ok(Upgrade { framing: Framing::Channels(chosen), headers: websocket_answer(request, named)? });
+        return Ok(Upgrade {
+            framing: Framing::Channels(selected),
+            headers: websocket_response(request, response_protocol)?,
+        });
     }
-    Ok(Upgrade { framing: Framing::Spdy, headers: spdy_answer(request, PORT_FORWARD)? })
+    Ok(Upgrade { framing: Framing::Spdy, headers: spdy_response(request, PORT_FORWARD)? })
 }
 
 /// Selects the format of a log's messages, and creates the headers of the 101 response.
@@ -95,11 +101,11 @@ pub fn port_forward(request: &HeaderMap) -> Result<Upgrade, Error> {
 pub fn log(request: &HeaderMap) -> Result<(Format, HeaderMap), Error> {
     let offered: Vec<&str> = tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
     if offered.is_empty() {
-        return Ok((Format::Binary, websocket_answer(request, None)?));
+        return Ok((Format::Binary, websocket_response(request, None)?));
     }
-    let chosen = offered.iter().find_map(|name| LOG_PROTOCOLS.iter().find(|(known, _)| known == name));
-    let (name, format) = chosen.ok_or_else(|| unsupported(&offered, "binary.k8s.io, base64.binary.k8s.io"))?;
-    Ok((*format, websocket_answer(request, Some(name))?))
+    let selected = offered.iter().find_map(|name| LOG_PROTOCOLS.iter().find(|(supported, _)| supported == name));
+    let (name, format) = selected.ok_or_else(|| unsupported(&offered, "binary.k8s.io, base64.binary.k8s.io"))?;
+    Ok((*format, websocket_response(request, Some(name))?))
 }
 
 /// Returns the headers of the 101 response to a watch. The messages are the same for every subprotocol, but
@@ -108,7 +114,7 @@ pub fn log(request: &HeaderMap) -> Result<(Format, HeaderMap), Error> {
 /// # Errors
 /// [`Error::Negotiation`] with a message for the client.
 pub fn watch(request: &HeaderMap) -> Result<HeaderMap, Error> {
-    websocket_answer(request, tokens(request, &SEC_WEBSOCKET_PROTOCOL).next())
+    websocket_response(request, tokens(request, &SEC_WEBSOCKET_PROTOCOL).next())
 }
 
 /// Returns the headers of a SPDY upgrade request.
@@ -132,8 +138,8 @@ pub fn check_spdy_answer(status: StatusCode, headers: &HeaderMap, version: &str)
     Ok(())
 }
 
-fn unsupported(offered: &[&str], ours: &str) -> Error {
-    Error::Negotiation(format!("unable to upgrade: unsupported protocols {offered:?}, accepted are {ours}"))
+fn unsupported(offered: &[&str], supported: &str) -> Error {
+    Error::Negotiation(format!("unable to upgrade: unsupported protocols {offered:?}, accepted are {supported}"))
 }
 
 /// Returns true if a request asks for an upgrade to WebSocket.
@@ -158,7 +164,7 @@ fn upgrade_to(protocol: &'static str) -> HeaderMap {
     headers
 }
 
-fn spdy_answer(request: &HeaderMap, version: &'static str) -> Result<HeaderMap, Error> {
+fn spdy_response(request: &HeaderMap, version: &'static str) -> Result<HeaderMap, Error> {
     if !has_token(request, &CONNECTION, "upgrade") || !has_token(request, &UPGRADE, SPDY) {
         return Err(Error::Negotiation("Upgrade request required".into()));
     }
@@ -171,7 +177,7 @@ fn spdy_answer(request: &HeaderMap, version: &'static str) -> Result<HeaderMap, 
     Ok(headers)
 }
 
-fn websocket_answer(request: &HeaderMap, subprotocol: Option<&str>) -> Result<HeaderMap, Error> {
+fn websocket_response(request: &HeaderMap, subprotocol: Option<&str>) -> Result<HeaderMap, Error> {
     if request.get(SEC_WEBSOCKET_VERSION).is_none_or(|v| v != "13") {
         return Err(Error::Negotiation("unable to upgrade: WebSocket version 13 required".into()));
     }
@@ -231,10 +237,10 @@ mod tests {
     }
 
     #[test]
-    fn output_is_sent_as_the_client_offers() {
+    fn log_and_watch_select_a_protocol_that_the_client_offers() {
         let ws = |p: &str| headers(&format!("{WEBSOCKET}\nSec-WebSocket-Protocol: {p}"));
-        let named =
-            |answer: &HeaderMap| answer.get(SEC_WEBSOCKET_PROTOCOL).map(|v| v.to_str().expect("text").to_owned());
+        let protocol_of =
+            |response: &HeaderMap| response.get(SEC_WEBSOCKET_PROTOCOL).map(|v| v.to_str().expect("text").to_owned());
         let logs = [
             (headers(WEBSOCKET), Some((Format::Binary, None))),
             (ws("binary.k8s.io"), Some((Format::Binary, Some("binary.k8s.io")))),
@@ -242,27 +248,27 @@ mod tests {
             (ws("x"), None),
         ];
         for (request, expected) in logs {
-            let answer = log(&request).ok().map(|(format, answer)| (format, named(&answer)));
-            assert_eq!(answer, expected.map(|(f, name)| (f, name.map(str::to_owned))), "{request:?}");
+            let response = log(&request).ok().map(|(format, response)| (format, protocol_of(&response)));
+            assert_eq!(response, expected.map(|(f, name)| (f, name.map(str::to_owned))), "{request:?}");
         }
         for (request, expected) in [(headers(WEBSOCKET), None), (ws("x"), Some("x")), (ws("x, y"), Some("x"))] {
-            assert_eq!(named(&watch(&request).expect("accepted")).as_deref(), expected);
+            assert_eq!(protocol_of(&watch(&request).expect("accepted")).as_deref(), expected);
         }
     }
 
     /// The key and the response are the example of RFC 6455, section 1.3.
     #[test]
-    fn the_answer_proves_that_the_key_was_read() {
+    fn accept_header_is_derived_from_the_key() {
         let a = remote_command(&headers(WEBSOCKET)).expect("accepted");
         assert_eq!(a.headers[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         assert!(!a.headers.contains_key(SEC_WEBSOCKET_PROTOCOL));
     }
 
     #[test]
-    fn our_spdy_request_is_one_that_we_accept() {
-        let answer = remote_command(&spdy_request(REMOTE_COMMAND_V4)).expect("accepted").headers;
-        assert!(check_spdy_answer(StatusCode::SWITCHING_PROTOCOLS, &answer, REMOTE_COMMAND_V4).is_ok());
-        assert!(check_spdy_answer(StatusCode::OK, &answer, REMOTE_COMMAND_V4).is_err());
-        assert!(check_spdy_answer(StatusCode::SWITCHING_PROTOCOLS, &answer, PORT_FORWARD).is_err());
+    fn generated_spdy_request_is_accepted() {
+        let response = remote_command(&spdy_request(REMOTE_COMMAND_V4)).expect("accepted").headers;
+        assert!(check_spdy_answer(StatusCode::SWITCHING_PROTOCOLS, &response, REMOTE_COMMAND_V4).is_ok());
+        assert!(check_spdy_answer(StatusCode::OK, &response, REMOTE_COMMAND_V4).is_err());
+        assert!(check_spdy_answer(StatusCode::SWITCHING_PROTOCOLS, &response, PORT_FORWARD).is_err());
     }
 }

@@ -8,28 +8,28 @@ use bytes::Bytes;
 /// Forwards data until one side ends. Returns the open session and the reason if the channel was interrupted,
 /// so that the caller can send the final status and close the session. The channel is closed on return.
 ///
-/// `status` converts data of the error stream, for peers that use another format.
+/// `convert_status` converts data of the error stream, for peers that use another format.
 pub async fn remote_command(
     session: Session,
     channel: mux::Channel,
-    status: impl Fn(Bytes) -> Bytes,
+    convert_status: impl Fn(Bytes) -> Bytes,
 ) -> (Session, Option<ChannelError>) {
     let Session { mut sender, mut receiver } = session;
     let mux::Channel { sender: to_channel, receiver: mut from_channel } = channel;
     // The session's streams may all end while the channel still sends data, and vice versa. Only a lost side
     // ends both directions.
-    let ended = tokio::select! {
+    let channel_error = tokio::select! {
         () = session_to_channel(&mut receiver, &to_channel) => None,
-        ended = channel_to_session(&mut from_channel, &mut sender, status) => ended,
+        channel_error = channel_to_session(&mut from_channel, &mut sender, convert_status) => channel_error,
     };
     to_channel.close("");
-    (Session { sender, receiver }, ended)
+    (Session { sender, receiver }, channel_error)
 }
 
 /// Returns when the session's peer has gone or sent malformed data.
 async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
     loop {
-        let done = match from.next().await {
+        let result = match from.next().await {
             Ok(Some(StreamEvent::Data(c, bytes))) => to.send(c.number().into(), bytes).await,
             Ok(Some(StreamEvent::End(c))) => to.end(c.number().into()),
             Ok(None) => return,
@@ -38,7 +38,7 @@ async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
                 return;
             }
         };
-        if done.is_err() {
+        if result.is_err() {
             // The other direction receives the reason and returns it.
             return std::future::pending().await;
         }
@@ -50,7 +50,7 @@ async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
 async fn channel_to_session(
     from: &mut mux::Receiver,
     to: &mut Sender,
-    status: impl Fn(Bytes) -> Bytes,
+    convert_status: impl Fn(Bytes) -> Bytes,
 ) -> Option<ChannelError> {
     loop {
         let data = match from.recv().await {
@@ -59,13 +59,14 @@ async fn channel_to_session(
             Err(error) => return Some(error),
         };
         let Some(channel) = Channel::from_number(data.stream) else { continue };
-        let bytes = if channel == Channel::Error && !data.bytes.is_empty() { status(data.bytes) } else { data.bytes };
+        let bytes =
+            if channel == Channel::Error && !data.bytes.is_empty() { convert_status(data.bytes) } else { data.bytes };
         let sent = if bytes.is_empty() { Ok(()) } else { to.send(channel, bytes).await };
-        let done = match sent {
+        let result = match sent {
             Ok(()) if data.end => to.end(channel).await,
             other => other,
         };
-        if done.is_err() && !matches!(channel, Channel::Stdin | Channel::Resize) {
+        if result.is_err() && !matches!(channel, Channel::Stdin | Channel::Resize) {
             return None;
         }
     }
@@ -82,9 +83,9 @@ mod tests {
 
     /// `head` reads its input partially, and writes most of its output afterwards.
     #[tokio::test]
-    async fn a_process_that_has_closed_its_input_is_heard_to_its_end() {
-        let wanted = StreamOptions { stdin: true, stdout: true, stderr: false, tty: false };
-        let (ours, runtime) = tokio::io::duplex(4096);
+    async fn all_output_arrives_after_a_process_closes_its_input() {
+        let options = StreamOptions { stdin: true, stdout: true, stderr: false, tty: false };
+        let (node_io, runtime) = tokio::io::duplex(4096);
         let mut runtime = Connection::new(runtime, Role::Server, Limits::default()).expect("runtime");
         let accept = async {
             let mut streams = std::collections::HashMap::new();
@@ -94,10 +95,11 @@ mod tests {
             }
             streams
         };
-        let (session, mut streams) = tokio::join!(Session::open(ours, Framing::Spdy, wanted), accept);
+        let (session, mut streams) = tokio::join!(Session::open(node_io, Framing::Spdy, options), accept);
         let (node, server) = pair();
         let (channel, mut client) = (node.register(1).expect("node"), server.register(1).expect("server"));
-        let relayed = tokio::spawn(remote_command(session.expect("session"), channel, |status| status));
+        let relay_task =
+            tokio::spawn(remote_command(session.expect("session"), channel, |convert_status| convert_status));
 
         drop(streams.remove("stdin"));
         for _ in 0..10 {
@@ -105,18 +107,18 @@ mod tests {
             client.sender.send(0, Bytes::from_static(b"nobody reads this")).await.expect("stdin");
         }
         let mut stdout = streams.remove("stdout").expect("stdout");
-        let said = tokio::spawn(async move {
+        let runtime_task = tokio::spawn(async move {
             stdout.send.send(Bytes::from(vec![b'x'; 1_000_000])).await.expect("stdout");
             stdout.send.end().await.expect("end");
             runtime.close().await;
         });
-        let mut got = 0;
+        let mut received = 0;
         while let Ok(Some(data)) = client.receiver.recv().await {
-            got += data.bytes.len();
+            received += data.bytes.len();
         }
-        assert_eq!(got, 1_000_000);
-        let (session, _) = relayed.await.expect("relay");
+        assert_eq!(received, 1_000_000);
+        let (session, _) = relay_task.await.expect("relay");
         session.close().await;
-        said.await.expect("runtime");
+        runtime_task.await.expect("runtime");
     }
 }

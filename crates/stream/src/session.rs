@@ -74,7 +74,7 @@ impl StreamOptions {
             (Channel::Stderr, self.stderr && !self.tty),
             (Channel::Resize, self.tty),
         ];
-        all.into_iter().filter(|(_, wanted)| *wanted).map(|(c, _)| c)
+        all.into_iter().filter(|(_, is_requested)| *is_requested).map(|(c, _)| c)
     }
 }
 
@@ -107,7 +107,7 @@ enum Outgoing {
 }
 
 enum Incoming {
-    Spdy { streams: SelectAll<BoxStream<'static, Chunk>>, gone: CancellationToken, role: Role },
+    Spdy { streams: SelectAll<BoxStream<'static, Chunk>>, connection_closed: CancellationToken, role: Role },
     WebSocket { stream: MessageStream, protocol: Subprotocol, role: Role },
 }
 
@@ -118,18 +118,18 @@ impl Session {
     /// Starts the server's side of an upgraded transport. Waits for the client to open its streams.
     ///
     /// # Errors
-    /// If the client opens other streams than `wanted`, or opens them too late.
-    pub async fn accept<T: Io>(io: T, framing: Framing, wanted: StreamOptions) -> Result<Self, Error> {
+    /// If the client opens other streams than `options`, or opens them too late.
+    pub async fn accept<T: Io>(io: T, framing: Framing, options: StreamOptions) -> Result<Self, Error> {
         match framing {
-            Framing::Spdy => Self::accept_spdy(Connection::new(io, Role::Server, Limits::default())?, wanted).await,
+            Framing::Spdy => Self::accept_spdy(Connection::new(io, Role::Server, Limits::default())?, options).await,
             Framing::SpdyInWebSocket => {
                 let io = Tunnel::new(websocket::open(io, Role::Server).await);
-                Self::accept_spdy(Connection::new(io, Role::Server, Limits::default())?, wanted).await
+                Self::accept_spdy(Connection::new(io, Role::Server, Limits::default())?, options).await
             }
             Framing::Channels(protocol) => {
                 let mut session = Self::over_websocket(websocket::open(io, Role::Server).await, protocol, Role::Server);
                 // An empty first message tells the client that the connection is established.
-                let first = wanted.channels().find(|c| *c != Channel::Error && !c.is_read_by(Role::Server));
+                let first = options.channels().find(|c| *c != Channel::Error && !c.is_read_by(Role::Server));
                 session.sender.send(first.unwrap_or(Channel::Error), Bytes::new()).await?;
                 Ok(session)
             }
@@ -139,7 +139,7 @@ impl Session {
     ///
     /// # Errors
     /// If the server does not accept them.
-    pub async fn open<T: Io>(io: T, framing: Framing, wanted: StreamOptions) -> Result<Self, Error> {
+    pub async fn open<T: Io>(io: T, framing: Framing, options: StreamOptions) -> Result<Self, Error> {
         let connection = match framing {
             Framing::Spdy => Connection::new(io, Role::Client, Limits::default())?,
             Framing::SpdyInWebSocket => {
@@ -150,28 +150,30 @@ impl Session {
             }
         };
         let mut streams = Vec::new();
-        for channel in wanted.channels() {
+        for channel in options.channels() {
             let stream = connection.open(Headers::new([("streamtype", channel.stream_type())])).await?;
             streams.push((channel, stream.send, stream.recv));
         }
         Ok(Self::over_spdy(connection, streams, Role::Client))
     }
 
-    async fn accept_spdy(mut connection: Connection, wanted: StreamOptions) -> Result<Self, Error> {
-        let mut missing: Vec<Channel> = wanted.channels().collect();
+    async fn accept_spdy(mut connection: Connection, options: StreamOptions) -> Result<Self, Error> {
+        let mut missing: Vec<Channel> = options.channels().collect();
         let mut streams = Vec::new();
-        let all = async {
+        let accept_all = async {
             while !missing.is_empty() {
                 let stream = connection.accept().await?.ok_or(Error::Closed)?;
                 let name = stream.headers.get("streamtype").unwrap_or_default();
-                let Some(at) = missing.iter().position(|c| c.stream_type() == name) else {
+                let Some(index) = missing.iter().position(|c| c.stream_type() == name) else {
                     return Err(Error::UnexpectedStream(name.to_owned()));
                 };
-                streams.push((missing.swap_remove(at), stream.send, stream.recv));
+                streams.push((missing.swap_remove(index), stream.send, stream.recv));
             }
             Ok(())
         };
-        tokio::time::timeout(STREAMS_DEADLINE, all).await.map_err(|_| Error::TimedOut("the client's streams"))??;
+        tokio::time::timeout(STREAMS_DEADLINE, accept_all)
+            .await
+            .map_err(|_| Error::TimedOut("the client's streams"))??;
         connection.stop_accepting();
         Ok(Self::over_spdy(connection, streams, Role::Server))
     }
@@ -183,9 +185,9 @@ impl Session {
             outgoing.push((channel, send));
             incoming.push(chunks(channel, recv));
         }
-        let gone = connection.closed();
+        let connection_closed = connection.closed();
         let sender = Sender(Outgoing::Spdy { connection, streams: outgoing });
-        Self { sender, receiver: Receiver(Incoming::Spdy { streams: incoming, gone, role }) }
+        Self { sender, receiver: Receiver(Incoming::Spdy { streams: incoming, connection_closed, role }) }
     }
 
     fn over_websocket<T: Io>(socket: WebSocketStream<T>, protocol: Subprotocol, role: Role) -> Self {
@@ -274,31 +276,31 @@ impl Receiver {
     /// If the peer sent malformed data.
     pub async fn next(&mut self) -> Result<Option<StreamEvent>, Error> {
         match &mut self.0 {
-            Incoming::Spdy { streams, gone, role } => {
+            Incoming::Spdy { streams, connection_closed, role } => {
                 while let Some((channel, item)) = streams.next().await {
-                    let ours = channel.is_read_by(*role);
+                    let is_inbound = channel.is_read_by(*role);
                     match item {
-                        Ok(Some(bytes)) if ours => return Ok(Some(StreamEvent::Data(channel, bytes))),
+                        Ok(Some(bytes)) if is_inbound => return Ok(Some(StreamEvent::Data(channel, bytes))),
                         // Servers reset streams when they have sent everything.
-                        Ok(None) | Err(Error::Reset(_)) if ours => return Ok(Some(StreamEvent::End(channel))),
+                        Ok(None) | Err(Error::Reset(_)) if is_inbound => return Ok(Some(StreamEvent::End(channel))),
                         // One stream was interrupted. The others may still receive data.
                         _ => {}
                     }
                 }
                 // A client that has ended all its streams still waits for the server's data.
                 if *role == Role::Server {
-                    gone.cancelled().await;
+                    connection_closed.cancelled().await;
                 }
                 Ok(None)
             }
             Incoming::WebSocket { stream, protocol, role } => {
                 while let Some(message) = stream.next().await {
-                    let said = match message {
+                    let parsed = match message {
                         Ok(m) => protocol.parse(m)?,
                         Err(Error::Closed | Error::Io(_)) => return Ok(None),
                         Err(e) => return Err(e),
                     };
-                    match said {
+                    match parsed {
                         ChannelMessage::Close => return Ok(None),
                         ChannelMessage::Ignored => {}
                         ChannelMessage::Data(n, bytes) => match Channel::from_number(n.into()) {

@@ -29,10 +29,10 @@ const FRAMINGS: [Framing; 6] = [
 const ALL: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
 const TTY: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: true };
 
-async fn sessions(framing: Framing, wanted: StreamOptions) -> (Session, Session) {
+async fn sessions(framing: Framing, options: StreamOptions) -> (Session, Session) {
     let (client, server) = duplex(4096);
     let (client, server) =
-        tokio::join!(Session::open(client, framing, wanted), Session::accept(server, framing, wanted));
+        tokio::join!(Session::open(client, framing, options), Session::accept(server, framing, options));
     (client.expect("client"), server.expect("server"))
 }
 
@@ -60,13 +60,13 @@ async fn echo(mut session: Session) {
 }
 
 async fn collect(session: &mut Session) -> [Vec<u8>; 5] {
-    let mut all: [Vec<u8>; 5] = Default::default();
+    let mut outputs: [Vec<u8>; 5] = Default::default();
     while let Some(item) = session.receiver.next().await.expect("item") {
         if let StreamEvent::Data(channel, bytes) = item {
-            all[usize::from(channel.number())].extend_from_slice(&bytes);
+            outputs[usize::from(channel.number())].extend_from_slice(&bytes);
         }
     }
-    all
+    outputs
 }
 
 #[tokio::test]
@@ -80,8 +80,12 @@ async fn a_command_runs_over_every_framing() {
         } else {
             client.sender.end(Channel::Stdin).await.expect("half-close");
         }
-        let all = collect(&mut client).await;
-        assert_eq!(all.map(|b| String::from_utf8(b).expect("text")), ["", "hello\n", "bye", "done", ""], "{framing:?}");
+        let outputs = collect(&mut client).await;
+        assert_eq!(
+            outputs.map(|b| String::from_utf8(b).expect("text")),
+            ["", "hello\n", "bye", "done", ""],
+            "{framing:?}"
+        );
         client.close().await;
         server.await.expect("server");
     }
@@ -97,10 +101,10 @@ async fn a_terminal_has_sizes_and_no_stderr() {
         // the reader.
         tokio::task::yield_now().await;
         client.sender.send(Channel::Stdin, Bytes::from("exit\n")).await.expect("send");
-        let all = collect(&mut client).await;
-        assert!(all[3].starts_with(b"done"), "{framing:?}");
+        let outputs = collect(&mut client).await;
+        assert!(outputs[3].starts_with(b"done"), "{framing:?}");
         if framing == Framing::Spdy {
-            assert!(all[2].is_empty(), "no stderr stream with a terminal");
+            assert!(outputs[2].is_empty(), "no stderr stream with a terminal");
         }
         client.close().await;
         server.await.expect("server");
@@ -109,7 +113,7 @@ async fn a_terminal_has_sizes_and_no_stderr() {
 
 /// Sends more data than all buffers hold together. All of it arrives although the reader starts late.
 #[tokio::test]
-async fn a_megabyte_arrives_whole() {
+async fn data_larger_than_all_buffers_arrives_intact() {
     for framing in FRAMINGS {
         let (mut client, mut server) = sessions(framing, ALL).await;
         let data: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 251) as u8).collect();
@@ -120,8 +124,8 @@ async fn a_megabyte_arrives_whole() {
             }
             server.close().await;
         });
-        let all = collect(&mut client).await;
-        assert!(all[1] == data, "{framing:?}: {} bytes", all[1].len());
+        let outputs = collect(&mut client).await;
+        assert!(outputs[1] == data, "{framing:?}: {} bytes", outputs[1].len());
         client.close().await;
         server.await.expect("server");
     }
@@ -129,7 +133,7 @@ async fn a_megabyte_arrives_whole() {
 
 /// A container runtime closes the connection after its last data. The data is read later and must be complete.
 #[tokio::test]
-async fn all_is_read_that_was_said_before_the_connection_ended() {
+async fn data_sent_before_the_connection_closed_is_received() {
     let (client, server) = duplex(4096);
     let server = async {
         let mut server = Connection::new(server, Role::Server, Limits::default()).expect("server");
@@ -162,27 +166,27 @@ struct Peer {
 
 impl Peer {
     fn connect(role: Role) -> (Connection, Self) {
-        let ((ours_read, says), (ours_write, hears)) = (duplex(4096), duplex(4096));
-        let io = tokio::io::join(ours_read, ours_write);
+        let ((connection_read, writer), (connection_write, reader)) = (duplex(4096), duplex(4096));
+        let io = tokio::io::join(connection_read, connection_write);
         let connection = Connection::new(io, role, Limits::default()).expect("connection");
-        (connection, Self { encoder: Encoder::new().expect("encoder"), writer: says, reader: hears })
+        (connection, Self { encoder: Encoder::new().expect("encoder"), writer, reader })
     }
 
-    async fn say(&mut self, frame: Frame) {
+    async fn send_frame(&mut self, frame: Frame) {
         let mut bytes = BytesMut::new();
         self.encoder.encode(frame, &mut bytes).expect("encode");
         self.writer.write_all(&bytes).await.expect("said");
     }
 
     /// Sends half a megabyte on the first stream.
-    async fn say_much(&mut self) {
+    async fn send_bulk_data(&mut self) {
         for _ in 0..50 {
-            self.say(Frame::Data { id: 1, fin: false, bytes: vec![b'x'; 10_000].into() }).await;
+            self.send_frame(Frame::Data { id: 1, fin: false, bytes: vec![b'x'; 10_000].into() }).await;
         }
     }
 }
 
-async fn count(stream: &mut Stream) -> usize {
+async fn count_bytes(stream: &mut Stream) -> usize {
     let mut received = 0;
     while let Ok(Some(bytes)) = stream.recv.recv().await {
         received += bytes.len();
@@ -195,14 +199,14 @@ async fn count(stream: &mut Stream) -> usize {
 #[tokio::test]
 async fn a_failed_write_loses_nothing_that_was_received() {
     let (mut connection, mut peer) = Peer::connect(Role::Server);
-    peer.say(Frame::SynStream { id: 1, fin: false, unidirectional: false, headers: Headers::default() }).await;
+    peer.send_frame(Frame::SynStream { id: 1, fin: false, unidirectional: false, headers: Headers::default() }).await;
     let mut stream = connection.accept().await.expect("accept").expect("stream");
     peer.reader = duplex(1).0;
-    let saying = async {
-        peer.say_much().await;
+    let send_and_close = async {
+        peer.send_bulk_data().await;
         drop(peer);
     };
-    assert_eq!(tokio::join!(count(&mut stream), saying).0, 500_000);
+    assert_eq!(tokio::join!(count_bytes(&mut stream), send_and_close).0, 500_000);
 }
 
 /// Any data that reaches a container runtime after it has closed its socket makes its kernel drop the data that
@@ -211,18 +215,18 @@ async fn a_failed_write_loses_nothing_that_was_received() {
 async fn a_client_that_only_reads_writes_nothing() {
     let (connection, mut peer) = Peer::connect(Role::Client);
     let reply = Frame::SynReply { id: 1, fin: false, headers: Headers::default() };
-    let (stream, ()) = tokio::join!(connection.open(Headers::default()), peer.say(reply));
+    let (stream, ()) = tokio::join!(connection.open(Headers::default()), peer.send_frame(reply));
     let mut stream = stream.expect("open");
-    let mut heard = [0; 4096];
-    let opening = peer.reader.read(&mut heard).await.expect("the opened stream");
-    assert!(opening > 0);
-    let saying = async {
-        peer.say_much().await;
+    let mut buffer = [0; 4096];
+    let syn_stream_len = peer.reader.read(&mut buffer).await.expect("the opened stream");
+    assert!(syn_stream_len > 0);
+    let send_and_close = async {
+        peer.send_bulk_data().await;
         peer.writer.shutdown().await.expect("the end");
     };
-    assert_eq!(tokio::join!(count(&mut stream), saying).0, 500_000);
+    assert_eq!(tokio::join!(count_bytes(&mut stream), send_and_close).0, 500_000);
     drop(connection);
-    assert_eq!(peer.reader.read(&mut heard).await.expect("the end"), 0);
+    assert_eq!(peer.reader.read(&mut buffer).await.expect("the end"), 0);
 }
 
 /// A slow reader (`kubectl exec … | less`) receives all data and a clean end.
@@ -271,33 +275,34 @@ async fn a_reader_that_does_not_read_stops_the_sender() {
     let limits = Limits { window: 10_000, ..Limits::default() };
     let client = Connection::new(client, Role::Client, limits).expect("client");
     let mut server = Connection::new(server, Role::Server, limits).expect("server");
-    let (mut ours, theirs) =
+    let (mut client_stream, server_stream) =
         tokio::join!(async { client.open(Headers::default()).await.expect("open") }, server.accept());
-    let mut theirs = theirs.expect("accept").expect("stream");
-    let sending = tokio::time::timeout(Duration::from_secs(1), ours.send.send(vec![1; 1_000_000].into())).await;
-    assert!(sending.is_err(), "the window must bind");
+    let mut server_stream = server_stream.expect("accept").expect("stream");
+    let send_result =
+        tokio::time::timeout(Duration::from_secs(1), client_stream.send.send(vec![1; 1_000_000].into())).await;
+    assert!(send_result.is_err(), "the window must bind");
     let mut received = 0;
-    while let Ok(chunk) = tokio::time::timeout(Duration::from_secs(1), theirs.recv.recv()).await {
+    while let Ok(chunk) = tokio::time::timeout(Duration::from_secs(1), server_stream.recv.recv()).await {
         received += chunk.expect("recv").map_or(0, |b| b.len());
     }
     assert_eq!(received, 10_000);
 }
 
 #[tokio::test]
-async fn streams_end_in_halves_and_by_reset() {
+async fn streams_can_be_half_closed_and_reset() {
     let (client, server) = duplex(4096);
     let client = Connection::new(client, Role::Client, Limits::default()).expect("client");
     let mut server = Connection::new(server, Role::Server, Limits::default()).expect("server");
-    let (mut ours, theirs) =
+    let (mut client_stream, server_stream) =
         tokio::join!(async { client.open(Headers::default()).await.expect("open") }, server.accept());
-    let mut theirs = theirs.expect("accept").expect("stream");
-    ours.send.end().await.expect("end");
-    assert!(matches!(ours.send.send(Bytes::from("late")).await, Err(Error::Closed)));
-    assert_eq!(theirs.recv.recv().await.expect("end"), None);
-    theirs.send.send(Bytes::from("still here")).await.expect("send");
-    assert_eq!(ours.recv.recv().await.expect("data"), Some(Bytes::from("still here")));
-    drop(theirs);
-    assert!(matches!(ours.recv.recv().await, Err(Error::Reset(5))));
+    let mut server_stream = server_stream.expect("accept").expect("stream");
+    client_stream.send.end().await.expect("end");
+    assert!(matches!(client_stream.send.send(Bytes::from("late")).await, Err(Error::Closed)));
+    assert_eq!(server_stream.recv.recv().await.expect("end"), None);
+    server_stream.send.send(Bytes::from("still here")).await.expect("send");
+    assert_eq!(client_stream.recv.recv().await.expect("data"), Some(Bytes::from("still here")));
+    drop(server_stream);
+    assert!(matches!(client_stream.recv.recv().await, Err(Error::Reset(5))));
 }
 
 #[tokio::test]
@@ -306,11 +311,11 @@ async fn too_many_streams_are_refused() {
     let client = Connection::new(client, Role::Client, Limits::default()).expect("client");
     let mut server = Connection::new(server, Role::Server, Limits { streams: 2, ..Limits::default() }).expect("server");
     let serve = tokio::spawn(async move {
-        let mut held = Vec::new();
+        let mut streams = Vec::new();
         while let Ok(Some(s)) = server.accept().await {
-            held.push(s);
+            streams.push(s);
         }
-        held.len()
+        streams.len()
     });
     let first = client.open(Headers::default()).await.expect("first");
     let second = client.open(Headers::default()).await.expect("second");
@@ -321,7 +326,7 @@ async fn too_many_streams_are_refused() {
 }
 
 #[tokio::test]
-async fn forwards_are_pairs() {
+async fn each_forwarded_connection_has_a_data_and_an_error_stream() {
     for framing in [Framing::Spdy, Framing::SpdyInWebSocket] {
         let (client, server) = duplex(4096);
         let (client, server) =
@@ -386,8 +391,8 @@ async fn each_port_of_a_websocket_has_a_channel_for_data_and_one_for_errors() {
             echoes.join_all().await.len()
         });
         let mut expect = async |channel, bytes: &[u8]| {
-            let got = client.next().await.expect("open").expect("a message");
-            assert_eq!(got, message(protocol, channel, bytes));
+            let received = client.next().await.expect("open").expect("a message");
+            assert_eq!(received, message(protocol, channel, bytes));
             if channel == 3 && bytes.len() == 2 {
                 // Data for an error channel or an unknown channel is ignored.
                 for (channel, bytes) in [(1, "x"), (9, "x"), (0, "one"), (2, "two")] {
@@ -431,7 +436,7 @@ async fn output_comes_in_messages_until_it_ends() {
 }
 
 #[tokio::test]
-async fn output_ends_with_its_client() {
+async fn output_stops_when_the_client_closes() {
     let (client, server) = duplex(4096);
     let mut client = websocket::open(client, Role::Client).await;
     let server = tokio::spawn(output::send_all(server, Format::Text, futures::stream::pending()));
@@ -449,8 +454,8 @@ async fn half_pairs_expire() {
     let mut server = Forwarder::new(server, Framing::Spdy, Role::Server).await.expect("server");
     let server = tokio::spawn(async move { server.accept().await });
     // The reset may arrive before the acceptance.
-    if let Ok(mut wrong) = client.open(Headers::new([("streamtype", "data"), ("port", "http")])).await {
-        assert!(matches!(wrong.recv.recv().await, Err(Error::Reset(_))));
+    if let Ok(mut invalid_stream) = client.open(Headers::new([("streamtype", "data"), ("port", "http")])).await {
+        assert!(matches!(invalid_stream.recv.recv().await, Err(Error::Reset(_))));
     }
     let mut half =
         client.open(Headers::new([("streamtype", "data"), ("port", "80"), ("requestid", "1")])).await.expect("open");

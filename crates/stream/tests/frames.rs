@@ -23,7 +23,7 @@ fn encode_all(frames: impl IntoIterator<Item = Frame>) -> Vec<u8> {
 
 /// Frames without headers have exactly one encoding, so encoding and decoding are tested together.
 #[test]
-fn plain_frames_have_these_bytes() {
+fn frames_without_headers_have_the_expected_encoding() {
     let cases: &[(Frame, &str)] = &[
         (Frame::RstStream { id: 5, status: 3 }, "80030003000000080000000500000003"),
         (Frame::Ping(7), "800300060000000400000007"),
@@ -42,7 +42,7 @@ fn plain_frames_have_these_bytes() {
 
 /// Two SYN_STREAMs and a SYN_REPLY whose header blocks were compressed by another zlib implementation.
 #[test]
-fn header_frames_of_another_zlib_are_read() {
+fn headers_compressed_by_another_zlib_are_decoded() {
     let bytes = concat!(
         "80030001000000280000000100000000000078f9e3c6a7c202a62346703a2b294a4dcc851625aca9a08006000000ffff",
         "800300010000001700000003000000000000c22e555c02cc2e00000000ffff",
@@ -68,12 +68,12 @@ fn frames_may_arrive_in_any_pieces() {
         Frame::Ping(1),
     ];
     let bytes = encode_all(frames.clone());
-    let (mut decoder, mut buffer, mut seen) = (Decoder::default(), BytesMut::new(), Vec::new());
+    let (mut decoder, mut buffer, mut decoded) = (Decoder::default(), BytesMut::new(), Vec::new());
     for byte in bytes {
         buffer.extend_from_slice(&[byte]);
-        seen.extend(decoder.decode(&mut buffer).expect("decode"));
+        decoded.extend(decoder.decode(&mut buffer).expect("decode"));
     }
-    assert_eq!(seen, frames);
+    assert_eq!(decoded, frames);
 }
 
 /// A data frame may announce 16 MiB. The decoder returns the available bytes and buffers no more.
@@ -133,8 +133,8 @@ fn random_and_mutated_bytes_never_panic() {
     for _ in 0..20_000 {
         let mut bytes = valid.clone();
         for _ in 0..1 + next() % 4 {
-            let at = next() % bytes.len();
-            bytes[at] = next() as u8;
+            let index = next() % bytes.len();
+            bytes[index] = next() as u8;
         }
         bytes.truncate(next() % (bytes.len() + 1));
         match decode_all(&bytes) {

@@ -14,21 +14,22 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The verbs that need a call.
-const CALLS: [&str; 4] = ["change", "change-more", "review", "accept"];
+const VERBS_NEEDING_CALL: [&str; 4] = ["change", "change-more", "review", "accept"];
 
 /// Allows everything, but some verbs only after a call.
 #[derive(Default)]
 struct CallingAuthorizer(Mutex<HashSet<String>>);
 
 impl Authorizer for CallingAuthorizer {
-    fn authorize(&self, asked: &Attributes, _: &dyn Lister) -> Decision {
-        let needs_call = CALLS.contains(&asked.verb.as_str()) && !self.0.lock().contains(&asked.verb);
+    fn authorize(&self, attributes: &Attributes, _: &dyn Lister) -> Decision {
+        let needs_call =
+            VERBS_NEEDING_CALL.contains(&attributes.verb.as_str()) && !self.0.lock().contains(&attributes.verb);
         if needs_call { Decision::Pending } else { Decision::Allow(String::new()) }
     }
-    fn resolve_pending<'a>(&'a self, asked: &'a Attributes, _: &'a dyn Lister) -> ExternalCall<'a> {
+    fn resolve_pending<'a>(&'a self, attributes: &'a Attributes, _: &'a dyn Lister) -> ExternalCall<'a> {
         Box::pin(async move {
             tokio::task::yield_now().await;
-            self.0.lock().insert(asked.verb.clone());
+            self.0.lock().insert(attributes.verb.clone());
         })
     }
     fn rules_for(&self, _: &UserInfo, _: &str, _: &dyn Lister) -> Value {
@@ -41,34 +42,39 @@ fn is_allowed(verb: &str) -> String {
 }
 
 /// Creates a policy for config maps and its binding.
-async fn create_policy(world: &TestServer, kind: &str, mut spec: Value, binding: Value) {
+async fn create_policy(server: &TestServer, kind: &str, mut spec: Value, binding: Value) {
     spec["matchConstraints"] = json!({"resourceRules": [
         {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]});
     for (resource, spec) in [(format!("{kind}policies"), spec), (format!("{kind}policybindings"), binding)] {
         let body = json!({"metadata": {"name": "checked"}, "spec": spec});
-        let made = world.call("POST", &format!("{CONFIGURATIONS}/{resource}"), &body).await;
-        assert_eq!(made.code, 201, "{}", made.text());
+        let created = server.call("POST", &format!("{CONFIGURATIONS}/{resource}"), &body).await;
+        assert_eq!(created.code, 201, "{}", created.text());
     }
 }
 
 #[tokio::test]
-async fn expressions_wait_for_the_answer_to_an_access_check() {
-    let world = Builder::default().authorizer(Arc::new(CallingAuthorizer::default())).start().await;
-    let answer = format!("{} ? 'yes' : 'no'", is_allowed("change-more"));
-    let label = format!("Object{{metadata: Object.metadata{{labels: {{'allowed': {answer}}}}}}}");
+async fn expressions_wait_for_the_result_of_an_access_check() {
+    let server = Builder::default().authorizer(Arc::new(CallingAuthorizer::default())).start().await;
+    let label_value = format!("{} ? 'yes' : 'no'", is_allowed("change-more"));
+    let label = format!("Object{{metadata: Object.metadata{{labels: {{'allowed': {label_value}}}}}}}");
     let mutating = json!({
         "reinvocationPolicy": "Never",
         "matchConditions": [{"name": "may", "expression": is_allowed("change")}],
         "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": label}}],
     });
-    create_policy(&world, "mutatingadmission", mutating, json!({"policyName": "checked"})).await;
+    create_policy(&server, "mutatingadmission", mutating, json!({"policyName": "checked"})).await;
     let validating = json!({"validations": [{"expression": is_allowed("accept")}]});
     let binding = json!({"policyName": "checked", "validationActions": ["Deny"]});
-    create_policy(&world, "validatingadmission", validating, binding).await;
+    create_policy(&server, "validatingadmission", validating, binding).await;
     let reviewer = Reviewer::start(|_, _| Reply::Deny("called")).await;
     let conditions = json!({"matchConditions": [{"name": "not", "expression": format!("!{}", is_allowed("review"))}]});
-    configure(&world, "Validating", vec![reviewer.hook("review", conditions)]).await;
+    configure(&server, "Validating", vec![reviewer.hook("review", conditions)]).await;
 
-    let made = world.call("POST", MAPS, &json!({"metadata": {"name": "a"}})).await;
-    assert_eq!((made.code, &made.json()["metadata"]["labels"]["allowed"]), (201, &json!("yes")), "{}", made.text());
+    let created = server.call("POST", MAPS, &json!({"metadata": {"name": "a"}})).await;
+    assert_eq!(
+        (created.code, &created.json()["metadata"]["labels"]["allowed"]),
+        (201, &json!("yes")),
+        "{}",
+        created.text()
+    );
 }

@@ -17,40 +17,40 @@ fn service(name: &str, address: &str) -> Value {
     service
 }
 
-async fn get(world: &TestServer, path: &str) -> Value {
-    world.call("GET", path, &Value::Null).await.json()
+async fn get(server: &TestServer, path: &str) -> Value {
+    server.call("GET", path, &Value::Null).await.json()
 }
 
 #[tokio::test]
-async fn an_address_is_an_object_that_comes_and_goes_with_its_service() {
-    let world = TestServer::start().await;
-    assert_eq!(world.call("POST", SERVICES, &service("web", "10.43.0.77")).await.code, 201);
-    let address = get(&world, &format!("{ADDRESSES}/10.43.0.77")).await;
+async fn ip_address_is_created_and_deleted_with_its_service() {
+    let server = TestServer::start().await;
+    assert_eq!(server.call("POST", SERVICES, &service("web", "10.43.0.77")).await.code, 201);
+    let address = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await;
     let parent = json!({"resource": "services", "namespace": "default", "name": "web"});
     assert_eq!(address["spec"]["parentRef"], parent);
     let labels = json!({"ipaddress.kubernetes.io/ip-family": "IPv4",
         "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"});
     assert_eq!(address["metadata"]["labels"], labels);
     assert!(address["metadata"]["resourceVersion"].is_string(), "{address}");
-    let mut external = get(&world, &format!("{SERVICES}/web")).await;
+    let mut external = get(&server, &format!("{SERVICES}/web")).await;
     external["spec"] = json!({"type": "ExternalName", "externalName": "example.com"});
-    assert_eq!(world.call("PUT", &format!("{SERVICES}/web"), &external).await.code, 200);
-    assert_eq!(get(&world, ADDRESSES).await["items"], json!([]), "without an address there is no object");
-    assert_eq!(world.call("POST", SERVICES, &service("next", "10.43.0.77")).await.code, 201);
-    assert_eq!(world.call("DELETE", &format!("{SERVICES}/next"), &Value::Null).await.code, 200);
-    assert_eq!(get(&world, ADDRESSES).await["items"], json!([]));
+    assert_eq!(server.call("PUT", &format!("{SERVICES}/web"), &external).await.code, 200);
+    assert_eq!(get(&server, ADDRESSES).await["items"], json!([]), "without an address there is no object");
+    assert_eq!(server.call("POST", SERVICES, &service("next", "10.43.0.77")).await.code, 201);
+    assert_eq!(server.call("DELETE", &format!("{SERVICES}/next"), &Value::Null).await.code, 200);
+    assert_eq!(get(&server, ADDRESSES).await["items"], json!([]));
 }
 
 #[tokio::test]
-async fn taken_and_out_of_range_values_are_refused_as_in_kubernetes() {
-    let world = TestServer::start().await;
-    let open = |name: &str, port: u16, address: &str| {
+async fn allocated_and_out_of_range_values_are_rejected_as_in_kubernetes() {
+    let server = TestServer::start().await;
+    let node_port_service = |name: &str, port: u16, address: &str| {
         let mut service = service(name, address);
         service["spec"]["type"] = "NodePort".into();
         service["spec"]["ports"][0]["nodePort"] = port.into();
         service
     };
-    assert_eq!(world.call("POST", SERVICES, &open("web", 30555, "10.43.0.77")).await.code, 201);
+    assert_eq!(server.call("POST", SERVICES, &node_port_service("web", 30555, "10.43.0.77")).await.code, 201);
     let cases = [
         (30555, "10.43.0.78", "spec.ports[0].nodePort: Invalid value: 30555: provided port is already allocated"),
         (
@@ -69,55 +69,55 @@ async fn taken_and_out_of_range_values_are_refused_as_in_kubernetes() {
             r#"spec.clusterIPs: Invalid value: ["10.9.0.1"]: failed to allocate IP 10.9.0.1: the provided network does not match the current range"#,
         ),
     ];
-    for (port, address, want) in cases {
-        let refused = world.call("POST", SERVICES, &open("next", port, address)).await.json();
-        assert_eq!(refused["message"], format!("Service \"next\" is invalid: {want}"));
+    for (port, address, expected) in cases {
+        let response = server.call("POST", SERVICES, &node_port_service("next", port, address)).await.json();
+        assert_eq!(response["message"], format!("Service \"next\" is invalid: {expected}"));
     }
 }
 
 #[tokio::test]
-async fn a_further_range_counts_at_once_and_a_deleted_one_gives_nothing_out() {
-    let world = TestServer::start().await;
-    let refused = world.call("POST", SERVICES, &service("early", "10.99.0.5")).await;
-    assert_eq!(code_and_reason(&refused), "422 Invalid");
+async fn new_service_cidr_is_usable_immediately_and_deleted_one_is_not() {
+    let server = TestServer::start().await;
+    let response = server.call("POST", SERVICES, &service("early", "10.99.0.5")).await;
+    assert_eq!(code_and_reason(&response), "422 Invalid");
     let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.99.0.0/29"]}});
-    assert_eq!(world.call("POST", RANGES, &range).await.code, 201);
-    assert_eq!(world.call("POST", SERVICES, &service("web", "10.99.0.5")).await.code, 201);
+    assert_eq!(server.call("POST", RANGES, &range).await.code, 201);
+    assert_eq!(server.call("POST", SERVICES, &service("web", "10.99.0.5")).await.code, 201);
     for edge in ["10.99.0.0", "10.99.0.7"] {
         assert_eq!(
-            code_and_reason(&world.call("POST", SERVICES, &service("edge", edge)).await),
+            code_and_reason(&server.call("POST", SERVICES, &service("edge", edge)).await),
             "422 Invalid",
             "{edge}"
         );
     }
-    assert_eq!(world.call("DELETE", &format!("{RANGES}/more"), &Value::Null).await.code, 200);
-    let stays = get(&world, &format!("{RANGES}/more")).await;
-    assert_eq!(stays["metadata"]["finalizers"], json!(["networking.k8s.io/service-cidr-finalizer"]));
-    assert_eq!(code_and_reason(&world.call("POST", SERVICES, &service("late", "10.99.0.6")).await), "422 Invalid");
+    assert_eq!(server.call("DELETE", &format!("{RANGES}/more"), &Value::Null).await.code, 200);
+    let terminating = get(&server, &format!("{RANGES}/more")).await;
+    assert_eq!(terminating["metadata"]["finalizers"], json!(["networking.k8s.io/service-cidr-finalizer"]));
+    assert_eq!(code_and_reason(&server.call("POST", SERVICES, &service("late", "10.99.0.6")).await), "422 Invalid");
 }
 
 #[tokio::test]
-async fn a_service_takes_an_address_of_each_family_it_asks_for() {
-    let stack = "10.43.0.0/16,fd43::/112".parse().expect("ranges");
-    let world = Builder::default().configure(|c| c.ranges.services = stack).start().await;
-    let mut both = objects::service("both");
-    both["spec"]["ipFamilyPolicy"] = "PreferDualStack".into();
-    let both = world.call("POST", SERVICES, &both).await.json();
-    let addresses = both["spec"]["clusterIPs"].as_array().expect("addresses").clone();
-    assert_eq!((addresses.len(), &addresses[0]), (2, &both["spec"]["clusterIP"]));
+async fn service_gets_an_address_for_each_requested_family() {
+    let ranges = "10.43.0.0/16,fd43::/112".parse().expect("ranges");
+    let server = Builder::default().configure(|c| c.ranges.services = ranges).start().await;
+    let mut dual_stack = objects::service("both");
+    dual_stack["spec"]["ipFamilyPolicy"] = "PreferDualStack".into();
+    let dual_stack = server.call("POST", SERVICES, &dual_stack).await.json();
+    let addresses = dual_stack["spec"]["clusterIPs"].as_array().expect("addresses").clone();
+    assert_eq!((addresses.len(), &addresses[0]), (2, &dual_stack["spec"]["clusterIP"]));
     assert!(addresses[1].as_str().is_some_and(|a| a.starts_with("fd43::")), "{addresses:?}");
-    assert_eq!(get(&world, ADDRESSES).await["items"].as_array().map(Vec::len), Some(2));
-    let mut one = both.clone();
-    one["spec"]["ipFamilyPolicy"] = "SingleStack".into();
-    let one = world.call("PUT", &format!("{SERVICES}/both"), &one).await.json();
-    assert_eq!(one["spec"]["clusterIPs"], json!([addresses[0]]));
-    assert_eq!(get(&world, ADDRESSES).await["items"].as_array().map(Vec::len), Some(1), "the second is free again");
+    assert_eq!(get(&server, ADDRESSES).await["items"].as_array().map(Vec::len), Some(2));
+    let mut single_stack = dual_stack.clone();
+    single_stack["spec"]["ipFamilyPolicy"] = "SingleStack".into();
+    let single_stack = server.call("PUT", &format!("{SERVICES}/both"), &single_stack).await.json();
+    assert_eq!(single_stack["spec"]["clusterIPs"], json!([addresses[0]]));
+    assert_eq!(get(&server, ADDRESSES).await["items"].as_array().map(Vec::len), Some(1), "the second is free again");
 }
 
 /// Waits until a key exists in the store, or until it does not.
-async fn wait_for_key(world: &TestServer, key: &[u8], there: bool) {
-    let mut watch = world.store.watch(Bytes::copy_from_slice(key), 0).expect("a watch");
-    while world.store.get(key).is_some() != there {
+async fn wait_for_key(server: &TestServer, key: &[u8], should_exist: bool) {
+    let mut watch = server.store.watch(Bytes::copy_from_slice(key), 0).expect("a watch");
+    while server.store.get(key).is_some() != should_exist {
         while !matches!(watch.next().await.expect("news"), WatchItem::Events(..)) {}
     }
 }
@@ -126,8 +126,8 @@ async fn wait_for_key(world: &TestServer, key: &[u8], there: bool) {
 async fn lost_and_leaked_allocations_are_repaired() {
     const LEAKED: &[u8] = b"/allocations/node-ports/TCP/30500";
     const ADDRESS: &[u8] = b"/registry/networking.k8s.io/ipaddresses/10.43.0.77";
-    let world = TestServer::start().await;
-    assert_eq!(world.call("POST", SERVICES, &service("web", "10.43.0.77")).await.code, 201);
+    let server = TestServer::start().await;
+    assert_eq!(server.call("POST", SERVICES, &service("web", "10.43.0.77")).await.code, 201);
     let put = |key: &'static [u8]| Op::Put {
         key: Bytes::from_static(key),
         value: Bytes::from_static(b"default/gone"),
@@ -136,17 +136,17 @@ async fn lost_and_leaked_allocations_are_repaired() {
         ttl: None,
     };
     let ops = vec![put(LEAKED), Op::Delete(Bytes::from_static(ADDRESS))];
-    world.store.txn(Txn { ops, ..Txn::default() }).await.expect("a broken store");
-    let served = serve(&world).await;
-    wait_for_key(&world, LEAKED, false).await;
-    wait_for_key(&world, ADDRESS, true).await;
-    let uid = get(&world, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"].clone();
-    assert_eq!(world.call("DELETE", &format!("{ADDRESSES}/10.43.0.77"), &Value::Null).await.code, 200);
-    wait_for_key(&world, ADDRESS, true).await;
-    assert_ne!(get(&world, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"], uid);
-    let mut stray = get(&world, &format!("{ADDRESSES}/10.43.0.77")).await;
+    server.store.txn(Txn { ops, ..Txn::default() }).await.expect("a broken store");
+    let served = serve(&server).await;
+    wait_for_key(&server, LEAKED, false).await;
+    wait_for_key(&server, ADDRESS, true).await;
+    let uid = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"].clone();
+    assert_eq!(server.call("DELETE", &format!("{ADDRESSES}/10.43.0.77"), &Value::Null).await.code, 200);
+    wait_for_key(&server, ADDRESS, true).await;
+    assert_ne!(get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"], uid);
+    let mut stray = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await;
     stray["metadata"] = json!({"name": "10.43.0.78", "labels": stray["metadata"]["labels"]});
-    assert_eq!(world.call("POST", ADDRESSES, &stray).await.code, 201);
-    wait_for_key(&world, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", false).await;
+    assert_eq!(server.call("POST", ADDRESSES, &stray).await.code, 201);
+    wait_for_key(&server, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", false).await;
     served.end().await;
 }

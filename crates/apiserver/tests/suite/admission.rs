@@ -17,76 +17,76 @@ const NODE: &str = "system:node:n1";
 
 /// Returns a server that issues tokens, with two nodes that have one pod each, `mine` and `theirs`. The
 /// authoriser allows everything, so only admission restricts a node.
-async fn nodes() -> TestServer {
+async fn server_with_two_nodes() -> TestServer {
     let config = TokenConfig::for_domain("cluster.local");
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
-    let world = Builder::default().issuer(Arc::new(issuer)).start().await;
+    let server = Builder::default().issuer(Arc::new(issuer)).start().await;
     for name in ["default", "builder"] {
         let account = json!({"metadata": {"name": name}});
-        create(&world, "/api/v1/namespaces/default/serviceaccounts", &account).await;
+        create(&server, "/api/v1/namespaces/default/serviceaccounts", &account).await;
     }
     for (pod, node) in [("mine", "n1"), ("theirs", "n2")] {
-        create(&world, "/api/v1/nodes", &objects::node(node)).await;
+        create(&server, "/api/v1/nodes", &objects::node(node)).await;
         let mut body = objects::pod(pod);
         body["spec"]["nodeName"] = node.into();
         body["spec"]["serviceAccountName"] = "default".into();
         let token = json!({"projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}, "name": "token"});
         body["spec"]["volumes"] = json!([token]);
-        create(&world, PODS, &body).await;
+        create(&server, PODS, &body).await;
     }
-    world
+    server
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_waits_for_the_service_account_of_a_new_namespace() {
-    let world = Builder::default().admission(|options| options.disable.clear()).start().await;
-    create(&world, "/api/v1/namespaces", &json!({"metadata": {"name": "new"}})).await;
+    let server = Builder::default().admission(|options| options.disable.clear()).start().await;
+    create(&server, "/api/v1/namespaces", &json!({"metadata": {"name": "new"}})).await;
     let account = json!({"metadata": {"name": "default"}});
     let pod = objects::pod("p");
-    let (pod, ()) = tokio::join!(world.call("POST", "/api/v1/namespaces/new/pods", &pod), async {
+    let (pod, ()) = tokio::join!(server.call("POST", "/api/v1/namespaces/new/pods", &pod), async {
         // The controller may take a while.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        create(&world, "/api/v1/namespaces/new/serviceaccounts", &account).await;
+        create(&server, "/api/v1/namespaces/new/serviceaccounts", &account).await;
     },);
     assert_eq!((pod.code, &pod.json()["spec"]["serviceAccountName"]), (201, &json!("default")), "{}", pod.text());
 }
 
 #[tokio::test]
-async fn the_plugin_decides_who_may_approve_for_a_signer() {
+async fn certificate_approval_plugin_requires_permission_for_the_signer() {
     for (disabled, code) in [(&[][..], 403), (&["CertificateApproval"][..], 200)] {
         let authorizer = Arc::new(UnionAuthorizer::new());
-        let world = Builder::default().authorizer(authorizer).without_plugins(disabled).start().await;
+        let server = Builder::default().authorizer(authorizer).without_plugins(disabled).start().await;
         let rule = json!({"apiGroups": ["certificates.k8s.io"], "resources": ["certificatesigningrequests/approval"],
             "verbs": ["patch"]});
         let role = json!({"metadata": {"name": "approver"}, "rules": [rule]});
-        create(&world, "/apis/rbac.authorization.k8s.io/v1/clusterroles", &role).await;
+        create(&server, "/apis/rbac.authorization.k8s.io/v1/clusterroles", &role).await;
         let jane = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "jane"});
         let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "approver"});
         let binding = json!({"metadata": {"name": "approver"}, "subjects": [jane], "roleRef": role});
-        create(&world, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await;
+        create(&server, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await;
         let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
         let pem = STANDARD.encode("-----BEGIN CERTIFICATE REQUEST-----");
         let spec = json!({"signerName": "example.com/x", "usages": ["client auth"], "request": pem});
-        create(&world, requests, &json!({"metadata": {"name": "r"}, "spec": spec})).await;
+        create(&server, requests, &json!({"metadata": {"name": "r"}, "spec": spec})).await;
 
         let condition = json!({"type": "Approved", "status": "True", "reason": "Known", "message": "It is known."});
         let approval = json!({"status": {"conditions": [condition]}});
-        let answer = world.call_as("jane", "PATCH", &format!("{requests}/r/approval"), &approval).await;
-        assert_eq!(answer.code, code, "{}", answer.text());
+        let response = server.call_as("jane", "PATCH", &format!("{requests}/r/approval"), &approval).await;
+        assert_eq!(response.code, code, "{}", response.text());
         if code == 403 {
-            let why = "user not permitted to approve requests with signerName \"example.com/x\"";
-            assert!(answer.text().contains(&why.replace('"', "\\\"")), "{}", answer.text());
+            let message = "user not permitted to approve requests with signerName \"example.com/x\"";
+            assert!(response.text().contains(&message.replace('"', "\\\"")), "{}", response.text());
         }
     }
 }
 
-async fn create(world: &TestServer, path: &str, body: &Value) {
-    let answer = world.call("POST", path, body).await;
-    assert_eq!(answer.code, 201, "{}", answer.text());
+async fn create(server: &TestServer, path: &str, body: &Value) {
+    let response = server.call("POST", path, body).await;
+    assert_eq!(response.code, 201, "{}", response.text());
 }
 
-async fn uid(world: &TestServer, pod: &str) -> String {
-    let pod = world.call("GET", &format!("{PODS}/{pod}"), &no_body()).await.json();
+async fn uid(server: &TestServer, pod: &str) -> String {
+    let pod = server.call("GET", &format!("{PODS}/{pod}"), &no_body()).await.json();
     pod["metadata"]["uid"].as_str().expect("a pod").to_owned()
 }
 
@@ -96,8 +96,8 @@ fn binding(pod: &str) -> Value {
 
 #[tokio::test]
 async fn a_node_cannot_mint_a_token_that_is_not_bound_to_its_own_pod() {
-    let world = nodes().await;
-    let (mine, theirs) = (uid(&world, "mine").await, uid(&world, "theirs").await);
+    let server = server_with_two_nodes().await;
+    let (mine, theirs) = (uid(&server, "mine").await, uid(&server, "theirs").await);
     let bound = |kind: &str, name: &str, uid: &str| json!({"kind": kind, "apiVersion": "v1", "name": name, "uid": uid});
     let cases = [
         ("default", bound("Pod", "mine", &mine), json!([]), 201),
@@ -111,19 +111,19 @@ async fn a_node_cannot_mint_a_token_that_is_not_bound_to_its_own_pod() {
         ("default", bound("Pod", "mine", &mine), json!(["vault"]), 403),
         ("builder", bound("Pod", "mine", &mine), json!([]), 403),
     ];
-    for (account, reference, audiences, want) in cases {
+    for (account, reference, audiences, expected) in cases {
         let path = format!("/api/v1/namespaces/default/serviceaccounts/{account}/token");
         let body = json!({"spec": {"boundObjectRef": reference, "audiences": audiences}});
-        let answer = world.call_as(NODE, "POST", &path, &body).await;
-        assert_eq!(answer.code, want, "{account} {body}: {}", answer.text());
-        assert_eq!(answer.json()["status"]["token"].is_string(), want == 201, "{account} {body}");
+        let response = server.call_as(NODE, "POST", &path, &body).await;
+        assert_eq!(response.code, expected, "{account} {body}: {}", response.text());
+        assert_eq!(response.json()["status"]["token"].is_string(), expected == 201, "{account} {body}");
     }
 }
 
 #[tokio::test]
 async fn a_node_cannot_bind_pods_or_connect_to_them() {
-    let world = nodes().await;
-    create(&world, PODS, &objects::pod("free")).await;
+    let server = server_with_two_nodes().await;
+    create(&server, PODS, &objects::pod("free")).await;
     let cases = [
         ("POST", format!("{PODS}/free/binding"), binding("free")),
         ("POST", "/api/v1/namespaces/default/bindings".into(), binding("free")),
@@ -137,65 +137,65 @@ async fn a_node_cannot_bind_pods_or_connect_to_them() {
         ("PATCH", format!("{PODS}/mine"), json!({"metadata": {"labels": {"a": "b"}}})),
     ];
     for (method, path, body) in cases {
-        let answer = world.call_as(NODE, method, &path, &body).await;
-        assert_eq!(code_and_reason(&answer), "403 Forbidden", "{method} {path}: {}", answer.text());
+        let response = server.call_as(NODE, method, &path, &body).await;
+        assert_eq!(code_and_reason(&response), "403 Forbidden", "{method} {path}: {}", response.text());
     }
-    let free = world.call("GET", &format!("{PODS}/free"), &no_body()).await.json();
+    let free = server.call("GET", &format!("{PODS}/free"), &no_body()).await.json();
     assert_eq!(free["spec"].get("nodeName"), None);
 }
 
 #[tokio::test]
-async fn a_node_evicts_and_deletes_only_what_runs_on_it() {
-    let world = nodes().await;
+async fn node_evicts_and_deletes_only_its_own_pods() {
+    let server = server_with_two_nodes().await;
     let evict = |pod: &str| json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
-    let foreign = world.call_as(NODE, "POST", &format!("{PODS}/theirs/eviction"), &evict("theirs")).await;
+    let foreign = server.call_as(NODE, "POST", &format!("{PODS}/theirs/eviction"), &evict("theirs")).await;
     assert_eq!(code_and_reason(&foreign), "403 Forbidden");
-    let all = world.call_as(NODE, "DELETE", &format!("{PODS}?fieldSelector=metadata.name%3Dtheirs"), &no_body()).await;
+    let all = server.call_as(NODE, "DELETE", &format!("{PODS}?fieldSelector=metadata.name%3Dtheirs"), &no_body()).await;
     assert_eq!(code_and_reason(&all), "403 Forbidden", "each object of a collection passes admission");
-    let theirs = world.call("GET", &format!("{PODS}/theirs"), &no_body()).await.json();
+    let theirs = server.call("GET", &format!("{PODS}/theirs"), &no_body()).await.json();
     assert_eq!(theirs["metadata"].get("deletionTimestamp"), None);
-    let own = world.call_as(NODE, "POST", &format!("{PODS}/mine/eviction"), &evict("mine")).await;
+    let own = server.call_as(NODE, "POST", &format!("{PODS}/mine/eviction"), &evict("mine")).await;
     assert_eq!(own.code, 201, "{}", own.text());
 }
 
 #[tokio::test]
-async fn the_namespaces_a_cluster_needs_stay() {
-    let world = TestServer::start().await;
+async fn system_namespaces_cannot_be_deleted() {
+    let server = TestServer::start().await;
     for name in ["default", "kube-system", "kube-public"] {
-        let answer = world.call("DELETE", &format!("/api/v1/namespaces/{name}"), &no_body()).await;
-        assert_eq!(code_and_reason(&answer), "403 Forbidden", "{name}");
+        let response = server.call("DELETE", &format!("/api/v1/namespaces/{name}"), &no_body()).await;
+        assert_eq!(code_and_reason(&response), "403 Forbidden", "{name}");
     }
 }
 
 #[tokio::test]
-async fn a_pod_carries_the_zone_of_its_node() {
-    let world = TestServer::start().await;
+async fn pod_gets_the_topology_labels_of_its_node() {
+    let server = TestServer::start().await;
     let mut node = objects::node("n1");
     node["metadata"]["labels"] =
         json!({"topology.kubernetes.io/zone": "z", "topology.kubernetes.io/region": "r", "other": "x"});
-    create(&world, "/api/v1/nodes", &node).await;
-    let wanted = json!({"topology.kubernetes.io/zone": "z", "topology.kubernetes.io/region": "r"});
+    create(&server, "/api/v1/nodes", &node).await;
+    let expected = json!({"topology.kubernetes.io/zone": "z", "topology.kubernetes.io/region": "r"});
     let labels = async |pod: &str| {
-        world.call("GET", &format!("{PODS}/{pod}"), &no_body()).await.json()["metadata"]["labels"].clone()
+        server.call("GET", &format!("{PODS}/{pod}"), &no_body()).await.json()["metadata"]["labels"].clone()
     };
 
-    let mut free = objects::pod("free");
-    free["metadata"]["labels"] =
+    let mut unbound = objects::pod("free");
+    unbound["metadata"]["labels"] =
         json!({"topology.kubernetes.io/zone": "wished-for", "topology.kubernetes.io/region": "r"});
-    create(&world, PODS, &free).await;
-    create(&world, &format!("{PODS}/free/binding"), &binding("free")).await;
-    assert_eq!(labels("free").await, wanted, "what is so wins over what was wished for");
+    create(&server, PODS, &unbound).await;
+    create(&server, &format!("{PODS}/free/binding"), &binding("free")).await;
+    assert_eq!(labels("free").await, expected, "what is so wins over what was wished for");
 
-    let mut placed = objects::pod("placed");
-    placed["metadata"]["labels"] = json!({"topology.kubernetes.io/region": "own"});
-    placed["spec"]["nodeName"] = "n1".into();
-    create(&world, PODS, &placed).await;
-    let own = json!({"topology.kubernetes.io/zone": "z", "topology.kubernetes.io/region": "own"});
-    assert_eq!(labels("placed").await, own);
+    let mut preassigned = objects::pod("placed");
+    preassigned["metadata"]["labels"] = json!({"topology.kubernetes.io/region": "own"});
+    preassigned["spec"]["nodeName"] = "n1".into();
+    create(&server, PODS, &preassigned).await;
+    let expected_labels = json!({"topology.kubernetes.io/zone": "z", "topology.kubernetes.io/region": "own"});
+    assert_eq!(labels("placed").await, expected_labels);
 
-    let mut carried = binding("later");
-    carried["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": "carried"});
-    create(&world, PODS, &objects::pod("later")).await;
-    create(&world, &format!("{PODS}/later/binding"), &carried).await;
+    let mut labelled_binding = binding("later");
+    labelled_binding["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": "carried"});
+    create(&server, PODS, &objects::pod("later")).await;
+    create(&server, &format!("{PODS}/later/binding"), &labelled_binding).await;
     assert_eq!(labels("later").await["topology.kubernetes.io/zone"], "carried");
 }

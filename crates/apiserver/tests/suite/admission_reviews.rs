@@ -16,9 +16,9 @@ fn rules(group: &str, resource: &str) -> Value {
     json!({"rules": [{"operations": ["*"], "apiGroups": [group], "apiVersions": ["v1"], "resources": [resource]}]})
 }
 
-async fn create(world: &TestServer, path: &str, body: &Value) {
-    let answer = world.call("POST", path, body).await;
-    assert_eq!(answer.code, 201, "{}", answer.text());
+async fn create(server: &TestServer, path: &str, body: &Value) {
+    let response = server.call("POST", path, body).await;
+    assert_eq!(response.code, 201, "{}", response.text());
 }
 
 fn map(name: &str, value: &str) -> Value {
@@ -26,10 +26,10 @@ fn map(name: &str, value: &str) -> Value {
 }
 
 #[tokio::test]
-async fn webhooks_see_what_plugins_make_of_a_later_webhooks_change() {
-    let world = TestServer::start().await;
+async fn reinvoked_webhook_sees_plugin_defaults_for_a_webhook_change() {
+    let server = TestServer::start().await;
     let limits = json!({"limits": [{"type": "Container", "default": {"cpu": "1"}}]});
-    create(&world, &format!("{CORE}/limitranges"), &json!({"metadata": {"name": "l"}, "spec": limits})).await;
+    create(&server, &format!("{CORE}/limitranges"), &json!({"metadata": {"name": "l"}, "spec": limits})).await;
     let reviewer = Reviewer::start(|path, _| match path {
         "/inject" => {
             let container = json!({"name": "extra", "image": "example.org/extra:1"});
@@ -38,62 +38,62 @@ async fn webhooks_see_what_plugins_make_of_a_later_webhooks_change() {
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    let mut again = rules("", "pods");
-    again["reinvocationPolicy"] = "IfNeeded".into();
-    let hooks = vec![reviewer.hook("inject", rules("", "pods")), reviewer.hook("again", again)];
-    configure(&world, "Mutating", hooks).await;
-    create(&world, &format!("{CORE}/pods"), &objects::pod("a")).await;
+    let mut reinvoked = rules("", "pods");
+    reinvoked["reinvocationPolicy"] = "IfNeeded".into();
+    let hooks = vec![reviewer.hook("inject", rules("", "pods")), reviewer.hook("again", reinvoked)];
+    configure(&server, "Mutating", hooks).await;
+    create(&server, &format!("{CORE}/pods"), &objects::pod("a")).await;
     let limit = |request: &Value| request["object"]["spec"]["containers"][1]["resources"]["limits"]["cpu"].clone();
-    let seen: Vec<Value> = reviewer.take("again").iter().map(limit).collect();
-    assert_eq!(seen, [Value::Null, json!("1")]);
+    let cpu_limits: Vec<Value> = reviewer.take("again").iter().map(limit).collect();
+    assert_eq!(cpu_limits, [Value::Null, json!("1")]);
     assert_eq!(reviewer.take("inject").len(), 1);
 }
 
 #[tokio::test]
 async fn a_review_is_sent_once_however_its_connection_ends() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, request| match request["name"].as_str() {
         Some("b") => Reply::HangUp,
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    configure(&world, "Validating", vec![reviewer.hook("check", json!({}))]).await;
+    configure(&server, "Validating", vec![reviewer.hook("check", json!({}))]).await;
     for (name, code) in [("a", 201), ("b", 500), ("c", 201)] {
-        let answer = world.call("POST", MAPS, &map(name, "x")).await;
-        assert_eq!((name, answer.code), (name, code), "{}", answer.text());
+        let response = server.call("POST", MAPS, &map(name, "x")).await;
+        assert_eq!((name, response.code), (name, code), "{}", response.text());
         assert_eq!(reviewer.take("check").len(), 1, "{name}");
     }
 }
 
 #[tokio::test]
 async fn an_empty_patch_changes_nothing() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, _| Reply::Patch(json!([]))).await;
-    let mut all = rules("", "configmaps");
-    all["reinvocationPolicy"] = "IfNeeded".into();
-    configure(&world, "Mutating", vec![reviewer.hook("one", all.clone()), reviewer.hook("two", all)]).await;
-    create(&world, MAPS, &map("a", "x")).await;
-    let deleted = world.call("DELETE", &format!("{MAPS}/a"), &no_body()).await;
+    let mut settings = rules("", "configmaps");
+    settings["reinvocationPolicy"] = "IfNeeded".into();
+    configure(&server, "Mutating", vec![reviewer.hook("one", settings.clone()), reviewer.hook("two", settings)]).await;
+    create(&server, MAPS, &map("a", "x")).await;
+    let deleted = server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
     assert_eq!(reviewer.take("one").len(), 2);
 }
 
 #[tokio::test]
 async fn a_scale_is_reviewed_as_a_scale() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let reviewer = Reviewer::start(|path, _| match path {
         "/five" => Reply::Patch(json!([{"op": "replace", "path": "/spec/replicas", "value": 5}])),
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
     let scales = rules("apps", "deployments/scale");
-    configure(&world, "Mutating", vec![reviewer.hook("five", scales.clone())]).await;
-    configure(&world, "Validating", vec![reviewer.hook("check", scales)]).await;
-    create(&world, DEPLOYMENTS, &objects::deployment("web", 1)).await;
+    configure(&server, "Mutating", vec![reviewer.hook("five", scales.clone())]).await;
+    configure(&server, "Validating", vec![reviewer.hook("check", scales)]).await;
+    create(&server, DEPLOYMENTS, &objects::deployment("web", 1)).await;
     let path = format!("{DEPLOYMENTS}/web/scale");
-    let scaled = world.call("PATCH", &path, &json!({"spec": {"replicas": 3}})).await;
+    let scaled = server.call("PATCH", &path, &json!({"spec": {"replicas": 3}})).await;
     assert_eq!(scaled.json()["spec"]["replicas"], 5, "{}", scaled.text());
-    let deployment = world.call("GET", &format!("{DEPLOYMENTS}/web"), &no_body()).await.json();
+    let deployment = server.call("GET", &format!("{DEPLOYMENTS}/web"), &no_body()).await.json();
     assert_eq!(deployment["spec"]["replicas"], 5);
     for (name, replicas) in [("five", 3), ("check", 5)] {
         let request = reviewer.take(name).remove(0);
@@ -108,33 +108,33 @@ async fn a_scale_is_reviewed_as_a_scale() {
             assert_eq!(object["metadata"]["uid"], deployment["metadata"]["uid"]);
         }
     }
-    let negative = world.call("PATCH", &path, &json!({"spec": {"replicas": -1}})).await;
+    let negative = server.call("PATCH", &path, &json!({"spec": {"replicas": -1}})).await;
     assert_eq!(negative.code, 422, "{}", negative.text());
 }
 
-async fn world_with_tokens() -> TestServer {
+async fn server_with_tokens() -> TestServer {
     let config = TokenConfig::for_domain("cluster.local");
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
-    let world = Builder::default().issuer(Arc::new(issuer)).start().await;
-    create(&world, "/api/v1/nodes", &objects::node("n")).await;
-    create(&world, &format!("{CORE}/serviceaccounts"), &json!({"metadata": {"name": "web"}})).await;
-    create(&world, &format!("{CORE}/pods"), &objects::pod("a")).await;
-    world
+    let server = Builder::default().issuer(Arc::new(issuer)).start().await;
+    create(&server, "/api/v1/nodes", &objects::node("n")).await;
+    create(&server, &format!("{CORE}/serviceaccounts"), &json!({"metadata": {"name": "web"}})).await;
+    create(&server, &format!("{CORE}/pods"), &objects::pod("a")).await;
+    server
 }
 
 #[tokio::test]
-async fn actions_on_objects_are_reviewed_as_what_the_client_sent() {
-    let world = world_with_tokens().await;
+async fn bindings_evictions_and_token_requests_are_reviewed_as_their_own_kind() {
+    let server = server_with_tokens().await;
     let reviewer = Reviewer::start(|path, _| match path {
         "/change" => Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"seen": "yes"}}])),
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
     let resources = json!(["pods/binding", "pods/eviction", "serviceaccounts/token"]);
-    let mut all = rules("", "");
-    all["rules"][0]["resources"] = resources;
-    configure(&world, "Mutating", vec![reviewer.hook("change", all.clone())]).await;
-    configure(&world, "Validating", vec![reviewer.hook("check", all)]).await;
+    let mut settings = rules("", "");
+    settings["rules"][0]["resources"] = resources;
+    configure(&server, "Mutating", vec![reviewer.hook("change", settings.clone())]).await;
+    configure(&server, "Validating", vec![reviewer.hook("check", settings)]).await;
     let target = json!({"kind": "Node", "name": "n"});
     let cases = [
         ("pods/a/binding", json!({"metadata": {"name": "a"}, "target": target}), "v1", "Binding"),
@@ -147,7 +147,7 @@ async fn actions_on_objects_are_reviewed_as_what_the_client_sent() {
         ("pods/a/eviction", json!({"metadata": {"name": "a"}}), "policy/v1", "Eviction"),
     ];
     for (path, body, api_version, kind) in cases {
-        create(&world, &format!("{CORE}/{path}"), &body).await;
+        create(&server, &format!("{CORE}/{path}"), &body).await;
         let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
         for name in ["change", "check"] {
             let request = reviewer.take(name).remove(0);
@@ -164,31 +164,31 @@ async fn actions_on_objects_are_reviewed_as_what_the_client_sent() {
 
 #[tokio::test]
 async fn a_webhook_can_make_an_eviction_a_dry_run() {
-    let world = TestServer::start().await;
-    create(&world, &format!("{CORE}/pods"), &objects::pod("a")).await;
+    let server = TestServer::start().await;
+    create(&server, &format!("{CORE}/pods"), &objects::pod("a")).await;
     let change = json!([{"op": "add", "path": "/deleteOptions", "value": {"dryRun": ["All"]}}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
-    configure(&world, "Mutating", vec![reviewer.hook("try", rules("", "pods/eviction"))]).await;
-    create(&world, &format!("{CORE}/pods/a/eviction"), &json!({"metadata": {"name": "a"}})).await;
+    configure(&server, "Mutating", vec![reviewer.hook("try", rules("", "pods/eviction"))]).await;
+    create(&server, &format!("{CORE}/pods/a/eviction"), &json!({"metadata": {"name": "a"}})).await;
     assert_eq!(reviewer.take("try").len(), 1);
-    let pod = world.call("GET", &format!("{CORE}/pods/a"), &no_body()).await;
+    let pod = server.call("GET", &format!("{CORE}/pods/a"), &no_body()).await;
     assert_eq!((pod.code, &pod.json()["metadata"]["deletionTimestamp"]), (200, &Value::Null), "{}", pod.text());
 }
 
 #[tokio::test]
-async fn connections_are_reviewed_by_their_options() {
-    let world = TestServer::start().await;
-    create(&world, "/api/v1/nodes", &objects::node("n")).await;
+async fn connect_requests_are_reviewed_with_their_options() {
+    let server = TestServer::start().await;
+    create(&server, "/api/v1/nodes", &objects::node("n")).await;
     let mut pod = objects::pod("a");
     pod["spec"]["nodeName"] = "n".into();
-    create(&world, &format!("{CORE}/pods"), &pod).await;
+    create(&server, &format!("{CORE}/pods"), &pod).await;
     let reviewer = Reviewer::start(|path, request| match path {
         "/change" if request["subResource"] == "exec" => Reply::Patch(json!([{"op": "remove", "path": "/command"}])),
         "/change" if request["subResource"] == "proxy" => Reply::Patch(json!([{"op": "remove", "path": "/path"}])),
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    configure(&world, "Mutating", vec![reviewer.hook("change", rules("", "pods/*"))]).await;
+    configure(&server, "Mutating", vec![reviewer.hook("change", rules("", "pods/*"))]).await;
     let cases = [
         (
             "exec?command=ls&command=-l&stdout=true&stdin=false&other=1",
@@ -202,29 +202,29 @@ async fn connections_are_reviewed_by_their_options() {
         ("proxy/x/y?z=1", json!({"kind": "PodProxyOptions", "path": "/x/y"})),
     ];
     for (path, mut options) in cases {
-        let answer = world.call("GET", &format!("{CORE}/pods/a/{path}"), &no_body()).await;
+        let response = server.call("GET", &format!("{CORE}/pods/a/{path}"), &no_body()).await;
         options["apiVersion"] = "v1".into();
         let request = reviewer.take("change").remove(0);
         assert_eq!((&request["object"], &request["operation"]), (&options, &json!("CONNECT")), "{path}");
         if path.starts_with("exec") {
-            let refused = answer.json()["message"].clone();
-            assert_eq!(refused, "you must specify at least one command for the container", "the webhook took it away");
+            let message = response.json()["message"].clone();
+            assert_eq!(message, "you must specify at least one command for the container", "the webhook took it away");
         }
         if path.starts_with("proxy") {
-            assert_eq!(answer.code, 301, "a proxy without a path redirects to its root: {}", answer.text());
+            assert_eq!(response.code, 301, "a proxy without a path redirects to its root: {}", response.text());
         }
     }
 }
 
 #[tokio::test]
 async fn changes_of_webhooks_have_no_field_manager() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, request| {
         let value = request["operation"].clone();
         Reply::Patch(json!([{"op": "add", "path": "/data/hook", "value": value}]))
     });
     let reviewer = reviewer.await;
-    configure(&world, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
+    configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
     let item = format!("{MAPS}/a");
     let apply = http::Request::builder()
         .method("PATCH")
@@ -232,23 +232,23 @@ async fn changes_of_webhooks_have_no_field_manager() {
         .header("authorization", "Bearer admin")
         .header("content-type", "application/apply-patch+yaml")
         .body(map("a", "4").to_string().into());
-    let answers = [
-        world.call("POST", MAPS, &map("a", "1")).await,
-        world.call("PUT", &item, &json!({"metadata": {"name": "a"}, "data": {"key": "2", "hook": "CREATE"}})).await,
-        world.call("PATCH", &item, &json!({"data": {"key": "3"}})).await,
-        world.http(apply.expect("a request")).await,
+    let responses = [
+        server.call("POST", MAPS, &map("a", "1")).await,
+        server.call("PUT", &item, &json!({"metadata": {"name": "a"}, "data": {"key": "2", "hook": "CREATE"}})).await,
+        server.call("PATCH", &item, &json!({"data": {"key": "3"}})).await,
+        server.http(apply.expect("a request")).await,
     ];
-    for (answer, operation) in answers.iter().zip(["CREATE", "UPDATE", "UPDATE", "UPDATE"]) {
-        let object = answer.json();
-        assert_eq!(object["data"]["hook"], operation, "{}", answer.text());
+    for (response, operation) in responses.iter().zip(["CREATE", "UPDATE", "UPDATE", "UPDATE"]) {
+        let object = response.json();
+        assert_eq!(object["data"]["hook"], operation, "{}", response.text());
         let managers = object["metadata"]["managedFields"].to_string();
         assert!(managers.contains("f:key") && !managers.contains("f:hook"), "{managers}");
     }
 }
 
 #[tokio::test]
-async fn webhooks_change_no_more_than_the_request_may() {
-    let world = TestServer::start().await;
+async fn webhook_changes_are_limited_to_the_fields_the_request_may_change() {
+    let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, request| {
         let number = if request["subResource"] == "status" { 7 } else { 5 };
         let changes = [
@@ -261,7 +261,7 @@ async fn webhooks_change_no_more_than_the_request_may() {
         Reply::Patch(patch.into_iter().collect())
     });
     let reviewer = reviewer.await;
-    configure(&world, "Mutating", vec![reviewer.hook("change", rules("apps", "deployments/*"))]).await;
+    configure(&server, "Mutating", vec![reviewer.hook("change", rules("apps", "deployments/*"))]).await;
     let item = format!("{DEPLOYMENTS}/web");
     let requests = [
         ("POST", DEPLOYMENTS.to_owned(), objects::deployment("web", 1), 201, Value::Null),
@@ -269,9 +269,9 @@ async fn webhooks_change_no_more_than_the_request_may() {
         ("PATCH", format!("{item}/status"), json!({"status": {"replicas": 3}}), 200, json!(7)),
     ];
     for (method, path, body, code, replicas) in requests {
-        let answer = world.call(method, &path, &body).await;
-        assert_eq!(answer.code, code, "{}", answer.text());
-        let object = answer.json();
+        let response = server.call(method, &path, &body).await;
+        assert_eq!(response.code, code, "{}", response.text());
+        let object = response.json();
         assert_ne!(object["metadata"]["uid"], "other", "{path}");
         assert_eq!(object["metadata"]["labels"]["number"], "5", "{path}");
         assert_eq!(object["spec"]["minReadySeconds"], 5, "{path}");
@@ -281,28 +281,28 @@ async fn webhooks_change_no_more_than_the_request_may() {
 
 #[tokio::test]
 async fn a_webhook_cannot_move_an_object_to_another_namespace() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let change = json!([{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
-    configure(&world, "Mutating", vec![reviewer.hook("move", json!({}))]).await;
-    let refused = world.call("POST", MAPS, &map("a", "x")).await;
-    assert_eq!(refused.code, 400, "{}", refused.text());
+    configure(&server, "Mutating", vec![reviewer.hook("move", json!({}))]).await;
+    let response = server.call("POST", MAPS, &map("a", "x")).await;
+    assert_eq!(response.code, 400, "{}", response.text());
 }
 
 #[tokio::test]
-async fn managed_fields_that_a_webhook_breaks_stay_as_they_were() {
-    let world = TestServer::start().await;
+async fn managed_fields_corrupted_by_a_webhook_are_restored() {
+    let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, _| {
         let broken = json!([{"manager": "old", "operation": "Update", "apiVersion": "v1"}]);
         Reply::Patch(json!([{"op": "replace", "path": "/metadata/managedFields", "value": broken}]))
     });
     let reviewer = reviewer.await;
-    configure(&world, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
-    let made = world.call("POST", MAPS, &map("a", "x")).await;
-    assert_eq!(made.code, 201, "{}", made.text());
-    assert!(made.json()["metadata"]["managedFields"].to_string().contains("f:key"), "{}", made.text());
+    configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
+    let created = server.call("POST", MAPS, &map("a", "x")).await;
+    assert_eq!(created.code, 201, "{}", created.text());
+    assert!(created.json()["metadata"]["managedFields"].to_string().contains("f:key"), "{}", created.text());
     let warning = "299 - \".metadata.managedFields was in an invalid state after admission; this could be caused by an \
                    outdated mutating admission controller; please fix your requests: missing fieldsType in managed \
                    fields entry 0\"";
-    assert_eq!(made.headers["warning"], warning);
+    assert_eq!(created.headers["warning"], warning);
 }

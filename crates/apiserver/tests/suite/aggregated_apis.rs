@@ -34,14 +34,14 @@ fn api_service(name: &str, ca: &str) -> Value {
 }
 
 /// Waits until the condition `Available` has this reason; its message.
-async fn wait_for_reason(world: &TestServer, name: &str, reason: &str) -> String {
-    wait_for_condition(world, name, reason, "").await
+async fn wait_for_reason(server: &TestServer, name: &str, reason: &str) -> String {
+    wait_for_condition(server, name, reason, "").await
 }
 
 /// Waits until the condition `Available` has this reason and these words in its message.
-async fn wait_for_condition(world: &TestServer, name: &str, reason: &str, words: &str) -> String {
+async fn wait_for_condition(server: &TestServer, name: &str, reason: &str, words: &str) -> String {
     wait_until(&format!("{reason}: {words}"), async || {
-        let service = world.call("GET", &format!("{API_SERVICES}/{name}"), &no_body()).await.json();
+        let service = server.call("GET", &format!("{API_SERVICES}/{name}"), &no_body()).await.json();
         let conditions = service["status"]["conditions"].as_array().cloned().unwrap_or_default();
         let available = conditions.iter().find(|c| c["type"] == "Available" && c["reason"] == reason);
         let message = available.map(|c| c["message"].as_str().unwrap_or_default().to_owned());
@@ -50,8 +50,8 @@ async fn wait_for_condition(world: &TestServer, name: &str, reason: &str, words:
     .await
 }
 
-async fn register(world: &TestServer, service: &Value) {
-    let created = world.call("POST", API_SERVICES, service).await;
+async fn register(server: &TestServer, service: &Value) {
+    let created = server.call("POST", API_SERVICES, service).await;
     assert_eq!(created.code, 201, "{}", created.text());
 }
 
@@ -77,9 +77,9 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
         .header("x-remote-extra-scopes", "all")
         .header("audit-id", "a-b-c")
         .header("accept", "application/json");
-    let answer = send_request(&served, forged, "").await;
-    assert_eq!((answer.code, &answer.headers["x-own"]), (200, &"1".parse().expect("a value")));
-    assert_eq!(names(&answer.json()), ["a"]);
+    let response = send_request(&served, forged, "").await;
+    assert_eq!((response.code, &response.headers["x-own"]), (200, &"1".parse().expect("a value")));
+    assert_eq!(names(&response.json()), ["a"]);
     let received = extension.take_requests().pop().expect("a request");
     assert_eq!(received.path, THINGS);
     let headers = ["x-remote-user", "x-remote-group", "x-remote-extra-scopes", "authorization", "audit-id", "host"];
@@ -88,8 +88,8 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
     assert_eq!(headers.map(|name| received.header(name)), expected.map(<[&str]>::to_vec));
 
     let posted = request("POST", THINGS).header("content-type", "application/json");
-    let answer = send_request(&served, posted, "{\"a\":1}").await;
-    assert_eq!((answer.code, answer.text().as_str()), (201, "{\"a\":1}"), "{}", answer.text());
+    let response = send_request(&served, posted, "{\"a\":1}").await;
+    assert_eq!((response.code, response.text().as_str()), (201, "{\"a\":1}"), "{}", response.text());
     assert_eq!(extension.take_requests().pop().expect("a request").body, "{\"a\":1}");
     let missing = send_request(&served, request("GET", &format!("{PATH}/others")), "").await;
     assert_eq!((missing.code, missing.text().as_str()), (404, "not here"), "what it refuses is refused");
@@ -99,7 +99,7 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
 }
 
 #[tokio::test]
-async fn only_who_may_is_passed_on() {
+async fn only_authorized_requests_are_proxied() {
     let builder = Builder::default().authorizer(Arc::new(UnionAuthorizer::new()));
     let extension = ExtensionServer::start_with(PATH, builder).await;
     let served = serve(&extension.world).await;
@@ -149,22 +149,22 @@ async fn use_echo(response: Response<Incoming>) {
 #[tokio::test]
 async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
     let rules = json!([{"level": "Metadata", "resources": [{"group": "wardle.example.com"}]}]);
-    let (builder, kept) = audited(rules, json!([]));
+    let (builder, sink) = audited(rules, json!([]));
     let extension = ExtensionServer::start_with(PATH, builder).await;
     let served = serve(&extension.world).await;
     register(&extension.world, &api_service(NAME, &extension.ca)).await;
     wait_for_reason(&extension.world, NAME, "Passed").await;
-    kept.take();
+    sink.take();
     let response = open(&served, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!(response.status(), 101);
-    assert_eq!(stages(&kept.take()), ["RequestReceived"]);
+    assert_eq!(stages(&sink.take()), ["RequestReceived"]);
     use_echo(response).await;
-    let event = wait_until("the last event", async || kept.take().pop().ok_or(Value::Null)).await;
+    let event = wait_until("the last event", async || sink.take().pop().ok_or(Value::Null)).await;
     assert_eq!((&event["stage"], &event["responseStatus"]["code"]), (&json!("ResponseComplete"), &json!(101)));
 }
 
 #[tokio::test]
-async fn only_listed_resources_are_labels_of_metrics() {
+async fn only_discovered_resources_become_metric_labels() {
     let (extension, served) = start().await;
     wait_for_resources(&extension.world).await;
     extension.set_mode(Mode::Down);
@@ -180,58 +180,58 @@ async fn only_listed_resources_are_labels_of_metrics() {
 #[tokio::test]
 async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     let extension = ExtensionServer::start(PATH).await;
-    let world = &extension.world;
-    let served = serve(world).await;
+    let server = &extension.world;
+    let served = serve(server).await;
     let other_ca = crate::https_server::HttpsServer::start(|_, _| (200, String::new())).await.ca;
-    register(world, &api_service(NAME, &other_ca)).await;
+    register(server, &api_service(NAME, &other_ca)).await;
     let unavailable = async |cause: &str| {
-        let message = wait_for_condition(world, NAME, "FailedDiscoveryCheck", cause).await;
+        let message = wait_for_condition(server, NAME, "FailedDiscoveryCheck", cause).await;
         let url = "https://extension.default.svc:443/apis/wardle.example.com/v1alpha1";
         assert!(message.starts_with(&format!("failing or missing response from {url}: ")), "{message}");
-        let answer = send_request(&served, request("GET", THINGS), "").await;
-        assert_eq!((answer.code, answer.text().as_str()), (503, "service unavailable\n"));
+        let response = send_request(&served, request("GET", THINGS), "").await;
+        assert_eq!((response.code, response.text().as_str()), (503, "service unavailable\n"));
     };
     unavailable("x509: certificate signed by unknown authority").await;
 
     let path = format!("{API_SERVICES}/{NAME}");
     let spec = |ca: Value, insecure: bool| json!({"spec": {"caBundle": ca, "insecureSkipTLSVerify": insecure}});
-    assert_eq!(world.call("PATCH", &path, &spec(Value::Null, true)).await.code, 200);
-    wait_for_reason(world, NAME, "Passed").await;
+    assert_eq!(server.call("PATCH", &path, &spec(Value::Null, true)).await.code, 200);
+    wait_for_reason(server, NAME, "Passed").await;
     assert_eq!(send_request(&served, request("GET", THINGS), "").await.code, 200, "its certificate does not matter");
 
     extension.set_mode(Mode::Down);
-    look_again(world, "down").await;
+    trigger_refresh(server, "down").await;
     unavailable("connection refused").await;
     wait_until("the metrics", async || {
-        let metrics = world.call("GET", "/metrics", &no_body()).await.text();
-        let of = |name: &str, reason: &str| format!("aggregator_unavailable_{name}{{name=\"{NAME}\"{reason}}} 1\n");
-        let total = of("apiservice_total", ",reason=\"FailedDiscoveryCheck\"");
-        let is_shown = metrics.contains(&of("apiservice", "")) && metrics.contains(&total);
+        let metrics = server.call("GET", "/metrics", &no_body()).await.text();
+        let sample = |name: &str, reason: &str| format!("aggregator_unavailable_{name}{{name=\"{NAME}\"{reason}}} 1\n");
+        let total = sample("apiservice_total", ",reason=\"FailedDiscoveryCheck\"");
+        let is_shown = metrics.contains(&sample("apiservice", "")) && metrics.contains(&total);
         if is_shown { Ok(()) } else { Err(json!(metrics)) }
     })
     .await;
     extension.set_mode(Mode::Well);
-    wait_for_reason(world, NAME, "Passed").await;
+    wait_for_reason(server, NAME, "Passed").await;
     extension.set_mode(Mode::Hangs);
-    look_again(world, "hangs").await;
+    trigger_refresh(server, "hangs").await;
     unavailable("context deadline exceeded").await;
 
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/extension";
-    assert_eq!(world.call("DELETE", slices, &no_body()).await.code, 200);
-    let message = wait_for_reason(world, NAME, "EndpointsNotFound").await;
+    assert_eq!(server.call("DELETE", slices, &no_body()).await.code, 200);
+    let message = wait_for_reason(server, NAME, "EndpointsNotFound").await;
     assert_eq!(message, "cannot find endpointslices for service/extension in \"default\"");
-    assert_eq!(world.call("DELETE", "/api/v1/namespaces/default/services/extension", &no_body()).await.code, 200);
-    wait_for_reason(world, NAME, "ServiceNotFound").await;
+    assert_eq!(server.call("DELETE", "/api/v1/namespaces/default/services/extension", &no_body()).await.code, 200);
+    wait_for_reason(server, NAME, "ServiceNotFound").await;
 }
 
 async fn get_document(served: &Served, path: &str, accept: &str) -> Value {
-    let answer = send_request(served, request("GET", path).header("accept", accept), "").await;
-    assert_eq!(answer.code, 200, "{path}: {}", answer.text());
-    answer.json()
+    let response = send_request(served, request("GET", path).header("accept", accept), "").await;
+    assert_eq!(response.code, 200, "{path}: {}", response.text());
+    response.json()
 }
 
 /// The version's entry in the aggregated document.
-async fn discovered(served: &Served) -> Value {
+async fn discovered_version(served: &Served) -> Value {
     let document = get_document(served, "/apis", AGGREGATED).await;
     let groups = document["items"].as_array().cloned().unwrap_or_default();
     let group = groups.into_iter().find(|group| group["metadata"]["name"] == "wardle.example.com").unwrap_or_default();
@@ -240,14 +240,14 @@ async fn discovered(served: &Served) -> Value {
 
 async fn wait_for_freshness(served: &Served, freshness: &str) -> Value {
     wait_until(freshness, async || {
-        let version = discovered(served).await;
+        let version = discovered_version(served).await;
         if version["freshness"] == freshness { Ok(version) } else { Err(version) }
     })
     .await
 }
 
 #[tokio::test]
-async fn documents_contain_the_api() {
+async fn discovery_and_openapi_include_the_aggregated_api() {
     let (extension, served) = start().await;
     let things = wait_for_freshness(&served, "Current").await["resources"][0].clone();
     assert_eq!((&things["resource"], &things["scope"]), (&json!("things"), &json!("Namespaced")));
@@ -269,31 +269,35 @@ async fn documents_contain_the_api() {
     assert!(v3["components"]["schemas"]["Thing"].is_object(), "made of version 2: {v3}");
     let document = send_request(&served, request("GET", &url), "").await;
     assert_eq!(document.headers["cache-control"], "public, immutable, max-age=31536000");
-    let known = request("GET", &url).header("if-none-match", &document.headers["etag"]);
-    assert_eq!(send_request(&served, known, "").await.code, 304);
+    let conditional = request("GET", &url).header("if-none-match", &document.headers["etag"]);
+    assert_eq!(send_request(&served, conditional, "").await.code, 304);
     let outdated = url.split_once('=').expect("a hash").0.to_owned() + "=old";
     let moved = send_request(&served, request("GET", &outdated), "").await;
     assert_eq!((moved.code, moved.headers["location"].to_str().expect("text")), (301, url.as_str()));
 
     // The last valid document stays in use when the new one is invalid.
     extension.set_mode(Mode::Garbage);
-    look_again(&extension.world, "again").await;
+    trigger_refresh(&extension.world, "again").await;
     let stale = wait_for_freshness(&served, "Stale").await;
     assert_eq!(stale["resources"][0]["resource"], "things");
     served.end().await;
 }
 
 #[tokio::test]
-async fn an_installed_metrics_api_takes_the_place_of_the_built_in_one() {
+async fn installed_metrics_api_replaces_the_built_in_one() {
     let (path, name) = ("/apis/metrics.k8s.io/v1beta1", "v1beta1.metrics.k8s.io");
     let extension = ExtensionServer::start(path).await;
-    let (world, served) = (&extension.world, serve(&extension.world).await);
-    let pods = format!("{path}/namespaces/default/things");
-    assert_eq!(send_request(&served, request("GET", &pods), "").await.code, 404, "the built-in one has no things");
-    register(world, &api_service(name, &extension.ca)).await;
-    wait_for_reason(world, name, "Passed").await;
-    assert_eq!(send_request(&served, request("GET", &pods), "").await.code, 200);
-    let deleted = world.call("DELETE", &format!("{API_SERVICES}/{name}"), &no_body()).await;
+    let (server, served) = (&extension.world, serve(&extension.world).await);
+    let things_path = format!("{path}/namespaces/default/things");
+    assert_eq!(
+        send_request(&served, request("GET", &things_path), "").await.code,
+        404,
+        "the built-in one has no things"
+    );
+    register(server, &api_service(name, &extension.ca)).await;
+    wait_for_reason(server, name, "Passed").await;
+    assert_eq!(send_request(&served, request("GET", &things_path), "").await.code, 200);
+    let deleted = server.call("DELETE", &format!("{API_SERVICES}/{name}"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
     let nodes = send_request(&served, request("GET", &format!("{path}/nodes")), "").await;
     assert_eq!((nodes.code, nodes.json()["kind"].as_str()), (200, Some("NodeMetricsList")));
@@ -301,12 +305,12 @@ async fn an_installed_metrics_api_takes_the_place_of_the_built_in_one() {
 }
 
 #[tokio::test]
-async fn controllers_reach_what_a_namespace_has_there() {
+async fn controllers_can_list_and_delete_aggregated_resources() {
     let (extension, served) = start().await;
     let resource = things();
-    let known = wait_for_resources(&extension.world).await;
-    assert_eq!(known.resources, std::slice::from_ref(&resource));
-    assert!(known.known_versions.iter().eq(["wardle.example.com/v1alpha1"]));
+    let aggregated = wait_for_resources(&extension.world).await;
+    assert_eq!(aggregated.resources, std::slice::from_ref(&resource));
+    assert!(aggregated.known_versions.iter().eq(["wardle.example.com/v1alpha1"]));
     let client = extension.world.admin();
     let selection = Selection { namespace: "default".into(), labels: "a=b".into(), ..Selection::default() };
     let list = client.list(&resource, &selection).await.expect("a list");
@@ -322,11 +326,11 @@ fn things() -> Resource {
 }
 
 /// Waits until the server knows resources of extension API servers.
-async fn wait_for_resources(world: &TestServer) -> AggregatedResources {
-    let mut resources = world.server.aggregated_resources();
-    let known = resources.wait_for(|known| !known.resources.is_empty());
-    let known = tokio::time::timeout(Duration::from_secs(30), known).await;
-    AggregatedResources::clone(&known.expect("in time").expect("a list"))
+async fn wait_for_resources(test_server: &TestServer) -> AggregatedResources {
+    let mut resources = test_server.server.aggregated_resources();
+    let aggregated = resources.wait_for(|aggregated| !aggregated.resources.is_empty());
+    let aggregated = tokio::time::timeout(Duration::from_secs(30), aggregated).await;
+    AggregatedResources::clone(&aggregated.expect("in time").expect("a list"))
 }
 
 /// Deletes all things of a namespace as the namespace controller does. Returns method and path of the requests that the
@@ -349,16 +353,16 @@ async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn objects_are_deleted_one_by_one_where_collections_cannot_be() {
+async fn objects_are_deleted_individually_without_deletecollection() {
     let (extension, served) = start().await;
     wait_for_resources(&extension.world).await;
     extension.set_mode(Mode::NoCollections);
     let requests = [format!("DELETE {THINGS}"), format!("GET {THINGS}"), format!("DELETE {THINGS}/a")];
     assert_eq!(delete_things(&extension).await, requests, "the server finds it out");
 
-    look_again(&extension.world, "verbs").await;
+    trigger_refresh(&extension.world, "verbs").await;
     wait_until("the new list of verbs", async || {
-        let verbs = discovered(&served).await["resources"][0]["verbs"].clone();
+        let verbs = discovered_version(&served).await["resources"][0]["verbs"].clone();
         if verbs.as_array().is_some_and(|verbs| verbs.len() == 5) { Ok(()) } else { Err(verbs) }
     })
     .await;
@@ -367,20 +371,20 @@ async fn objects_are_deleted_one_by_one_where_collections_cannot_be() {
 }
 
 /// Changes a label of the APIService, which is a reason to read its documents again.
-async fn look_again(world: &TestServer, label: &str) {
+async fn trigger_refresh(server: &TestServer, label: &str) {
     let patch = json!({"metadata": {"labels": {"look": label}}});
-    let patched = world.call("PATCH", &format!("{API_SERVICES}/{NAME}"), &patch).await;
+    let patched = server.call("PATCH", &format!("{API_SERVICES}/{NAME}"), &patch).await;
     assert_eq!(patched.code, 200, "{}", patched.text());
 }
 
 #[tokio::test]
-async fn the_latest_etag_of_a_document_is_offered() {
+async fn documents_are_requested_with_their_latest_etag() {
     let (extension, served) = start().await;
     for count in 1..=3 {
-        look_again(&extension.world, &count.to_string()).await;
+        trigger_refresh(&extension.world, &count.to_string()).await;
         wait_until("another request", async || {
-            let offered = extension.offered_etags();
-            if offered.len() >= count { Ok(()) } else { Err(json!(offered)) }
+            let etags = extension.offered_etags();
+            if etags.len() >= count { Ok(()) } else { Err(json!(etags)) }
         })
         .await;
     }
@@ -388,66 +392,66 @@ async fn the_latest_etag_of_a_document_is_offered() {
     served.end().await;
 }
 
-async fn label_of(world: &TestServer, name: &str) -> Value {
-    let service = world.call("GET", &format!("{API_SERVICES}/{name}"), &no_body()).await.json();
+async fn automanaged_label(server: &TestServer, name: &str) -> Value {
+    let service = server.call("GET", &format!("{API_SERVICES}/{name}"), &no_body()).await.json();
     service["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"].clone()
 }
 
 #[tokio::test]
-async fn the_servers_own_apis_are_registered() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
+async fn local_apis_are_registered_as_api_services() {
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
     let has_label = async |name: &str, label: Value| {
         wait_until(name, async || {
-            let found = label_of(&world, name).await;
+            let found = automanaged_label(&server, name).await;
             if found == label { Ok(()) } else { Err(found) }
         })
         .await;
     };
     has_label("v1.storage.k8s.io", json!("onstart")).await;
-    let apps = world.call("GET", &format!("{API_SERVICES}/v1.apps"), &no_body()).await.json();
+    let apps = server.call("GET", &format!("{API_SERVICES}/v1.apps"), &no_body()).await.json();
     assert_eq!((&apps["spec"]["groupPriorityMinimum"], &apps["spec"]["versionPriority"]), (&json!(17800), &json!(15)));
     assert_eq!(apps["status"]["conditions"][0]["reason"], "Local");
     for absent in ["v1beta1.metrics.k8s.io", "v1.apiregistration.k8s.io"] {
-        assert_eq!(world.call("GET", &format!("{API_SERVICES}/{absent}"), &no_body()).await.code, 404, "{absent}");
+        assert_eq!(server.call("GET", &format!("{API_SERVICES}/{absent}"), &no_body()).await.code, 404, "{absent}");
     }
 
     let definition = crate::custom_resources::definition();
-    crate::custom_resources::declare(&world, &definition).await;
+    crate::custom_resources::declare(&server, &definition).await;
     let name = "v1.stable.example.com";
     has_label(name, json!("true")).await;
     let path = format!("{API_SERVICES}/{name}");
-    let uid = async || world.call("GET", &path, &no_body()).await.json()["metadata"]["uid"].clone();
+    let uid = async || server.call("GET", &path, &no_body()).await.json()["metadata"]["uid"].clone();
     let before = uid().await;
-    assert_eq!(world.call("DELETE", &path, &no_body()).await.code, 200);
+    assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
     wait_until("it comes back", async || {
-        let now = uid().await;
-        if now.is_string() && now != before { Ok(()) } else { Err(now) }
+        let current_uid = uid().await;
+        if current_uid.is_string() && current_uid != before { Ok(()) } else { Err(current_uid) }
     })
     .await;
     let patch = json!({"spec": {"versionPriority": 1}});
-    assert_eq!(world.call("PATCH", &path, &patch).await.code, 200);
+    assert_eq!(server.call("PATCH", &path, &patch).await.code, 200);
     wait_until("it is corrected", async || {
-        let priority = world.call("GET", &path, &no_body()).await.json()["spec"]["versionPriority"].clone();
+        let priority = server.call("GET", &path, &no_body()).await.json()["spec"]["versionPriority"].clone();
         if priority == 100 { Ok(()) } else { Err(priority) }
     })
     .await;
     let crd = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/crontabs.stable.example.com";
     let finalizers = json!({"metadata": {"finalizers": null}});
-    world.call("DELETE", crd, &no_body()).await;
-    world.call("PATCH", crd, &finalizers).await;
+    server.call("DELETE", crd, &no_body()).await;
+    server.call("PATCH", crd, &finalizers).await;
     has_label(name, Value::Null).await;
     served.end().await;
 }
 
 #[tokio::test]
-async fn extension_api_servers_are_told_whom_to_trust() {
+async fn extension_apiserver_authentication_config_map_is_maintained() {
     let extension = ExtensionServer::start(PATH).await;
-    let (world, served) = (&extension.world, serve(&extension.world).await);
+    let (server, served) = (&extension.world, serve(&extension.world).await);
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     for _ in 0..2 {
         let data = wait_until("the ConfigMap", async || {
-            let map = world.call("GET", path, &no_body()).await;
+            let map = server.call("GET", path, &no_body()).await;
             if map.code == 200 { Ok(map.json()["data"].clone()) } else { Err(map.json()) }
         })
         .await;
@@ -458,7 +462,7 @@ async fn extension_api_servers_are_told_whom_to_trust() {
             assert_eq!(certificates(&text(key)).expect("certificates").len(), 1, "{key}");
         }
         // It comes back.
-        assert_eq!(world.call("DELETE", path, &no_body()).await.code, 200);
+        assert_eq!(server.call("DELETE", path, &no_body()).await.code, 200);
     }
     served.end().await;
 }

@@ -26,23 +26,28 @@ struct CountingStore {
     barriers: AtomicUsize,
     caught_up: watch::Sender<bool>,
     /// The state that is visible until the next barrier or write.
-    past: Mutex<Option<Arc<dyn View>>>,
+    stale_view: Mutex<Option<Arc<dyn View>>>,
 }
 
 impl CountingStore {
     fn new(caught_up: bool) -> Arc<Self> {
         let caught_up = watch::Sender::new(caught_up);
-        Arc::new(Self { store: MemoryStore::new(), barriers: AtomicUsize::new(0), caught_up, past: Mutex::default() })
+        Arc::new(Self {
+            store: MemoryStore::new(),
+            barriers: AtomicUsize::new(0),
+            caught_up,
+            stale_view: Mutex::default(),
+        })
     }
-    fn shows(&self, past: Option<Arc<dyn View>>) {
-        *self.past.lock().expect("nobody panicked") = past;
+    fn set_stale_view(&self, stale_view: Option<Arc<dyn View>>) {
+        *self.stale_view.lock().expect("nobody panicked") = stale_view;
     }
 }
 
 #[async_trait::async_trait]
 impl Store for CountingStore {
     fn view(&self) -> Arc<dyn View> {
-        self.past.lock().expect("nobody panicked").clone().unwrap_or_else(|| self.store.view())
+        self.stale_view.lock().expect("nobody panicked").clone().unwrap_or_else(|| self.store.view())
     }
     fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error> {
         self.store.view_at(revision)
@@ -50,7 +55,7 @@ impl Store for CountingStore {
     async fn read_barrier(&self) -> Result<Revision, Error> {
         self.barriers.fetch_add(1, Ordering::Relaxed);
         self.caught_up.subscribe().wait_for(|yes| *yes).await.expect("the sender is ours");
-        self.shows(None);
+        self.set_stale_view(None);
         self.store.read_barrier().await
     }
     async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
@@ -58,7 +63,7 @@ impl Store for CountingStore {
     }
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error> {
         let outcome = self.store.txn(txn).await;
-        self.shows(None);
+        self.set_stale_view(None);
         outcome
     }
     fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
@@ -75,19 +80,19 @@ impl Store for CountingStore {
     }
 }
 
-fn assembly() -> Authentication {
+fn new_authentication() -> Authentication {
     let keys = ClusterKeys::create(START.parse().expect("a time")).expect("keys");
     Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly")
 }
 
-async fn code(world: &TestServer, token: &str) -> u16 {
-    world.call_as(token, "GET", "/api/v1/namespaces/default/configmaps", &no_body()).await.code
+async fn status_for_token(server: &TestServer, token: &str) -> u16 {
+    server.call_as(token, "GET", "/api/v1/namespaces/default/configmaps", &no_body()).await.code
 }
 
 #[tokio::test(start_paused = true)]
 async fn unauthenticated_clients_share_read_barriers() {
     let store = CountingStore::new(true);
-    let (ours, foreign) = (assembly(), assembly());
+    let (local, foreign) = (new_authentication(), new_authentication());
     let claim = KubernetesClaim {
         namespace: "default".into(),
         serviceaccount: BoundRef { name: "default".into(), uid: "u".into() },
@@ -97,111 +102,112 @@ async fn unauthenticated_clients_share_read_barriers() {
     };
     let spec = TokenSpec { claim, audiences: &[], lifetime: jiff::SignedDuration::from_hours(1) };
     let forged = foreign.issuer.mint(&spec, &SystemIdGenerator, START.parse().expect("a time")).expect("minted").token;
-    let world = Builder::default().store(store.clone()).authenticator(ours.authenticator).start().await;
+    let server = Builder::default().store(store.clone()).authenticator(local.authenticator).start().await;
     let before = store.barriers.load(Ordering::Relaxed);
     for token in ["nonsense", &forged, "a.b.c", "abcdef.0123"] {
-        assert_eq!(code(&world, token).await, 401, "{token}");
+        assert_eq!(status_for_token(&server, token).await, 401, "{token}");
     }
     assert_eq!(store.barriers.load(Ordering::Relaxed), before, "what is bad stays bad");
 
     // An unknown bootstrap token may have been created a moment ago, so it is looked up again, with a shared
     // barrier.
-    let crowd = (0..200).map(|i| {
-        let world = world.clone();
-        tokio::spawn(async move { code(&world, &format!("abcdef.{i:016}")).await })
+    let requests = (0..200).map(|i| {
+        let server = server.clone();
+        tokio::spawn(async move { status_for_token(&server, &format!("abcdef.{i:016}")).await })
     });
-    for asked in crowd.collect::<Vec<_>>() {
-        assert_eq!(asked.await.expect("the request ran"), 401);
+    for request in requests.collect::<Vec<_>>() {
+        assert_eq!(request.await.expect("the request ran"), 401);
     }
     let rounds = store.barriers.load(Ordering::Relaxed) - before;
     assert!((1..=2).contains(&rounds), "{rounds} rounds for 200 unknown users at once");
 }
 
 #[tokio::test]
-async fn a_token_is_good_at_once_on_every_server() {
-    let (store, identity) = (MemoryStore::new(), assembly());
-    let one = Builder::default().store(store.clone()).issuer(identity.issuer.clone()).start().await;
-    let other = Builder::default().store(store).authenticator(identity.authenticator).empty().start().await;
+async fn new_token_is_valid_immediately_on_every_server() {
+    let (store, identity) = (MemoryStore::new(), new_authentication());
+    let issuing_server = Builder::default().store(store.clone()).issuer(identity.issuer.clone()).start().await;
+    let other_server = Builder::default().store(store).authenticator(identity.authenticator).empty().start().await;
     for i in 0..20 {
         let name = format!("account-{i}");
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
-        assert_eq!(one.call("POST", accounts, &json!({"metadata": {"name": name}})).await.code, 201);
-        let minted = one.call("POST", &format!("{accounts}/{name}/token"), &json!({"spec": {}})).await.json();
+        assert_eq!(issuing_server.call("POST", accounts, &json!({"metadata": {"name": name}})).await.code, 201);
+        let minted =
+            issuing_server.call("POST", &format!("{accounts}/{name}/token"), &json!({"spec": {}})).await.json();
         let token = minted["status"]["token"].as_str().expect("a token").to_owned();
-        assert_eq!(code(&other, &token).await, 200);
+        assert_eq!(status_for_token(&other_server, &token).await, 200);
     }
 }
 
 #[tokio::test]
 async fn no_write_is_checked_against_stale_state() {
     let store = CountingStore::new(true);
-    let there = Builder::default().store(store.store.clone()).start().await;
-    let here = Builder::default().store(store.clone()).empty().start().await;
-    maps(&there, &["a"]).await;
+    let other_server = Builder::default().store(store.store.clone()).start().await;
+    let stale_server = Builder::default().store(store.clone()).empty().start().await;
+    maps(&other_server, &["a"]).await;
     let path = format!("{MAPS}/a");
-    let first = here.call("GET", &path, &no_body()).await.json();
+    let first = stale_server.call("GET", &path, &no_body()).await.json();
     let key = |value: &str| json!({"data": {"key": value}});
 
-    store.shows(Some(store.store.view()));
-    assert_eq!(there.call("PATCH", &path, &key("2")).await.code, 200);
-    let back = here.call("PATCH", &path, &json!({"data": first["data"]})).await;
-    assert_eq!((back.code, &back.json()["data"]), (200, &first["data"]), "there it changed something");
-    assert_eq!(there.call("GET", &path, &no_body()).await.json()["data"], first["data"]);
+    store.set_stale_view(Some(store.store.view()));
+    assert_eq!(other_server.call("PATCH", &path, &key("2")).await.code, 200);
+    let reverted = stale_server.call("PATCH", &path, &json!({"data": first["data"]})).await;
+    assert_eq!((reverted.code, &reverted.json()["data"]), (200, &first["data"]), "there it changed something");
+    assert_eq!(other_server.call("GET", &path, &no_body()).await.json()["data"], first["data"]);
 
-    store.shows(Some(store.store.view()));
-    let newest = there.call("PATCH", &path, &key("3")).await.json()["metadata"]["resourceVersion"].clone();
+    store.set_stale_view(Some(store.store.view()));
+    let newest = other_server.call("PATCH", &path, &key("3")).await.json()["metadata"]["resourceVersion"].clone();
     let options = json!({"preconditions": {"resourceVersion": newest}});
-    let deleted = here.call("DELETE", &path, &options).await;
+    let deleted = stale_server.call("DELETE", &path, &options).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
 }
 
 #[tokio::test]
-async fn no_patch_is_refused_because_of_a_state_that_has_passed() {
+async fn patch_is_not_rejected_because_of_stale_state() {
     let store = CountingStore::new(true);
-    let there = Builder::default().store(store.store.clone()).start().await;
-    let here = Builder::default().store(store.clone()).empty().start().await;
-    maps(&there, &["a"]).await;
+    let other_server = Builder::default().store(store.store.clone()).start().await;
+    let stale_server = Builder::default().store(store.clone()).empty().start().await;
+    maps(&other_server, &["a"]).await;
     let path = format!("{MAPS}/a");
 
-    store.shows(Some(store.store.view()));
-    assert_eq!(there.call("PATCH", &path, &json!({"data": {"key": "2"}})).await.code, 200);
+    store.set_stale_view(Some(store.store.view()));
+    assert_eq!(other_server.call("PATCH", &path, &json!({"data": {"key": "2"}})).await.code, 200);
     let test = json!([{"op": "test", "path": "/data/key", "value": "2"}, {"op": "remove", "path": "/data/key"}]);
-    let tested = patch(&here, JSON_PATCH, &path, test).await;
+    let tested = patch(&stale_server, JSON_PATCH, &path, test).await;
     assert_eq!(tested.code, 200, "{}", tested.text());
 
-    let apply = async |world: &TestServer, manager: &str, data: Value| {
+    let apply = async |server: &TestServer, manager: &str, data: Value| {
         let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": data});
-        patch(world, APPLY, &format!("{path}?fieldManager={manager}"), config).await
+        patch(server, APPLY, &format!("{path}?fieldManager={manager}"), config).await
     };
-    assert_eq!(apply(&there, "one", json!({"kept": "1", "free": "1"})).await.code, 200);
-    store.shows(Some(store.store.view()));
-    assert_eq!(apply(&there, "one", json!({"kept": "1"})).await.code, 200);
-    let applied = apply(&here, "two", json!({"free": "2"})).await;
+    assert_eq!(apply(&other_server, "one", json!({"kept": "1", "free": "1"})).await.code, 200);
+    store.set_stale_view(Some(store.store.view()));
+    assert_eq!(apply(&other_server, "one", json!({"kept": "1"})).await.code, 200);
+    let applied = apply(&stale_server, "two", json!({"free": "2"})).await;
     assert_eq!(applied.code, 200, "its owner has given it up: {}", applied.text());
 }
 
 #[tokio::test]
-async fn a_dry_run_knows_that_a_port_has_just_become_free() {
+async fn dry_run_sees_a_node_port_that_was_just_released() {
     let store = CountingStore::new(true);
-    let there = Builder::default().store(store.store.clone()).start().await;
-    let here = Builder::default().store(store.clone()).empty().start().await;
+    let other_server = Builder::default().store(store.store.clone()).start().await;
+    let stale_server = Builder::default().store(store.clone()).empty().start().await;
     let services = "/api/v1/namespaces/default/services";
     let service = |name: &str| {
         let port = json!({"port": 80, "nodePort": 30_001});
         json!({"metadata": {"name": name}, "spec": {"type": "NodePort", "ports": [port]}})
     };
-    assert_eq!(there.call("POST", services, &service("a")).await.code, 201);
-    store.shows(Some(store.store.view()));
-    assert_eq!(there.call("DELETE", &format!("{services}/a"), &no_body()).await.code, 200);
-    let made = here.call("POST", &format!("{services}?dryRun=All"), &service("b")).await;
-    assert_eq!(made.code, 201, "{}", made.text());
+    assert_eq!(other_server.call("POST", services, &service("a")).await.code, 201);
+    store.set_stale_view(Some(store.store.view()));
+    assert_eq!(other_server.call("DELETE", &format!("{services}/a"), &no_body()).await.code, 200);
+    let created = stale_server.call("POST", &format!("{services}?dryRun=All"), &service("b")).await;
+    assert_eq!(created.code, 201, "{}", created.text());
 }
 
 #[tokio::test]
-async fn a_policy_refuses_nothing_because_of_parameters_that_have_passed() {
+async fn policy_does_not_deny_because_of_stale_parameters() {
     let store = MemoryStore::new();
-    let there = Builder::default().store(store.clone()).start().await;
-    let here = Builder::default().store(store).empty().start().await;
+    let other_server = Builder::default().store(store.clone()).start().await;
+    let stale_server = Builder::default().store(store).empty().start().await;
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"]});
     let policy = json!({"matchConstraints": {"resourceRules": [rule]},
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
@@ -210,126 +216,130 @@ async fn a_policy_refuses_nothing_because_of_parameters_that_have_passed() {
     let binding = json!({"policyName": "named", "validationActions": ["Deny"], "paramRef": parameters});
     for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{resource}");
-        let made = there.call("POST", &path, &json!({"metadata": {"name": "named"}, "spec": spec})).await;
-        assert_eq!(made.code, 201, "{}", made.text());
+        let created = other_server.call("POST", &path, &json!({"metadata": {"name": "named"}, "spec": spec})).await;
+        assert_eq!(created.code, 201, "{}", created.text());
     }
-    assert_eq!(there.call("POST", MAPS, &json!({"metadata": {"name": "names"}})).await.code, 201);
+    assert_eq!(other_server.call("POST", MAPS, &json!({"metadata": {"name": "names"}})).await.code, 201);
     for i in 0..20 {
         let name = format!("secret-{i}");
-        let named = there.call("PATCH", &format!("{MAPS}/names"), &json!({"data": {"name": name}})).await;
-        assert_eq!(named.code, 200, "{}", named.text());
+        let patched = other_server.call("PATCH", &format!("{MAPS}/names"), &json!({"data": {"name": name}})).await;
+        assert_eq!(patched.code, 200, "{}", patched.text());
         let secret = json!({"metadata": {"name": name}});
-        let made = here.call("POST", "/api/v1/namespaces/default/secrets", &secret).await;
-        assert_eq!(made.code, 201, "{}", made.text());
+        let created = stale_server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await;
+        assert_eq!(created.code, 201, "{}", created.text());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
     let store = CountingStore::new(false);
-    let world = Builder::default().store(store.clone()).empty().start().await;
-    let began = tokio::time::Instant::now();
-    let ready = world.call("GET", "/readyz?verbose", &no_body()).await;
+    let server = Builder::default().store(store.clone()).empty().start().await;
+    let start = tokio::time::Instant::now();
+    let ready = server.call("GET", "/readyz?verbose", &no_body()).await;
     assert_eq!(ready.code, 500);
     assert!(ready.text().contains("[-]etcd failed") && ready.text().contains("[-]informer-sync failed"));
-    assert_eq!(world.call("GET", "/livez", &no_body()).await.code, 200);
-    assert_eq!(began.elapsed(), Duration::ZERO, "what is known is said at once");
+    assert_eq!(server.call("GET", "/livez", &no_body()).await.code, 200);
+    assert_eq!(start.elapsed(), Duration::ZERO, "what is known is said at once");
     // Even requests that accept any state fail: it may be older than the state served before a restart.
     for path in ["/api/v1/configmaps?resourceVersion=0", "/api/v1/namespaces", "/version"] {
-        assert_eq!(world.call("GET", path, &no_body()).await.code, 500, "{path}");
+        assert_eq!(server.call("GET", path, &no_body()).await.code, 500, "{path}");
     }
-    let early = tokio::spawn({
-        let world = world.clone();
-        async move { world.call("GET", "/api/v1/configmaps?resourceVersion=0", &no_body()).await.code }
+    let early_request = tokio::spawn({
+        let server = server.clone();
+        async move { server.call("GET", "/api/v1/configmaps?resourceVersion=0", &no_body()).await.code }
     });
     tokio::task::yield_now().await;
-    let began = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     store.caught_up.send_replace(true);
-    assert_eq!(early.await.expect("the request ran"), 200, "who waits goes on");
-    let ready = world.call("GET", "/readyz", &no_body()).await;
-    assert_eq!((ready.code, ready.text().as_str(), began.elapsed()), (200, "ok", Duration::ZERO));
+    assert_eq!(early_request.await.expect("the request ran"), 200, "who waits goes on");
+    let ready = server.call("GET", "/readyz", &no_body()).await;
+    assert_eq!((ready.code, ready.text().as_str(), start.elapsed()), (200, "ok", Duration::ZERO));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_quorum_shows_in_readiness_and_not_in_liveness() {
     let store = CountingStore::new(true);
-    let world = Builder::default().store(store.clone()).start().await;
+    let server = Builder::default().store(store.clone()).start().await;
     store.caught_up.send_replace(false);
-    let ready = world.call("GET", "/readyz?verbose", &no_body()).await;
+    let ready = server.call("GET", "/readyz?verbose", &no_body()).await;
     assert!(ready.code == 500 && ready.text().contains("[-]etcd failed"), "{}", ready.text());
-    assert_eq!(world.call("GET", "/livez", &no_body()).await.code, 200);
-    let read = world.call("GET", "/api/v1/namespaces/default", &no_body()).await;
+    assert_eq!(server.call("GET", "/livez", &no_body()).await.code, 200);
+    let read = server.call("GET", "/api/v1/namespaces/default", &no_body()).await;
     assert_eq!(read.json()["reason"], "ServerTimeout", "no consistent read without a quorum");
 }
 
 #[tokio::test(start_paused = true)]
 async fn components_are_unhealthy_without_a_quorum() {
     let store = CountingStore::new(true);
-    let world = Builder::default().store(store.clone()).start().await;
+    let server = Builder::default().store(store.clone()).start().await;
     for name in ["kube-scheduler", "kube-controller-manager"] {
         let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": "server-1"}});
-        let made = world.call("POST", "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", &lease).await;
-        assert_eq!(made.code, 201, "{}", made.text());
+        let created = server.call("POST", "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", &lease).await;
+        assert_eq!(created.code, 201, "{}", created.text());
     }
-    let healthy = async || {
-        let list = world.call("GET", "/api/v1/componentstatuses", &no_body()).await.json();
+    let healthy_count = async || {
+        let list = server.call("GET", "/api/v1/componentstatuses", &no_body()).await.json();
         let items = list["items"].as_array().expect("a list").iter();
         items.filter(|item| item["conditions"][0]["status"] == "True").count()
     };
     // The Leases are read from a cache, which follows with a delay.
-    while healthy().await < 3 {
+    while healthy_count().await < 3 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     store.caught_up.send_replace(false);
-    assert_eq!(healthy().await, 0);
+    assert_eq!(healthy_count().await, 0);
 }
 
 /// An error would make the client repeat a write that was carried out.
 #[tokio::test(start_paused = true)]
-async fn a_committed_definition_is_answered_as_such_when_the_quorum_is_lost() {
+async fn committed_crd_is_reported_as_created_despite_lost_quorum() {
     let store = CountingStore::new(true);
-    let world = Builder::default().store(store.clone()).start().await;
+    let server = Builder::default().store(store.clone()).start().await;
     let definition = json!({"metadata": {"name": "foos.example.com"}, "spec": {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "foos", "kind": "Foo"},
         "versions": [{"name": "v1", "served": true, "storage": true,
             "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
     store.caught_up.send_replace(false);
-    let made = world.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
-    assert_eq!(made.code, 201, "{}", made.text());
+    let created = server.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+    assert_eq!(created.code, 201, "{}", created.text());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_cut_off_lets_its_watchers_go() {
+async fn server_without_quorum_closes_its_watches() {
     let store = CountingStore::new(true);
-    let world = Builder::default().store(store.clone()).start().await;
-    let (client, maps) = (world.admin(), Resource::new("", "v1", "configmaps"));
+    let server = Builder::default().store(store.clone()).start().await;
+    let (client, maps) = (server.admin(), Resource::new("", "v1", "configmaps"));
     let all = Selection::default();
     let list = client.list(&maps, &all).await.expect("a list");
     let watch = || client.watch(&maps, &all, list.revision);
-    let mut open = watch().await.expect("a watch");
+    let mut stream = watch().await.expect("a watch");
     store.caught_up.send_replace(false);
-    let began = tokio::time::Instant::now();
-    while let Some(item) = open.next().await {
+    let start = tokio::time::Instant::now();
+    while let Some(item) = stream.next().await {
         assert!(matches!(item, Ok(WatchEvent::Bookmark(_))), "{item:?}");
     }
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
-    let refused = watch().await.err().expect("no watch without a quorum");
-    assert_eq!(refused.reason, Reason::ServerTimeout);
+    assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
+    let error = watch().await.err().expect("no watch without a quorum");
+    assert_eq!(error.reason, Reason::ServerTimeout);
     store.caught_up.send_replace(true);
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(watch().await.is_ok());
 }
 
 #[tokio::test]
-async fn readiness_asks_what_the_binary_depends_on() {
-    let standing = tokio::sync::watch::Sender::new(Ok(()));
-    let world = Builder::default().check("kms-providers", standing.subscribe()).start().await;
-    let ready = async |path: &str| world.call("GET", path, &no_body()).await;
-    assert!(ready("/readyz?verbose").await.text().contains("[+]kms-providers ok"));
-    standing.send(Err("it is sealed".into())).expect("the server listens");
-    let said = ready("/readyz").await;
-    assert_eq!(said.code, 500);
-    assert!(said.text().contains("[-]kms-providers failed") && !said.text().contains("sealed"), "{}", said.text());
-    assert_eq!(ready("/readyz?exclude=kms-providers").await.code, 200);
-    assert_eq!((ready("/livez").await.code, ready("/readyz/kms-providers").await.code), (200, 500));
+async fn readiness_includes_additional_checks() {
+    let kms_health = tokio::sync::watch::Sender::new(Ok(()));
+    let server = Builder::default().check("kms-providers", kms_health.subscribe()).start().await;
+    let get = async |path: &str| server.call("GET", path, &no_body()).await;
+    assert!(get("/readyz?verbose").await.text().contains("[+]kms-providers ok"));
+    kms_health.send(Err("it is sealed".into())).expect("the server listens");
+    let response = get("/readyz").await;
+    assert_eq!(response.code, 500);
+    assert!(
+        response.text().contains("[-]kms-providers failed") && !response.text().contains("sealed"),
+        "{}",
+        response.text()
+    );
+    assert_eq!(get("/readyz?exclude=kms-providers").await.code, 200);
+    assert_eq!((get("/livez").await.code, get("/readyz/kms-providers").await.code), (200, 500));
 }

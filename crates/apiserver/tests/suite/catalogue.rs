@@ -16,27 +16,28 @@ const APPLY: &str = "application/apply-patch+yaml";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// No response takes longer, even on a busy machine.
-const HANGS: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Description, method, path, media type, body, `code reason`, and a part of the message.
 type Row<'a> = (&'a str, &'a str, String, &'a str, String, &'a str, &'a str);
 
 async fn check(served: &Served, rows: &[Row<'_>]) {
-    let mut wrong = Vec::new();
-    for (what, method, path, media, body, want, words) in rows {
-        let answer = tokio::time::timeout(HANGS, send(served, method, path, media, body.clone())).await;
-        let answer = answer.unwrap_or_else(|_| panic!("{what} hangs"));
-        let status = answer.json();
-        let fits = code_and_reason(&answer) == *want && status["kind"] == "Status" && status["code"] == answer.code;
-        if !fits || !status["message"].as_str().unwrap_or_default().contains(words) {
-            wrong.push(format!(
-                "{what}: want {want} {words}, got {}: {:.400}",
-                code_and_reason(&answer),
-                answer.text()
+    let mut failures = Vec::new();
+    for (description, method, path, media, body, expected, message_part) in rows {
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, send(served, method, path, media, body.clone())).await;
+        let response = response.unwrap_or_else(|_| panic!("{description} hangs"));
+        let status = response.json();
+        let is_expected_status =
+            code_and_reason(&response) == *expected && status["kind"] == "Status" && status["code"] == response.code;
+        if !is_expected_status || !status["message"].as_str().unwrap_or_default().contains(message_part) {
+            failures.push(format!(
+                "{description}: want {expected} {message_part}, got {}: {:.400}",
+                code_and_reason(&response),
+                response.text()
             ));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 fn pod(change: impl Fn(&mut Value)) -> String {
@@ -46,17 +47,17 @@ fn pod(change: impl Fn(&mut Value)) -> String {
 }
 
 #[tokio::test]
-async fn pods_made_to_break_a_cluster() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
+async fn invalid_and_oversized_objects_are_rejected() {
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
     let container = |key: &str, value: Value| pod(|spec| spec["containers"][0][key] = value.clone());
     let many = |make: fn(usize) -> Value| (0..10_000).map(make).collect::<Value>();
-    let of_pods = || PODS.to_owned();
+    let pods_path = || PODS.to_owned();
     let rows: [Row<'_>; 12] = [
         (
             "less than no CPU",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             container("resources", json!({"requests": {"cpu": "-1"}})),
             "422 Invalid",
@@ -65,7 +66,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "a quantity that is none",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             container("resources", json!({"limits": {"cpu": "1e"}})),
             "400 BadRequest",
@@ -74,7 +75,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "more than the limit",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             container("resources", json!({"limits": {"cpu": "1"}, "requests": {"cpu": "9223372036854775808"}})),
             "422 Invalid",
@@ -83,7 +84,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "10,000 containers of one name",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             pod(|spec| spec["containers"] = many(|_| json!({"name": "c", "image": "x"}))),
             "422 Invalid",
@@ -92,7 +93,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "10,000 variables without names",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             container("env", many(|_| json!({"name": ""}))),
             "422 Invalid",
@@ -101,7 +102,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "a path out of the volume",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             pod(|spec| {
                 spec["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
@@ -114,7 +115,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "a path of the host with ..",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             pod(|spec| spec["volumes"] = json!([{"name": "v", "hostPath": {"path": "/a/../etc"}}])),
             "422 Invalid",
@@ -123,7 +124,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "a seccomp profile out of its directory",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             pod(|spec| {
                 spec["securityContext"] = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "../x"}})
@@ -134,7 +135,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "a sysctl that is none",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             pod(|spec| spec["securityContext"] = json!({"sysctls": [{"name": "../x", "value": "1"}]})),
             "422 Invalid",
@@ -143,7 +144,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "a user below zero",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             pod(|spec| spec["securityContext"] = json!({"runAsUser": -1})),
             "422 Invalid",
@@ -152,7 +153,7 @@ async fn pods_made_to_break_a_cluster() {
         (
             "ports that are none",
             "POST",
-            of_pods(),
+            pods_path(),
             JSON,
             container("ports", json!([{"containerPort": 70_000}])),
             "422 Invalid",
@@ -169,26 +170,26 @@ async fn pods_made_to_break_a_cluster() {
         ),
     ];
     check(&served, &rows).await;
-    assert_eq!(world.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "none was kept");
+    assert_eq!(server.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "none was kept");
     served.end().await;
 }
 
 #[tokio::test]
-async fn policies_refuse_in_their_own_words() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
+async fn each_rejection_has_its_specific_message() {
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
     let mut strict = objects::namespace("strict");
     strict["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "restricted"});
-    assert_eq!(world.call("POST", "/api/v1/namespaces", &strict).await.code, 201);
-    assert_eq!(world.call("POST", "/api/v1/namespaces", &objects::namespace("ending")).await.code, 201);
-    assert_eq!(world.call("DELETE", "/api/v1/namespaces/ending", &no_body()).await.code, 200);
-    maps(&world, &["here"]).await;
-    let applied =
+    assert_eq!(server.call("POST", "/api/v1/namespaces", &strict).await.code, 201);
+    assert_eq!(server.call("POST", "/api/v1/namespaces", &objects::namespace("ending")).await.code, 201);
+    assert_eq!(server.call("DELETE", "/api/v1/namespaces/ending", &no_body()).await.code, 200);
+    maps(&server, &["here"]).await;
+    let apply_body =
         |value: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: here}}, data: {{key: {value}}}}}");
-    let mine =
-        send(&served, "PATCH", &format!("{MAPS}/here?fieldManager=first&force=true"), APPLY, applied("mine")).await;
-    assert_eq!(mine.code, 200, "{}", mine.text());
-    let spoof = |name: &str| {
+    let first_apply =
+        send(&served, "PATCH", &format!("{MAPS}/here?fieldManager=first&force=true"), APPLY, apply_body("mine")).await;
+    assert_eq!(first_apply.code, 200, "{}", first_apply.text());
+    let signing_request = |name: &str| {
         json!({
             "metadata": {"name": name},
             "spec": {"request": "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K", "signerName": "no-domain", "usages": ["client auth"]},
@@ -227,7 +228,7 @@ async fn policies_refuse_in_their_own_words() {
             "PATCH",
             format!("{MAPS}/here?fieldManager=second"),
             APPLY,
-            applied("theirs"),
+            apply_body("theirs"),
             "409 Conflict",
             "conflict with \"first\"",
         ),
@@ -245,7 +246,7 @@ async fn policies_refuse_in_their_own_words() {
             "POST",
             "/apis/certificates.k8s.io/v1/certificatesigningrequests".into(),
             JSON,
-            spoof("c").to_string(),
+            signing_request("c").to_string(),
             "422 Invalid",
             "spec.signerName",
         ),
@@ -264,7 +265,8 @@ async fn policies_refuse_in_their_own_words() {
         send(&served, "POST", "/api/v1/namespaces/ending/configmaps", JSON, objects::config_map("x", "1").to_string())
             .await;
     assert_eq!(terminating.json()["details"]["causes"][0]["reason"], "NamespaceTerminating");
-    let conflict = send(&served, "PATCH", &format!("{MAPS}/here?fieldManager=second"), APPLY, applied("theirs")).await;
+    let conflict =
+        send(&served, "PATCH", &format!("{MAPS}/here?fieldManager=second"), APPLY, apply_body("theirs")).await;
     assert_eq!(
         conflict.json()["details"]["causes"][0],
         json!({
@@ -276,9 +278,9 @@ async fn policies_refuse_in_their_own_words() {
 
 #[tokio::test]
 async fn forbidden_requests_reveal_nothing() {
-    let world = Builder::default().authorizer(Arc::new(UnionAuthorizer::default())).start().await;
-    maps(&world, &["here"]).await;
-    let served = serve(&world).await;
+    let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::default())).start().await;
+    maps(&server, &["here"]).await;
+    let served = serve(&server).await;
     let get = |user: &str, path: &str, extra: &[(&str, &str)]| {
         let mut request = http::Request::get(path);
         if !user.is_empty() {
@@ -300,23 +302,27 @@ async fn forbidden_requests_reveal_nothing() {
             "only the following media types are accepted",
         ),
     ];
-    for (request, want, words) in cases {
-        let answer = send_request(&served, request, "").await;
-        assert_eq!(code_and_reason(&answer), want, "{}", answer.text());
-        assert!(answer.json()["message"].as_str().unwrap_or_default().contains(words), "{words}: {}", answer.text());
-        if answer.code == 403 {
-            assert_eq!(answer.headers["x-content-type-options"], "nosniff");
+    for (request, expected, message_part) in cases {
+        let response = send_request(&served, request, "").await;
+        assert_eq!(code_and_reason(&response), expected, "{}", response.text());
+        assert!(
+            response.json()["message"].as_str().unwrap_or_default().contains(message_part),
+            "{message_part}: {}",
+            response.text()
+        );
+        if response.code == 403 {
+            assert_eq!(response.headers["x-content-type-options"], "nosniff");
         }
     }
     served.end().await;
 }
 
 #[tokio::test]
-async fn patches_do_not_reach_where_writes_may_not() {
-    let world = TestServer::start().await;
-    maps(&world, &["here"]).await;
-    assert_eq!(world.call("POST", PODS, &objects::pod("p")).await.code, 201);
-    let served = serve(&world).await;
+async fn patches_are_validated_like_other_writes() {
+    let server = TestServer::start().await;
+    maps(&server, &["here"]).await;
+    assert_eq!(server.call("POST", PODS, &objects::pod("p")).await.code, 201);
+    let served = serve(&server).await;
     let rows: [Row<'_>; 6] = [
         (
             "another name",

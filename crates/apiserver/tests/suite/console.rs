@@ -11,24 +11,24 @@ use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use std::sync::Arc;
 
 /// Sends a request without credentials.
-async fn get(world: &TestServer, path: &str) -> TestResponse {
-    world.http(http::Request::get(path).body(Bytes::new()).expect("a request")).await
+async fn get(server: &TestServer, path: &str) -> TestResponse {
+    server.http(http::Request::get(path).body(Bytes::new()).expect("a request")).await
 }
 
 #[tokio::test]
 async fn the_console_needs_no_credentials_and_can_be_turned_off() {
-    let world = Builder::default().configure(|c| c.console = Some(Console::new(None))).start().await;
-    let page = get(&world, "/console").await;
+    let server = Builder::default().configure(|c| c.console = Some(Console::new(None))).start().await;
+    let page = get(&server, "/console").await;
     assert_eq!(page.code, 200);
     assert_eq!(page.headers["content-type"], "text/html; charset=utf-8");
     assert!(page.text().contains("/console/main.js"), "{}", page.text());
-    assert_eq!(get(&world, "/console/none").await.code, 404);
+    assert_eq!(get(&server, "/console/none").await.code, 404);
     for path in ["/", "/api", "/consoles", MAPS] {
-        assert_eq!(get(&world, path).await.code, 401, "{path}");
+        assert_eq!(get(&server, path).await.code, 401, "{path}");
     }
-    let without = TestServer::start().await;
-    assert_eq!(get(&without, "/console").await.code, 401);
-    assert_eq!(without.call("GET", "/console", &no_body()).await.code, 404);
+    let without_console = TestServer::start().await;
+    assert_eq!(get(&without_console, "/console").await.code, 401);
+    assert_eq!(without_console.call("GET", "/console", &no_body()).await.code, 404);
 }
 
 /// Authenticates clients by their certificate alone.
@@ -44,15 +44,15 @@ impl Authenticator for ByCertificate {
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_do_not_use_the_certificate() {
-    let world = Builder::default().authenticator(Arc::new(ByCertificate)).start().await;
+async fn cross_site_requests_cannot_use_the_client_certificate() {
+    let server = Builder::default().authenticator(Arc::new(ByCertificate)).start().await;
     let create = async |name: &str, site: &str| {
         let object = Bytes::from(objects::config_map(name, "x").to_string());
         let request = http::Request::post(MAPS).header("content-type", "application/json");
         let request = request.header("sec-fetch-site", site).version(http::Version::HTTP_2);
         let mut request = request.body(object).expect("a request");
         request.extensions_mut().insert(PeerCertificates(Arc::new(vec![vec![1]])));
-        world.http(request).await.code
+        server.http(request).await.code
     };
     assert_eq!(create("own", "same-origin").await, 201);
     assert_eq!(create("other", "cross-site").await, 401);

@@ -29,7 +29,7 @@ type Fault = fn(&mut Value);
 
 /// A webhook that turns `hostPort` of version v1 into `host` and `port` of version v2, and back.
 pub struct Webhook {
-    site: HttpsServer,
+    https_server: HttpsServer,
     /// The number of objects of each call.
     calls: Arc<Mutex<Vec<usize>>>,
     fault: Arc<Mutex<Option<Fault>>>,
@@ -38,22 +38,22 @@ pub struct Webhook {
 impl Webhook {
     pub async fn start() -> Self {
         let (calls, fault) = (Arc::<Mutex<Vec<usize>>>::default(), Arc::<Mutex<Option<Fault>>>::default());
-        let (asked, broken) = (calls.clone(), fault.clone());
-        let site = HttpsServer::start(move |_, review| {
+        let (recorded_calls, current_fault) = (calls.clone(), fault.clone());
+        let https_server = HttpsServer::start(move |_, review| {
             let request = &review["request"];
             let objects = request["objects"].as_array().expect("objects").clone();
-            asked.lock().push(objects.len());
+            recorded_calls.lock().push(objects.len());
             let version = request["desiredAPIVersion"].as_str().expect("a version");
             let converted: Vec<Value> = objects.into_iter().map(|object| convert(object, version)).collect();
             let response =
                 json!({"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted});
-            let mut answer = json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response});
-            if let Some(change) = *broken.lock() {
-                change(&mut answer);
+            let mut reply = json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response});
+            if let Some(change) = *current_fault.lock() {
+                change(&mut reply);
             }
-            (if answer == "down" { 503 } else { 200 }, answer.to_string())
+            (if reply == "down" { 503 } else { 200 }, reply.to_string())
         });
-        Self { site: site.await, calls, fault }
+        Self { https_server: https_server.await, calls, fault }
     }
 
     fn take_calls(&self) -> Vec<usize> {
@@ -65,7 +65,7 @@ impl Webhook {
     }
 
     fn go_down(&self) {
-        self.break_with(|answer| *answer = "down".into());
+        self.break_with(|reply| *reply = "down".into());
     }
 
     fn recover(&self) {
@@ -74,7 +74,7 @@ impl Webhook {
 
     /// A definition with both versions, the second of which is preferred.
     pub fn definition(&self, storage_version: &str) -> Value {
-        let client = json!({"url": format!("{}/convert", self.site.url), "caBundle": STANDARD.encode(&self.site.ca)});
+        let client = json!({"url": format!("{}/convert", self.https_server.url), "caBundle": STANDARD.encode(&self.https_server.ca)});
         definition(&["v1", "v2"], storage_version, &client)
     }
 }
@@ -82,14 +82,14 @@ impl Webhook {
 fn convert(mut object: Value, version: &str) -> Value {
     let spec = object["spec"].as_object_mut().expect("a spec");
     if version == "example.com/v2" {
-        let both = spec.remove("hostPort").expect("hostPort");
-        let (host, port) = both.as_str().and_then(|both| both.split_once(':')).expect("host and port");
+        let host_port = spec.remove("hostPort").expect("hostPort");
+        let (host, port) = host_port.as_str().and_then(|host_port| host_port.split_once(':')).expect("host and port");
         spec.insert("host".into(), host.into());
         spec.insert("port".into(), port.into());
     } else {
         let text = |value: Option<Value>| value.and_then(|v| v.as_str().map(str::to_owned)).unwrap_or_default();
-        let both = format!("{}:{}", text(spec.remove("host")), text(spec.remove("port")));
-        spec.insert("hostPort".into(), both.into());
+        let host_port = format!("{}:{}", text(spec.remove("host")), text(spec.remove("port")));
+        spec.insert("hostPort".into(), host_port.into());
     }
     object["apiVersion"] = version.into();
     object
@@ -145,13 +145,13 @@ pub fn v2(name: &str, host: &str, port: &str) -> Value {
 }
 
 /// A server behind a socket, and the webhook of its definition.
-struct World {
+struct Fixture {
     server: TestServer,
     served: Served,
     webhook: Webhook,
 }
 
-impl World {
+impl Fixture {
     async fn start(storage_version: &str) -> Self {
         let webhook = Webhook::start().await;
         let definition = webhook.definition(storage_version);
@@ -161,12 +161,12 @@ impl World {
     async fn with_definition(webhook: Webhook, definition: &Value) -> Self {
         let server = TestServer::start().await;
         let served = serve(&server).await;
-        let world = Self { server, served, webhook };
-        let made = world.call("POST", DEFINITIONS, definition).await;
-        assert_eq!((made.code, made.headers.get("warning")), (201, None), "{}", made.text());
-        let established = world.call("PATCH", &format!("{DEFINITION}/status"), &accepted()).await;
+        let fixture = Self { server, served, webhook };
+        let created = fixture.call("POST", DEFINITIONS, definition).await;
+        assert_eq!((created.code, created.headers.get("warning")), (201, None), "{}", created.text());
+        let established = fixture.call("PATCH", &format!("{DEFINITION}/status"), &accepted()).await;
         assert_eq!(established.code, 200, "{}", established.text());
-        world
+        fixture
     }
 
     async fn request(&self, method: &str, path: &str, media: &str, accept: &str, body: &Value) -> TestResponse {
@@ -185,15 +185,15 @@ impl World {
     }
 
     async fn get(&self, path: &str) -> Value {
-        let answer = self.call("GET", path, &no_body()).await;
-        assert_eq!(answer.code, 200, "{path}: {}", answer.text());
-        answer.json()
+        let response = self.call("GET", path, &no_body()).await;
+        assert_eq!(response.code, 200, "{path}: {}", response.text());
+        response.json()
     }
 
     async fn create(&self, path: &str, object: &Value) -> Value {
-        let made = self.call("POST", path, object).await;
-        assert_eq!(made.code, 201, "{}", made.text());
-        made.json()
+        let created = self.call("POST", path, object).await;
+        assert_eq!(created.code, 201, "{}", created.text());
+        created.json()
     }
 
     async fn watch(&self, path: &str) -> Lines {
@@ -217,69 +217,70 @@ impl World {
 #[tokio::test]
 async fn every_version_reads_and_writes_every_object() {
     for storage_version in ["v1", "v2"] {
-        let world = World::start(storage_version).await;
-        let made = world.create(V1, &v1("a", "h:1")).await;
-        assert_eq!((&made["apiVersion"], &made["spec"]["hostPort"]), (&json!("example.com/v1"), &json!("h:1")));
-        let made = world.create(V2, &v2("b", "h", "2")).await;
-        assert_eq!((&made["apiVersion"], &made["spec"]["host"]), (&json!("example.com/v2"), &json!("h")));
+        let fixture = Fixture::start(storage_version).await;
+        let created = fixture.create(V1, &v1("a", "h:1")).await;
+        assert_eq!((&created["apiVersion"], &created["spec"]["hostPort"]), (&json!("example.com/v1"), &json!("h:1")));
+        let created = fixture.create(V2, &v2("b", "h", "2")).await;
+        assert_eq!((&created["apiVersion"], &created["spec"]["host"]), (&json!("example.com/v2"), &json!("h")));
         for name in ["a", "b"] {
-            let is_first = world.stored(name)["spec"].get("hostPort").is_some();
-            assert_eq!(is_first, storage_version == "v1", "each write stores the storage version");
+            let is_stored_as_v1 = fixture.stored(name)["spec"].get("hostPort").is_some();
+            assert_eq!(is_stored_as_v1, storage_version == "v1", "each write stores the storage version");
         }
-        let list = world.get(V1).await;
+        let list = fixture.get(V1).await;
         assert_eq!(
             (&list["items"][0]["spec"]["hostPort"], &list["items"][1]["spec"]["hostPort"]),
             (&json!("h:1"), &json!("h:2"))
         );
-        assert_eq!(world.get(&format!("{V2}/a")).await["spec"], v2("a", "h", "1")["spec"]);
+        assert_eq!(fixture.get(&format!("{V2}/a")).await["spec"], v2("a", "h", "1")["spec"]);
 
-        let mut changed = world.get(&format!("{V2}/a")).await;
+        let mut changed = fixture.get(&format!("{V2}/a")).await;
         changed["spec"]["port"] = "3".into();
-        let put = world.call("PUT", &format!("{V2}/a"), &changed).await;
+        let put = fixture.call("PUT", &format!("{V2}/a"), &changed).await;
         assert_eq!((put.code, &put.json()["metadata"]["generation"]), (200, &json!(2)), "{}", put.text());
-        let merged = world.call("PATCH", &format!("{V1}/a"), &json!({"spec": {"hostPort": "h:4"}})).await;
+        let merged = fixture.call("PATCH", &format!("{V1}/a"), &json!({"spec": {"hostPort": "h:4"}})).await;
         assert_eq!(merged.json()["spec"]["hostPort"], "h:4", "{}", merged.text());
         let patch = json!([{"op": "test", "path": "/spec/port", "value": "4"}, {"op": "replace", "path": "/spec/port", "value": "5"}]);
-        let patched =
-            world.request("PATCH", &format!("{V2}/a"), "application/json-patch+json", "application/json", &patch).await;
+        let patched = fixture
+            .request("PATCH", &format!("{V2}/a"), "application/json-patch+json", "application/json", &patch)
+            .await;
         assert_eq!(patched.json()["spec"]["port"], "5", "{}", patched.text());
-        let invalid = world.call("PATCH", &format!("{V2}/a"), &json!({"spec": {"port": 5}})).await;
+        let invalid = fixture.call("PATCH", &format!("{V2}/a"), &json!({"spec": {"port": 5}})).await;
         assert_eq!(code_and_reason(&invalid), "422 Invalid", "checks are those of the request's version");
 
-        let status = world.call("PATCH", &format!("{V2}/a/status"), &json!({"status": {"replicas": 3}})).await;
+        let status = fixture.call("PATCH", &format!("{V2}/a/status"), &json!({"status": {"replicas": 3}})).await;
         assert_eq!(status.json()["status"]["replicas"], 3, "{}", status.text());
         for path in [V1, V2] {
-            let scale = world.call("PATCH", &format!("{path}/a/scale"), &json!({"spec": {"replicas": 7}})).await;
+            let scale = fixture.call("PATCH", &format!("{path}/a/scale"), &json!({"spec": {"replicas": 7}})).await;
             assert_eq!(
                 (&scale.json()["spec"]["replicas"], &scale.json()["status"]["replicas"]),
                 (&json!(7), &json!(3))
             );
-            assert_eq!(world.get(&format!("{path}/a/scale")).await["spec"]["replicas"], 7);
+            assert_eq!(fixture.get(&format!("{path}/a/scale")).await["spec"]["replicas"], 7);
         }
-        assert_eq!(world.get(&format!("{V1}/a")).await["spec"], json!({"hostPort": "h:5", "replicas": 7}));
+        assert_eq!(fixture.get(&format!("{V1}/a")).await["spec"], json!({"hostPort": "h:5", "replicas": 7}));
 
         for (path, cells) in [(V1, json!(["a", "h:5"])), (V2, json!(["a", "h", "5"])), (V1, json!(["a", "h:5"]))] {
             let accept = "application/json;as=Table;g=meta.k8s.io;v=v1";
-            let table = world.request("GET", path, "application/json", accept, &no_body()).await.json();
+            let table = fixture.request("GET", path, "application/json", accept, &no_body()).await.json();
             assert_eq!(table["rows"][0]["cells"], cells, "{table}");
         }
-        assert_eq!(world.call("DELETE", &format!("{V1}/a"), &no_body()).await.code, 200);
-        let rest = world.call("DELETE", V2, &no_body()).await.json();
-        assert_eq!((names(&rest), &rest["items"][0]["spec"]["host"]), (vec!["b".to_owned()], &json!("h")));
-        assert!(names(&world.get(V1).await).is_empty());
-        world.end().await;
+        assert_eq!(fixture.call("DELETE", &format!("{V1}/a"), &no_body()).await.code, 200);
+        let deleted = fixture.call("DELETE", V2, &no_body()).await.json();
+        assert_eq!((names(&deleted), &deleted["items"][0]["spec"]["host"]), (vec!["b".to_owned()], &json!("h")));
+        assert!(names(&fixture.get(V1).await).is_empty());
+        fixture.end().await;
     }
 }
 
 #[tokio::test]
 async fn managed_fields_belong_to_a_version_and_are_compared_in_it() {
-    let world = World::start("v1").await;
+    let fixture = Fixture::start("v1").await;
     let apply = async |path: &str, manager: &str, object: &Value| {
         let path = format!("{path}/a?fieldManager={manager}");
-        world.request("PATCH", &path, APPLY, "application/json", object).await
+        fixture.request("PATCH", &path, APPLY, "application/json", object).await
     };
-    let made = apply(V1, "one", &v1("a", "h:1")).await;
-    assert_eq!(made.code, 201, "{}", made.text());
+    let created = apply(V1, "one", &v1("a", "h:1")).await;
+    assert_eq!(created.code, 201, "{}", created.text());
     let conflict = apply(V2, "two", &v2("a", "h", "2")).await;
     assert_eq!(conflict.code, 409, "the port is a part of hostPort: {}", conflict.text());
     assert_eq!(conflict.json()["details"]["causes"][0]["field"], ".spec.hostPort");
@@ -287,23 +288,27 @@ async fn managed_fields_belong_to_a_version_and_are_compared_in_it() {
     assert_eq!(same.code, 200, "{}", same.text());
     let forced = apply(V2, "two&force=true", &v2("a", "h", "2")).await.json();
     let entries = forced["metadata"]["managedFields"].as_array().expect("entries").clone();
-    let of = |manager: &str| entries.iter().find(|entry| entry["manager"] == manager).expect(manager);
-    assert_eq!(of("one")["apiVersion"], "example.com/v1");
-    assert_eq!(of("one")["fieldsV1"]["f:spec"], json!({"f:replicas": {}}), "the forced change took hostPort away");
-    assert_eq!(of("two")["apiVersion"], "example.com/v2");
-    assert_eq!(of("two")["fieldsV1"]["f:spec"], json!({"f:host": {}, "f:port": {}, "f:replicas": {}}));
-    world.end().await;
+    let entry_of = |manager: &str| entries.iter().find(|entry| entry["manager"] == manager).expect(manager);
+    assert_eq!(entry_of("one")["apiVersion"], "example.com/v1");
+    assert_eq!(
+        entry_of("one")["fieldsV1"]["f:spec"],
+        json!({"f:replicas": {}}),
+        "the forced change took hostPort away"
+    );
+    assert_eq!(entry_of("two")["apiVersion"], "example.com/v2");
+    assert_eq!(entry_of("two")["fieldsV1"]["f:spec"], json!({"f:host": {}, "f:port": {}, "f:replicas": {}}));
+    fixture.end().await;
 }
 
 #[tokio::test]
-async fn a_list_a_watch_and_a_get_cost_one_call_together() {
-    let world = World::start("v1").await;
+async fn list_watch_and_get_share_one_webhook_call() {
+    let fixture = Fixture::start("v1").await;
     for name in ["a", "b", "c"] {
-        world.create(V1, &v1(name, "h:1")).await;
+        fixture.create(V1, &v1(name, "h:1")).await;
     }
-    assert_eq!(world.webhook.take_calls(), [0; 0], "the storage version needs no webhook");
-    assert_eq!(names(&world.get(V2).await), ["a", "b", "c"]);
-    let mut lines = world.watch(&format!("{V2}?watch=1&resourceVersion=0")).await;
+    assert_eq!(fixture.webhook.take_calls(), [0; 0], "the storage version needs no webhook");
+    assert_eq!(names(&fixture.get(V2).await), ["a", "b", "c"]);
+    let mut lines = fixture.watch(&format!("{V2}?watch=1&resourceVersion=0")).await;
     for name in ["a", "b", "c"] {
         let event = lines.next().await.expect("an event");
         assert_eq!(
@@ -311,37 +316,37 @@ async fn a_list_a_watch_and_a_get_cost_one_call_together() {
             (&json!(name), &json!("1"))
         );
     }
-    world.get(&format!("{V2}/b")).await;
-    assert_eq!(names(&world.get(&format!("{V2}?limit=2")).await), ["a", "b"]);
-    assert_eq!(world.webhook.take_calls(), [3]);
-    world.call("PATCH", &format!("{V1}/b"), &json!({"spec": {"hostPort": "h:2"}})).await;
+    fixture.get(&format!("{V2}/b")).await;
+    assert_eq!(names(&fixture.get(&format!("{V2}?limit=2")).await), ["a", "b"]);
+    assert_eq!(fixture.webhook.take_calls(), [3]);
+    fixture.call("PATCH", &format!("{V1}/b"), &json!({"spec": {"hostPort": "h:2"}})).await;
     let (one, two) = (format!("{V2}/b"), format!("{V2}/b"));
-    tokio::join!(world.get(&one), world.get(&two), world.get(V2), lines.next());
-    assert_eq!(world.webhook.take_calls(), [1], "one object has changed");
-    world.end().await;
+    tokio::join!(fixture.get(&one), fixture.get(&two), fixture.get(V2), lines.next());
+    assert_eq!(fixture.webhook.take_calls(), [1], "one object has changed");
+    fixture.end().await;
 }
 
 #[tokio::test]
 async fn selectors_see_the_version_of_the_request() {
-    let world = World::start("v1").await;
-    world.create(V1, &v1("a", "h:1")).await;
-    world.create(V1, &v1("b", "h:2")).await;
+    let fixture = Fixture::start("v1").await;
+    fixture.create(V1, &v1("a", "h:1")).await;
+    fixture.create(V1, &v1("b", "h:2")).await;
     let in_v2 = format!("{V2}?fieldSelector=spec.host%3Dh,spec.port%3D1");
     let in_v1 = format!("{V1}?fieldSelector=spec.hostPort%3Dh:1");
     for path in [&in_v1, &in_v2] {
-        assert_eq!(names(&world.get(path).await), ["a"], "{path}");
+        assert_eq!(names(&fixture.get(path).await), ["a"], "{path}");
     }
-    let unknown = world.call("GET", &format!("{V2}?fieldSelector=spec.hostPort%3Dh:1"), &no_body()).await;
+    let unknown = fixture.call("GET", &format!("{V2}?fieldSelector=spec.hostPort%3Dh:1"), &no_body()).await;
     assert_eq!((unknown.code, &unknown.json()["message"]), (400, &json!("field label not supported: spec.hostPort")));
-    let revision = world.get(V1).await["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned();
+    let revision = fixture.get(V1).await["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned();
     let mut watches = Vec::new();
     for path in [&in_v1, &in_v2] {
-        watches.push(world.watch(&format!("{path}&watch=1&resourceVersion={revision}")).await);
+        watches.push(fixture.watch(&format!("{path}&watch=1&resourceVersion={revision}")).await);
     }
     for (name, port) in [("b", "3"), ("b", "1"), ("a", "9")] {
-        world.call("PATCH", &format!("{V2}/{name}"), &json!({"spec": {"port": port}})).await;
+        fixture.call("PATCH", &format!("{V2}/{name}"), &json!({"spec": {"port": port}})).await;
     }
-    world.call("DELETE", &format!("{V1}/b"), &no_body()).await;
+    fixture.call("DELETE", &format!("{V1}/b"), &no_body()).await;
     for (lines, version) in watches.iter_mut().zip(["v1", "v2"]) {
         for expected in ["ADDED b", "DELETED a", "DELETED b"] {
             let event = lines.next().await.expect("an event");
@@ -352,9 +357,9 @@ async fn selectors_see_the_version_of_the_request() {
             assert_eq!(object["spec"].get("hostPort").is_some(), version == "v1", "{event}");
         }
     }
-    let deleted = world.call("DELETE", &in_v2, &no_body()).await.json();
-    assert_eq!((names(&deleted).len(), names(&world.get(V1).await)), (0, vec!["a".to_owned()]));
-    world.end().await;
+    let deleted = fixture.call("DELETE", &in_v2, &no_body()).await.json();
+    assert_eq!((names(&deleted).len(), names(&fixture.get(V1).await)), (0, vec!["a".to_owned()]));
+    fixture.end().await;
 }
 
 #[tokio::test]
@@ -362,91 +367,91 @@ async fn objects_stay_readable_when_the_storage_version_changes() {
     let webhook = Webhook::start().await;
     let with_webhook = webhook.definition("v2");
     // The first object is stored before there is a webhook.
-    let world = World::with_definition(webhook, &definition(&["v1"], "v1", &Value::Null)).await;
-    world.create(V1, &v1("a", "h:1")).await;
-    world.create(V1, &v1("b", "h:2")).await;
-    let changed = world.call("PATCH", DEFINITION, &json!({"spec": with_webhook["spec"]})).await;
+    let fixture = Fixture::with_definition(webhook, &definition(&["v1"], "v1", &Value::Null)).await;
+    fixture.create(V1, &v1("a", "h:1")).await;
+    fixture.create(V1, &v1("b", "h:2")).await;
+    let changed = fixture.call("PATCH", DEFINITION, &json!({"spec": with_webhook["spec"]})).await;
     assert_eq!(changed.code, 200, "{}", changed.text());
     assert_eq!(changed.json()["status"]["storedVersions"], json!(["v1", "v2"]));
-    world.create(V1, &v1("c", "h:3")).await;
+    fixture.create(V1, &v1("c", "h:3")).await;
     for _ in 0..2 {
         let ports = |list: &Value| {
             list["items"].as_array().expect("items").iter().map(|i| i["spec"]["port"].clone()).collect::<Value>()
         };
-        assert_eq!(ports(&world.get(V2).await), json!(["1", "2", "3"]));
-        assert_eq!(world.get(V1).await["items"][2]["spec"]["hostPort"], "h:3");
-        assert_eq!(world.stored("b")["spec"].get("hostPort"), Some(&json!("h:2")), "it has not been written since");
+        assert_eq!(ports(&fixture.get(V2).await), json!(["1", "2", "3"]));
+        assert_eq!(fixture.get(V1).await["items"][2]["spec"]["hostPort"], "h:3");
+        assert_eq!(fixture.stored("b")["spec"].get("hostPort"), Some(&json!("h:2")), "it has not been written since");
         // An administrator forgets one object when the others have been migrated.
-        let written = world.call("PATCH", &format!("{V2}/a"), &json!({})).await;
+        let written = fixture.call("PATCH", &format!("{V2}/a"), &json!({})).await;
         assert_eq!(written.code, 200, "{}", written.text());
-        assert_eq!(world.stored("a")["spec"]["port"], "1", "a write that changes nothing stores the storage version");
+        assert_eq!(fixture.stored("a")["spec"]["port"], "1", "a write that changes nothing stores the storage version");
         let status = json!({"status": {"storedVersions": ["v2"]}});
-        assert_eq!(world.call("PATCH", &format!("{DEFINITION}/status"), &status).await.code, 200);
+        assert_eq!(fixture.call("PATCH", &format!("{DEFINITION}/status"), &status).await.code, 200);
     }
-    world.end().await;
+    fixture.end().await;
 }
 
 #[tokio::test]
-async fn wrong_answers_fail_the_request_and_say_why() {
-    let world = World::start("v1").await;
-    world.create(V1, &v1("a", "h:1")).await;
-    world.create(V1, &v1("b", "h:1")).await;
+async fn invalid_webhook_responses_fail_the_request_with_the_reason() {
+    let fixture = Fixture::start("v1").await;
+    fixture.create(V1, &v1("a", "h:1")).await;
+    fixture.create(V1, &v1("b", "h:1")).await;
     let table: [(Fault, &str, &str); 6] = [
         (
-            |answer| answer["response"]["uid"] = "x".into(),
+            |reply| reply["response"]["uid"] = "x".into(),
             "failed: expected response.uid=",
             "failed: expected response.uid=",
         ),
         (
-            |answer| answer["response"]["result"] = json!({"status": "Failure", "message": "no way"}),
+            |reply| reply["response"]["result"] = json!({"status": "Failure", "message": "no way"}),
             "failed: no way",
             "failed: no way",
         ),
         (
-            |answer| answer["response"]["convertedObjects"] = json!([]),
+            |reply| reply["response"]["convertedObjects"] = json!([]),
             "returned 0 objects, expected 1",
             "returned 0 objects, expected 2",
         ),
         (
-            |answer| answer["response"]["convertedObjects"][0]["apiVersion"] = "example.com/v1".into(),
+            |reply| reply["response"]["convertedObjects"][0]["apiVersion"] = "example.com/v1".into(),
             "returned invalid object at index 0: invalid groupVersion (expected example.com/v2, received example.com/v1)",
             "returned invalid converted object at index 0: invalid groupVersion",
         ),
         (
-            |answer| answer["response"]["convertedObjects"][0]["metadata"]["name"] = "x".into(),
+            |reply| reply["response"]["convertedObjects"][0]["metadata"]["name"] = "x".into(),
             "returned invalid object: must have the same name: a != x",
             "returned invalid converted object at index 0: must have the same name: a != x",
         ),
-        (|answer| *answer = "down".into(), "failed: the server rejected our request", "failed: the server rejected"),
+        (|reply| *reply = "down".into(), "failed: the server rejected our request", "failed: the server rejected"),
     ];
-    for (fault, of_object, of_list) in table {
-        world.webhook.break_with(fault);
-        for (path, expected) in [(format!("{V2}/a"), of_object), (V2.to_owned(), of_list)] {
-            let failed = world.call("GET", &path, &no_body()).await;
+    for (fault, get_error, list_error) in table {
+        fixture.webhook.break_with(fault);
+        for (path, expected) in [(format!("{V2}/a"), get_error), (V2.to_owned(), list_error)] {
+            let failed = fixture.call("GET", &path, &no_body()).await;
             let message = failed.json()["message"].as_str().unwrap_or_default().to_owned();
             let expected = format!("conversion webhook for example.com/v1, Kind=Backend {expected}");
             assert_eq!((failed.code, message.starts_with(&expected)), (500, true), "{message}");
         }
     }
-    let refused = world.call("POST", V2, &v2("c", "h", "1")).await;
-    assert_eq!(refused.code, 500, "{}", refused.text());
-    assert_eq!(world.call("GET", &format!("{V1}/c"), &no_body()).await.code, 404, "nothing was stored");
-    world.webhook.recover();
-    world.get(V2).await;
-    world.end().await;
+    let rejected = fixture.call("POST", V2, &v2("c", "h", "1")).await;
+    assert_eq!(rejected.code, 500, "{}", rejected.text());
+    assert_eq!(fixture.call("GET", &format!("{V1}/c"), &no_body()).await.code, 404, "nothing was stored");
+    fixture.webhook.recover();
+    fixture.get(V2).await;
+    fixture.end().await;
 }
 
 #[tokio::test]
 async fn requests_without_conversion_work_while_the_webhook_is_down() {
-    let world = World::start("v1").await;
+    let fixture = Fixture::start("v1").await;
     for name in ["a", "b", "c"] {
-        world.create(V1, &v1(name, "h:1")).await;
+        fixture.create(V1, &v1(name, "h:1")).await;
     }
-    let mut lines = world.watch(&format!("{V2}?watch=1&resourceVersion=0")).await;
+    let mut lines = fixture.watch(&format!("{V2}?watch=1&resourceVersion=0")).await;
     lines.next().await.expect("an event");
-    world.webhook.go_down();
-    let held = json!({"metadata": {"finalizers": ["example.com/x"]}});
-    let patched = world.call("PATCH", &format!("{V1}/a"), &held).await;
+    fixture.webhook.go_down();
+    let add_finalizer = json!({"metadata": {"finalizers": ["example.com/x"]}});
+    let patched = fixture.call("PATCH", &format!("{V1}/a"), &add_finalizer).await;
     assert_eq!(patched.code, 200, "the storage version works: {}", patched.text());
     let error = loop {
         let event = lines.next().await.expect("an event");
@@ -458,16 +463,16 @@ async fn requests_without_conversion_work_while_the_webhook_is_down() {
     assert!(lines.next().await.is_none(), "a watch that cannot go on ends");
 
     // Deletions change metadata alone.
-    let marked = world.call("DELETE", &format!("{V2}/a"), &no_body()).await;
-    let answer = marked.json();
-    assert_eq!((marked.code, &answer["apiVersion"], answer.get("spec")), (200, &json!("example.com/v2"), None));
-    assert!(answer["metadata"]["deletionTimestamp"].is_string(), "{answer}");
-    assert_eq!(world.call("DELETE", &format!("{V2}/b"), &no_body()).await.code, 200);
+    let deleted = fixture.call("DELETE", &format!("{V2}/a"), &no_body()).await;
+    let object = deleted.json();
+    assert_eq!((deleted.code, &object["apiVersion"], object.get("spec")), (200, &json!("example.com/v2"), None));
+    assert!(object["metadata"]["deletionTimestamp"].is_string(), "{object}");
+    assert_eq!(fixture.call("DELETE", &format!("{V2}/b"), &no_body()).await.code, 200);
     // The components of a server see all objects, and can change their metadata.
-    let rows = world.server.server.custom_kinds().borrow().clone();
-    let resource = Resource::new("example.com", &rows[0].served[0].version, "backends");
+    let kinds = fixture.server.server.custom_kinds().borrow().clone();
+    let resource = Resource::new("example.com", &kinds[0].served[0].version, "backends");
     assert_eq!(resource.version, "v1", "they use the storage version");
-    let admin = world.server.admin();
+    let admin = fixture.server.admin();
     let listed = admin.list(&resource, &Selection::default()).await.expect("a list");
     assert_eq!(listed.items.len(), 2);
     let target = kybern_client::transport::Target {
@@ -478,63 +483,63 @@ async fn requests_without_conversion_work_while_the_webhook_is_down() {
         query: Vec::new(),
         term: 0,
     };
-    let free = Bytes::from_static(br#"{"metadata":{"finalizers":null}}"#);
-    admin.write(&target, Write::Patch(MERGE, free)).await.expect("a write");
-    assert_eq!(names(&world.get(V1).await), ["c"]);
-    world.get(&format!("{V2}/c")).await;
-    world.call("PATCH", &format!("{V1}/c"), &json!({"spec": {"hostPort": "h:2"}})).await;
-    let failed = world.call("GET", &format!("{V2}/c"), &no_body()).await;
+    let remove_finalizers = Bytes::from_static(br#"{"metadata":{"finalizers":null}}"#);
+    admin.write(&target, Write::Patch(MERGE, remove_finalizers)).await.expect("a write");
+    assert_eq!(names(&fixture.get(V1).await), ["c"]);
+    fixture.get(&format!("{V2}/c")).await;
+    fixture.call("PATCH", &format!("{V1}/c"), &json!({"spec": {"hostPort": "h:2"}})).await;
+    let failed = fixture.call("GET", &format!("{V2}/c"), &no_body()).await;
     assert_eq!(failed.code, 500, "only what was converted before is known: {}", failed.text());
-    world.webhook.recover();
-    assert_eq!(names(&world.get(V2).await), ["c"]);
-    world.end().await;
+    fixture.webhook.recover();
+    assert_eq!(names(&fixture.get(V2).await), ["c"]);
+    fixture.end().await;
 }
 
 #[tokio::test]
-async fn a_webhook_that_hangs_delays_nobody_else() {
+async fn hanging_webhook_does_not_delay_other_requests() {
     let webhook = Webhook::start().await;
-    let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let url = format!("https://localhost:{}", silent.local_addr().expect("an address").port());
-    let client = json!({"url": url, "caBundle": STANDARD.encode(&webhook.site.ca)});
-    let world = World::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client)).await;
-    world.create(V1, &v1("a", "h:1")).await;
+    let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("https://localhost:{}", silent_listener.local_addr().expect("an address").port());
+    let client = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
+    let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client)).await;
+    fixture.create(V1, &v1("a", "h:1")).await;
     let path = format!("{V2}/a");
-    let hanging = world.get(&path);
-    tokio::pin!(hanging);
-    let others = async {
-        let (_connection, _) = silent.accept().await.expect("a call");
-        world.create(MAPS, &json!({"metadata": {"name": "a"}})).await;
-        assert_eq!(names(&world.get(V1).await), ["a"]);
-        assert_eq!(world.call("DELETE", &format!("{V2}/a"), &no_body()).await.code, 200);
+    let hanging_request = fixture.get(&path);
+    tokio::pin!(hanging_request);
+    let other_requests = async {
+        let (_connection, _) = silent_listener.accept().await.expect("a call");
+        fixture.create(MAPS, &json!({"metadata": {"name": "a"}})).await;
+        assert_eq!(names(&fixture.get(V1).await), ["a"]);
+        assert_eq!(fixture.call("DELETE", &format!("{V2}/a"), &no_body()).await.code, 200);
     };
     tokio::select! {
-        () = others => {}
-        answer = &mut hanging => panic!("an answer: {answer}"),
+        () = other_requests => {}
+        response = &mut hanging_request => panic!("an answer: {response}"),
     }
 }
 
 #[tokio::test]
-async fn a_call_ends_after_thirty_seconds() {
+async fn webhook_call_times_out_after_thirty_seconds() {
     let webhook = Webhook::start().await;
-    let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let url = format!("https://localhost:{}", silent.local_addr().expect("an address").port());
-    let client = json!({"url": url, "caBundle": STANDARD.encode(&webhook.site.ca)});
-    let world = World::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client)).await;
-    world.create(V1, &v1("a", "h:1")).await;
+    let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("https://localhost:{}", silent_listener.local_addr().expect("an address").port());
+    let client = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
+    let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client)).await;
+    fixture.create(V1, &v1("a", "h:1")).await;
     // Without a socket of the client's own, only the webhook is waited for.
     tokio::time::pause();
-    let began = tokio::time::Instant::now();
-    let failed = world.server.call("GET", &format!("{V2}/a"), &no_body()).await;
+    let start = tokio::time::Instant::now();
+    let failed = fixture.server.call("GET", &format!("{V2}/a"), &no_body()).await;
     let expected = format!(
         "conversion webhook for example.com/v1, Kind=Backend failed: Post \"{url}?timeout=30s\": context deadline exceeded"
     );
     assert_eq!((failed.code, &failed.json()["message"]), (500, &json!(expected)));
-    assert!(began.elapsed() >= Duration::from_secs(30), "{:?}", began.elapsed());
+    assert!(start.elapsed() >= Duration::from_secs(30), "{:?}", start.elapsed());
 }
 
 #[tokio::test]
 async fn admission_sees_the_version_that_it_matches() {
-    let world = World::start("v1").await;
+    let fixture = Fixture::start("v1").await;
     let admission = HttpsServer::start(|_, review| {
         let request = &review["request"];
         let patch = json!([{"op": "replace", "path": "/spec/port", "value": "77"}]).to_string();
@@ -549,21 +554,21 @@ async fn admission_sees_the_version_that_it_matches() {
     let post = async |resource: &str, name: &str, rest: Value| {
         let mut body = json!({"metadata": {"name": name}});
         body.as_object_mut().expect("an object").extend(rest.as_object().expect("an object").clone());
-        world.create(&format!("{configurations}/{resource}"), &body).await;
+        fixture.create(&format!("{configurations}/{resource}"), &body).await;
     };
     let hook = json!({"name": "a.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"], "rules": rules,
         "clientConfig": {"url": admission.url, "caBundle": STANDARD.encode(&admission.ca)},
         "matchConditions": [{"name": "host", "expression": "object.spec.host == 'h'"}]});
     post("mutatingwebhookconfigurations", "test", json!({"webhooks": [hook]})).await;
-    let made = world.create(V1, &v1("a", "h:1")).await;
-    assert_eq!(made["spec"]["hostPort"], "h:77", "the patch of version v2 counts in version v1");
+    let created = fixture.create(V1, &v1("a", "h:1")).await;
+    assert_eq!(created["spec"]["hostPort"], "h:77", "the patch of version v2 counts in version v1");
 
     let policy = json!({"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "object.spec.host != 'bad'"}]});
     post("validatingadmissionpolicies", "hosts", json!({"spec": policy})).await;
     let binding = json!({"policyName": "hosts", "validationActions": ["Deny"]});
     post("validatingadmissionpolicybindings", "hosts", json!({"spec": binding})).await;
-    let refused = world.call("POST", V1, &v1("b", "bad:1")).await;
-    assert_eq!(refused.code, 422, "{}", refused.text());
-    assert_eq!(world.call("POST", V1, &v1("b", "good:1")).await.code, 201);
-    world.end().await;
+    let rejected = fixture.call("POST", V1, &v1("b", "bad:1")).await;
+    assert_eq!(rejected.code, 422, "{}", rejected.text());
+    assert_eq!(fixture.call("POST", V1, &v1("b", "good:1")).await.code, 201);
+    fixture.end().await;
 }

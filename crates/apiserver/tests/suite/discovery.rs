@@ -8,93 +8,93 @@ use serde_json::{Value, json};
 
 /// The reference data, also used for the table of kinds: `group/version plural kind scope verbs | subresources
 /// | short names | categories`.
-const FACTS: &str = include_str!("../../../api/tests/data/resources.txt");
+const REFERENCE_DATA: &str = include_str!("../../../api/tests/data/resources.txt");
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// A line of the reference data.
-struct Fact {
+struct ReferenceEntry {
     group: &'static str,
     version: &'static str,
     plural: &'static str,
     kind: &'static str,
     namespaced: bool,
     verbs: Vec<&'static str>,
-    subresources: Vec<Sub>,
+    subresources: Vec<Subresource>,
     short_names: Vec<&'static str>,
     categories: Vec<&'static str>,
 }
 
-struct Sub {
+struct Subresource {
     name: &'static str,
     /// Group and version of the body's kind, when it differs.
-    elsewhere: Option<(&'static str, &'static str)>,
+    group_version: Option<(&'static str, &'static str)>,
     kind: &'static str,
     verbs: Vec<&'static str>,
 }
 
-fn words(text: &'static str) -> Vec<&'static str> {
+fn split_list(text: &'static str) -> Vec<&'static str> {
     text.split(',').map(str::trim).filter(|w| !w.is_empty()).collect()
 }
 
 /// Parses `name=Kind[verbs]` or `name=group/version:Kind[verbs]`.
-fn subresource(text: &'static str) -> Sub {
+fn subresource(text: &'static str) -> Subresource {
     let (name, rest) = text.split_once('=').expect("a kind");
     let (kind, verbs) = rest.strip_suffix(']').and_then(|r| r.split_once('[')).expect("verbs");
-    let (elsewhere, kind) = match kind.split_once(':') {
+    let (group_version, kind) = match kind.split_once(':') {
         Some((api, kind)) => (api.split_once('/'), kind),
         None => (None, kind),
     };
-    Sub { name, elsewhere, kind, verbs: words(verbs) }
+    Subresource { name, group_version, kind, verbs: split_list(verbs) }
 }
 
-fn facts() -> impl Iterator<Item = Fact> {
-    FACTS.lines().filter(|l| !l.is_empty() && !l.starts_with('#')).map(|line| {
+fn reference_entries() -> impl Iterator<Item = ReferenceEntry> {
+    REFERENCE_DATA.lines().filter(|l| !l.is_empty() && !l.starts_with('#')).map(|line| {
         let parts: Vec<&str> = line.split('|').collect();
         let mut head = parts[0].split_whitespace();
         let mut next = || head.next().expect("a word");
         let api = next();
         let (group, version) = api.split_once('/').unwrap_or(("", api));
-        Fact {
+        ReferenceEntry {
             group,
             version,
             plural: next(),
             kind: next(),
             namespaced: next() == "namespaced",
-            verbs: words(next()),
+            verbs: split_list(next()),
             subresources: parts[1].split_whitespace().map(subresource).collect(),
-            short_names: words(parts[2]),
-            categories: words(parts[3]),
+            short_names: split_list(parts[2]),
+            categories: split_list(parts[3]),
         }
     })
 }
 
-fn row(fact: &Fact) -> &'static KindDef {
-    kinds::find(fact.group, fact.plural).expect(fact.plural)
+fn kind_def(reference: &ReferenceEntry) -> &'static KindDef {
+    kinds::find(reference.group, reference.plural).expect(reference.plural)
 }
 
-fn add_names(entry: &mut Value, fact: &Fact) {
-    if !fact.short_names.is_empty() {
-        entry["shortNames"] = json!(fact.short_names);
+fn add_names(entry: &mut Value, reference: &ReferenceEntry) {
+    if !reference.short_names.is_empty() {
+        entry["shortNames"] = json!(reference.short_names);
     }
-    if !fact.categories.is_empty() {
-        entry["categories"] = json!(fact.categories);
+    if !reference.categories.is_empty() {
+        entry["categories"] = json!(reference.categories);
     }
 }
 
 /// Returns the entry of a kind in `/apis/GROUP/VERSION`.
-fn legacy(fact: &Fact) -> Vec<Value> {
+fn legacy(reference: &ReferenceEntry) -> Vec<Value> {
     let mut entry = json!({
-        "name": fact.plural, "singularName": fact.kind.to_lowercase(), "namespaced": fact.namespaced,
-        "kind": fact.kind, "verbs": fact.verbs,
+        "name": reference.plural, "singularName": reference.kind.to_lowercase(), "namespaced": reference.namespaced,
+        "kind": reference.kind, "verbs": reference.verbs,
     });
-    add_names(&mut entry, fact);
+    add_names(&mut entry, reference);
     let mut entries = vec![entry];
-    for Sub { name, elsewhere, kind, verbs } in &fact.subresources {
+    for Subresource { name, group_version, kind, verbs } in &reference.subresources {
         let mut entry = json!({
-            "name": format!("{}/{name}", fact.plural), "singularName": "", "namespaced": fact.namespaced,
+            "name": format!("{}/{name}", reference.plural), "singularName": "", "namespaced": reference.namespaced,
             "kind": kind, "verbs": verbs,
         });
-        if let Some((group, version)) = elsewhere {
+        if let Some((group, version)) = group_version {
             entry["group"] = json!(group);
             entry["version"] = json!(version);
         }
@@ -104,31 +104,31 @@ fn legacy(fact: &Fact) -> Vec<Value> {
 }
 
 /// Returns the entry of a kind in the aggregated document.
-fn aggregated(fact: &Fact) -> Value {
+fn aggregated(reference: &ReferenceEntry) -> Value {
     let mut entry = json!({
-        "resource": fact.plural, "singularResource": fact.kind.to_lowercase(), "verbs": fact.verbs,
-        "responseKind": {"group": "", "version": "", "kind": fact.kind},
-        "scope": if fact.namespaced { "Namespaced" } else { "Cluster" },
+        "resource": reference.plural, "singularResource": reference.kind.to_lowercase(), "verbs": reference.verbs,
+        "responseKind": {"group": "", "version": "", "kind": reference.kind},
+        "scope": if reference.namespaced { "Namespaced" } else { "Cluster" },
     });
-    add_names(&mut entry, fact);
-    let of = |Sub { name, elsewhere, kind, verbs }: &Sub| {
-        let (group, version) = elsewhere.unwrap_or_default();
+    add_names(&mut entry, reference);
+    let subresource_entry = |Subresource { name, group_version, kind, verbs }: &Subresource| {
+        let (group, version) = group_version.unwrap_or_default();
         json!({"subresource": name, "responseKind": {"group": group, "version": version, "kind": kind}, "verbs": verbs})
     };
-    if !fact.subresources.is_empty() {
-        entry["subresources"] = fact.subresources.iter().map(of).collect();
+    if !reference.subresources.is_empty() {
+        entry["subresources"] = reference.subresources.iter().map(subresource_entry).collect();
     }
     entry
 }
 
-async fn document(world: &TestServer, path: &str, accept: &str) -> Value {
+async fn document(server: &TestServer, path: &str, accept: &str) -> Value {
     let request = http::Request::get(path).header("authorization", "Bearer admin").header("accept", accept);
-    let answer = world.http(request.body(bytes::Bytes::new()).expect("a request")).await;
-    if answer.code == 200 { answer.json() } else { Value::Null }
+    let response = server.http(request.body(bytes::Bytes::new()).expect("a request")).await;
+    if response.code == 200 { response.json() } else { Value::Null }
 }
 
-fn entries<'d>(list: &'d Value, key: &str, is: impl Fn(&str) -> bool) -> Vec<&'d Value> {
-    list.as_array().into_iter().flatten().filter(|e| e[key].as_str().is_some_and(&is)).collect()
+fn entries<'d>(list: &'d Value, key: &str, is_match: impl Fn(&str) -> bool) -> Vec<&'d Value> {
+    list.as_array().into_iter().flatten().filter(|e| e[key].as_str().is_some_and(&is_match)).collect()
 }
 
 /// Removes the hash of the stored version.
@@ -139,60 +139,65 @@ fn without_hash(entry: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn every_served_kind_is_discovered_as_the_facts_say() {
-    let world = TestServer::start().await;
-    let core = document(&world, "/api", AGGREGATED).await;
-    let groups = document(&world, "/apis", AGGREGATED).await;
-    let mut served = 0;
-    for fact in facts() {
-        let path = match fact.group {
-            "" => format!("/api/{}", fact.version),
-            group => format!("/apis/{group}/{}", fact.version),
+async fn discovery_matches_the_reference_data() {
+    let server = TestServer::start().await;
+    let core = document(&server, "/api", AGGREGATED).await;
+    let groups = document(&server, "/apis", AGGREGATED).await;
+    let mut served_count = 0;
+    for reference in reference_entries() {
+        let path = match reference.group {
+            "" => format!("/api/{}", reference.version),
+            group => format!("/apis/{group}/{}", reference.version),
         };
-        let list = document(&world, &path, "application/json").await;
-        let (own, below) = (fact.plural, format!("{}/", fact.plural));
-        let found = entries(&list["resources"], "name", |name| name == own || name.starts_with(&below));
-        let items = if fact.group.is_empty() { &core["items"] } else { &groups["items"] };
+        let list = document(&server, &path, "application/json").await;
+        let (plural, subresource_prefix) = (reference.plural, format!("{}/", reference.plural));
+        let found = entries(&list["resources"], "name", |name| name == plural || name.starts_with(&subresource_prefix));
+        let items = if reference.group.is_empty() { &core["items"] } else { &groups["items"] };
         let group = items
             .as_array()
             .expect("groups")
             .iter()
-            .find(|i| i["metadata"]["name"].as_str().unwrap_or("") == fact.group);
-        let version = group.and_then(|g| entries(&g["versions"], "version", |v| v == fact.version).first().copied());
-        let in_version = version.map(|v| entries(&v["resources"], "resource", |r| r == own)).unwrap_or_default();
-        if row(&fact).support == Support::NotServed {
-            assert!(found.is_empty() && in_version.is_empty(), "{own} is served");
+            .find(|i| i["metadata"]["name"].as_str().unwrap_or("") == reference.group);
+        let version =
+            group.and_then(|g| entries(&g["versions"], "version", |v| v == reference.version).first().copied());
+        let in_version = version.map(|v| entries(&v["resources"], "resource", |r| r == plural)).unwrap_or_default();
+        if kind_def(&reference).support == Support::NotServed {
+            assert!(found.is_empty() && in_version.is_empty(), "{plural} is served");
             continue;
         }
-        served += 1;
+        served_count += 1;
         let found: Vec<Value> = found.into_iter().map(without_hash).collect();
-        assert_eq!(found, legacy(&fact), "{path} {own}");
-        assert_eq!(in_version, [&aggregated(&fact)], "{own} {}", fact.version);
+        assert_eq!(found, legacy(&reference), "{path} {plural}");
+        assert_eq!(in_version, [&aggregated(&reference)], "{plural} {}", reference.version);
         assert_eq!(version.expect("a version")["freshness"], "Current");
     }
-    let rows: usize = kinds::table().iter().filter(|d| d.support != Support::NotServed).map(|d| d.served.len()).sum();
-    assert_eq!(served, rows, "every served version of a kind has a fact");
+    let expected_count: usize =
+        kinds::table().iter().filter(|d| d.support != Support::NotServed).map(|d| d.served.len()).sum();
+    assert_eq!(served_count, expected_count, "every served version of a kind has a fact");
 }
 
 #[tokio::test]
 async fn groups_prefer_the_version_that_kubernetes_prefers() {
-    let world = TestServer::start().await;
-    let list = document(&world, "/apis", "application/json").await;
+    let server = TestServer::start().await;
+    let list = document(&server, "/apis", "application/json").await;
     for group in list["groups"].as_array().expect("groups") {
         let name = group["name"].as_str().expect("a name");
-        let wanted = match name {
+        let expected = match name {
             "autoscaling" => "v2",
             // Another server serves this group in Kubernetes, and has no newer version.
             "metrics.k8s.io" => "v1beta1",
             _ => "v1",
         };
-        assert_eq!(group["preferredVersion"]["version"], wanted, "{name}");
-        assert_eq!(document(&world, &format!("/apis/{name}"), "application/json").await["versions"], group["versions"]);
+        assert_eq!(group["preferredVersion"]["version"], expected, "{name}");
+        assert_eq!(
+            document(&server, &format!("/apis/{name}"), "application/json").await["versions"],
+            group["versions"]
+        );
         let versions =
             |s: &ServedVersion| json!({"groupVersion": format!("{name}/{}", s.version), "version": s.version});
         let defs = kinds::table().iter().cloned().chain(kinds::metrics::defs()).collect::<Vec<_>>();
-        let widest = defs.iter().filter(|d| d.group == name).max_by_key(|d| d.served.len());
-        let wanted: Vec<Value> = widest.expect("a kind").served.iter().map(versions).collect();
-        assert_eq!(group["versions"], json!(wanted));
+        let kind_with_most_versions = defs.iter().filter(|d| d.group == name).max_by_key(|d| d.served.len());
+        let expected: Vec<Value> = kind_with_most_versions.expect("a kind").served.iter().map(versions).collect();
+        assert_eq!(group["versions"], json!(expected));
     }
 }

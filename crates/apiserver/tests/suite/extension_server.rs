@@ -134,8 +134,8 @@ impl ExtensionServer {
     pub async fn start_with(path: &str, builder: Builder) -> Self {
         let certificates = Arc::new(ClusterCertificates::create());
         let front_proxy = certificates.front_proxy.clone();
-        let world = builder.configure(|config| config.front_proxy = Some(front_proxy)).start().await;
-        Self::start_in(path, certificates, &[world]).await
+        let server = builder.configure(|config| config.front_proxy = Some(front_proxy)).start().await;
+        Self::start_in(path, certificates, &[server]).await
     }
 
     /// Starts one for `/apis/GROUP/VERSION` and its Service in a running cluster, all servers of which can reach it.
@@ -154,9 +154,9 @@ impl ExtensionServer {
         for server in servers {
             tokio::spawn(run_node(server.clone(), address, state.clone()));
         }
-        let world = servers[0].clone();
-        create_service(&world).await;
-        Self { world, ca: certificates.server_ca(), state, _certificates: certificates }
+        let test_server = servers[0].clone();
+        create_service(&test_server).await;
+        Self { world: test_server, ca: certificates.server_ca(), state, _certificates: certificates }
     }
 
     pub fn set_mode(&self, mode: Mode) {
@@ -192,7 +192,7 @@ fn tls_config(certificate: &IssuedCertificate, client_ca: &str) -> ServerConfig 
     builder.with_single_cert(certificates(&certificate.chain).expect("certificates"), key).expect("a certificate")
 }
 
-async fn create_service(world: &TestServer) {
+async fn create_service(server: &TestServer) {
     let service = json!({"metadata": {"name": "extension"}, "spec": {"ports": [{"port": 443, "targetPort": 8443}]}});
     let slice = json!({
         "metadata": {"name": "extension", "labels": {"kubernetes.io/service-name": "extension"}},
@@ -203,7 +203,7 @@ async fn create_service(world: &TestServer) {
         ("/api/v1/namespaces/default/services", service),
         ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice),
     ] {
-        let created = world.call("POST", path, &body).await;
+        let created = server.call("POST", path, &body).await;
         assert_eq!(created.code, 201, "{}", created.text());
     }
 }
@@ -218,7 +218,7 @@ async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, state: Arc<State>)
                 let state = state.clone();
                 async move {
                     let is_down = *state.mode.lock() == Mode::Down;
-                    if is_down { Err(io::Error::other("down")) } else { Ok(answer(&state, request).await) }
+                    if is_down { Err(io::Error::other("down")) } else { Ok(handle_request(&state, request).await) }
                 }
             });
             let connection = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
@@ -227,7 +227,7 @@ async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, state: Arc<State>)
     }
 }
 
-async fn answer(state: &State, mut request: Request<Incoming>) -> Response<ResponseBody> {
+async fn handle_request(state: &State, mut request: Request<Incoming>) -> Response<ResponseBody> {
     let upgrade = request.headers().contains_key("upgrade").then(|| hyper::upgrade::on(&mut request));
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
@@ -315,9 +315,9 @@ fn openapi(path: &str) -> Value {
 }
 
 /// Plays node `n1`: whatever is dialled is the extension API server.
-async fn run_node(world: TestServer, address: SocketAddr, state: Arc<State>) {
-    let (server, mut queue) = world.server.nodes().attach("n1");
-    let to_server = server.clone();
+async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State>) {
+    let (connection, mut queue) = test_server.server.nodes().attach("n1");
+    let to_server = connection.clone();
     let link = Link::new(Box::new(move |channel, body| {
         let frame = match body {
             FrameBody::Data(d) => from_node::Frame::Data(pb::Data { stream: d.stream, bytes: d.bytes, end: d.end }),
@@ -337,11 +337,11 @@ async fn run_node(world: TestServer, address: SocketAddr, state: Arc<State>) {
                 let frame = if *state.mode.lock() == Mode::Down {
                     from_node::Frame::Close(pb::Close { error: "connection refused".into() })
                 } else {
-                    let near = link.register(channel).expect("a channel");
-                    tokio::spawn(relay(address, near));
+                    let local_end = link.register(channel).expect("a channel");
+                    tokio::spawn(relay(address, local_end));
                     from_node::Frame::Opened(Opened { code: 200, ..Opened::default() })
                 };
-                server.deliver(FromNode { channel, frame: Some(frame) });
+                connection.deliver(FromNode { channel, frame: Some(frame) });
                 continue;
             }
             Some(to_node::Frame::Data(d)) => FrameBody::Data(Data { stream: d.stream, bytes: d.bytes, end: d.end }),

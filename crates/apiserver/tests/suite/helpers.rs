@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Creates config maps with these names.
-pub async fn maps(world: &TestServer, names: &[&str]) {
+pub async fn maps(server: &TestServer, names: &[&str]) {
     for name in names {
-        let answer = world.call("POST", MAPS, &kybern_testkit::objects::config_map(name, "x")).await;
-        assert_eq!(answer.code, 201, "{}", answer.text());
+        let response = server.call("POST", MAPS, &kybern_testkit::objects::config_map(name, "x")).await;
+        assert_eq!(response.code, 201, "{}", response.text());
     }
 }
 
@@ -25,9 +25,9 @@ pub fn names(list: &Value) -> Vec<String> {
 }
 
 /// Returns `code reason` of a response.
-pub fn code_and_reason(answer: &TestResponse) -> String {
-    let body = answer.json();
-    format!("{} {}", answer.code, body["reason"].as_str().unwrap_or_default()).trim_end().to_owned()
+pub fn code_and_reason(response: &TestResponse) -> String {
+    let body = response.json();
+    format!("{} {}", response.code, body["reason"].as_str().unwrap_or_default()).trim_end().to_owned()
 }
 
 /// Returns an empty body.
@@ -36,24 +36,24 @@ pub fn no_body() -> Value {
 }
 
 /// Repeats a request until the answer is as expected, for at most 30 seconds.
-pub async fn wait_until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<T, Value>) -> T {
+pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Result<T, Value>) -> T {
     let mut last = Value::Null;
     for _ in 0..1_500 {
-        match ask().await {
+        match check().await {
             Ok(found) => return found,
             Err(other) => last = other,
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    panic!("{what}; there is: {last}");
+    panic!("{description}; there is: {last}");
 }
 
 /// Writes in intervals so long that the caches drop the earlier changes.
-pub async fn expire_changes(world: &TestServer, rounds: &[&str]) {
-    for name in rounds {
-        maps(world, &[name]).await;
+pub async fn expire_changes(server: &TestServer, map_names: &[&str]) {
+    for name in map_names {
+        maps(server, &[name]).await;
         // A consistent list ensures that the caches hold the write before time advances.
-        assert_eq!(world.call("GET", MAPS, &no_body()).await.code, 200);
-        world.clock.advance(std::time::Duration::from_secs(600));
+        assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200);
+        server.clock.advance(std::time::Duration::from_secs(600));
     }
 }

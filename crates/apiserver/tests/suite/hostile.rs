@@ -57,14 +57,14 @@ fn many(item: impl Fn(usize) -> String, last: &str) -> String {
 }
 
 /// Returns an apply configuration of a deployment whose container has many variables.
-fn variables() -> String {
+fn deployment_with_many_variables() -> String {
     let env = many(|i| format!(r#"{{"name":"E{i}"}}"#), r#"{"name":"="}"#);
     let spec = format!(r#"{{"containers":[{{"name":"main","env":[{env}]}}]}}"#);
     format!(r#"{{"apiVersion":"apps/v1","kind":"Deployment","spec":{{"template":{{"spec":{spec}}}}}}}"#)
 }
 
 /// Returns a patch in which every operation increases the depth of an object.
-fn deepening(path: &str) -> String {
+fn deepening_patch(path: &str) -> String {
     let mut ops = vec![json!({"op": "add", "path": format!("{path}/n"), "value": {}})];
     for _ in 0..3_000 {
         ops.push(json!({"op": "add", "path": format!("{path}/m"), "value": {"b": {"b": {"b": {"b": {}}}}}}));
@@ -79,7 +79,7 @@ fn many_operations(count: usize) -> String {
 }
 
 /// Returns a patch in which every copy doubles a value.
-fn copying() -> String {
+fn copying_patch() -> String {
     let mut ops = vec![json!({"op": "add", "path": "/data/c0", "value": "x".repeat(1024)})];
     for i in 0..4_000 {
         ops.push(json!({"op": "copy", "from": "/data/c0", "path": format!("/data/d{i}")}));
@@ -88,14 +88,16 @@ fn copying() -> String {
 }
 
 #[tokio::test]
-async fn bodies_made_to_break_a_server() {
-    let world = TestServer::start().await;
-    maps(&world, &["here"]).await;
-    let served = serve(&world).await;
+async fn hostile_bodies_are_rejected() {
+    let server = TestServer::start().await;
+    maps(&server, &["here"]).await;
+    let served = serve(&server).await;
     assert_eq!(send(&served, "POST", REVISIONS, JSON, revision("{}")).await.code, 201);
-    assert_eq!(world.call("POST", DEPLOYMENTS, &objects::deployment("web", 1)).await.code, 201);
-    let (here, deep, web) = (format!("{MAPS}/here"), format!("{REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
-    let (applied, web_applied) = (format!("{here}?fieldManager=me"), format!("{web}?fieldManager=me"));
+    assert_eq!(server.call("POST", DEPLOYMENTS, &objects::deployment("web", 1)).await.code, 201);
+    let (map_path, revision_path, deployment_path) =
+        (format!("{MAPS}/here"), format!("{REVISIONS}/r"), format!("{DEPLOYMENTS}/web"));
+    let (map_apply_path, deployment_apply_path) =
+        (format!("{map_path}?fieldManager=me"), format!("{deployment_path}?fieldManager=me"));
     let keys = map(&format!("{{{}}}", many(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
     let finalizers = many(|i| format!(r#""a.b/{i}""#), r#""-""#);
     let finalizers = format!(r#"{{"metadata":{{"finalizers":[{finalizers}]}}}}"#);
@@ -104,15 +106,22 @@ async fn bodies_made_to_break_a_server() {
     let flow = format!("revision: 1\nmetadata: {{name: s}}\ndata: {}1{}", "{a: ".repeat(110), "}".repeat(110));
     let cases: &[(&str, &str, &str, &str, String, &str)] = &[
         ("aliases", "POST", MAPS, YAML, alias_bomb(), "400 BadRequest"),
-        ("aliases in an apply", "PATCH", &applied, APPLY, alias_bomb(), "400 BadRequest"),
+        ("aliases in an apply", "PATCH", &map_apply_path, APPLY, alias_bomb(), "400 BadRequest"),
         ("10,000 levels", "POST", MAPS, JSON, map(&nested(10_000)), "400 BadRequest"),
         ("10,000 levels of YAML", "POST", MAPS, YAML, yaml_deep, "400 BadRequest"),
         ("10,000 open brackets", "POST", MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
-        ("10,000 levels in a patch", "PATCH", &here, MERGE, nested(10_000), "400 BadRequest"),
+        ("10,000 levels in a patch", "PATCH", &map_path, MERGE, nested(10_000), "400 BadRequest"),
         ("more levels than are kept", "POST", REVISIONS, JSON, revision(&nested(110)), "400 BadRequest"),
         ("the same in YAML", "POST", REVISIONS, YAML, flow, "400 BadRequest"),
-        ("the same by a patch", "PATCH", &deep, MERGE, format!(r#"{{"data":{}}}"#, nested(110)), "422 Invalid"),
-        ("levels upon levels by a patch", "PATCH", &deep, PATCH, deepening("/data"), "422 Invalid"),
+        (
+            "the same by a patch",
+            "PATCH",
+            &revision_path,
+            MERGE,
+            format!(r#"{{"data":{}}}"#, nested(110)),
+            "422 Invalid",
+        ),
+        ("levels upon levels by a patch", "PATCH", &revision_path, PATCH, deepening_patch("/data"), "422 Invalid"),
         ("a lone surrogate", "POST", MAPS, JSON, map(r#"{"a":"\ud800"}"#), "400 BadRequest"),
         ("NaN", "POST", MAPS, JSON, map(r#"{"a":NaN}"#), "400 BadRequest"),
         (
@@ -147,39 +156,50 @@ async fn bodies_made_to_break_a_server() {
         ("a list for an object", "POST", MAPS, JSON, "[]".into(), "400 BadRequest"),
         ("annotations of 257 KiB", "POST", MAPS, JSON, annotated, "422 Invalid"),
         ("many keys", "POST", MAPS, JSON, keys, "422 Invalid"),
-        ("many members of a set", "PATCH", &here, STRATEGIC, finalizers, "422 Invalid"),
-        ("many items of a list", "PATCH", &web, STRATEGIC, variables(), "422 Invalid"),
-        ("the same in an apply", "PATCH", &web_applied, APPLY, variables(), "422 Invalid"),
-        ("10,001 operations", "PATCH", &here, PATCH, many_operations(10_001), "413 RequestEntityTooLarge"),
-        ("copies of 4 MB", "PATCH", &here, PATCH, copying(), "422 Invalid"),
-        ("a patch that is no object", "PATCH", &here, MERGE, "[]".into(), "400 BadRequest"),
-        ("a JSON patch that is no list", "PATCH", &here, PATCH, "{}".into(), "400 BadRequest"),
-        ("an unknown operation", "PATCH", &here, PATCH, r#"[{"op":"burn","path":"/data"}]"#.into(), "422 Invalid"),
+        ("many members of a set", "PATCH", &map_path, STRATEGIC, finalizers, "422 Invalid"),
+        ("many items of a list", "PATCH", &deployment_path, STRATEGIC, deployment_with_many_variables(), "422 Invalid"),
+        (
+            "the same in an apply",
+            "PATCH",
+            &deployment_apply_path,
+            APPLY,
+            deployment_with_many_variables(),
+            "422 Invalid",
+        ),
+        ("10,001 operations", "PATCH", &map_path, PATCH, many_operations(10_001), "413 RequestEntityTooLarge"),
+        ("copies of 4 MB", "PATCH", &map_path, PATCH, copying_patch(), "422 Invalid"),
+        ("a patch that is no object", "PATCH", &map_path, MERGE, "[]".into(), "400 BadRequest"),
+        ("a JSON patch that is no list", "PATCH", &map_path, PATCH, "{}".into(), "400 BadRequest"),
+        ("an unknown operation", "PATCH", &map_path, PATCH, r#"[{"op":"burn","path":"/data"}]"#.into(), "422 Invalid"),
     ];
-    let mut wrong = Vec::new();
-    for (what, method, path, media, body, want) in cases {
-        let began = Instant::now();
-        let answer = send(&served, method, path, media, body.clone()).await;
-        if code_and_reason(&answer) != *want || answer.json()["kind"] != "Status" {
-            wrong.push(format!("{what}: want {want}, got {}: {:.300}", code_and_reason(&answer), answer.text()));
+    let mut failures = Vec::new();
+    for (description, method, path, media, body, expected) in cases {
+        let start = Instant::now();
+        let response = send(&served, method, path, media, body.clone()).await;
+        if code_and_reason(&response) != *expected || response.json()["kind"] != "Status" {
+            failures.push(format!(
+                "{description}: want {expected}, got {}: {:.300}",
+                code_and_reason(&response),
+                response.text()
+            ));
         }
         // The goal is one second; unoptimised code on a machine that also builds gets more.
-        assert!(began.elapsed() < Duration::from_secs(60), "{what} took {:?}", began.elapsed());
+        assert!(start.elapsed() < Duration::from_secs(60), "{description} took {:?}", start.elapsed());
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let kept = world.call("GET", &here, &no_body()).await.json();
-    assert_eq!(kept["data"], objects::config_map("here", "x")["data"]);
-    assert_eq!(world.call("GET", &deep, &no_body()).await.json()["data"], json!({}));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let stored = server.call("GET", &map_path, &no_body()).await.json();
+    assert_eq!(stored["data"], objects::config_map("here", "x")["data"]);
+    assert_eq!(server.call("GET", &revision_path, &no_body()).await.json()["data"], json!({}));
     served.end().await;
 }
 
 #[tokio::test]
-async fn requests_that_ask_for_what_there_is_not() {
-    let world = TestServer::start().await;
-    maps(&world, &["here"]).await;
+async fn requests_with_invalid_parameters_are_rejected() {
+    let server = TestServer::start().await;
+    maps(&server, &["here"]).await;
     let token = {
-        maps(&world, &["there"]).await;
-        world.call("GET", &format!("{MAPS}?limit=1"), &no_body()).await.json()["metadata"]["continue"].clone()
+        maps(&server, &["there"]).await;
+        server.call("GET", &format!("{MAPS}?limit=1"), &no_body()).await.json()["metadata"]["continue"].clone()
     };
     let token = token.as_str().expect("a second page").to_owned();
     let long = "a=b,".repeat(10_000);
@@ -203,12 +223,16 @@ async fn requests_that_ask_for_what_there_is_not() {
         ("/api/v1/namespaces/default%2fkube-system/configmaps".into(), "400 BadRequest"),
         (format!("{MAPS}/here/status"), "404 NotFound"),
     ];
-    let served = serve(&world).await;
-    let mut wrong = Vec::new();
-    for (path, want) in lists {
-        let answer = send(&served, "GET", &path, JSON, "").await;
-        if code_and_reason(&answer) != want {
-            wrong.push(format!("{path:.120}: want {want}, got {}: {:.300}", code_and_reason(&answer), answer.text()));
+    let served = serve(&server).await;
+    let mut failures = Vec::new();
+    for (path, expected) in lists {
+        let response = send(&served, "GET", &path, JSON, "").await;
+        if code_and_reason(&response) != expected {
+            failures.push(format!(
+                "{path:.120}: want {expected}, got {}: {:.300}",
+                code_and_reason(&response),
+                response.text()
+            ));
         }
     }
     let manager = "m".repeat(129);
@@ -222,36 +246,39 @@ async fn requests_that_ask_for_what_there_is_not() {
         ("PATCH", format!("{MAPS}/here"), json!({"metadata": {"name": "other"}}), "400 BadRequest"),
         ("PATCH", format!("{MAPS}/here"), json!({"kind": "Secret"}), "400 BadRequest"),
     ];
-    for (method, path, body, want) in writes {
+    for (method, path, body, expected) in writes {
         let media = if method == "PATCH" { MERGE } else { JSON };
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = send(&served, method, &path, media, body).await;
-        if code_and_reason(&answer) != want {
-            wrong.push(format!(
-                "{method} {path:.120}: want {want}, got {}: {:.300}",
-                code_and_reason(&answer),
-                answer.text()
+        let response = send(&served, method, &path, media, body).await;
+        if code_and_reason(&response) != expected {
+            failures.push(format!(
+                "{method} {path:.120}: want {expected}, got {}: {:.300}",
+                code_and_reason(&response),
+                response.text()
             ));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let kept = world.call("GET", MAPS, &no_body()).await.json();
-    assert_eq!(kept["items"].as_array().map(Vec::len), Some(2), "here and there, as before");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let stored = server.call("GET", MAPS, &no_body()).await.json();
+    assert_eq!(stored["items"].as_array().map(Vec::len), Some(2), "here and there, as before");
     served.end().await;
 }
 
 #[tokio::test]
 async fn unsupported_media_types_are_not_acceptable() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let request = http::Request::get(MAPS).header("authorization", "Bearer admin").header("accept", "text/html");
-    assert_eq!(code_and_reason(&world.http(request.body(Bytes::new()).expect("a request")).await), "406 NotAcceptable");
+    assert_eq!(
+        code_and_reason(&server.http(request.body(Bytes::new()).expect("a request")).await),
+        "406 NotAcceptable"
+    );
 }
 
 #[tokio::test]
-async fn a_watch_may_be_asked_to_last_for_ever() {
-    let world = TestServer::start().await;
+async fn watch_accepts_the_maximum_timeout() {
+    let test_server = TestServer::start().await;
     let request = http::Request::get(format!("{MAPS}?watch=true&timeoutSeconds={}", i64::MAX))
         .header("authorization", "Bearer admin")
         .body(http_body_util::Empty::<Bytes>::new());
-    assert_eq!(world.server.handle(request.expect("a request")).await.status(), 200);
+    assert_eq!(test_server.server.handle(request.expect("a request")).await.status(), 200);
 }

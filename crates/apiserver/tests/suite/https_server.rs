@@ -30,14 +30,14 @@ pub struct HttpsServer {
 
 impl HttpsServer {
     /// Starts a server.
-    pub async fn start(answers: impl Fn(&str, Value) -> (u16, String) + Send + Sync + 'static) -> Self {
+    pub async fn start(responder: impl Fn(&str, Value) -> (u16, String) + Send + Sync + 'static) -> Self {
         let now = machine_time();
         let keys = ClusterKeys::create(now).expect("keys");
         let issued = keys.serving_certificate("site", &[], "cluster.local", now).expect("issued");
         let tls = tls::api_server(Identity::new(&issued).expect("identity")).expect("settings");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("https://localhost:{}", listener.local_addr().expect("an address").port());
-        tokio::spawn(serve(listener, Arc::new(tls), Arc::new(answers)));
+        tokio::spawn(serve(listener, Arc::new(tls), Arc::new(responder)));
         Self { url, ca: keys.server_ca.certificate_pem() }
     }
 
@@ -46,18 +46,18 @@ impl HttpsServer {
         Self::start(|_, _| (HANG_UP, String::new())).await
     }
 
-    /// Starts a webhook that responds to every review with the status that `answers` derives from its spec. The
+    /// Starts a webhook that responds to every review with the status that `responder` derives from its spec. The
     /// received specs are kept.
-    pub async fn webhook(answers: impl Fn(&Value) -> Value + Send + Sync + 'static) -> (Self, ReceivedReviews) {
-        let asked = ReceivedReviews::default();
-        let kept = asked.clone();
-        let site = Self::start(move |_, mut review| {
+    pub async fn webhook(responder: impl Fn(&Value) -> Value + Send + Sync + 'static) -> (Self, ReceivedReviews) {
+        let reviews = ReceivedReviews::default();
+        let recorder = reviews.clone();
+        let server = Self::start(move |_, mut review| {
             let spec = review["spec"].take();
-            review["status"] = answers(&spec);
-            kept.0.lock().push(spec);
+            review["status"] = responder(&spec);
+            recorder.0.lock().push(spec);
             (200, review.to_string())
         });
-        (site.await, asked)
+        (server.await, reviews)
     }
 
     /// Returns a client for the server.
@@ -88,23 +88,23 @@ pub fn machine_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
-async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, answers: Arc<Responder>) {
+async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, responder: Arc<Responder>) {
     let acceptor = tokio_rustls::TlsAcceptor::from(tls);
     while let Ok((stream, _)) = listener.accept().await {
-        let (acceptor, answers) = (acceptor.clone(), answers.clone());
+        let (acceptor, responder) = (acceptor.clone(), responder.clone());
         tokio::spawn(async move {
             let Ok(stream) = acceptor.accept(stream).await else { return };
             let service = service_fn(move |request: hyper::Request<Incoming>| {
-                let answers = answers.clone();
+                let responder = responder.clone();
                 async move {
                     let path = request.uri().path().to_owned();
                     let body = request.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
-                    let (code, text) = answers(&path, serde_json::from_slice(&body).unwrap_or_default());
+                    let (code, text) = responder(&path, serde_json::from_slice(&body).unwrap_or_default());
                     if code == HANG_UP {
                         return Err(std::io::Error::other("the connection ends here"));
                     }
-                    let answer = http::Response::builder().status(code).header("location", "/elsewhere");
-                    Ok(answer.body(Full::new(Bytes::from(text))).expect("an answer"))
+                    let response = http::Response::builder().status(code).header("location", "/elsewhere");
+                    Ok(response.body(Full::new(Bytes::from(text))).expect("an answer"))
                 }
             });
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());

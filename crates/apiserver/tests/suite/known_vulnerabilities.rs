@@ -7,18 +7,18 @@ use std::sync::Arc;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
 
-/// Returns a server with RBAC, on which `jane` has these rules in the namespace `default`.
-async fn jane(rules: Value) -> TestServer {
-    let world = Builder::default().authorizer(Arc::new(kybern_testkit::rbac::UnionAuthorizer::new())).start().await;
+/// Returns a server with RBAC, on which `server_with_rules_for_jane` has these rules in the namespace `default`.
+async fn server_with_rules_for_jane(rules: Value) -> TestServer {
+    let server = Builder::default().authorizer(Arc::new(kybern_testkit::rbac::UnionAuthorizer::new())).start().await;
     let role = json!({"metadata": {"name": "jane"}, "rules": rules});
     let subject = json!({"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "jane"});
-    let of = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "jane"});
-    let binding = json!({"metadata": {"name": "jane"}, "roleRef": of, "subjects": [subject]});
+    let role_ref = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "jane"});
+    let binding = json!({"metadata": {"name": "jane"}, "roleRef": role_ref, "subjects": [subject]});
     for (plural, body) in [("roles", role), ("rolebindings", binding)] {
-        let answer = world.call("POST", &format!("{RBAC}/{plural}"), &body).await;
-        assert_eq!(answer.code, 201, "{}", answer.text());
+        let response = server.call("POST", &format!("{RBAC}/{plural}"), &body).await;
+        assert_eq!(response.code, 201, "{}", response.text());
     }
-    world
+    server
 }
 
 /// CVE-2019-11247: permissions in a namespace gave access to cluster-scoped objects, through a path that named
@@ -26,77 +26,79 @@ async fn jane(rules: Value) -> TestServer {
 #[tokio::test]
 async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
     let everything = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
-    let world = jane(everything).await;
-    world.call("POST", "/api/v1/nodes", &objects::node("n1")).await;
+    let server = server_with_rules_for_jane(everything).await;
+    server.call("POST", "/api/v1/nodes", &objects::node("n1")).await;
     let roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/clusterroles";
     for path in ["/api/v1/namespaces/default/nodes", "/api/v1/namespaces/default/nodes/n1", roles] {
         for method in ["GET", "DELETE"] {
-            assert_eq!(world.call_as("jane", method, path, &no_body()).await.code, 404, "{method} {path}");
+            assert_eq!(server.call_as("jane", method, path, &no_body()).await.code, 404, "{method} {path}");
         }
     }
-    assert_eq!(world.call_as("jane", "GET", "/api/v1/nodes/n1", &no_body()).await.code, 403);
-    assert_eq!(world.call("GET", "/api/v1/nodes/n1", &no_body()).await.code, 200, "it is still there");
+    assert_eq!(server.call_as("jane", "GET", "/api/v1/nodes/n1", &no_body()).await.code, 403);
+    assert_eq!(server.call("GET", "/api/v1/nodes/n1", &no_body()).await.code, 200, "it is still there");
 }
 
 /// CVE-2015-5305, CVE-2022-3162: a name or namespace that is a prefix of another, or that contains a disguised
 /// path.
 #[tokio::test]
 async fn no_name_crosses_into_another_namespace_or_kind() {
-    let world = TestServer::start().await;
-    maps(&world, &["ours"]).await;
+    let server = TestServer::start().await;
+    maps(&server, &["ours"]).await;
     for namespace in ["def", "defaults"] {
-        world.call("POST", "/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).await;
+        server.call("POST", "/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).await;
         let path = format!("/api/v1/namespaces/{namespace}/configmaps");
-        assert_eq!(world.call("POST", &path, &objects::config_map("theirs", "x")).await.code, 201);
+        assert_eq!(server.call("POST", &path, &objects::config_map("theirs", "x")).await.code, 201);
     }
-    assert_eq!(names(&world.call("GET", MAPS, &no_body()).await.json()), ["ours"]);
-    let def = world.call("GET", "/api/v1/namespaces/def/configmaps", &no_body()).await.json();
+    assert_eq!(names(&server.call("GET", MAPS, &no_body()).await.json()), ["ours"]);
+    let def = server.call("GET", "/api/v1/namespaces/def/configmaps", &no_body()).await.json();
     assert_eq!(names(&def), ["theirs"]);
     let disguised = ["..%2Fdefaults%2Ftheirs", "%2E%2E%2Fdefaults%2Ftheirs", "..", "theirs%00", "%2F", "ours%2F"];
     for name in disguised {
-        let answer = world.call("GET", &format!("{MAPS}/{name}"), &no_body()).await;
-        assert!(matches!(answer.code, 400 | 404), "{name}: {} {}", answer.code, answer.text());
-        assert!(!answer.text().contains("theirs\",\"namespace\":\"defaults"), "{name}");
+        let response = server.call("GET", &format!("{MAPS}/{name}"), &no_body()).await;
+        assert!(matches!(response.code, 400 | 404), "{name}: {} {}", response.code, response.text());
+        assert!(!response.text().contains("theirs\",\"namespace\":\"defaults"), "{name}");
     }
 }
 
 /// Permissions on one object gave access to others of its kind: through a watch that named the object only in
 /// its path, and through a selector that contained the name within another term's value.
 #[tokio::test(start_paused = true)]
-async fn rights_on_one_object_open_no_other() {
+async fn permission_for_one_object_does_not_expose_others() {
     let verbs = json!(["get", "list", "watch"]);
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["ours"], "verbs": verbs});
-    let world = jane(json!([rule])).await;
-    maps(&world, &["ours", "theirs"]).await;
+    let server = server_with_rules_for_jane(json!([rule])).await;
+    maps(&server, &["ours", "theirs"]).await;
     let watch = "/api/v1/watch/namespaces/default/configmaps/ours?timeoutSeconds=1";
-    let ask = async |path: &str| world.call_as("jane", "GET", path, &no_body()).await;
+    let get_as_jane = async |path: &str| server.call_as("jane", "GET", path, &no_body()).await;
     for path in [watch.to_owned(), format!("{MAPS}?fieldSelector=metadata.name%3Dours")] {
-        let answer = ask(&path).await;
-        assert_eq!(answer.code, 200, "{path}: {}", answer.text());
-        assert!(answer.text().contains("ours") && !answer.text().contains("theirs"), "{path}: {}", answer.text());
+        let response = get_as_jane(&path).await;
+        assert_eq!(response.code, 200, "{path}: {}", response.text());
+        assert!(response.text().contains("ours") && !response.text().contains("theirs"), "{path}: {}", response.text());
     }
-    let other = ask(&format!("{watch}&fieldSelector=metadata.name%3Dtheirs")).await;
+    let other = get_as_jane(&format!("{watch}&fieldSelector=metadata.name%3Dtheirs")).await;
     assert!(!other.text().contains("theirs\""), "{}", other.text());
     for wider in ["/theirs", "", "?fieldSelector=metadata.namespace!%3Dx%5C,metadata.name%3Dours"] {
-        assert_eq!(ask(&format!("{MAPS}{wider}")).await.code, 403, "{wider}");
+        assert_eq!(get_as_jane(&format!("{MAPS}{wider}")).await.code, 403, "{wider}");
     }
 }
 
 /// CVE-2018-1002105, and GET on nodes/proxy: a user with read permission could open a connection that runs
 /// commands.
 #[tokio::test]
-async fn reading_rights_run_no_commands() {
-    let world =
-        jane(json!([{"apiGroups": [""], "resources": ["pods", "pods/exec", "pods/attach"], "verbs": ["get"]}])).await;
+async fn read_permission_does_not_allow_exec_or_attach() {
+    let server = server_with_rules_for_jane(
+        json!([{"apiGroups": [""], "resources": ["pods", "pods/exec", "pods/attach"], "verbs": ["get"]}]),
+    )
+    .await;
     let pods = "/api/v1/namespaces/default/pods";
     let mut pod = objects::pod("p");
     pod["spec"]["nodeName"] = "n1".into();
-    world.call("POST", pods, &pod).await;
-    assert_eq!(world.call_as("jane", "GET", &format!("{pods}/p"), &no_body()).await.code, 200);
+    server.call("POST", pods, &pod).await;
+    assert_eq!(server.call_as("jane", "GET", &format!("{pods}/p"), &no_body()).await.code, 200);
     for sub in ["exec?command=id&stdout=true", "attach?stdout=true"] {
         for method in ["GET", "POST"] {
-            let answer = world.call_as("jane", method, &format!("{pods}/p/{sub}"), &no_body()).await;
-            assert_eq!(answer.code, 403, "{method} {sub}: {}", answer.text());
+            let response = server.call_as("jane", method, &format!("{pods}/p/{sub}"), &no_body()).await;
+            assert_eq!(response.code, 403, "{method} {sub}: {}", response.text());
         }
     }
 }
@@ -104,22 +106,22 @@ async fn reading_rights_run_no_commands() {
 /// CVE-2023-2727, CVE-2023-2728 and similar: a way into a running pod bypassed admission.
 #[tokio::test]
 async fn ephemeral_containers_are_admitted_like_the_pod() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let pods = "/api/v1/namespaces/default/pods";
     let mut pod = objects::pod("p");
     pod["spec"]["nodeName"] = "n1".into();
-    assert_eq!(world.call("POST", pods, &pod).await.code, 201);
+    assert_eq!(server.call("POST", pods, &pod).await.code, 201);
     let strict = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
-    assert_eq!(world.call("PATCH", "/api/v1/namespaces/default", &strict).await.code, 200);
+    assert_eq!(server.call("PATCH", "/api/v1/namespaces/default", &strict).await.code, 200);
     // Admission uses the server's caches, which follow with a delay.
     let mut privileged = objects::pod("q");
     privileged["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
-    let seen = async {
-        while world.call("POST", &format!("{pods}?dryRun=All"), &privileged).await.code != 403 {
+    let until_enforced = async {
+        while server.call("POST", &format!("{pods}?dryRun=All"), &privileged).await.code != 403 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(10), seen).await.expect("the label is honoured");
+    tokio::time::timeout(std::time::Duration::from_secs(10), until_enforced).await.expect("the label is honoured");
     let debugger = |privileged: bool| {
         let context = json!({"privileged": privileged});
         let debugger =
@@ -127,95 +129,95 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
         json!({"spec": {"ephemeralContainers": [debugger]}})
     };
     let path = format!("{pods}/p/ephemeralcontainers");
-    let refused = world.call("PATCH", &path, &debugger(true)).await;
-    assert_eq!(refused.code, 403, "{}", refused.text());
-    assert!(refused.text().contains("violates PodSecurity"), "{}", refused.text());
-    let allowed = world.call("PATCH", &path, &debugger(false)).await;
+    let response = server.call("PATCH", &path, &debugger(true)).await;
+    assert_eq!(response.code, 403, "{}", response.text());
+    assert!(response.text().contains("violates PodSecurity"), "{}", response.text());
+    let allowed = server.call("PATCH", &path, &debugger(false)).await;
     assert_eq!(allowed.code, 200, "{}", allowed.text());
 }
 
 /// CVE-2021-25735: admission compared a Node with an old object that the client could choose. The old object
 /// must be the stored one, for every way to write.
 #[tokio::test]
-async fn a_node_does_not_choose_what_it_is_compared_with() {
-    let world = TestServer::start().await;
+async fn node_updates_are_compared_with_the_stored_object() {
+    let server = TestServer::start().await;
     let (path, node) = ("/api/v1/nodes/n1", "system:node:n1");
     let label = "node-restriction.kubernetes.io/trusted";
-    assert_eq!(world.call("POST", "/api/v1/nodes", &objects::node("n1")).await.code, 201);
-    let mut stored = world.call("GET", path, &no_body()).await.json();
+    assert_eq!(server.call("POST", "/api/v1/nodes", &objects::node("n1")).await.code, 201);
+    let mut stored = server.call("GET", path, &no_body()).await.json();
     stored["metadata"]["labels"][label] = "yes".into();
     for (method, path) in [("PUT", path.to_owned()), ("PUT", format!("{path}/status"))] {
-        let answer = world.call_as(node, method, &path, &stored).await;
-        let labels = world.call("GET", "/api/v1/nodes/n1", &no_body()).await.json()["metadata"]["labels"].clone();
-        assert!(labels.get(label).is_none(), "{method} {path}: {} {labels}", answer.code);
+        let response = server.call_as(node, method, &path, &stored).await;
+        let labels = server.call("GET", "/api/v1/nodes/n1", &no_body()).await.json()["metadata"]["labels"].clone();
+        assert!(labels.get(label).is_none(), "{method} {path}: {} {labels}", response.code);
     }
     let patch = json!({"metadata": {"labels": {label: "yes"}}});
     for path in [path.to_owned(), format!("{path}/status")] {
-        let answer = world.call_as(node, "PATCH", &path, &patch).await;
-        let labels = world.call("GET", "/api/v1/nodes/n1", &no_body()).await.json()["metadata"]["labels"].clone();
-        assert!(labels.get(label).is_none(), "PATCH {path}: {} {labels}", answer.code);
+        let response = server.call_as(node, "PATCH", &path, &patch).await;
+        let labels = server.call("GET", "/api/v1/nodes/n1", &no_body()).await.json()["metadata"]["labels"].clone();
+        assert!(labels.get(label).is_none(), "PATCH {path}: {} {labels}", response.code);
     }
-    let refused = world.call_as(node, "PATCH", path, &patch).await;
-    assert_eq!(refused.code, 403, "{}", refused.text());
+    let rejected = server.call_as(node, "PATCH", path, &patch).await;
+    assert_eq!(rejected.code, 403, "{}", rejected.text());
     // A node also must not change its own Node's owner references to have it collected, or kept
     // (CVE-2025-5187).
     let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "gone"});
     let patch = json!({"metadata": {"ownerReferences": [owner]}});
-    assert_eq!(world.call_as(node, "PATCH", path, &patch).await.code, 403);
+    assert_eq!(server.call_as(node, "PATCH", path, &patch).await.code, 403);
 }
 
 /// CVE-2020-8554: a Service that intercepts an address of others. It is refused by default.
 #[tokio::test]
 async fn services_cannot_take_external_addresses() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let services = "/api/v1/namespaces/default/services";
     let mut service = objects::service("s");
     service["spec"]["externalIPs"] = json!(["8.8.8.8"]);
-    assert_eq!(world.call("POST", services, &service).await.code, 403);
-    assert_eq!(world.call("POST", services, &objects::service("s")).await.code, 201);
-    let taken = json!({"spec": {"externalIPs": ["8.8.8.8"]}});
-    assert_eq!(world.call("PATCH", &format!("{services}/s"), &taken).await.code, 403);
+    assert_eq!(server.call("POST", services, &service).await.code, 403);
+    assert_eq!(server.call("POST", services, &objects::service("s")).await.code, 201);
+    let patch = json!({"spec": {"externalIPs": ["8.8.8.8"]}});
+    assert_eq!(server.call("PATCH", &format!("{services}/s"), &patch).await.code, 403);
 }
 
 /// CVE-2021-25737: endpoints contained addresses of the node. The tests of the default roles cover the
 /// permission to write endpoints at all (CVE-2021-25740).
 #[tokio::test]
-async fn endpoints_are_no_way_to_a_nodes_own_addresses() {
-    let world = TestServer::start().await;
+async fn endpoints_cannot_contain_node_local_addresses() {
+    let server = TestServer::start().await;
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
     let endpoints = "/api/v1/namespaces/default/endpoints";
     for address in ["127.0.0.1", "169.254.169.254", "0.0.0.0", "224.0.0.1"] {
         let slice = json!({
             "metadata": {"name": "s"}, "addressType": "IPv4", "endpoints": [{"addresses": [address]}], "ports": [],
         });
-        let answer = world.call("POST", slices, &slice).await;
-        assert_eq!(answer.code, 422, "EndpointSlice {address}: {}", answer.text());
+        let response = server.call("POST", slices, &slice).await;
+        assert_eq!(response.code, 422, "EndpointSlice {address}: {}", response.text());
         let subset = json!({"addresses": [{"ip": address}], "ports": [{"port": 1}]});
         let body = json!({"metadata": {"name": "e"}, "subsets": [subset]});
-        let answer = world.call("POST", endpoints, &body).await;
-        assert_eq!(answer.code, 422, "Endpoints {address}: {}", answer.text());
+        let response = server.call("POST", endpoints, &body).await;
+        assert_eq!(response.code, 422, "Endpoints {address}: {}", response.text());
     }
 }
 
 /// CVE-2020-8552 and similar: every text in an unauthenticated request became a label of the server's metrics.
 #[tokio::test]
 async fn metric_labels_are_bounded() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     for path in ["/apis/qqxz.up/v1/things", "/api/v1/qqxzs", "/api/v1/namespaces/qqxz/pods", "/qqxz/up"] {
-        world.call("GET", path, &json!(null)).await;
-        world.call("QQXZ", path, &json!(null)).await;
+        server.call("GET", path, &json!(null)).await;
+        server.call("QQXZ", path, &json!(null)).await;
     }
-    let figures = world.call("GET", "/metrics", &json!(null)).await.text();
-    assert!(figures.contains("apiserver_request_total{"), "{figures}");
-    assert!(!figures.to_lowercase().contains("qqxz"), "{figures}");
+    let metrics = server.call("GET", "/metrics", &json!(null)).await.text();
+    assert!(metrics.contains("apiserver_request_total{"), "{metrics}");
+    assert!(!metrics.to_lowercase().contains("qqxz"), "{metrics}");
 }
 
 /// Tests that validation errors do not reveal a Secret. Related cases are elsewhere: the bodies of
 /// CVE-2019-11254, CVE-2019-11253, CVE-2019-1002100 and similar in `hostile`, and secrets in logs
 /// (CVE-2019-11250 and similar) in `audit`.
 #[tokio::test]
-async fn a_refused_secret_is_not_shown_by_the_refusal() {
-    let world = TestServer::start().await;
+async fn validation_errors_do_not_reveal_secret_data() {
+    let server = TestServer::start().await;
     let secrets = "/api/v1/namespaces/default/secrets";
     let plain = "not base64, and private";
     for body in [
@@ -223,8 +225,8 @@ async fn a_refused_secret_is_not_shown_by_the_refusal() {
         json!({"metadata": {"name": "s"}, "data": {"k/ey": "cHJpdmF0ZQ=="}, "stringData": {"k": [plain]}}),
         json!({"metadata": {"name": "s"}, "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": plain}}),
     ] {
-        let answer = world.call("POST", secrets, &body).await;
-        assert!(matches!(answer.code, 400 | 422), "{}", answer.text());
-        assert!(!answer.text().contains(plain), "{}", answer.text());
+        let response = server.call("POST", secrets, &body).await;
+        assert!(matches!(response.code, 400 | 422), "{}", response.text());
+        assert!(!response.text().contains(plain), "{}", response.text());
     }
 }

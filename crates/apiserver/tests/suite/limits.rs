@@ -24,22 +24,22 @@ const STALLED: usize = 300;
 
 /// Returns a server with short timeouts for the handshake and the headers.
 async fn with_short_timeouts() -> TestServer {
-    let soon = Duration::from_millis(300);
+    let timeout = Duration::from_millis(300);
     Builder::default()
         .configure(|c| {
-            c.handshake_timeout = soon;
-            c.header_timeout = soon;
+            c.handshake_timeout = timeout;
+            c.header_timeout = timeout;
         })
         .start()
         .await
 }
 
 /// Returns the data that the server sends until it closes the connection.
-async fn until_closed(stream: &mut (impl AsyncRead + Unpin)) -> String {
-    let mut said = Vec::new();
+async fn read_until_closed(stream: &mut (impl AsyncRead + Unpin)) -> String {
+    let mut received = Vec::new();
     // A reset also ends the connection.
-    let _ = stream.read_to_end(&mut said).await;
-    String::from_utf8_lossy(&said).into_owned()
+    let _ = stream.read_to_end(&mut received).await;
+    String::from_utf8_lossy(&received).into_owned()
 }
 
 /// Sends `GET /healthz` on an open connection and returns the response.
@@ -48,11 +48,11 @@ async fn health(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String {
         .write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\nconnection: close\r\n\r\n")
         .await
         .expect("sent");
-    until_closed(&mut stream).await
+    read_until_closed(&mut stream).await
 }
 
 #[tokio::test]
-async fn headers_that_never_end_close_the_connection_and_delay_nobody() {
+async fn incomplete_headers_time_out_without_delaying_other_clients() {
     let served = serve(&with_short_timeouts().await).await;
     let mut stalled = Vec::new();
     for _ in 0..STALLED {
@@ -60,43 +60,43 @@ async fn headers_that_never_end_close_the_connection_and_delay_nobody() {
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: ").await.expect("sent");
         stalled.push(stream);
     }
-    let answer = health(TcpStream::connect(served.address).await.expect("connected")).await;
-    assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.ends_with("ok"), "{answer}");
+    let response = health(TcpStream::connect(served.address).await.expect("connected")).await;
+    assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("ok"), "{response}");
     for mut stream in stalled {
-        let said = until_closed(&mut stream).await;
-        assert!(said.is_empty() || said.starts_with("HTTP/1.1 408"), "{said}");
+        let received = read_until_closed(&mut stream).await;
+        assert!(received.is_empty() || received.starts_with("HTTP/1.1 408"), "{received}");
     }
     served.end().await;
 }
 
 #[tokio::test]
-async fn headers_without_bound_are_refused() {
+async fn oversized_headers_are_rejected() {
     let served = serve(&TestServer::start().await).await;
     let mut stream = TcpStream::connect(served.address).await.expect("connected");
     let long = format!("GET /healthz HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "a".repeat(2 << 20));
     // The server may close the connection before it has read everything.
     let _ = stream.write_all(long.as_bytes()).await;
-    let said = until_closed(&mut stream).await;
-    assert!(said.is_empty() || said.starts_with("HTTP/1.1 431"), "{said}");
+    let received = read_until_closed(&mut stream).await;
+    assert!(received.is_empty() || received.starts_with("HTTP/1.1 431"), "{received}");
     served.end().await;
 }
 
 #[tokio::test]
-async fn a_list_that_nobody_reads_waits_in_the_cache_and_not_in_a_connection() {
+async fn unread_list_response_is_not_buffered_in_the_connection() {
     // More than the kernel buffers for a slow client.
     const MAPS_LISTED: usize = 8;
-    let world = TestServer::start().await;
+    let test_server = TestServer::start().await;
     for i in 0..MAPS_LISTED {
         let map = kybern_testkit::objects::config_map(&format!("m{i}"), &"x".repeat(1_000_000));
-        assert_eq!(world.call("POST", MAPS, &map).await.code, 201);
+        assert_eq!(test_server.call("POST", MAPS, &map).await.code, 201);
     }
     // A consistent list ensures that the cache holds all objects.
-    assert_eq!(world.call("GET", &format!("{MAPS}?limit=1"), &no_body()).await.code, 200);
-    let holders = || {
-        let last = world.server.lister().get("", "configmaps", "default", "m7").expect("it is cached");
+    assert_eq!(test_server.call("GET", &format!("{MAPS}?limit=1"), &no_body()).await.code, 200);
+    let reference_count = || {
+        let last = test_server.server.lister().get("", "configmaps", "default", "m7").expect("it is cached");
         Arc::strong_count(&last.metadata)
     };
-    let (served, before) = (serve(&world).await, holders());
+    let (served, before) = (serve(&test_server).await, reference_count());
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_recv_buffer_size(64 << 10).expect("a small buffer");
     let mut stream = socket.connect(served.address).await.expect("connected");
@@ -105,7 +105,7 @@ async fn a_list_that_nobody_reads_waits_in_the_cache_and_not_in_a_connection() {
     stream.read_exact(&mut [0; 1024]).await.expect("the beginning");
     // Enough time to send everything, if the server did not limit it.
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(holders() > before, "the last object has been taken already");
+    assert!(reference_count() > before, "the last object has been taken already");
     drop(stream);
     served.end().await;
 }
@@ -126,38 +126,38 @@ async fn serve_tls() -> (SocketAddr, TlsConnector, CancellationToken) {
 }
 
 #[tokio::test]
-async fn half_open_handshakes_end_and_delay_nobody() {
+async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
     let (address, connector, stop) = serve_tls().await;
-    let mut greeting = Vec::new();
+    let mut client_hello = Vec::new();
     let localhost = ServerName::try_from("localhost").expect("a name");
     let mut client = rustls::ClientConnection::new(connector.config().clone(), localhost).expect("a client");
-    client.write_tls(&mut greeting).expect("written");
+    client.write_tls(&mut client_hello).expect("written");
     let mut stalled = Vec::new();
-    for at in 0..STALLED {
+    for i in 0..STALLED {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         // Nothing, an incomplete record, or a complete ClientHello without the rest of the handshake.
-        let said = [&[], &greeting[..6], &greeting[..]][at % 3];
-        stream.write_all(said).await.expect("sent");
+        let received = [&[], &client_hello[..6], &client_hello[..]][i % 3];
+        stream.write_all(received).await.expect("sent");
         stalled.push(stream);
     }
     let tcp = TcpStream::connect(address).await.expect("connected");
     let tls = connector.connect(ServerName::try_from("localhost").expect("a name"), tcp).await.expect("a handshake");
-    let answer = health(tls).await;
-    assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
+    let response = health(tls).await;
+    assert!(response.starts_with("HTTP/1.1 200 OK"), "{response}");
     for mut stream in stalled {
-        until_closed(&mut stream).await;
+        read_until_closed(&mut stream).await;
     }
     stop.cancel();
 }
 
 /// Opens an HTTP/2 connection; returns the task that ends with it.
-async fn h2(served: &Served) -> (SendRequest<Empty<Bytes>>, tokio::task::JoinHandle<()>) {
+async fn connect_http2(served: &Served) -> (SendRequest<Empty<Bytes>>, tokio::task::JoinHandle<()>) {
     let stream = TcpStream::connect(served.address).await.expect("a connection");
     let opened = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (sender, connection) = opened.expect("HTTP/2");
     // The server may end it with or without an error.
-    let end = tokio::spawn(async move { drop(connection.await) });
-    (sender, end)
+    let connection_task = tokio::spawn(async move { drop(connection.await) });
+    (sender, connection_task)
 }
 
 fn request(served: &Served, token: Option<&str>, query: &str) -> http::Request<Empty<Bytes>> {
@@ -168,57 +168,57 @@ fn request(served: &Served, token: Option<&str>, query: &str) -> http::Request<E
 
 #[tokio::test]
 async fn unauthenticated_clients_get_one_request_over_http2() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
-    let (mut anonymous, end) = h2(&served).await;
-    let refused = anonymous.send_request(request(&served, None, "")).await.expect("an answer");
-    assert_eq!(refused.status(), 401);
-    tokio::time::timeout(Duration::from_secs(5), end).await.expect("the server ends it").expect("no panic");
-    let (mut known, end) = h2(&served).await;
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
+    let (mut anonymous, connection_task) = connect_http2(&served).await;
+    let rejected = anonymous.send_request(request(&served, None, "")).await.expect("an answer");
+    assert_eq!(rejected.status(), 401);
+    tokio::time::timeout(Duration::from_secs(5), connection_task).await.expect("the server ends it").expect("no panic");
+    let (mut authenticated, connection_task) = connect_http2(&served).await;
     for _ in 0..3 {
-        let answer = known.send_request(request(&served, Some("admin"), "")).await.expect("an answer");
-        assert_eq!(answer.status(), 200);
+        let response = authenticated.send_request(request(&served, Some("admin"), "")).await.expect("an answer");
+        assert_eq!(response.status(), 200);
     }
-    drop(known);
-    end.await.expect("no panic");
+    drop(authenticated);
+    connection_task.await.expect("no panic");
     served.end().await;
 }
 
 #[tokio::test]
-async fn browsers_read_the_console_over_one_connection_and_no_more() {
-    let world = Builder::default().configure(|c| c.console = Some(Console::new(None))).start().await;
-    let served = serve(&world).await;
-    let (mut browser, end) = h2(&served).await;
+async fn unauthenticated_http2_connection_stays_open_only_for_the_console() {
+    let server = Builder::default().configure(|c| c.console = Some(Console::new(None))).start().await;
+    let served = serve(&server).await;
+    let (mut browser, connection_task) = connect_http2(&served).await;
     for _ in 0..30 {
         let page = http::Request::get(format!("http://{}/console", served.address)).body(Empty::new());
-        let answer = browser.send_request(page.expect("a request")).await.expect("an answer");
-        assert_eq!(answer.status(), 200);
+        let response = browser.send_request(page.expect("a request")).await.expect("an answer");
+        assert_eq!(response.status(), 200);
     }
-    let refused = browser.send_request(request(&served, None, "")).await.expect("an answer");
-    assert_eq!(refused.status(), 401);
-    tokio::time::timeout(Duration::from_secs(5), end).await.expect("the server ends it").expect("no panic");
+    let rejected = browser.send_request(request(&served, None, "")).await.expect("an answer");
+    assert_eq!(rejected.status(), 401);
+    tokio::time::timeout(Duration::from_secs(5), connection_task).await.expect("the server ends it").expect("no panic");
     served.end().await;
 }
 
 #[tokio::test]
-async fn streams_that_are_opened_and_reset_at_once_cost_nobody_else_anything() {
+async fn rapid_stream_resets_do_not_delay_other_clients() {
     const RESETS: usize = 3_000;
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
-    let (mut hasty, end) = h2(&served).await;
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
+    let (mut client, connection_task) = connect_http2(&served).await;
     for _ in 0..RESETS {
-        if hasty.ready().await.is_err() {
+        if client.ready().await.is_err() {
             break;
         }
-        let answer = tokio::spawn(hasty.send_request(request(&served, Some("admin"), "?watch=1")));
+        let request_task = tokio::spawn(client.send_request(request(&served, Some("admin"), "?watch=1")));
         tokio::task::yield_now().await;
-        answer.abort();
+        request_task.abort();
     }
-    let began = tokio::time::Instant::now();
-    let said = health(TcpStream::connect(served.address).await.expect("a connection")).await;
-    assert!(said.starts_with("HTTP/1.1 200") && said.ends_with("ok"), "{said}");
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-    drop(hasty);
-    drop(end);
+    let start = tokio::time::Instant::now();
+    let received = health(TcpStream::connect(served.address).await.expect("a connection")).await;
+    assert!(received.starts_with("HTTP/1.1 200") && received.ends_with("ok"), "{received}");
+    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    drop(client);
+    drop(connection_task);
     served.end().await;
 }

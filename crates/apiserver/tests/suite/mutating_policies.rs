@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
-async fn post(world: &TestServer, resource: &str, name: &str, spec: Value) -> TestResponse {
-    world
+async fn post(server: &TestServer, resource: &str, name: &str, spec: Value) -> TestResponse {
+    server
         .call("POST", &format!("{CONFIGURATIONS}/{resource}"), &json!({"metadata": {"name": name}, "spec": spec}))
         .await
 }
@@ -27,7 +27,7 @@ fn policy((group, resource): (&str, &str), mutations: Value, extra: Value) -> Va
     spec
 }
 
-fn configuration(expression: &str) -> Value {
+fn apply_configuration(expression: &str) -> Value {
     json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}})
 }
 
@@ -36,15 +36,15 @@ fn json_patch(expression: &str) -> Value {
 }
 
 /// Creates a policy and the binding `NAME-binding`.
-async fn bind(world: &TestServer, name: &str, spec: Value, binding: Value) {
-    let made = post(world, "mutatingadmissionpolicies", name, spec).await;
-    assert_eq!(made.code, 201, "{}", made.text());
-    let mut bound = json!({"policyName": name});
+async fn bind(server: &TestServer, name: &str, spec: Value, binding: Value) {
+    let created = post(server, "mutatingadmissionpolicies", name, spec).await;
+    assert_eq!(created.code, 201, "{}", created.text());
+    let mut binding_spec = json!({"policyName": name});
     for (key, value) in binding.as_object().into_iter().flatten() {
-        bound[key] = value.clone();
+        binding_spec[key] = value.clone();
     }
-    let made = post(world, "mutatingadmissionpolicybindings", &format!("{name}-binding"), bound).await;
-    assert_eq!(made.code, 201, "{}", made.text());
+    let created = post(server, "mutatingadmissionpolicybindings", &format!("{name}-binding"), binding_spec).await;
+    assert_eq!(created.code, 201, "{}", created.text());
 }
 
 fn map(name: &str) -> Value {
@@ -53,54 +53,54 @@ fn map(name: &str) -> Value {
 
 #[tokio::test]
 async fn configurations_merge_by_the_schema_and_get_defaults() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let expression = "Object{metadata: Object.metadata{annotations: {'scaled': 'yes'}}, spec: Object.spec{replicas: 1337, \
                       template: Object.spec.template{spec: Object.spec.template.spec{initContainers: \
                       [Object.spec.template.spec.initContainers{name: 'first', image: 'first'}]}}}}";
     // The second mutation sees the defaults of what the first has added.
     let second = "[JSONPatch{op: 'add', path: '/metadata/annotations/pull', \
                   value: object.spec.template.spec.initContainers[0].imagePullPolicy}]";
-    let mutations = json!([configuration(expression), json_patch(second)]);
-    bind(&world, "scale", policy(("apps", "deployments"), mutations, json!({})), json!({})).await;
-    let made = world.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
-    assert_eq!(made.code, 201, "{}", made.text());
-    let made = made.json();
-    assert_eq!(made["spec"]["replicas"], 1337);
-    assert_eq!(made["metadata"]["annotations"], json!({"scaled": "yes", "pull": "Always"}));
-    assert_eq!(made["spec"]["template"]["spec"]["initContainers"][0]["terminationMessagePolicy"], "File");
-    let managed = made["metadata"]["managedFields"].to_string();
+    let mutations = json!([apply_configuration(expression), json_patch(second)]);
+    bind(&server, "scale", policy(("apps", "deployments"), mutations, json!({})), json!({})).await;
+    let created = server.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
+    assert_eq!(created.code, 201, "{}", created.text());
+    let created = created.json();
+    assert_eq!(created["spec"]["replicas"], 1337);
+    assert_eq!(created["metadata"]["annotations"], json!({"scaled": "yes", "pull": "Always"}));
+    assert_eq!(created["spec"]["template"]["spec"]["initContainers"][0]["terminationMessagePolicy"], "File");
+    let managed = created["metadata"]["managedFields"].to_string();
     assert!(!managed.contains("f:initContainers"), "nobody owns what a policy sets: {managed}");
 }
 
 #[tokio::test]
 async fn json_patches_escape_keys_and_stop_at_failed_tests() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let expression = "[JSONPatch{op: 'test', path: '/data/a', value: 'b'}, \
                       JSONPatch{op: 'add', path: '/metadata/annotations/' + jsonpatch.escapeKey('x.y/z'), \
                       value: variables.name}]";
     let variables = json!({"variables": [{"name": "name", "expression": "object.metadata.name + '!'"}]});
-    bind(&world, "patch", policy(("", "configmaps"), json!([json_patch(expression)]), variables), json!({})).await;
+    bind(&server, "patch", policy(("", "configmaps"), json!([json_patch(expression)]), variables), json!({})).await;
     for (value, expected) in [("b", json!({"c": "d", "x.y/z": "b!"})), ("other", json!({"c": "d"}))] {
         let object = json!({"metadata": {"name": value, "annotations": {"c": "d"}}, "data": {"a": value}});
-        let made = world.call("POST", MAPS, &object).await;
-        assert_eq!((made.code, &made.json()["metadata"]["annotations"]), (201, &expected), "{}", made.text());
+        let created = server.call("POST", MAPS, &object).await;
+        assert_eq!((created.code, &created.json()["metadata"]["annotations"]), (201, &expected), "{}", created.text());
     }
 }
 
 #[tokio::test]
-async fn errors_refuse_or_are_ignored() {
-    let world = TestServer::start().await;
+async fn mutation_errors_follow_the_failure_policy() {
+    let server = TestServer::start().await;
     let cases = [
         (
-            configuration("Object{data: {'x': object.none}}"),
+            apply_configuration("Object{data: {'x': object.none}}"),
             "expression 'Object{data: {'x': object.none}}' resulted in error: no such key: none",
         ),
         (
-            configuration("Object{other: 1}"),
+            apply_configuration("Object{other: 1}"),
             "error applying patch: failed to convert patch object to typed object: .other: field not declared in schema",
         ),
         (
-            configuration("Object{metadata: Object.wrong{}}"),
+            apply_configuration("Object{metadata: Object.wrong{}}"),
             "type mismatch: unexpected type name \"Object.wrong\", expected \"Object.metadata\", which matches field name \
              path from root Object type",
         ),
@@ -109,78 +109,78 @@ async fn errors_refuse_or_are_ignored() {
             "JSON Patch: remove operation does not apply: doc is missing path: \"/none/a\": missing path",
         ),
     ];
-    for (mutation, why) in cases {
+    for (mutation, cause) in cases {
         let path = format!("{CONFIGURATIONS}/mutatingadmissionpolicies/p");
         let spec = |failure: &str| policy(("", "configmaps"), json!([mutation]), json!({"failurePolicy": failure}));
-        bind(&world, "p", spec("Fail"), json!({})).await;
-        let refused = world.call("POST", MAPS, &map("a")).await;
-        let message = format!("policy 'p' with binding 'p-binding' denied request: {why}");
-        let status = refused.json();
-        assert_eq!((refused.code, &status["reason"], &status["message"]), (403, &json!("Invalid"), &json!(message)));
-        assert_eq!(world.call("DELETE", &path, &no_body()).await.code, 200);
-        let made = post(&world, "mutatingadmissionpolicies", "p", spec("Ignore")).await;
-        assert_eq!(made.code, 201, "{}", made.text());
-        assert_eq!(world.call("POST", &format!("{MAPS}?dryRun=All"), &map("a")).await.code, 201);
-        assert_eq!(world.call("DELETE", &path, &no_body()).await.code, 200);
+        bind(&server, "p", spec("Fail"), json!({})).await;
+        let rejected = server.call("POST", MAPS, &map("a")).await;
+        let message = format!("policy 'p' with binding 'p-binding' denied request: {cause}");
+        let status = rejected.json();
+        assert_eq!((rejected.code, &status["reason"], &status["message"]), (403, &json!("Invalid"), &json!(message)));
+        assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
+        let created = post(&server, "mutatingadmissionpolicies", "p", spec("Ignore")).await;
+        assert_eq!(created.code, 201, "{}", created.text());
+        assert_eq!(server.call("POST", &format!("{MAPS}?dryRun=All"), &map("a")).await.code, 201);
+        assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
         let binding = format!("{CONFIGURATIONS}/mutatingadmissionpolicybindings/p-binding");
-        assert_eq!(world.call("DELETE", &binding, &no_body()).await.code, 200);
+        assert_eq!(server.call("DELETE", &binding, &no_body()).await.code, 200);
     }
 }
 
 #[tokio::test]
 async fn atomic_values_are_not_replaced() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let selector = "Object{spec: Object.spec{selector: Object.spec.selector{matchLabels: {'a': 'b'}}}}";
-    let policy = policy(("apps", "deployments"), json!([configuration(selector)]), json!({}));
-    bind(&world, "p", policy, json!({})).await;
-    let refused = world.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
-    let why = "policy 'p' with binding 'p-binding' denied request: error applying patch: invalid ApplyConfiguration: may not \
+    let policy = policy(("apps", "deployments"), json!([apply_configuration(selector)]), json!({}));
+    bind(&server, "p", policy, json!({})).await;
+    let response = server.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
+    let message = "policy 'p' with binding 'p-binding' denied request: error applying patch: invalid ApplyConfiguration: may not \
                mutate atomic arrays, maps or structs: .spec.selector";
-    assert_eq!((refused.code, &refused.json()["message"]), (403, &json!(why)));
+    assert_eq!((response.code, &response.json()["message"]), (403, &json!(message)));
 }
 
 #[tokio::test]
-async fn policies_run_again_if_they_want_to() {
-    let world = TestServer::start().await;
-    let seen = "Object{metadata: Object.metadata{annotations: {'NAME': string(has(object.metadata.labels))}}}";
-    let seen = |name: &str| json!([configuration(&seen.replace("NAME", name))]);
-    let again = json!({"reinvocationPolicy": "IfNeeded"});
-    bind(&world, "a-again", policy(("", "configmaps"), seen("again"), again), json!({})).await;
-    bind(&world, "a-once", policy(("", "configmaps"), seen("once"), json!({})), json!({})).await;
+async fn policies_are_reinvoked_if_needed() {
+    let server = TestServer::start().await;
+    let record_labels = "Object{metadata: Object.metadata{annotations: {'NAME': string(has(object.metadata.labels))}}}";
+    let record_labels = |name: &str| json!([apply_configuration(&record_labels.replace("NAME", name))]);
+    let reinvoked = json!({"reinvocationPolicy": "IfNeeded"});
+    bind(&server, "a-again", policy(("", "configmaps"), record_labels("again"), reinvoked), json!({})).await;
+    bind(&server, "a-once", policy(("", "configmaps"), record_labels("once"), json!({})), json!({})).await;
     let reply =
         |_: &str, _: &Value| Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]));
     let reviewer = Reviewer::start(reply).await;
-    configure(&world, "Mutating", vec![reviewer.hook("label", json!({}))]).await;
-    let made = world.call("POST", MAPS, &map("a")).await.json();
-    assert_eq!(made["metadata"]["annotations"], json!({"again": "true", "once": "false"}), "{made}");
+    configure(&server, "Mutating", vec![reviewer.hook("label", json!({}))]).await;
+    let created = server.call("POST", MAPS, &map("a")).await.json();
+    assert_eq!(created["metadata"]["annotations"], json!({"again": "true", "once": "false"}), "{created}");
     let reviewed = &reviewer.take("label")[0]["object"]["metadata"]["annotations"];
     assert_eq!(reviewed, &json!({"again": "false", "once": "false"}), "webhooks come after policies");
 }
 
 #[tokio::test]
-async fn parameters_and_conditions_decide() {
-    let world = TestServer::start().await;
+async fn parameters_and_match_conditions_select_the_mutations() {
+    let server = TestServer::start().await;
     let label = "Object{metadata: Object.metadata{labels: {params.metadata.name: params.data.value}}}";
     let extra = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "matchConditions": [{"name": "c", "expression": "object.metadata.name != params.data.except"}]});
     let reference = json!({"selector": {"matchLabels": {"parameter": "yes"}}, "parameterNotFoundAction": "Deny"});
     let binding =
         json!({"paramRef": reference, "matchResources": {"objectSelector": {"matchLabels": {"mutate": "yes"}}}});
-    bind(&world, "p", policy(("", "configmaps"), json!([configuration(label)]), extra), binding).await;
+    bind(&server, "p", policy(("", "configmaps"), json!([apply_configuration(label)]), extra), binding).await;
     let labelled = |name: &str| json!({"metadata": {"name": name, "labels": {"mutate": "yes"}}});
-    let refused = world.call("POST", MAPS, &labelled("a")).await;
-    let why = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params found for policy \
+    let rejected = server.call("POST", MAPS, &labelled("a")).await;
+    let message = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params found for policy \
                binding with `Deny` parameterNotFoundAction";
-    assert_eq!((refused.code, &refused.json()["message"]), (403, &json!(why)));
+    assert_eq!((rejected.code, &rejected.json()["message"]), (403, &json!(message)));
     for (name, except) in [("one", "b"), ("two", "")] {
         let parameter = json!({"metadata": {"name": name, "labels": {"parameter": "yes"}},
             "data": {"value": name, "except": except}});
-        assert_eq!(world.call("POST", MAPS, &parameter).await.code, 201);
+        assert_eq!(server.call("POST", MAPS, &parameter).await.code, 201);
     }
     let labels = async |name: &str| {
-        let made = world.call("POST", MAPS, &labelled(name)).await;
-        assert_eq!(made.code, 201, "{}", made.text());
-        made.json()["metadata"]["labels"].clone()
+        let created = server.call("POST", MAPS, &labelled(name)).await;
+        assert_eq!(created.code, 201, "{}", created.text());
+        created.json()["metadata"]["labels"].clone()
     };
     assert_eq!(labels("a").await, json!({"mutate": "yes", "one": "one", "two": "two"}));
     assert_eq!(labels("b").await, json!({"mutate": "yes", "two": "two"}));
@@ -188,49 +188,49 @@ async fn parameters_and_conditions_decide() {
 
 #[tokio::test]
 async fn custom_resources_are_changed_by_their_own_schema() {
-    let world = world_with_tabs().await;
+    let server = world_with_tabs().await;
     let image = "Object{spec: Object.spec{image: 'set'}}";
-    let policy = policy(("stable.example.com", "crontabs"), json!([configuration(image)]), json!({}));
-    bind(&world, "p", policy, json!({})).await;
-    let made = world.call("POST", TABS, &tab("a", json!({"cronSpec": "*"}))).await;
-    assert_eq!(made.json()["spec"], json!({"cronSpec": "*", "image": "set", "replicas": 1}), "{}", made.text());
+    let policy = policy(("stable.example.com", "crontabs"), json!([apply_configuration(image)]), json!({}));
+    bind(&server, "p", policy, json!({})).await;
+    let created = server.call("POST", TABS, &tab("a", json!({"cronSpec": "*"}))).await;
+    assert_eq!(created.json()["spec"], json!({"cronSpec": "*", "image": "set", "replicas": 1}), "{}", created.text());
 }
 
 #[tokio::test]
-async fn the_kinds_are_served_checked_and_never_changed() {
-    let world = TestServer::start().await;
+async fn policies_are_served_and_validated_but_never_mutated() {
+    let server = TestServer::start().await;
     let expression = "Object{metadata: Object.metadata{labels: {'a': 'b'}}}";
-    let all = policy(("*", "*"), json!([configuration(expression)]), json!({}));
-    bind(&world, "all", all, json!({})).await;
+    let match_all = policy(("*", "*"), json!([apply_configuration(expression)]), json!({}));
+    bind(&server, "all", match_all, json!({})).await;
     let path = format!("{CONFIGURATIONS}/mutatingadmissionpolicies");
-    let stored = world.call("GET", &format!("{path}/all"), &no_body()).await.json();
+    let stored = server.call("GET", &format!("{path}/all"), &no_body()).await.json();
     assert_eq!((&stored["metadata"]["generation"], &stored["spec"]["failurePolicy"]), (&json!(1), &json!("Fail")));
     let updated =
-        world.call("PATCH", &format!("{path}/all"), &json!({"spec": {"failurePolicy": "Ignore"}})).await.json();
+        server.call("PATCH", &format!("{path}/all"), &json!({"spec": {"failurePolicy": "Ignore"}})).await.json();
     assert_eq!((&updated["metadata"]["generation"], &updated["metadata"]["labels"]), (&json!(2), &Value::Null));
-    let wrong = policy(("", "pods"), json!([configuration("object")]), json!({}));
-    let refused = post(&world, "mutatingadmissionpolicies", "wrong", wrong).await;
-    let why = "must evaluate to Object but got dyn";
-    assert!(refused.code == 422 && refused.text().contains(why), "{}", refused.text());
+    let invalid_policy = policy(("", "pods"), json!([apply_configuration("object")]), json!({}));
+    let response = post(&server, "mutatingadmissionpolicies", "wrong", invalid_policy).await;
+    let message = "must evaluate to Object but got dyn";
+    assert!(response.code == 422 && response.text().contains(message), "{}", response.text());
     // Webhook configurations do not count as policies.
-    configure(&world, "Validating", Vec::new()).await;
-    let hooks = world.call("GET", &format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test"), &no_body()).await;
+    configure(&server, "Validating", Vec::new()).await;
+    let hooks = server.call("GET", &format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test"), &no_body()).await;
     assert_eq!(hooks.json()["metadata"]["labels"], json!({"a": "b"}), "{}", hooks.text());
 }
 
 #[tokio::test]
-async fn parameters_are_for_those_who_may_read_them() {
+async fn referring_to_parameters_requires_permission_to_read_them() {
     const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
-    let world = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
+    let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
     let rules = json!([{"apiGroups": ["admissionregistration.k8s.io"], "resources": ["*"], "verbs": ["*"]}]);
     let role = json!({"metadata": {"name": "policies"}, "rules": rules});
-    assert_eq!(world.call("POST", &format!("{GROUP}/clusterroles"), &role).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{GROUP}/clusterroles"), &role).await.code, 201);
     let binding = json!({"metadata": {"name": "b"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "policies"},
         "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "jane"}]});
-    assert_eq!(world.call("POST", &format!("{GROUP}/clusterrolebindings"), &binding).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{GROUP}/clusterrolebindings"), &binding).await.code, 201);
     let kind = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}});
-    let spec = policy(("", "configmaps"), json!([configuration("Object{}")]), kind);
+    let spec = policy(("", "configmaps"), json!([apply_configuration("Object{}")]), kind);
     let reference = json!({"name": "s", "namespace": "default", "parameterNotFoundAction": "Allow"});
     let cases = [
         ("mutatingadmissionpolicies", spec, "spec.paramKind"),
@@ -238,11 +238,11 @@ async fn parameters_are_for_those_who_may_read_them() {
     ];
     for (resource, spec, field) in cases {
         let (path, object) = (format!("{CONFIGURATIONS}/{resource}"), json!({"metadata": {"name": "p"}, "spec": spec}));
-        let refused = world.call_as("jane", "POST", &path, &object).await;
-        assert_eq!((refused.code, &refused.json()["details"]["causes"][0]["field"]), (422, &json!(field)));
-        assert_eq!(world.call("POST", &path, &object).await.code, 201);
+        let response = server.call_as("jane", "POST", &path, &object).await;
+        assert_eq!((response.code, &response.json()["details"]["causes"][0]["field"]), (422, &json!(field)));
+        assert_eq!(server.call("POST", &path, &object).await.code, 201);
         let labelled =
-            world.call_as("jane", "PATCH", &format!("{path}/p"), &json!({"metadata": {"labels": {"a": "b"}}})).await;
+            server.call_as("jane", "PATCH", &format!("{path}/p"), &json!({"metadata": {"labels": {"a": "b"}}})).await;
         assert_eq!(labelled.code, 200, "the parameters stay as they are: {}", labelled.text());
     }
 }

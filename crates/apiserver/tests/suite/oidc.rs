@@ -29,25 +29,26 @@ impl Issuer {
     /// Starts an issuer.
     pub async fn start() -> Self {
         let pages = Pages::default();
-        let shown = pages.clone();
-        let site = HttpsServer::start(move |path, _| shown.lock().get(path).cloned().unwrap_or((404, String::new())));
-        let HttpsServer { url, ca } = site.await;
+        let served_pages = pages.clone();
+        let server =
+            HttpsServer::start(move |path, _| served_pages.lock().get(path).cloned().unwrap_or((404, String::new())));
+        let HttpsServer { url, ca } = server.await;
         let issuer = Self { url, pages, pem: new_key_pem().expect("a key"), ca };
         issuer.publish();
         issuer
     }
 
-    fn page(&self, path: &str, code: u16, text: String) {
+    fn set_page(&self, path: &str, code: u16, text: String) {
         self.pages.lock().insert(path.to_owned(), (code, text));
     }
 
     fn publish(&self) {
         let discovery = json!({"issuer": self.url, "jwks_uri": format!("{}/keys", self.url)});
-        self.page("/.well-known/openid-configuration", 200, discovery.to_string());
+        self.set_page("/.well-known/openid-configuration", 200, discovery.to_string());
         let mut jwk =
             serde_json::to_value(Jwk::from_encoding_key(&self.key(), Algorithm::ES256).expect("a JWK")).expect("JSON");
         jwk["kid"] = "k1".into();
-        self.page("/keys", 200, json!({"keys": [jwk]}).to_string());
+        self.set_page("/keys", 200, json!({"keys": [jwk]}).to_string());
     }
 
     fn key(&self) -> EncodingKey {
@@ -83,7 +84,7 @@ impl Issuer {
         config
     }
 
-    async fn world(&self, ca: &str) -> TestServer {
+    async fn api_server(&self, ca: &str) -> TestServer {
         let oidc = OidcAuthenticator::new(self.believed(ca), client_for_ca).expect("an authenticator");
         Builder::default()
             .authenticator(Arc::new(UnionAuthenticator::new(vec![Box::new(oidc)], Box::new(AnonymousAuthenticator))))
@@ -94,45 +95,49 @@ impl Issuer {
 
 const SELF_SUBJECT_REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
-async fn code(world: &TestServer, token: &str) -> u16 {
-    world.call_as(token, "POST", SELF_SUBJECT_REVIEWS, &json!({})).await.code
+async fn status_for_token(server: &TestServer, token: &str) -> u16 {
+    server.call_as(token, "POST", SELF_SUBJECT_REVIEWS, &json!({})).await.code
 }
 
 #[tokio::test]
-async fn a_user_of_an_issuer_is_known_to_the_api() {
+async fn oidc_token_authenticates_its_user() {
     let issuer = Issuer::start().await;
-    let world = issuer.world(&issuer.ca).await;
-    let answer = world.call_as(&issuer.token("jane"), "POST", SELF_SUBJECT_REVIEWS, &json!({})).await;
-    assert_eq!(answer.code, 201, "{}", answer.text());
-    let user = answer.json()["status"]["userInfo"].clone();
+    let server = issuer.api_server(&issuer.ca).await;
+    let response = server.call_as(&issuer.token("jane"), "POST", SELF_SUBJECT_REVIEWS, &json!({})).await;
+    assert_eq!(response.code, 201, "{}", response.text());
+    let user = response.json()["status"]["userInfo"].clone();
     assert_eq!(
         (&user["username"], &user["groups"]),
         (&json!("oidc:jane"), &json!(["oidc:devs", "system:authenticated"]))
     );
-    assert_eq!(code(&world, &format!("{}x", issuer.token("jane"))).await, 401);
-    assert_eq!(code(&world, "a.b.c").await, 401);
+    assert_eq!(status_for_token(&server, &format!("{}x", issuer.token("jane"))).await, 401);
+    assert_eq!(status_for_token(&server, "a.b.c").await, 401);
     let review = json!({"spec": {"token": issuer.token("jane")}});
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
-    let reviewed: Value = world.call_as(&issuer.token("root"), "POST", path, &review).await.json();
+    let reviewed: Value = server.call_as(&issuer.token("root"), "POST", path, &review).await.json();
     assert_eq!(reviewed["status"]["user"]["username"], "oidc:jane", "{reviewed}");
 }
 
 #[tokio::test]
-async fn an_issuer_is_believed_only_with_its_own_certificate_and_words() {
+async fn issuer_needs_a_trusted_certificate_and_valid_keys() {
     let issuer = Issuer::start().await;
     let other_ca = ClusterKeys::create(machine_time()).expect("keys").server_ca.certificate_pem();
-    assert_eq!(code(&issuer.world(&other_ca).await, &issuer.token("jane")).await, 401, "another CA");
+    assert_eq!(status_for_token(&issuer.api_server(&other_ca).await, &issuer.token("jane")).await, 401, "another CA");
     // A redirect is never followed.
-    let world = issuer.world(&issuer.ca).await;
+    let server = issuer.api_server(&issuer.ca).await;
     let keys = issuer.pages.lock()["/keys"].1.clone();
-    issuer.page("/elsewhere", 200, keys);
-    issuer.page("/keys", 302, String::new());
-    assert_eq!(code(&world, &issuer.token("jane")).await, 401, "a redirect");
-    for (code_of, text) in [(500, String::new()), (200, "rubbish".into()), (200, " ".repeat(3 << 20))] {
-        let world = issuer.world(&issuer.ca).await;
-        issuer.page("/keys", code_of, text);
-        assert_eq!(code(&world, &issuer.token("jane")).await, 401);
+    issuer.set_page("/elsewhere", 200, keys);
+    issuer.set_page("/keys", 302, String::new());
+    assert_eq!(status_for_token(&server, &issuer.token("jane")).await, 401, "a redirect");
+    for (keys_status, text) in [(500, String::new()), (200, "rubbish".into()), (200, " ".repeat(3 << 20))] {
+        let server = issuer.api_server(&issuer.ca).await;
+        issuer.set_page("/keys", keys_status, text);
+        assert_eq!(status_for_token(&server, &issuer.token("jane")).await, 401);
     }
     issuer.publish();
-    assert_eq!(code(&issuer.world(&issuer.ca).await, &issuer.token("jane")).await, 201, "and then it is");
+    assert_eq!(
+        status_for_token(&issuer.api_server(&issuer.ca).await, &issuer.token("jane")).await,
+        201,
+        "and then it is"
+    );
 }

@@ -39,9 +39,9 @@ fn decode_as(definition: &str, (version, kind): (&str, &str), bytes: &[u8]) -> V
 
 #[tokio::test]
 async fn protobuf_bodies_are_read_like_json() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let send = async |method: &str, path: &str, body: Vec<u8>| {
-        world.http(request(method, path, ("content-type", codec::PROTOBUF), body)).await
+        server.http(request(method, path, ("content-type", codec::PROTOBUF), body)).await
     };
     let map = map("a");
     let created = send("POST", MAPS, encode(&map)).await;
@@ -60,21 +60,21 @@ async fn protobuf_bodies_are_read_like_json() {
 }
 
 #[tokio::test]
-async fn answers_are_protobuf_for_those_who_prefer_it() {
-    let world = TestServer::start().await;
-    maps(&world, &["a", "b"]).await;
-    let get = async |path: &str, accept: &str| world.http(request("GET", path, ("accept", accept), Vec::new())).await;
+async fn responses_are_protobuf_if_the_client_prefers_it() {
+    let server = TestServer::start().await;
+    maps(&server, &["a", "b"]).await;
+    let get = async |path: &str, accept: &str| server.http(request("GET", path, ("accept", accept), Vec::new())).await;
     let path = format!("{MAPS}/a");
 
-    let both = get(&path, "application/vnd.kubernetes.protobuf,application/json").await;
-    assert_eq!(both.headers["content-type"], codec::PROTOBUF);
-    let without = get("/apis/metrics.k8s.io/v1beta1/nodes", "application/vnd.kubernetes.protobuf,application/json");
-    assert_eq!(without.await.headers["content-type"], "application/json", "a kind without messages");
-    let only = get(&path, codec::PROTOBUF).await;
-    assert_eq!(only.headers["content-type"], codec::PROTOBUF);
-    let mut json = world.call("GET", &path, &no_body()).await.json();
+    let preferred = get(&path, "application/vnd.kubernetes.protobuf,application/json").await;
+    assert_eq!(preferred.headers["content-type"], codec::PROTOBUF);
+    let unsupported = get("/apis/metrics.k8s.io/v1beta1/nodes", "application/vnd.kubernetes.protobuf,application/json");
+    assert_eq!(unsupported.await.headers["content-type"], "application/json", "a kind without messages");
+    let protobuf_only = get(&path, codec::PROTOBUF).await;
+    assert_eq!(protobuf_only.headers["content-type"], codec::PROTOBUF);
+    let mut json = server.call("GET", &path, &no_body()).await.json();
     json.as_object_mut().expect("an object").retain(|key, _| key != "kind" && key != "apiVersion");
-    assert_eq!(decode("ConfigMap", &only.bytes), json);
+    assert_eq!(decode("ConfigMap", &protobuf_only.bytes), json);
 
     let list = decode("ConfigMapList", &get(MAPS, codec::PROTOBUF).await.bytes);
     assert_eq!(crate::helpers::names(&list), ["a", "b"]);
@@ -87,35 +87,36 @@ async fn answers_are_protobuf_for_those_who_prefer_it() {
 }
 
 #[tokio::test]
-async fn a_long_list_is_one_message_also_compressed() {
-    let world = TestServer::start().await;
+async fn long_list_is_one_message_with_and_without_compression() {
+    let server = TestServer::start().await;
     let names: Vec<String> = (100..300).map(|i| format!("m{i}")).collect();
     for name in &names {
-        world.call("POST", MAPS, &objects::config_map(name, &"x".repeat(1_000))).await;
+        server.call("POST", MAPS, &objects::config_map(name, &"x".repeat(1_000))).await;
     }
-    let plain = world.http(request("GET", MAPS, ("accept", codec::PROTOBUF), Vec::new())).await;
+    let plain = server.http(request("GET", MAPS, ("accept", codec::PROTOBUF), Vec::new())).await;
     let list = decode("ConfigMapList", &plain.bytes);
     assert_eq!(crate::helpers::names(&list), names);
-    let json = world.call("GET", MAPS, &no_body()).await.json();
+    let json = server.call("GET", MAPS, &no_body()).await.json();
     assert_eq!((&list["items"], &list["metadata"]), (&json["items"], &json["metadata"]));
 
-    let mut asked = request("GET", MAPS, ("accept", codec::PROTOBUF), Vec::new());
-    asked.headers_mut().insert("accept-encoding", "gzip".parse().expect("a header"));
-    let (mut packed, mut unpacked) = (world.http(asked).await, Vec::new());
-    assert_eq!(packed.headers.remove("content-encoding").expect("compressed"), "gzip");
-    std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(packed.bytes.as_ref()), &mut unpacked).expect("gzip");
-    assert_eq!(unpacked, plain.bytes);
+    let mut gzip_request = request("GET", MAPS, ("accept", codec::PROTOBUF), Vec::new());
+    gzip_request.headers_mut().insert("accept-encoding", "gzip".parse().expect("a header"));
+    let (mut compressed, mut decompressed) = (server.http(gzip_request).await, Vec::new());
+    assert_eq!(compressed.headers.remove("content-encoding").expect("compressed"), "gzip");
+    std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(compressed.bytes.as_ref()), &mut decompressed)
+        .expect("gzip");
+    assert_eq!(decompressed, plain.bytes);
 }
 
 #[tokio::test]
-async fn events_come_in_frames() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
+async fn watch_events_are_length_prefixed_frames() {
+    let test_server = TestServer::start().await;
+    maps(&test_server, &["a"]).await;
     let watch = request("GET", &format!("{MAPS}?watch=true"), ("accept", codec::PROTOBUF), Vec::new());
-    let answer = world.server.handle(watch.map(Full::new)).await;
-    assert_eq!(answer.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
-    let piece = answer.into_body().frame().await.expect("a piece").expect("no errors").into_data().expect("data");
-    let (length, frame) = piece.split_first_chunk::<4>().expect("a length");
+    let response = test_server.server.handle(watch.map(Full::new)).await;
+    assert_eq!(response.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
+    let chunk = response.into_body().frame().await.expect("a piece").expect("no errors").into_data().expect("data");
+    let (length, frame) = chunk.split_first_chunk::<4>().expect("a length");
     assert_eq!(u32::from_be_bytes(*length) as usize, frame.len());
     let object = frame.windows(4).position(|w| w == b"k8s\0").map(|at| &frame[at..]).expect("an object");
     assert_eq!(decode("ConfigMap", object)["metadata"]["name"], "a");
@@ -123,7 +124,7 @@ async fn events_come_in_frames() {
 }
 
 /// The commands with which kubectl creates objects; all of them send protobuf.
-const TYPED: &[&str] = &[
+const TYPED_COMMANDS: &[&str] = &[
     "create namespace made",
     "create deployment web --image=x --replicas=2 --port=80",
     "create configmap settings --from-literal=a=1",
@@ -160,10 +161,10 @@ impl Authenticator for Administrator {
 /// Tests real kubectl against a server.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs kubectl on the machine"]
-async fn kubectl_makes_things() {
-    let world = Builder::default().authenticator(Arc::new(Administrator)).start().await;
-    let served = crate::sockets::serve(&world).await;
-    for command in TYPED {
+async fn kubectl_commands_that_send_protobuf_succeed() {
+    let server = Builder::default().authenticator(Arc::new(Administrator)).start().await;
+    let served = crate::sockets::serve(&server).await;
+    for command in TYPED_COMMANDS {
         let mut kubectl = tokio::process::Command::new("kubectl");
         kubectl.env("KUBECONFIG", "/dev/null").arg(format!("--server=http://{}", served.address));
         kubectl.args(command.split(' ').map(|word| word.replace('_', " ")));
@@ -171,6 +172,6 @@ async fn kubectl_makes_things() {
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
     let path = "/apis/batch/v1/namespaces/default/cronjobs/often";
-    assert_eq!(world.call("GET", path, &no_body()).await.json()["spec"]["schedule"], "*/5 * * * *");
+    assert_eq!(server.call("GET", path, &no_body()).await.json()["spec"]["schedule"], "*/5 * * * *");
     served.end().await;
 }

@@ -5,155 +5,159 @@ use bytes::Bytes;
 use kybern_testkit::{TestResponse, TestServer};
 use serde_json::json;
 
-async fn accept(world: &TestServer, path: &str, accept: &str) -> TestResponse {
+async fn get_accepting(server: &TestServer, path: &str, accept: &str) -> TestResponse {
     let request = http::Request::get(path).header("authorization", "Bearer admin").header("accept", accept);
-    world.http(request.body(Bytes::new()).expect("a request")).await
+    server.http(request.body(Bytes::new()).expect("a request")).await
 }
 
 #[tokio::test]
 async fn pages_share_one_revision() {
-    let world = TestServer::start().await;
-    maps(&world, &["a", "b", "c", "d", "e"]).await;
-    let first = world.call("GET", &format!("{MAPS}?limit=2"), &no_body()).await.json();
+    let server = TestServer::start().await;
+    maps(&server, &["a", "b", "c", "d", "e"]).await;
+    let first = server.call("GET", &format!("{MAPS}?limit=2"), &no_body()).await.json();
     assert_eq!(names(&first), ["a", "b"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 3);
     // Changes between pages are not visible in them.
-    world.call("DELETE", &format!("{MAPS}/d"), &no_body()).await;
-    maps(&world, &["bb"]).await;
-    let go_on = first["metadata"]["continue"].as_str().expect("more to come");
-    let rest = world.call("GET", &format!("{MAPS}?limit=9&continue={go_on}"), &no_body()).await.json();
+    server.call("DELETE", &format!("{MAPS}/d"), &no_body()).await;
+    maps(&server, &["bb"]).await;
+    let token = first["metadata"]["continue"].as_str().expect("more to come");
+    let rest = server.call("GET", &format!("{MAPS}?limit=9&continue={token}"), &no_body()).await.json();
     assert_eq!(names(&rest), ["c", "d", "e"]);
     assert_eq!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
     assert!(rest["metadata"].get("continue").is_none());
-    let now = world.call("GET", MAPS, &no_body()).await.json();
-    assert_eq!(names(&now), ["a", "b", "bb", "c", "e"]);
+    let current = server.call("GET", MAPS, &no_body()).await.json();
+    assert_eq!(names(&current), ["a", "b", "bb", "c", "e"]);
 }
 
 #[tokio::test]
 async fn the_pages_of_a_kind_that_does_not_change_expire_too() {
     const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     for name in ["a", "b"] {
-        let answer = world.call("POST", LEASES, &json!({"metadata": {"name": name}})).await;
-        assert_eq!(answer.code, 201, "{}", answer.text());
+        let response = server.call("POST", LEASES, &json!({"metadata": {"name": name}})).await;
+        assert_eq!(response.code, 201, "{}", response.text());
     }
-    let first = world.call("GET", &format!("{LEASES}?limit=1"), &no_body()).await.json();
+    let first = server.call("GET", &format!("{LEASES}?limit=1"), &no_body()).await.json();
     let next = async |list: &serde_json::Value| {
         let token = list["metadata"]["continue"].as_str().expect("more to come");
-        world.call("GET", &format!("{LEASES}?continue={token}"), &no_body()).await
+        server.call("GET", &format!("{LEASES}?continue={token}"), &no_body()).await
     };
     assert_eq!(names(&next(&first).await.json()), ["b"]);
-    expire_changes(&world, &["a", "b", "c"]).await;
-    let late = next(&first).await;
-    assert_eq!(code_and_reason(&late), "410 Expired");
-    let rest = next(&late.json()).await.json();
+    expire_changes(&server, &["a", "b", "c"]).await;
+    let expired = next(&first).await;
+    assert_eq!(code_and_reason(&expired), "410 Expired");
+    let rest = next(&expired.json()).await.json();
     assert_eq!(names(&rest), ["b"]);
     assert_ne!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
 }
 
 #[tokio::test]
 async fn reading_a_deprecated_kind_returns_a_warning() {
-    let world = TestServer::start().await;
-    let told = world.call("GET", "/api/v1/namespaces/default/endpoints", &no_body()).await;
+    let server = TestServer::start().await;
+    let response = server.call("GET", "/api/v1/namespaces/default/endpoints", &no_body()).await;
     let text = "299 - \"v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice\"";
-    assert_eq!(told.headers["warning"], text);
-    assert!(!world.call("GET", MAPS, &no_body()).await.headers.contains_key("warning"));
+    assert_eq!(response.headers["warning"], text);
+    assert!(!server.call("GET", MAPS, &no_body()).await.headers.contains_key("warning"));
 }
 
 #[tokio::test]
-async fn selectors_choose() {
-    let world = TestServer::start().await;
-    maps(&world, &["a", "b", "c"]).await;
-    world.call("PATCH", &format!("{MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
-    for (query, want) in [
+async fn label_and_field_selectors_filter_lists() {
+    let server = TestServer::start().await;
+    maps(&server, &["a", "b", "c"]).await;
+    server.call("PATCH", &format!("{MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
+    for (query, expected) in [
         ("labelSelector=app%3Dweb", vec!["b"]),
         ("labelSelector=!app", vec!["a", "c"]),
         ("fieldSelector=metadata.name%3Dc", vec!["c"]),
         ("fieldSelector=metadata.name!%3Dc,metadata.namespace%3Ddefault", vec!["a", "b"]),
         ("limit=1&labelSelector=app", vec!["b"]),
     ] {
-        let list = world.call("GET", &format!("{MAPS}?{query}"), &no_body()).await;
-        assert_eq!(names(&list.json()), want, "{query}: {}", list.text());
+        let list = server.call("GET", &format!("{MAPS}?{query}"), &no_body()).await;
+        assert_eq!(names(&list.json()), expected, "{query}: {}", list.text());
     }
     assert_eq!(
-        code_and_reason(&world.call("GET", &format!("{MAPS}?fieldSelector=data.x%3D1"), &no_body()).await),
+        code_and_reason(&server.call("GET", &format!("{MAPS}?fieldSelector=data.x%3D1"), &no_body()).await),
         "400 BadRequest"
     );
 }
 
 #[tokio::test]
 async fn lists_at_a_revision() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let old = world.call("GET", MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let old = server.call("GET", MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
     let old = old.as_str().expect("a revision");
-    maps(&world, &["b"]).await;
+    maps(&server, &["b"]).await;
     let exact = format!("{MAPS}?resourceVersion={old}&resourceVersionMatch=Exact");
-    assert_eq!(names(&world.call("GET", &exact, &no_body()).await.json()), ["a"]);
-    let now = world.call("GET", &format!("{MAPS}/b"), &no_body()).await.json()["metadata"]["resourceVersion"].clone();
-    let fresh = format!("{MAPS}?resourceVersion={}", now.as_str().expect("a revision"));
-    assert_eq!(names(&world.call("GET", &fresh, &no_body()).await.json()), ["a", "b"]);
+    assert_eq!(names(&server.call("GET", &exact, &no_body()).await.json()), ["a"]);
+    let latest =
+        server.call("GET", &format!("{MAPS}/b"), &no_body()).await.json()["metadata"]["resourceVersion"].clone();
+    let fresh = format!("{MAPS}?resourceVersion={}", latest.as_str().expect("a revision"));
+    assert_eq!(names(&server.call("GET", &fresh, &no_body()).await.json()), ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_revision_that_does_not_come_times_out() {
-    let world = TestServer::start().await;
-    let answer = world.call("GET", &format!("{MAPS}?resourceVersion=999999"), &no_body()).await;
-    assert_eq!(code_and_reason(&answer), "504 Timeout");
-    let body = answer.json();
+async fn list_at_a_future_revision_times_out() {
+    let server = TestServer::start().await;
+    let response = server.call("GET", &format!("{MAPS}?resourceVersion=999999"), &no_body()).await;
+    assert_eq!(code_and_reason(&response), "504 Timeout");
+    let body = response.json();
     assert_eq!(body["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
-    assert_eq!(answer.headers["retry-after"], "1");
+    assert_eq!(response.headers["retry-after"], "1");
 }
 
 #[tokio::test]
 async fn items_carry_no_kind_and_single_objects_do() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let list = world.call("GET", MAPS, &no_body()).await.json();
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let list = server.call("GET", MAPS, &no_body()).await.json();
     assert_eq!(list["kind"], "ConfigMapList");
     assert!(list["items"][0].get("kind").is_none());
-    let empty = world.call("GET", "/api/v1/namespaces/none/configmaps", &no_body()).await.json();
+    let empty = server.call("GET", "/api/v1/namespaces/none/configmaps", &no_body()).await.json();
     assert_eq!(empty["items"], json!([]));
 }
 
 #[tokio::test]
-async fn renditions() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let table = accept(&world, MAPS, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json").await.json();
+async fn objects_are_returned_as_table_partial_metadata_and_yaml() {
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let table =
+        get_accepting(&server, MAPS, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json").await.json();
     assert_eq!(table["kind"], "Table");
     assert_eq!(table["columnDefinitions"][0]["name"], "Name");
-    let described = table["columnDefinitions"][0]["description"].as_str().expect("text");
-    assert!(described.starts_with("Name must be unique within a namespace."), "{described}");
+    let description = table["columnDefinitions"][0]["description"].as_str().expect("text");
+    assert!(description.starts_with("Name must be unique within a namespace."), "{description}");
     assert_eq!(table["rows"][0]["cells"][0], "a");
     assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-    let bare = accept(&world, &format!("{MAPS}?includeObject=None"), "application/json;as=Table;v=v1;g=meta.k8s.io")
-        .await
-        .json();
+    let bare =
+        get_accepting(&server, &format!("{MAPS}?includeObject=None"), "application/json;as=Table;v=v1;g=meta.k8s.io")
+            .await
+            .json();
     assert!(bare["rows"][0].get("object").is_none());
 
-    let partial = accept(&world, MAPS, "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io").await.json();
+    let partial =
+        get_accepting(&server, MAPS, "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io").await.json();
     assert_eq!(partial["kind"], "PartialObjectMetadataList");
     assert_eq!(partial["items"][0]["metadata"]["name"], "a");
     assert!(partial["items"][0].get("data").is_none());
 
     for (accepted, kind) in [("Table", "Table"), ("PartialObjectMetadataList", "PartialObjectMetadataList")] {
         let older = format!("application/json;as={accepted};v=v1beta1;g=meta.k8s.io");
-        let list = accept(&world, MAPS, &older).await.json();
+        let list = get_accepting(&server, MAPS, &older).await.json();
         assert_eq!((&list["kind"], &list["apiVersion"]), (&json!(kind), &json!("meta.k8s.io/v1beta1")));
         let row = if kind == "Table" { &list["rows"][0]["object"] } else { &list["items"][0] };
         assert_eq!(row["apiVersion"], "meta.k8s.io/v1beta1");
     }
 
-    let yaml = accept(&world, &format!("{MAPS}/a"), "application/yaml").await;
+    let yaml = get_accepting(&server, &format!("{MAPS}/a"), "application/yaml").await;
     assert_eq!(yaml.headers["content-type"], "application/yaml");
     assert!(yaml.text().starts_with("apiVersion: v1\n"), "{}", yaml.text());
 }
 
 #[tokio::test]
-async fn requests_that_kubernetes_refuses_are_refused() {
-    let world = TestServer::start().await;
-    maps(&world, &["a", "b", "c"]).await;
+async fn edge_case_requests_get_the_same_codes_as_in_kubernetes() {
+    let server = TestServer::start().await;
+    maps(&server, &["a", "b", "c"]).await;
     let cases = [
         ("GET", format!("{MAPS}?timeout=invalid"), 400),
         ("GET", format!("{MAPS}?timeout=7"), 400),
@@ -172,29 +176,30 @@ async fn requests_that_kubernetes_refuses_are_refused() {
         ("POST", "/none".into(), 404),
     ];
     for (method, path, code) in cases {
-        let answer = world.call(method, &path, &no_body()).await;
-        assert_eq!(answer.code, code, "{method} {path}: {}", answer.text());
+        let response = server.call(method, &path, &no_body()).await;
+        assert_eq!(response.code, code, "{method} {path}: {}", response.text());
     }
-    let all = world.call("GET", &format!("{MAPS}?limit=2&resourceVersion=0"), &no_body()).await.json();
+    let all = server.call("GET", &format!("{MAPS}?limit=2&resourceVersion=0"), &no_body()).await.json();
     assert_eq!((names(&all).len(), all["metadata"].get("continue")), (3, None));
 }
 
 #[tokio::test]
-async fn the_components_have_a_status() {
-    let world = TestServer::start().await;
+async fn component_statuses_are_served() {
+    let server = TestServer::start().await;
     let path = "/api/v1/componentstatuses";
-    let list = world.call("GET", path, &no_body()).await.json();
+    let list = server.call("GET", path, &no_body()).await.json();
     assert_eq!(names(&list), ["scheduler", "controller-manager", "etcd-0"]);
-    let store = world.call("GET", &format!("{path}/etcd-0"), &no_body()).await.json();
+    let store = server.call("GET", &format!("{path}/etcd-0"), &no_body()).await.json();
     assert_eq!(store["conditions"], json!([{"type": "Healthy", "status": "True", "message": "ok"}]), "{store}");
-    assert_eq!(code_and_reason(&world.call("GET", &format!("{path}/none"), &no_body()).await), "404 NotFound");
-    let one = world.call("GET", &format!("{path}?fieldSelector=metadata.name%3Dscheduler"), &no_body()).await.json();
-    assert_eq!(names(&one), ["scheduler"]);
+    assert_eq!(code_and_reason(&server.call("GET", &format!("{path}/none"), &no_body()).await), "404 NotFound");
+    let selected =
+        server.call("GET", &format!("{path}?fieldSelector=metadata.name%3Dscheduler"), &no_body()).await.json();
+    assert_eq!(names(&selected), ["scheduler"]);
 }
 
 #[tokio::test]
-async fn discovery_comes_in_the_form_that_is_accepted() {
-    let world = TestServer::start().await;
+async fn discovery_negotiates_the_media_type() {
+    let server = TestServer::start().await;
     let cases = [
         ("/apis", "application/yaml", 200, "application/yaml"),
         ("/api", "application/vnd.kubernetes.protobuf", 200, "application/vnd.kubernetes.protobuf"),
@@ -204,19 +209,20 @@ async fn discovery_comes_in_the_form_that_is_accepted() {
         ("/version", "*/*", 200, "application/json"),
     ];
     for (path, accepted, code, media) in cases {
-        let answer = accept(&world, path, accepted).await;
-        let got = (answer.code, answer.headers["content-type"].to_str().expect("text"));
-        assert_eq!(got, (code, media), "{path} {accepted}: {}", answer.text());
+        let response = get_accepting(&server, path, accepted).await;
+        let actual = (response.code, response.headers["content-type"].to_str().expect("text"));
+        assert_eq!(actual, (code, media), "{path} {accepted}: {}", response.text());
     }
 }
 
 #[tokio::test]
 async fn a_scale_is_shown_as_a_table() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
-    world.call("POST", deployments, &kybern_testkit::objects::deployment("web", 3)).await;
+    server.call("POST", deployments, &kybern_testkit::objects::deployment("web", 3)).await;
     let path = format!("{deployments}/web/scale");
-    let table = accept(&world, &path, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json").await.json();
+    let table =
+        get_accepting(&server, &path, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json").await.json();
     let columns = table["columnDefinitions"].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str());
     assert_eq!(columns.collect::<Vec<_>>(), ["Name", "Desired", "Available", "Age"], "{table}");
     assert_eq!(table["rows"][0]["cells"], json!(["web", 3, 0, "0s"]));
@@ -224,24 +230,24 @@ async fn a_scale_is_shown_as_a_table() {
 }
 
 #[tokio::test]
-async fn large_answers_are_compressed_where_that_is_welcome() {
+async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
     use std::io::Read;
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let big = kybern_testkit::objects::config_map("big", &"x".repeat(200_000));
-    world.call("POST", MAPS, &big).await;
+    server.call("POST", MAPS, &big).await;
     let request = http::Request::get(MAPS).header("authorization", "Bearer admin").header("accept-encoding", "gzip");
-    let answer = world.http(request.body(Bytes::new()).expect("a request")).await;
-    assert_eq!(answer.headers["content-encoding"], "gzip");
+    let response = server.http(request.body(Bytes::new()).expect("a request")).await;
+    assert_eq!(response.headers["content-encoding"], "gzip");
     let mut text = String::new();
-    flate2::read::GzDecoder::new(answer.bytes.as_ref()).read_to_string(&mut text).expect("gzip");
-    assert!(text.contains("xxxxxxxx") && answer.bytes.len() < 20_000);
+    flate2::read::GzDecoder::new(response.bytes.as_ref()).read_to_string(&mut text).expect("gzip");
+    assert!(text.contains("xxxxxxxx") && response.bytes.len() < 20_000);
 }
 
 #[tokio::test]
-async fn secrets_are_sealed_in_the_store_and_open_to_readers() {
+async fn secrets_are_encrypted_in_the_store_and_decrypted_for_readers() {
     #[derive(Debug)]
-    struct Flip;
-    impl kybern_apiserver::Encryptor for Flip {
+    struct BitFlipEncryptor;
+    impl kybern_apiserver::Encryptor for BitFlipEncryptor {
         fn encrypt(&self, _key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
             Ok(plain.iter().map(|b| !b).collect())
         }
@@ -249,24 +255,24 @@ async fn secrets_are_sealed_in_the_store_and_open_to_readers() {
             self.encrypt(key, sealed)
         }
     }
-    let world = kybern_testkit::Builder::default().encryptor(std::sync::Arc::new(Flip)).start().await;
-    let all = "/api/v1/namespaces/default/secrets";
-    let created = world.call("POST", all, &kybern_testkit::objects::secret("s", "aGVsbG8=")).await;
+    let server = kybern_testkit::Builder::default().encryptor(std::sync::Arc::new(BitFlipEncryptor)).start().await;
+    let secrets = "/api/v1/namespaces/default/secrets";
+    let created = server.call("POST", secrets, &kybern_testkit::objects::secret("s", "aGVsbG8=")).await;
     assert_eq!(created.json()["data"]["key"], "aGVsbG8=", "{}", created.text());
-    let stored = world.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
+    let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
     assert!(!stored.value.windows(8).any(|w| w == b"aGVsbG8="), "no plain text in the store");
-    let list = world.call("GET", all, &no_body()).await.json();
+    let list = server.call("GET", secrets, &no_body()).await.json();
     assert_eq!(list["items"][0]["data"]["key"], "aGVsbG8=");
     assert_eq!(list["items"][0]["metadata"]["resourceVersion"], stored.mod_revision.to_string());
 }
 
 #[tokio::test]
-async fn a_write_that_changes_nothing_takes_a_secret_to_the_new_key() {
+async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
     use kybern_apiserver::Encryptor;
     use kybern_authn::seal::KeyRing;
     /// A key ring that can be replaced.
-    struct Live(parking_lot::Mutex<KeyRing>);
-    impl Encryptor for Live {
+    struct ReplaceableKeyRing(parking_lot::Mutex<KeyRing>);
+    impl Encryptor for ReplaceableKeyRing {
         fn encrypt(&self, key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
             Encryptor::encrypt(&*self.0.lock(), key, plain)
         }
@@ -278,23 +284,23 @@ async fn a_write_that_changes_nothing_takes_a_secret_to_the_new_key() {
         }
     }
     let ring = KeyRing::create().expect("a ring");
-    let live = std::sync::Arc::new(Live(parking_lot::Mutex::new(ring.clone())));
-    let world = kybern_testkit::Builder::default().encryptor(live.clone()).start().await;
-    let all = "/api/v1/namespaces/default/secrets";
-    world.call("POST", all, &kybern_testkit::objects::secret("s", "aGVsbG8=")).await;
+    let encryptor = std::sync::Arc::new(ReplaceableKeyRing(parking_lot::Mutex::new(ring.clone())));
+    let server = kybern_testkit::Builder::default().encryptor(encryptor.clone()).start().await;
+    let secrets = "/api/v1/namespaces/default/secrets";
+    server.call("POST", secrets, &kybern_testkit::objects::secret("s", "aGVsbG8=")).await;
     let revision = async || {
-        let written = world.call("PATCH", &format!("{all}/s"), &serde_json::json!({})).await;
+        let written = server.call("PATCH", &format!("{secrets}/s"), &serde_json::json!({})).await;
         assert_eq!((written.code, &written.json()["data"]["key"]), (200, &serde_json::json!("aGVsbG8=")));
         written.json()["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned()
     };
     let first = revision().await;
     assert_eq!(revision().await, first, "nothing is written without a reason");
     let switched = ring.announced().expect("announced").switched();
-    *live.0.lock() = switched.clone();
+    *encryptor.0.lock() = switched.clone();
     let second = revision().await;
     assert_ne!(second, first);
     assert_eq!(revision().await, second, "once is enough");
-    *live.0.lock() = switched.without_old();
-    let stored = world.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
-    assert!(live.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key can go");
+    *encryptor.0.lock() = switched.without_old();
+    let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
+    assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key can go");
 }

@@ -20,21 +20,21 @@ fn served(list: &str) -> impl Iterator<Item = &str> {
 async fn released_routes_are_served() {
     let config = TokenConfig::for_domain("cluster.local");
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
-    let world = Builder::default().issuer(Arc::new(issuer)).start().await;
+    let server = Builder::default().issuer(Arc::new(issuer)).start().await;
     for path in served(ROUTES) {
-        let response = world.call("GET", path, &Value::Null).await;
+        let response = server.call("GET", path, &Value::Null).await;
         assert_eq!(response.code, 200, "{path}");
     }
 }
 
 #[tokio::test]
 async fn released_resources_keep_their_verbs() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     for line in RESOURCES.lines().filter(|line| !line.starts_with('#')) {
         let columns: Vec<&str> = line.split(' ').collect();
         let (version, name, verbs) = (columns[0], columns[1], columns[2]);
         let root = if version == "v1" { "api" } else { "apis" };
-        let list = world.call("GET", &format!("/{root}/{version}"), &Value::Null).await.json();
+        let list = server.call("GET", &format!("/{root}/{version}"), &Value::Null).await.json();
         let resources = list["resources"].as_array().expect(line);
         let resource = resources.iter().find(|resource| resource["name"] == name).expect(line);
         let current = resource["verbs"].as_array().expect(line);
@@ -46,10 +46,10 @@ async fn released_resources_keep_their_verbs() {
 
 #[tokio::test]
 async fn released_metrics_are_served() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     // Metrics with labels appear after the first request for a resource.
-    assert_eq!(world.call("GET", "/api/v1/namespaces", &Value::Null).await.code, 200);
-    let text = world.call("GET", "/metrics", &Value::Null).await.text();
+    assert_eq!(server.call("GET", "/api/v1/namespaces", &Value::Null).await.code, 200);
+    let text = server.call("GET", "/metrics", &Value::Null).await.text();
     let names: Vec<&str> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
     for metric in served(METRICS) {
         assert!(names.iter().any(|name| name.trim_end_matches("_bucket") == metric), "{metric} is not served");

@@ -13,10 +13,10 @@ pub const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 
 /// Returns a webhook `NAME.example.com` at the path `/NAME` that reviews writes of config maps. `extra`
 /// replaces fields.
-pub fn hook(site: &HttpsServer, name: &str, extra: Value) -> Value {
+pub fn hook(https_server: &HttpsServer, name: &str, extra: Value) -> Value {
     let mut hook = json!({
         "name": format!("{name}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
-        "clientConfig": {"url": format!("{}/{name}", site.url), "caBundle": STANDARD.encode(&site.ca)},
+        "clientConfig": {"url": format!("{}/{name}", https_server.url), "caBundle": STANDARD.encode(&https_server.ca)},
         "rules": [{"operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
     });
     for (key, value) in extra.as_object().into_iter().flatten() {
@@ -26,15 +26,15 @@ pub fn hook(site: &HttpsServer, name: &str, extra: Value) -> Value {
 }
 
 /// Creates the configuration `test` of `kind`: `Mutating` or `Validating`.
-pub async fn configure(world: &TestServer, kind: &str, hooks: Vec<Value>) {
-    configure_as(world, kind, "test", hooks).await;
+pub async fn configure(server: &TestServer, kind: &str, hooks: Vec<Value>) {
+    configure_as(server, kind, "test", hooks).await;
 }
 
 /// Creates a configuration with this name.
-pub async fn configure_as(world: &TestServer, kind: &str, name: &str, hooks: Vec<Value>) {
+pub async fn configure_as(server: &TestServer, kind: &str, name: &str, hooks: Vec<Value>) {
     let (path, body) = configuration(kind, name, hooks);
-    let made = world.call("POST", &path, &body).await;
-    assert_eq!(made.code, 201, "{}", made.text());
+    let created = server.call("POST", &path, &body).await;
+    assert_eq!(created.code, 201, "{}", created.text());
 }
 
 /// Returns the path of the configurations of `kind`, and one with this name.
@@ -60,7 +60,7 @@ pub enum Reply {
 
 /// Webhooks at one address, identified by their paths.
 pub struct Reviewer {
-    site: HttpsServer,
+    https_server: HttpsServer,
     requests: Arc<Mutex<Vec<(String, Value)>>>,
 }
 
@@ -68,12 +68,12 @@ impl Reviewer {
     /// Starts the webhooks. `reply` gets a path and a review's request.
     pub async fn start(reply: impl Fn(&str, &Value) -> Reply + Send + Sync + 'static) -> Self {
         let requests = Arc::<Mutex<Vec<(String, Value)>>>::default();
-        let kept = requests.clone();
-        let site = HttpsServer::start(move |path, mut review| {
+        let recorded = requests.clone();
+        let https_server = HttpsServer::start(move |path, mut review| {
             let request = review["request"].take();
             let mut response = json!({"uid": request["uid"], "allowed": true});
             let reply = reply(path, &request);
-            kept.lock().push((path.trim_start_matches('/').to_owned(), request));
+            recorded.lock().push((path.trim_start_matches('/').to_owned(), request));
             match reply {
                 Reply::Allow => {}
                 Reply::Deny(message) => {
@@ -93,19 +93,19 @@ impl Reviewer {
                     .to_string(),
             )
         });
-        Self { site: site.await, requests }
+        Self { https_server: https_server.await, requests }
     }
 
     /// Returns the configuration of one webhook.
     pub fn hook(&self, name: &str, extra: Value) -> Value {
-        hook(&self.site, name, extra)
+        hook(&self.https_server, name, extra)
     }
 
     /// Returns the requests that a webhook has received since the last call.
     pub fn take(&self, name: &str) -> Vec<Value> {
         let mut all = self.requests.lock();
-        let (taken, left) = std::mem::take(&mut *all).into_iter().partition(|(path, _)| path == name);
-        *all = left;
+        let (taken, remaining) = std::mem::take(&mut *all).into_iter().partition(|(path, _)| path == name);
+        *all = remaining;
         taken.into_iter().map(|(_, request)| request).collect()
     }
 }

@@ -36,15 +36,15 @@ impl Served {
 }
 
 /// Serves a test server on its own port, without TLS.
-pub async fn serve(world: &TestServer) -> Served {
-    serve_with(world, None).await
+pub async fn serve(server: &TestServer) -> Served {
+    serve_with(server, None).await
 }
 
 /// Serves a test server on its own port.
-pub async fn serve_with(world: &TestServer, tls: Option<Arc<rustls::ServerConfig>>) -> Served {
+pub async fn serve_with(test_server: &TestServer, tls: Option<Arc<rustls::ServerConfig>>) -> Served {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
-    let (server, shutdown) = (world.server.clone(), CancellationToken::new());
+    let (server, shutdown) = (test_server.server.clone(), CancellationToken::new());
     let stop = shutdown.clone();
     let task = tokio::spawn(async move { server.serve(listener, tls, stop).await });
     Served { address, shutdown, task }
@@ -73,10 +73,10 @@ pub fn get(served: &Served, path: &str) -> http::Request<Empty<Bytes>> {
 }
 
 #[tokio::test]
-async fn lists_over_both_protocols() {
-    let world = TestServer::start().await;
-    maps(&world, &["a", "b"]).await;
-    let served = serve(&world).await;
+async fn lists_work_over_http1_and_http2() {
+    let server = TestServer::start().await;
+    maps(&server, &["a", "b"]).await;
+    let served = serve(&server).await;
     for h2 in [false, true] {
         let response = client(h2).request(get(&served, MAPS)).await.expect("an answer");
         assert_eq!(response.status(), 200);
@@ -114,18 +114,18 @@ impl Lines {
 
 #[tokio::test]
 async fn a_watch_streams_and_ends_with_the_server() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let served = serve(&world).await;
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let served = serve(&server).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let response = client(false).request(get(&served, &format!("{MAPS}?{query}"))).await.expect("an answer");
     let mut lines = Lines::new(response.into_body());
     let added = lines.next().await.expect("the object that is there");
     assert_eq!((&added["type"], &added["object"]["kind"]), (&"ADDED".into(), &"ConfigMap".into()));
-    let mark = lines.next().await.expect("the end of the initial objects");
-    assert_eq!(mark["type"], "BOOKMARK");
-    assert_eq!(mark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
-    maps(&world, &["b"]).await;
+    let bookmark = lines.next().await.expect("the end of the initial objects");
+    assert_eq!(bookmark["type"], "BOOKMARK");
+    assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
+    maps(&server, &["b"]).await;
     assert_eq!(lines.next().await.expect("the new object")["object"]["metadata"]["name"], "b");
     served.shutdown.cancel();
     assert!(lines.next().await.is_none(), "a clean end of the body");
@@ -133,10 +133,10 @@ async fn a_watch_streams_and_ends_with_the_server() {
 }
 
 #[tokio::test]
-async fn a_watch_that_comes_too_late_is_a_stream_with_an_error() {
-    let world = TestServer::start().await;
-    expire_changes(&world, &["a", "b", "c"]).await;
-    let served = serve(&world).await;
+async fn watch_from_an_expired_revision_streams_an_error_event() {
+    let server = TestServer::start().await;
+    expire_changes(&server, &["a", "b", "c"]).await;
+    let served = serve(&server).await;
     let response =
         client(true).request(get(&served, &format!("{MAPS}?watch=1&resourceVersion=1"))).await.expect("an answer");
     assert_eq!(response.status(), 200);
@@ -150,10 +150,10 @@ async fn a_watch_that_comes_too_late_is_a_stream_with_an_error() {
 }
 
 #[tokio::test]
-async fn paths_beside_the_resources() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let served = serve(&world).await;
+async fn health_version_and_metrics_endpoints_are_served() {
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let served = serve(&server).await;
     let text = async |path: &str| {
         let response = client(false).request(get(&served, path)).await.expect("an answer");
         let code = response.status().as_u16();
@@ -181,8 +181,8 @@ async fn paths_beside_the_resources() {
 #[tokio::test]
 async fn the_remaining_lifetime_of_client_certificates_is_measured() {
     let certificates = ClusterCertificates::create();
-    let world = Builder::default().authenticator(Arc::new(ByCertificate)).start().await;
-    let served = serve_with(&world, Some(certificates.api_server())).await;
+    let server = Builder::default().authenticator(Arc::new(ByCertificate)).start().await;
+    let served = serve_with(&server, Some(certificates.api_server())).await;
     let client = certificates.client();
     let identity = Some((client.chain.as_bytes(), client.key.as_bytes()));
     let client = Fetcher::new(tls_config(certificates.server_ca().as_bytes(), identity).expect("settings"), None);
@@ -193,14 +193,14 @@ async fn the_remaining_lifetime_of_client_certificates_is_measured() {
 }
 
 #[tokio::test]
-async fn a_serving_server_keeps_the_kubernetes_service() {
-    let world = TestServer::start().await;
-    let client = world.admin();
+async fn running_server_maintains_the_kubernetes_service() {
+    let server = TestServer::start().await;
+    let client = server.admin();
     let slices = kybern_client::transport::Resource::new("discovery.k8s.io", "v1", "endpointslices");
     let selection = kybern_client::transport::Selection { namespace: "default".into(), ..Default::default() };
     let list = client.list(&slices, &selection).await.expect("a list");
     let mut watch = client.watch(&slices, &selection, list.revision).await.expect("a watch");
-    let served = serve(&world).await;
+    let served = serve(&server).await;
     let slice = loop {
         match futures::StreamExt::next(&mut watch).await {
             Some(Ok(kybern_client::transport::WatchEvent::Object(_, object))) => break object.tree().expect("JSON"),
@@ -209,17 +209,17 @@ async fn a_serving_server_keeps_the_kubernetes_service() {
         }
     };
     assert_eq!(slice["endpoints"][0]["addresses"], serde_json::json!(["192.0.2.1"]));
-    let service = world.call("GET", "/api/v1/namespaces/default/services/kubernetes", &Value::Null).await.json();
+    let service = server.call("GET", "/api/v1/namespaces/default/services/kubernetes", &Value::Null).await.json();
     assert_eq!(service["spec"]["clusterIP"], "10.43.0.1");
-    let endpoints = world.call("GET", "/api/v1/namespaces/default/endpoints/kubernetes", &Value::Null).await.json();
+    let endpoints = server.call("GET", "/api/v1/namespaces/default/endpoints/kubernetes", &Value::Null).await.json();
     assert_eq!(endpoints["subsets"][0]["ports"][0]["port"], 6443);
     served.end().await;
 }
 
 #[tokio::test]
 async fn deleted_system_objects_are_restored() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
     let flow = "/apis/flowcontrol.apiserver.k8s.io/v1";
     let paths = [
         "/api/v1/namespaces/default/services/kubernetes".to_owned(),
@@ -229,10 +229,10 @@ async fn deleted_system_objects_are_restored() {
         format!("{flow}/flowschemas/catch-all"),
         format!("{flow}/prioritylevelconfigurations/global-default"),
     ];
-    let exists = async |path: &str, other_than: &str| {
+    let wait_for_uid = async |path: &str, other_than: &str| {
         let found = async {
             loop {
-                let uid = world.call("GET", path, &Value::Null).await.json()["metadata"]["uid"].clone();
+                let uid = server.call("GET", path, &Value::Null).await.json()["metadata"]["uid"].clone();
                 match uid.as_str() {
                     Some(uid) if uid != other_than => return uid.to_owned(),
                     _ => tokio::task::yield_now().await,
@@ -242,19 +242,19 @@ async fn deleted_system_objects_are_restored() {
         tokio::time::timeout(Duration::from_secs(30), found).await.unwrap_or_else(|_| panic!("{path} is missing"))
     };
     for path in &paths {
-        let first = exists(path, "").await;
+        let first = wait_for_uid(path, "").await;
         // The system's priority classes cannot be deleted; the other objects are missing for a moment.
-        if world.call("DELETE", path, &Value::Null).await.code == 200 {
-            exists(path, &first).await;
+        if server.call("DELETE", path, &Value::Null).await.code == 200 {
+            wait_for_uid(path, &first).await;
         }
     }
     served.end().await;
 }
 
 #[tokio::test]
-async fn the_api_describes_itself() {
-    let world = TestServer::start().await;
-    let get = async |path: &str| world.call("GET", path, &Value::Null).await;
+async fn discovery_and_openapi_are_served() {
+    let server = TestServer::start().await;
+    let get = async |path: &str| server.call("GET", path, &Value::Null).await;
     assert_eq!(get("/api").await.json()["versions"][0], "v1");
     assert!(get("/apis").await.json()["groups"].as_array().is_some_and(|g| g.len() > 10));
     let apps = get("/apis/apps/v1").await.json();
@@ -268,22 +268,22 @@ async fn the_api_describes_itself() {
     let document = get(&url).await;
     assert_eq!(document.headers["cache-control"], "public, immutable, max-age=31536000");
     let tag = document.headers["etag"].clone();
-    let again = http::Request::get(&url).header("authorization", "Bearer admin").header("if-none-match", tag);
-    assert_eq!(world.http(again.body(Bytes::new()).expect("a request")).await.code, 304);
+    let conditional = http::Request::get(&url).header("authorization", "Bearer admin").header("if-none-match", tag);
+    assert_eq!(server.http(conditional.body(Bytes::new()).expect("a request")).await.code, 304);
 }
 
 #[tokio::test]
-async fn a_client_that_vanished_is_let_go() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
+async fn connection_of_an_unresponsive_client_is_closed() {
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
     let mut wire = TcpStream::connect(served.address).await.expect("connected");
-    let (near, mut far) = tokio::io::duplex(1 << 16);
-    let made = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near)).await;
-    let (mut client, connection) = made.expect("a client");
+    let (client_end, mut proxy_end) = tokio::io::duplex(1 << 16);
+    let handshake_result = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client_end)).await;
+    let (mut client, connection) = handshake_result.expect("a client");
     tokio::spawn(connection);
     tokio::select! {
-        answer = client.send_request(get(&served, "/version")) => assert_eq!(answer.expect("an answer").status(), 200),
-        _ = tokio::io::copy_bidirectional(&mut far, &mut wire) => panic!("the connection broke"),
+        response = client.send_request(get(&served, "/version")) => assert_eq!(response.expect("an answer").status(), 200),
+        _ = tokio::io::copy_bidirectional(&mut proxy_end, &mut wire) => panic!("the connection broke"),
     }
     // From here on no packet of the server is acknowledged.
     tokio::time::pause();

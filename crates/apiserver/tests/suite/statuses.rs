@@ -80,83 +80,83 @@ const CASES: &[Case] = &[
 ];
 
 #[tokio::test]
-async fn bad_requests() {
-    let world = TestServer::start().await;
-    maps(&world, &["here"]).await;
-    let served = serve(&world).await;
-    let mut wrong = Vec::new();
-    for (method, rest, media, body, want) in CASES {
-        let answer = send(&served, method, &format!("{MAPS}{rest}"), media, *body).await;
-        if code_and_reason(&answer) != *want {
-            wrong.push(format!(
-                "{method} {rest} {body}\n  want {want}, got {}: {}",
-                code_and_reason(&answer),
-                answer.text()
+async fn invalid_requests_get_the_expected_code_and_reason() {
+    let server = TestServer::start().await;
+    maps(&server, &["here"]).await;
+    let served = serve(&server).await;
+    let mut failures = Vec::new();
+    for (method, suffix, media, body, expected) in CASES {
+        let response = send(&served, method, &format!("{MAPS}{suffix}"), media, *body).await;
+        if code_and_reason(&response) != *expected {
+            failures.push(format!(
+                "{method} {suffix} {body}\n  want {expected}, got {}: {}",
+                code_and_reason(&response),
+                response.text()
             ));
         }
-        let status = answer.json();
-        assert_eq!(status["kind"], "Status", "{method} {rest}: {}", answer.text());
-        assert_eq!(status["code"], answer.code, "{method} {rest}");
+        let status = response.json();
+        assert_eq!(status["kind"], "Status", "{method} {suffix}: {}", response.text());
+        assert_eq!(status["code"], response.code, "{method} {suffix}");
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let here = world.call("GET", &format!("{MAPS}/here"), &serde_json::Value::Null).await.json();
-    assert_eq!(here["data"], objects::config_map("here", "x")["data"], "no bad request changed anything");
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let stored = server.call("GET", &format!("{MAPS}/here"), &serde_json::Value::Null).await.json();
+    assert_eq!(stored["data"], objects::config_map("here", "x")["data"], "no bad request changed anything");
     served.end().await;
 }
 
 #[tokio::test]
-async fn paths_that_name_nothing() {
-    let world = TestServer::start().await;
-    for (path, want) in [
+async fn unknown_paths_return_404() {
+    let server = TestServer::start().await;
+    for (path, expected) in [
         ("/api/v1/namespaces/default/gadgets", 404),
         ("/apis/none.example.org/v1/things", 404),
         ("/api/v2/pods", 404),
         ("/nowhere", 404),
         ("/api/v1/namespaces/default/nodes", 404),
     ] {
-        assert_eq!(world.call("GET", path, &serde_json::Value::Null).await.code, want, "{path}");
+        assert_eq!(server.call("GET", path, &serde_json::Value::Null).await.code, expected, "{path}");
     }
 }
 
 #[tokio::test]
-async fn a_missing_namespace_is_told_apart() {
-    let world = TestServer::start().await;
+async fn create_in_a_missing_namespace_reports_the_namespace() {
+    let server = TestServer::start().await;
     let path = "/api/v1/namespaces/none/configmaps";
-    let answer = world.call("POST", path, &objects::config_map("x", "1")).await;
-    assert_eq!(code_and_reason(&answer), "404 NotFound");
-    assert!(answer.text().contains(r#"namespaces \"none\" not found"#), "{}", answer.text());
+    let response = server.call("POST", path, &objects::config_map("x", "1")).await;
+    assert_eq!(code_and_reason(&response), "404 NotFound");
+    assert!(response.text().contains(r#"namespaces \"none\" not found"#), "{}", response.text());
 }
 
 #[tokio::test]
 async fn oversized_bodies_are_refused() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
     let big = objects::config_map("big", &"x".repeat(4 << 20));
-    let answer = send(&served, "POST", MAPS, JSON, big.to_string()).await;
-    assert_eq!(code_and_reason(&answer), "413 RequestEntityTooLarge");
-    assert!(answer.text().contains("limit is 3145728"));
+    let response = send(&served, "POST", MAPS, JSON, big.to_string()).await;
+    assert_eq!(code_and_reason(&response), "413 RequestEntityTooLarge");
+    assert!(response.text().contains("limit is 3145728"));
     served.end().await;
 }
 
 #[tokio::test]
 async fn unauthenticated_requests_are_refused() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let request = http::Request::get(MAPS).body(Bytes::new()).expect("a request");
-    assert_eq!(code_and_reason(&world.http(request).await), "401 Unauthorized");
+    assert_eq!(code_and_reason(&server.http(request).await), "401 Unauthorized");
 }
 
 #[tokio::test]
 async fn requests_beyond_the_roles_are_forbidden() {
-    let standard = std::sync::Arc::new(kybern_rbac::UnionAuthorizer::default());
-    let world = kybern_testkit::Builder::default().authorizer(standard).start().await;
+    let authorizer = std::sync::Arc::new(kybern_rbac::UnionAuthorizer::default());
+    let server = kybern_testkit::Builder::default().authorizer(authorizer).start().await;
     let get = |user: &str| {
         let request = http::Request::get(MAPS).header("authorization", format!("Bearer {user}")).body(Bytes::new());
-        world.http(request.expect("a request"))
+        server.http(request.expect("a request"))
     };
     assert_eq!(get("admin").await.code, 200);
-    let refused = get("jane").await;
-    assert_eq!(code_and_reason(&refused), "403 Forbidden");
+    let response = get("jane").await;
+    assert_eq!(code_and_reason(&response), "403 Forbidden");
     let text = r#"User \"jane\" cannot list resource \"configmaps\" in API group \"\" in the namespace \"default\""#;
-    assert!(refused.text().contains(text), "{}", refused.text());
-    assert_eq!(refused.headers["x-content-type-options"], "nosniff");
+    assert!(response.text().contains(text), "{}", response.text());
+    assert_eq!(response.headers["x-content-type-options"], "nosniff");
 }

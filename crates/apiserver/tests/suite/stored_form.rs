@@ -12,7 +12,7 @@ fn template() -> Value {
 /// Ansible, for example, reads the status immediately after it has created an object.
 #[tokio::test]
 async fn new_objects_have_a_status() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let (selector, template) = (json!({"matchLabels": {"a": "b"}}), template());
     let mut job = template.clone();
     job["spec"]["restartPolicy"] = "Never".into();
@@ -49,55 +49,59 @@ async fn new_objects_have_a_status() {
     ];
     for (version, plural, spec, status) in cases {
         let path = format!("/apis/{version}/namespaces/default/{plural}");
-        let sent = json!({"metadata": {"name": "a"}, "spec": spec, "status": {"bogus": 1}});
-        let made = world.call("POST", &path, &sent).await;
-        assert_eq!((made.code, &made.json()["status"]), (201, &status), "{plural}: {}", made.text());
+        let body = json!({"metadata": {"name": "a"}, "spec": spec, "status": {"bogus": 1}});
+        let created = server.call("POST", &path, &body).await;
+        assert_eq!((created.code, &created.json()["status"]), (201, &status), "{plural}: {}", created.text());
     }
 }
 
 /// Go's types do not keep these zero values, so such a client's write must not count as a change.
 #[tokio::test]
 async fn an_update_by_a_client_in_go_changes_nothing() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let path = "/apis/apps/v1/namespaces/default/deployments";
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template()});
-    let made = world.call("POST", path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.json();
-    let pod = &made["spec"]["template"]["spec"];
+    let created = server.call("POST", path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.json();
+    let pod = &created["spec"]["template"]["spec"];
     assert_eq!((pod.get("hostNetwork"), &pod["containers"][0]["env"]), (None, &json!([{"name": "E"}])));
-    let mut again = made.clone();
-    again["metadata"]["annotations"] = json!({"x": "y"});
-    let put = world.call("PUT", &format!("{path}/a"), &again).await.json();
-    assert_eq!(put["spec"], made["spec"]);
+    let mut annotated = created.clone();
+    annotated["metadata"]["annotations"] = json!({"x": "y"});
+    let put = server.call("PUT", &format!("{path}/a"), &annotated).await.json();
+    assert_eq!(put["spec"], created["spec"]);
 }
 
 #[tokio::test]
-async fn objects_outside_of_namespaces_lose_the_one_they_name() {
-    let world = TestServer::start().await;
+async fn namespace_is_cleared_on_cluster_scoped_objects() {
+    let server = TestServer::start().await;
     let path = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
     let role = json!({"metadata": {"name": "a", "namespace": "other"}, "rules": []});
     for (method, path, code) in [("POST", path.to_owned(), 201), ("PUT", format!("{path}/a"), 200)] {
-        let answer = world.call(method, &path, &role).await;
-        assert_eq!((answer.code, answer.json()["metadata"].get("namespace")), (code, None), "{method}");
+        let response = server.call(method, &path, &role).await;
+        assert_eq!((response.code, response.json()["metadata"].get("namespace")), (code, None), "{method}");
     }
 }
 
 #[tokio::test]
 async fn system_metadata_of_clients_is_kept_ignored_or_refused_as_in_kubernetes() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let map = |metadata: Value| {
         let mut map = objects::config_map("a", "1");
         map["metadata"].as_object_mut().expect("a map").extend(metadata.as_object().expect("a map").clone());
         map
     };
-    assert_eq!(world.call("POST", MAPS, &map(json!({"generation": -1}))).await.code, 422);
-    let dry = world.call("POST", &format!("{MAPS}?dryRun=All"), &map(json!({"resourceVersion": "5"}))).await;
+    assert_eq!(server.call("POST", MAPS, &map(json!({"generation": -1}))).await.code, 422);
+    let dry = server.call("POST", &format!("{MAPS}?dryRun=All"), &map(json!({"resourceVersion": "5"}))).await;
     assert_eq!(dry.code, 201);
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"});
-    let made = world.call("POST", MAPS, &map(json!({"generation": 5, "ownerReferences": [owner, owner]}))).await.json();
-    assert_eq!((&made["metadata"]["generation"], &made["metadata"]["ownerReferences"]), (&json!(5), &json!([owner])));
+    let created =
+        server.call("POST", MAPS, &map(json!({"generation": 5, "ownerReferences": [owner, owner]}))).await.json();
+    assert_eq!(
+        (&created["metadata"]["generation"], &created["metadata"]["ownerReferences"]),
+        (&json!(5), &json!([owner]))
+    );
     let path = format!("{MAPS}/a");
-    let put = world.call("PUT", &path, &map(json!({"generateName": "x-", "generation": -1}))).await.json();
+    let put = server.call("PUT", &path, &map(json!({"generateName": "x-", "generation": -1}))).await.json();
     assert_eq!((&put["metadata"]["generateName"], &put["metadata"]["generation"]), (&json!("x-"), &json!(5)));
-    let ended = map(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}));
-    assert_eq!(world.call("PUT", &path, &ended).await.code, 422);
+    let terminating = map(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}));
+    assert_eq!(server.call("PUT", &path, &terminating).await.code, 422);
 }

@@ -38,15 +38,16 @@ pub async fn open(
     let response = sender.send_request(request.body(Empty::<Bytes>::new()).expect("a request")).await;
     let response = response.expect("an answer");
     let code = response.status().as_u16();
-    let named = response.headers().get("sec-websocket-protocol").map_or("", |v| v.to_str().expect("text")).to_owned();
+    let selected_protocol =
+        response.headers().get("sec-websocket-protocol").map_or("", |v| v.to_str().expect("text")).to_owned();
     if code != 101 {
-        return (code, named, None);
+        return (code, selected_protocol, None);
     }
     let io = TokioIo::new(hyper::upgrade::on(response).await.expect("upgraded"));
-    (code, named, Some(websocket::open(io, Role::Client).await))
+    (code, selected_protocol, Some(websocket::open(io, Role::Client).await))
 }
 
-fn token(text: &str) -> String {
+fn token_protocol(text: &str) -> String {
     format!("base64url.bearer.authorization.k8s.io.{}", URL_SAFE_NO_PAD.encode(text))
 }
 
@@ -60,47 +61,49 @@ async fn event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String, Stri
 
 #[tokio::test]
 async fn a_watch_sends_each_event_as_a_message() {
-    let world = TestServer::start().await;
-    maps(&world, &["a", "b"]).await;
-    let served = serve(&world).await;
-    let protocol = format!("base64.binary.k8s.io, {}", token("admin"));
-    let (code, named, socket) =
+    let server = TestServer::start().await;
+    maps(&server, &["a", "b"]).await;
+    let served = serve(&server).await;
+    let protocol = format!("base64.binary.k8s.io, {}", token_protocol("admin"));
+    let (code, selected_protocol, socket) =
         open(&served, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", &protocol)]).await;
-    assert_eq!((code, named.as_str()), (101, "base64.binary.k8s.io"), "the token is not sent back");
+    assert_eq!((code, selected_protocol.as_str()), (101, "base64.binary.k8s.io"), "the token is not sent back");
     let mut socket = socket.expect("a WebSocket");
     let added = |name: &str| ("ADDED".to_owned(), name.to_owned());
     assert_eq!(event(&mut socket).await, added("a"));
     assert_eq!(event(&mut socket).await, added("b"));
     socket.send(Message::text("ignored")).await.expect("sent");
-    maps(&world, &["c"]).await;
+    maps(&server, &["c"]).await;
     assert_eq!(event(&mut socket).await, added("c"));
-    let end = tokio::spawn(served.end());
+    let shutdown = tokio::spawn(served.end());
     assert!(socket.next().await.expect("an end").expect("a message").is_close());
     assert!(socket.next().await.is_none());
-    end.await.expect("a clean end");
+    shutdown.await.expect("a clean end");
 }
 
 #[tokio::test]
 async fn protobuf_events_are_binary_messages_without_a_length() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let served = serve(&world).await;
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let served = serve(&server).await;
     let headers = [("authorization", "Bearer admin"), ("accept", "application/vnd.kubernetes.protobuf")];
-    let (_, named, socket) = open(&served, &format!("{MAPS}?watch=1"), &headers).await;
-    assert_eq!(named, "");
+    let (_, selected_protocol, socket) = open(&served, &format!("{MAPS}?watch=1"), &headers).await;
+    assert_eq!(selected_protocol, "");
     let message = socket.expect("a WebSocket").next().await.expect("open").expect("a message");
     let Message::Binary(bytes) = message else { panic!("bytes, not {message:?}") };
     assert!(bytes.starts_with(b"\x0a\x05ADDED"), "{bytes:?}");
 }
 
 #[tokio::test]
-async fn a_websocket_needs_a_good_token_and_a_further_subprotocol() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
-    let (good, twice) = (token("admin"), format!("a, {}, {}", token("admin"), token("admin")));
-    let broken = "a, base64url.bearer.authorization.k8s.io.%%";
-    for protocol in ["a", &good, &twice, broken] {
-        let (code, named, _) = open(&served, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", protocol)]).await;
-        assert_eq!((code, named.as_str()), (401, ""), "{protocol}");
+async fn websocket_needs_one_valid_token_and_another_subprotocol() {
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
+    let (token_only, two_tokens) =
+        (token_protocol("admin"), format!("a, {}, {}", token_protocol("admin"), token_protocol("admin")));
+    let invalid_base64 = "a, base64url.bearer.authorization.k8s.io.%%";
+    for protocol in ["a", &token_only, &two_tokens, invalid_base64] {
+        let (code, selected_protocol, _) =
+            open(&served, &format!("{MAPS}?watch=1"), &[("sec-websocket-protocol", protocol)]).await;
+        assert_eq!((code, selected_protocol.as_str()), (401, ""), "{protocol}");
     }
 }

@@ -73,27 +73,28 @@ fn json_of_event(event: &FeedEvent) -> Value {
 impl Clients {
     /// Starts a server with an object `a` of each stored kind.
     async fn start() -> Self {
-        let world = world_with_tabs().await;
+        let server = world_with_tabs().await;
         let event = json!({"metadata": {"name": "a"}, "reason": "Test", "count": 1,
             "involvedObject": {"kind": "Pod", "namespace": "default", "name": "web"}});
-        let made = [(MAPS, objects::config_map("a", "x")), (TABS, tab("a", json!({"cronSpec": "*"}))), (EVENTS, event)];
-        for (path, object) in made {
-            let answer = world.call("POST", path, &object).await;
-            assert_eq!(answer.code, 201, "{}", answer.text());
+        let initial_objects =
+            [(MAPS, objects::config_map("a", "x")), (TABS, tab("a", json!({"cronSpec": "*"}))), (EVENTS, event)];
+        for (path, object) in initial_objects {
+            let response = server.call("POST", path, &object).await;
+            assert_eq!(response.code, 201, "{}", response.text());
         }
-        let served = serve(&world).await;
+        let served = serve(&server).await;
         let endpoint = Endpoint::from_shared(format!("http://{}", served.address)).expect("an endpoint");
         let node = NodeClient::new(endpoint.connect().await.expect("connected"));
-        let local = world.admin();
-        Self { world, served, node, local }
+        let local = server.admin();
+        Self { world: server, served, node, local }
     }
 
     /// Sends a GET request over HTTP and over gRPC, and returns the response, which must be the same.
     async fn get(&self, path: &str) -> Value {
         let request = http::Request::get(path).header("authorization", "Bearer admin");
-        let answer = send_request(&self.served, request, "").await;
+        let http_response = send_request(&self.served, request, "").await;
         let call = CallRequest { method: "GET".into(), path: path.into(), ..CallRequest::default() };
-        let called = self.node.clone().call(authorized(call)).await.expect("a response").into_inner();
+        let grpc_response = self.node.clone().call(authorized(call)).await.expect("a response").into_inner();
         let normalized = |mut body: Value| {
             // The server itself writes objects, so two lists have different revisions.
             if body.get("items").is_some() {
@@ -101,9 +102,9 @@ impl Clients {
             }
             body
         };
-        let body = normalized(answer.json());
-        let same = normalized(serde_json::from_slice(&called.body).expect("JSON"));
-        assert_eq!((called.code, &same), (u32::from(answer.code), &body), "{path}");
+        let body = normalized(http_response.json());
+        let grpc_body = normalized(serde_json::from_slice(&grpc_response.body).expect("JSON"));
+        assert_eq!((grpc_response.code, &grpc_body), (u32::from(http_response.code), &body), "{path}");
         body
     }
 
@@ -139,7 +140,7 @@ impl Clients {
 }
 
 #[tokio::test]
-async fn in_process_reads_give_the_objects_of_http_and_grpc() {
+async fn in_process_reads_match_http_and_grpc() {
     let clients = Clients::start().await;
     let cases = [
         (config_maps(), "default", "a"),
@@ -148,15 +149,15 @@ async fn in_process_reads_give_the_objects_of_http_and_grpc() {
         (component_statuses(), "", "etcd-0"),
     ];
     for (resource, namespace, name) in cases {
-        let served = clients.get(&object_path(&resource, namespace, name, "")).await;
+        let remote_body = clients.get(&object_path(&resource, namespace, name, "")).await;
         let object = clients.local.get(&resource, namespace, name).await.expect("an object");
-        assert_eq!(object.tree().expect("JSON"), without_type(served), "{resource:?}");
+        assert_eq!(object.tree().expect("JSON"), without_type(remote_body), "{resource:?}");
 
-        let served = clients.get(&resource.path(namespace)).await;
+        let remote_body = clients.get(&resource.path(namespace)).await;
         let list = clients.local.list(&resource, &in_namespace(namespace)).await.expect("a list");
         let objects: Vec<Value> = list.items.iter().map(|object| object.tree().expect("JSON")).collect();
         assert!(objects.iter().any(|object| object["metadata"]["name"] == name), "{objects:?}");
-        assert_eq!(json!(objects), served["items"], "{resource:?}");
+        assert_eq!(json!(objects), remote_body["items"], "{resource:?}");
         assert_eq!(clients.subscribed_objects(&resource, namespace).await, objects, "{resource:?}");
     }
     clients.served.end().await;
@@ -169,21 +170,21 @@ async fn in_process_reads_fail_as_over_http_and_grpc() {
     let cases =
         [(config_maps(), "default"), (crontabs(), "default"), (component_statuses(), ""), (unknown.clone(), "")];
     for (resource, namespace) in cases {
-        let served = clients.get(&object_path(&resource, namespace, "missing", "")).await;
-        assert_eq!((&served["kind"], &served["code"]), (&json!("Status"), &json!(404)), "{served}");
+        let remote_body = clients.get(&object_path(&resource, namespace, "missing", "")).await;
+        assert_eq!((&remote_body["kind"], &remote_body["code"]), (&json!("Status"), &json!(404)), "{remote_body}");
         let status = clients.local.get(&resource, namespace, "missing").await.expect_err("there is no such object");
-        assert_eq!(json_of(&status), served);
+        assert_eq!(json_of(&status), remote_body);
     }
-    let served = clients.get(&unknown.path("")).await;
+    let remote_body = clients.get(&unknown.path("")).await;
     let status = clients.local.list(&unknown, &Selection::default()).await.expect_err("there is no such resource");
-    assert_eq!(json_of(&status), served);
+    assert_eq!(json_of(&status), remote_body);
     let event = clients.subscribe(&unknown, "", 0).await.message().await.expect("open").expect("an event");
-    assert_eq!((event.r#type(), json_of_event(&event)), (Type::Error, served));
+    assert_eq!((event.r#type(), json_of_event(&event)), (Type::Error, remote_body));
     clients.served.end().await;
 }
 
 #[tokio::test]
-async fn in_process_watches_give_the_events_of_http_and_grpc() {
+async fn in_process_watches_match_http_and_grpc() {
     let clients = Clients::start().await;
     for (resource, object) in [(config_maps(), MAPS), (crontabs(), TABS), (events(), EVENTS)] {
         let selection = in_namespace("default");

@@ -29,84 +29,86 @@ async fn next(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> Str
 
 #[tokio::test]
 async fn a_watch_continues_where_a_list_ended() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let client = world.admin();
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let client = server.admin();
     let selection = Selection { namespace: "default".into(), ..Selection::default() };
     let list = client.list(&config_maps(), &selection).await.expect("a list");
     assert_eq!(list.items.len(), 1);
-    maps(&world, &["b"]).await;
+    maps(&server, &["b"]).await;
     let mut watch = client.watch(&config_maps(), &selection, list.revision).await.expect("a watch");
     assert_eq!(next(&mut watch).await, "ADDED b");
-    world.call("PATCH", &format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
-    world.call("DELETE", &format!("{MAPS}/b"), &no_body()).await;
+    server.call("PATCH", &format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
+    server.call("DELETE", &format!("{MAPS}/b"), &no_body()).await;
     assert_eq!(next(&mut watch).await, "MODIFIED a");
     assert_eq!(next(&mut watch).await, "DELETED b");
 }
 
 #[tokio::test]
 async fn selectors_see_the_old_and_the_new_object() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let client = world.admin();
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let client = server.admin();
     let selection = Selection { labels: "on=yes".into(), ..Selection::default() };
     let list = client.list(&config_maps(), &selection).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &selection, list.revision).await.expect("a watch");
     let path = format!("{MAPS}/a");
     for labels in [json!({"on": "yes"}), json!({"more": "x"}), json!({"on": "no"}), json!({"on": "yes"})] {
-        world.call("PATCH", &path, &json!({"metadata": {"labels": labels}})).await;
+        server.call("PATCH", &path, &json!({"metadata": {"labels": labels}})).await;
     }
-    world.call("DELETE", &path, &no_body()).await;
-    for want in ["ADDED a", "MODIFIED a", "DELETED a", "ADDED a", "DELETED a"] {
-        assert_eq!(next(&mut watch).await, want);
+    server.call("DELETE", &path, &no_body()).await;
+    for expected in ["ADDED a", "MODIFIED a", "DELETED a", "ADDED a", "DELETED a"] {
+        assert_eq!(next(&mut watch).await, expected);
     }
 }
 
 #[tokio::test]
-async fn a_forgotten_revision_is_expired() {
-    let world = TestServer::start().await;
-    expire_changes(&world, &["a", "b", "c"]).await;
-    let client = world.admin();
+async fn watch_from_a_compacted_revision_is_expired() {
+    let server = TestServer::start().await;
+    expire_changes(&server, &["a", "b", "c"]).await;
+    let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &Selection::default(), 1).await.expect("it opens");
     assert_eq!(next(&mut watch).await, format!("{:?}", Reason::Expired));
     assert_eq!(next(&mut watch).await, "end");
     let mut fresh = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
-    maps(&world, &["e"]).await;
+    maps(&server, &["e"]).await;
     assert_eq!(next(&mut fresh).await, "ADDED e");
 }
 
 #[tokio::test(start_paused = true)]
-async fn bookmarks_tell_how_far_a_quiet_watch_has_come() {
-    let world = TestServer::start().await;
-    let client = world.admin();
+async fn bookmarks_report_the_revision_of_an_idle_watch() {
+    let server = TestServer::start().await;
+    let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
     // A write of another kind increases the revision.
-    let moved = world.call("POST", "/api/v1/namespaces", &kybern_testkit::objects::namespace("elsewhere")).await.json();
-    let moved: u64 = moved["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).expect("a revision");
+    let newer_revision =
+        server.call("POST", "/api/v1/namespaces", &kybern_testkit::objects::namespace("elsewhere")).await.json();
+    let newer_revision: u64 =
+        newer_revision["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).expect("a revision");
     match watch.next().await {
-        Some(Ok(WatchEvent::Bookmark(revision))) => assert_eq!(revision, moved),
+        Some(Ok(WatchEvent::Bookmark(revision))) => assert_eq!(revision, newer_revision),
         other => panic!("a bookmark, not {other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn initial_events_are_not_older_than_asked_for() {
-    let world = TestServer::start().await;
-    maps(&world, &["a"]).await;
-    let first = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
-    let late = world.call("GET", &format!("{MAPS}?{first}&resourceVersion=1000000"), &no_body()).await;
-    assert_eq!(code_and_reason(&late), "504 Timeout", "{}", late.text());
+async fn initial_events_for_a_future_revision_time_out() {
+    let server = TestServer::start().await;
+    maps(&server, &["a"]).await;
+    let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
+    let response = server.call("GET", &format!("{MAPS}?{query}&resourceVersion=1000000"), &no_body()).await;
+    assert_eq!(code_and_reason(&response), "504 Timeout", "{}", response.text());
 }
 
 #[tokio::test]
 async fn every_event_comes_once_and_in_order() {
-    let world = TestServer::start().await;
-    let client = world.admin();
+    let server = TestServer::start().await;
+    let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
-    let writer = world.clone();
+    let writer = server.clone();
     let writes = tokio::spawn(async move {
         for i in 0..600 {
             maps(&writer, &[&format!("m{i:03}")]).await;
@@ -128,9 +130,9 @@ async fn every_event_comes_once_and_in_order() {
 
 #[tokio::test]
 async fn a_second_server_sees_what_the_first_wrote() {
-    let world = TestServer::start().await;
-    let second = kybern_testkit::Builder::default().store(world.store.clone()).empty().start().await;
-    maps(&world, &["a"]).await;
+    let server = TestServer::start().await;
+    let second = kybern_testkit::Builder::default().store(server.store.clone()).empty().start().await;
+    maps(&server, &["a"]).await;
     assert_eq!(second.call("GET", &format!("{MAPS}/a"), &no_body()).await.code, 200);
     let list = second.call("GET", MAPS, &no_body()).await.json();
     assert_eq!(crate::helpers::names(&list), ["a"]);

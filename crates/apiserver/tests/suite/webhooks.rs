@@ -13,59 +13,63 @@ use std::time::Duration;
 
 /// Returns a server that asks its roles first and then a webhook, and the server's clock.
 async fn with_webhook(
-    answers: impl Fn(&Value) -> Value + Send + Sync + 'static,
+    responder: impl Fn(&Value) -> Value + Send + Sync + 'static,
 ) -> (TestServer, ReceivedReviews, Arc<FixedClock>) {
-    let (site, asked) = HttpsServer::webhook(answers).await;
+    let (https_server, reviews) = HttpsServer::webhook(responder).await;
     let clock = Arc::new(FixedClock::new(START.parse().expect("a time")));
-    let webhook =
-        WebhookAuthorizer::new(WebhookSettings::new("hook", "".into()), &site.url, site.client(), clock.clone());
+    let webhook = WebhookAuthorizer::new(
+        WebhookSettings::new("hook", "".into()),
+        &https_server.url,
+        https_server.client(),
+        clock.clone(),
+    );
     let authorizer =
         UnionAuthorizer::with(vec![AuthorizerKind::Node, AuthorizerKind::Rbac, AuthorizerKind::Webhook(webhook)]);
-    (Builder::default().authorizer(Arc::new(authorizer)).start().await, asked, clock)
+    (Builder::default().authorizer(Arc::new(authorizer)).start().await, reviews, clock)
 }
 
 #[tokio::test]
-async fn a_webhook_allows_what_no_role_does_and_is_asked_once() {
-    let (world, asked, clock) = with_webhook(|spec| match spec["user"].as_str() {
+async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
+    let (server, reviews, clock) = with_webhook(|spec| match spec["user"].as_str() {
         Some("jane") => json!({"allowed": true, "reason": "she is jane"}),
         Some("eve") => json!({"allowed": false, "denied": true, "reason": "not on fridays"}),
         _ => json!({"allowed": false}),
     })
     .await;
-    let get = async |who: &str, path: &str| world.call_as(who, "GET", path, &no_body()).await;
+    let get = async |user: &str, path: &str| server.call_as(user, "GET", path, &no_body()).await;
     assert_eq!(get("jane", MAPS).await.code, 200);
     let attributes = json!({"namespace": "default", "verb": "list", "version": "v1", "resource": "configmaps"});
     let jane = json!({"user": "jane", "groups": ["system:authenticated"], "resourceAttributes": attributes});
-    assert_eq!(asked.take(), [jane]);
-    assert_eq!((get("jane", MAPS).await.code, asked.take().len()), (200, 0), "the answer holds");
+    assert_eq!(reviews.take(), [jane]);
+    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 0), "the answer holds");
     clock.advance(Duration::from_secs(300));
-    assert_eq!((get("jane", MAPS).await.code, asked.take().len()), (200, 1), "for five minutes");
+    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 1), "for five minutes");
 
-    let refused = get("eve", MAPS).await;
-    assert_eq!(refused.code, 403);
-    assert!(refused.text().contains("not on fridays"), "{}", refused.text());
-    assert_eq!(asked.take().len(), 1, "who denies is not asked again");
-    assert_eq!((get("bob", MAPS).await.code, asked.take().len()), (403, 1), "a no holds over the second look");
+    let response = get("eve", MAPS).await;
+    assert_eq!(response.code, 403);
+    assert!(response.text().contains("not on fridays"), "{}", response.text());
+    assert_eq!(reviews.take().len(), 1, "who denies is not asked again");
+    assert_eq!((get("bob", MAPS).await.code, reviews.take().len()), (403, 1), "a no holds over the second look");
 
     get("jane", &format!("{MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;
-    let selected = asked.take().remove(0)["resourceAttributes"].take();
+    let selected = reviews.take().remove(0)["resourceAttributes"].take();
     let fields = json!([{"key": "metadata.name", "operator": "NotIn", "values": ["a"]}]);
     assert_eq!(selected["fieldSelector"]["requirements"], fields);
     let labels =
         json!([{"key": "app", "operator": "In", "values": ["x", "y"]}, {"key": "old", "operator": "DoesNotExist"}]);
     assert_eq!(selected["labelSelector"]["requirements"], labels);
     assert_eq!(get("jane", "/metrics").await.code, 200);
-    assert_eq!(asked.take()[0]["nonResourceAttributes"], json!({"path": "/metrics", "verb": "get"}));
+    assert_eq!(reviews.take()[0]["nonResourceAttributes"], json!({"path": "/metrics", "verb": "get"}));
 
     let review = json!({"spec": {"resourceAttributes": {"verb": "get", "resource": "nodes"}}});
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let reviewed = world.call_as("jane", "POST", path, &review).await.json();
+    let reviewed = server.call_as("jane", "POST", path, &review).await.json();
     assert_eq!(reviewed["status"], json!({"allowed": true, "reason": "webhook hook: she is jane"}), "{reviewed}");
 }
 
 #[tokio::test]
-async fn rights_beyond_the_request_are_asked_of_the_webhook_too() {
-    let (world, _, _) = with_webhook(|spec| {
+async fn escalation_check_also_calls_the_webhook() {
+    let (server, _, _) = with_webhook(|spec| {
         let verb = spec["resourceAttributes"]["verb"].as_str().unwrap_or_default();
         json!({"allowed": verb == "create" || (verb == "bind" && spec["user"] == "binder")})
     })
@@ -73,41 +77,46 @@ async fn rights_beyond_the_request_are_asked_of_the_webhook_too() {
     const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
     let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
     let role = json!({"metadata": {"name": "reader"}, "rules": rules});
-    assert_eq!(world.call("POST", &format!("{GROUP}/clusterroles"), &role).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{GROUP}/clusterroles"), &role).await.code, 201);
     let binding = json!({
         "metadata": {"name": "b"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "reader"},
         "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "eve"}],
     });
     let path = format!("{GROUP}/namespaces/default/rolebindings");
-    assert_eq!(world.call_as("eve", "POST", &path, &binding).await.code, 403);
-    let bound = world.call_as("binder", "POST", &path, &binding).await;
+    assert_eq!(server.call_as("eve", "POST", &path, &binding).await.code, 403);
+    let bound = server.call_as("binder", "POST", &path, &binding).await;
     assert_eq!(bound.code, 201, "{}", bound.text());
 }
 
 #[tokio::test]
-async fn a_webhook_that_is_silent_refuses_or_leaves_it_to_the_next() {
-    let (confused, _) = HttpsServer::webhook(|_| json!({"allowed": true, "denied": true})).await;
+async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
+    let (contradictory, _) = HttpsServer::webhook(|_| json!({"allowed": true, "denied": true})).await;
     let silent = HttpsServer::silent().await;
     for (fails_closed, code) in [(true, 403), (false, 200)] {
-        for site in [&confused, &silent] {
+        for https_server in [&contradictory, &silent] {
             let clock = Arc::new(FixedClock::new(START.parse().expect("a time")));
             let settings = WebhookSettings { fails_closed, ..WebhookSettings::new("hook", "".into()) };
-            let first = AuthorizerKind::Webhook(WebhookAuthorizer::new(settings, &site.url, site.client(), clock));
+            let first = AuthorizerKind::Webhook(WebhookAuthorizer::new(
+                settings,
+                &https_server.url,
+                https_server.client(),
+                clock,
+            ));
             let authorizer = UnionAuthorizer::with(vec![first, AuthorizerKind::Node, AuthorizerKind::Rbac]);
-            let world = Builder::default().authorizer(Arc::new(authorizer)).start().await;
+            let server = Builder::default().authorizer(Arc::new(authorizer)).start().await;
             const GROUP: &str = "/apis/rbac.authorization.k8s.io/v1";
             let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["list"]}]);
             let role = json!({"metadata": {"name": "reader"}, "rules": rules});
-            world.call("POST", &format!("{GROUP}/clusterroles"), &role).await;
+            server.call("POST", &format!("{GROUP}/clusterroles"), &role).await;
             let binding = json!({
                 "metadata": {"name": "b"},
                 "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "reader"},
                 "subjects": [{"kind": "User", "apiGroup": "rbac.authorization.k8s.io", "name": "jane"}],
             });
-            let bound = world.call("POST", &format!("{GROUP}/clusterrolebindings"), &binding).await;
+            let bound = server.call("POST", &format!("{GROUP}/clusterrolebindings"), &binding).await;
             assert_eq!(bound.code, 201, "masters are never locked out: {}", bound.text());
-            let answer = world.call_as("jane", "GET", MAPS, &no_body()).await;
-            assert_eq!(answer.code, code, "{} {fails_closed}: {}", site.url, answer.text());
+            let response = server.call_as("jane", "GET", MAPS, &no_body()).await;
+            assert_eq!(response.code, code, "{} {fails_closed}: {}", https_server.url, response.text());
         }
     }
 }
@@ -115,16 +124,16 @@ async fn a_webhook_that_is_silent_refuses_or_leaves_it_to_the_next() {
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// Returns a server whose images the webhook reviews.
-async fn with_image_policy(site: &HttpsServer, settings: Value) -> TestServer {
-    let mut given = json!({"kubeConfigFile": "unused"});
-    given.as_object_mut().expect("an object").extend(settings.as_object().expect("an object").clone());
-    let settings = image_policy(&json!({"imagePolicy": given})).expect("settings");
-    let policy = ImagePolicy::new(settings, &site.url, site.client());
-    let switch = |s: &mut kybern_admission::ChainOptions| {
+async fn with_image_policy(https_server: &HttpsServer, settings: Value) -> TestServer {
+    let mut config = json!({"kubeConfigFile": "unused"});
+    config.as_object_mut().expect("an object").extend(settings.as_object().expect("an object").clone());
+    let settings = image_policy(&json!({"imagePolicy": config})).expect("settings");
+    let policy = ImagePolicy::new(settings, &https_server.url, https_server.client());
+    let enable_plugin = |s: &mut kybern_admission::ChainOptions| {
         s.enable = vec!["ImagePolicyWebhook".into()];
         s.image_policy = Some(policy);
     };
-    Builder::default().admission(switch).start().await
+    Builder::default().admission(enable_plugin).start().await
 }
 
 fn pod(name: &str, image: &str) -> Value {
@@ -134,46 +143,47 @@ fn pod(name: &str, image: &str) -> Value {
 }
 
 #[tokio::test]
-async fn images_run_if_the_webhook_says_so() {
-    let (site, asked) = HttpsServer::webhook(|spec| {
+async fn image_policy_webhook_allows_and_denies_images() {
+    let (https_server, reviews) = HttpsServer::webhook(|spec| {
         let evil = spec["containers"].as_array().into_iter().flatten().any(|c| c["image"] == "evil");
         if evil { json!({"allowed": false, "reason": "it is evil"}) } else { json!({"allowed": true}) }
     })
     .await;
-    let world = with_image_policy(&site, json!({})).await;
+    let server = with_image_policy(&https_server, json!({})).await;
     let mut good = pod("a", "good");
     good["spec"]["initContainers"] = json!([{"name": "i", "image": "first"}]);
     good["metadata"]["annotations"] = json!({"mycluster.image-policy.k8s.io/ticket": "1", "other": "2"});
-    let created = world.call("POST", PODS, &good).await;
+    let created = server.call("POST", PODS, &good).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let spec = json!({
         "containers": [{"image": "good"}, {"image": "first"}], "namespace": "default",
         "annotations": {"mycluster.image-policy.k8s.io/ticket": "1"},
     });
-    assert_eq!(asked.take(), [spec]);
-    let refused = world.call("POST", PODS, &pod("b", "evil")).await;
-    assert_eq!(refused.code, 403);
-    let words = "image policy webhook backend denied one or more images: it is evil";
-    assert!(refused.text().contains(words), "{}", refused.text());
-    world.call("POST", PODS, &pod("c", "evil")).await;
-    assert_eq!(asked.take().len(), 1, "the answer about these images holds");
-    world.clock.advance(Duration::from_secs(30));
-    world.call("POST", PODS, &pod("c", "evil")).await;
-    assert_eq!(asked.take().len(), 1, "for half a minute");
+    assert_eq!(reviews.take(), [spec]);
+    let response = server.call("POST", PODS, &pod("b", "evil")).await;
+    assert_eq!(response.code, 403);
+    let message = "image policy webhook backend denied one or more images: it is evil";
+    assert!(response.text().contains(message), "{}", response.text());
+    server.call("POST", PODS, &pod("c", "evil")).await;
+    assert_eq!(reviews.take().len(), 1, "the answer about these images holds");
+    server.clock.advance(Duration::from_secs(30));
+    server.call("POST", PODS, &pod("c", "evil")).await;
+    assert_eq!(reviews.take().len(), 1, "for half a minute");
 
     let debug = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "evil"}]}});
-    let refused = world.call("PATCH", &format!("{PODS}/a/ephemeralcontainers"), &debug).await;
-    assert_eq!(refused.code, 403, "{}", refused.text());
-    assert_eq!(asked.take()[0]["containers"], json!([{"image": "evil"}]));
+    let response = server.call("PATCH", &format!("{PODS}/a/ephemeralcontainers"), &debug).await;
+    assert_eq!(response.code, 403, "{}", response.text());
+    assert_eq!(reviews.take()[0]["containers"], json!([{"image": "evil"}]));
 }
 
 #[tokio::test]
-async fn without_the_webhook_images_run_only_where_that_is_the_default() {
-    let (confused, _) = HttpsServer::webhook(|_| json!({})).await;
-    for site in [confused, HttpsServer::silent().await] {
-        let code =
-            async |settings| with_image_policy(&site, settings).await.call("POST", PODS, &pod("a", "i")).await.code;
-        assert_eq!(code(json!({})).await, 403, "{}", site.url);
-        assert_eq!(code(json!({"defaultAllow": true})).await, 201, "{}", site.url);
+async fn failing_image_policy_webhook_falls_back_to_default_allow() {
+    let (malformed, _) = HttpsServer::webhook(|_| json!({})).await;
+    for https_server in [malformed, HttpsServer::silent().await] {
+        let code = async |settings| {
+            with_image_policy(&https_server, settings).await.call("POST", PODS, &pod("a", "i")).await.code
+        };
+        assert_eq!(code(json!({})).await, 403, "{}", https_server.url);
+        assert_eq!(code(json!({"defaultAllow": true})).await, 201, "{}", https_server.url);
     }
 }

@@ -16,26 +16,26 @@ const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
 
 /// Sends a patch of this media type.
-pub async fn patch(world: &TestServer, media: &str, path: &str, body: impl ToString) -> TestResponse {
-    patch_as(world, "admin", media, path, body).await
+pub async fn patch(server: &TestServer, media: &str, path: &str, body: impl ToString) -> TestResponse {
+    patch_as(server, "admin", media, path, body).await
 }
 
-async fn patch_as(world: &TestServer, user: &str, media: &str, path: &str, body: impl ToString) -> TestResponse {
+async fn patch_as(server: &TestServer, user: &str, media: &str, path: &str, body: impl ToString) -> TestResponse {
     let request = http::Request::patch(path)
         .header("authorization", format!("Bearer {user}"))
         .header("content-type", media)
         .body(bytes::Bytes::from(body.to_string()));
-    world.http(request.expect("a request")).await
+    server.http(request.expect("a request")).await
 }
 
-fn warnings(answer: &TestResponse) -> Vec<&str> {
-    answer.headers.get_all("warning").iter().filter_map(|w| w.to_str().ok()).collect()
+fn warnings(response: &TestResponse) -> Vec<&str> {
+    response.headers.get_all("warning").iter().filter_map(|w| w.to_str().ok()).collect()
 }
 
 /// An apply that empties such a list removes access, so it must take effect.
 #[tokio::test]
 async fn apply_empties_lists_that_others_filled() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let networking = "/apis/networking.k8s.io/v1";
     let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
     let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "c"});
@@ -68,32 +68,32 @@ async fn apply_empties_lists_that_others_filled() {
             body["metadata"] = json!({"name": "c"});
         }
         let collection = format!("{group}/{collection}");
-        let created = world.call("POST", &format!("{collection}?fieldManager=other"), &filled).await;
+        let created = server.call("POST", &format!("{collection}?fieldManager=other"), &filled).await;
         assert_eq!(created.code, 201, "{kind}: {}", created.text());
         let path = format!("{collection}/c?fieldManager=me");
-        let refused = patch(&world, APPLY, &path, &emptied).await;
-        assert_eq!(code_and_reason(&refused), "409 Conflict", "{kind}: {}", refused.text());
-        assert_eq!(refused.json()["details"]["causes"][0]["field"], list.replace('/', "."), "{kind}");
-        let forced = patch(&world, APPLY, &format!("{path}&force=true"), &emptied).await;
+        let response = patch(&server, APPLY, &path, &emptied).await;
+        assert_eq!(code_and_reason(&response), "409 Conflict", "{kind}: {}", response.text());
+        assert_eq!(response.json()["details"]["causes"][0]["field"], list.replace('/', "."), "{kind}");
+        let forced = patch(&server, APPLY, &format!("{path}&force=true"), &emptied).await;
         assert_eq!(forced.code, 200, "{kind}: {}", forced.text());
-        let stored = world.call("GET", &format!("{collection}/c"), &no_body()).await.json();
-        let left = stored.pointer(list).and_then(Value::as_array).map_or(0, Vec::len);
-        assert_eq!(left, 0, "{kind}: {stored}");
-        let again = patch(&world, APPLY, &path, &emptied).await.json();
+        let stored = server.call("GET", &format!("{collection}/c"), &no_body()).await.json();
+        let remaining_count = stored.pointer(list).and_then(Value::as_array).map_or(0, Vec::len);
+        assert_eq!(remaining_count, 0, "{kind}: {stored}");
+        let again = patch(&server, APPLY, &path, &emptied).await.json();
         assert_eq!(again["metadata"]["resourceVersion"], stored["metadata"]["resourceVersion"], "{kind}");
     }
 }
 
 #[tokio::test]
 async fn apply_empties_a_list_that_the_same_manager_filled() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let apply = async |env: Value, labels: Value| {
         let mut deployment = objects::deployment("web", 1);
         deployment["metadata"]["labels"] = labels;
         deployment["spec"]["template"]["spec"]["containers"][0]["env"] = env;
-        let answer = patch(&world, APPLY, &format!("{DEPLOYMENTS}/web?fieldManager=me"), deployment).await;
-        assert!(matches!(answer.code, 200 | 201), "{}", answer.text());
-        let object = answer.json();
+        let response = patch(&server, APPLY, &format!("{DEPLOYMENTS}/web?fieldManager=me"), deployment).await;
+        assert!(matches!(response.code, 200 | 201), "{}", response.text());
+        let object = response.json();
         (object["spec"]["template"]["spec"]["containers"][0]["env"].clone(), object["metadata"]["labels"].clone())
     };
     let (env, labels) = (json!([{"name": "A", "value": "1"}]), json!({"a": "1"}));
@@ -102,27 +102,27 @@ async fn apply_empties_a_list_that_the_same_manager_filled() {
 }
 
 #[tokio::test]
-async fn apply_refuses_what_it_cannot_type() {
-    let world = TestServer::start().await;
+async fn apply_rejects_unknown_fields_and_a_missing_name() {
+    let server = TestServer::start().await;
     let map = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"ty","namespace":"default"}"#;
     let cases = [
         (format!(r#"{map},"dta":{{"a":"b"}}}}"#), "500", ".dta: field not declared in schema"),
         (r#"{"apiVersion":"v1","kind":"ConfigMap","data":{}}"#.to_owned(), "400 BadRequest", "name must be provided"),
     ];
-    for (body, want, text) in cases {
-        let answer = patch(&world, APPLY, &format!("{MAPS}/ty?fieldManager=me"), body).await;
-        assert_eq!(code_and_reason(&answer), want, "{}", answer.text());
-        assert!(answer.text().contains(text), "{}", answer.text());
+    for (body, expected, text) in cases {
+        let response = patch(&server, APPLY, &format!("{MAPS}/ty?fieldManager=me"), body).await;
+        assert_eq!(code_and_reason(&response), expected, "{}", response.text());
+        assert!(response.text().contains(text), "{}", response.text());
     }
-    assert_eq!(world.call("GET", &format!("{MAPS}/ty"), &no_body()).await.code, 404);
+    assert_eq!(server.call("GET", &format!("{MAPS}/ty"), &no_body()).await.code, 404);
 }
 
 #[tokio::test]
 async fn a_body_has_to_name_the_object_that_it_changes() {
-    let world = TestServer::start().await;
-    maps(&world, &["m"]).await;
-    world.call("POST", PODS, &objects::pod("p")).await;
-    world.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
+    let server = TestServer::start().await;
+    maps(&server, &["m"]).await;
+    server.call("POST", PODS, &objects::pod("p")).await;
+    server.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
     let unnamed = "was undeterminable: name must be provided";
     let cases = [
         ("POST", format!("{PODS}/p/eviction"), "name in URL does not match name in Eviction object"),
@@ -141,24 +141,24 @@ async fn a_body_has_to_name_the_object_that_it_changes() {
         let objects = [format!("{MAPS}/m"), format!("{PODS}/p"), format!("{DEPLOYMENTS}/d")];
         let mut found = Vec::new();
         for path in objects {
-            found.push(world.call("GET", &path, &no_body()).await.json());
+            found.push(server.call("GET", &path, &no_body()).await.json());
         }
         found
     };
     let before = read().await;
     for (method, path, text) in cases {
         let body = if method == "PATCH" { json!({"metadata": {"name": null}}) } else { json!({}) };
-        let answer = world.call(method, &path, &body).await;
-        assert_eq!(code_and_reason(&answer), "400 BadRequest", "{method} {path}: {}", answer.text());
-        assert!(answer.text().contains(text), "{method} {path}: {}", answer.text());
+        let response = server.call(method, &path, &body).await;
+        assert_eq!(code_and_reason(&response), "400 BadRequest", "{method} {path}: {}", response.text());
+        assert!(response.text().contains(text), "{method} {path}: {}", response.text());
     }
     assert_eq!(read().await, before);
 }
 
 #[tokio::test]
 async fn paths_below_a_subresource_are_refused() {
-    let world = TestServer::start().await;
-    world.call("POST", PODS, &objects::pod("p")).await;
+    let server = TestServer::start().await;
+    server.call("POST", PODS, &objects::pod("p")).await;
     let status = json!({"status": {"message": "m"}});
     for (method, path) in [
         ("PATCH", format!("{PODS}/p/status/x")),
@@ -166,61 +166,61 @@ async fn paths_below_a_subresource_are_refused() {
         ("GET", format!("{PODS}/p/log/x")),
         ("PATCH", "/api/v1/namespaces/default/status/x".into()),
     ] {
-        assert_eq!(code_and_reason(&world.call(method, &path, &status).await), "404 NotFound", "{method} {path}");
+        assert_eq!(code_and_reason(&server.call(method, &path, &status).await), "404 NotFound", "{method} {path}");
     }
-    assert_eq!(world.call("PATCH", &format!("{PODS}/p/status/"), &status).await.code, 200, "a last slash is nothing");
+    assert_eq!(server.call("PATCH", &format!("{PODS}/p/status/"), &status).await.code, 200, "a last slash is nothing");
 }
 
 /// Permission to update objects was sufficient to create them, by a PUT or an apply with an unused name.
 #[tokio::test]
-async fn making_an_object_by_update_or_apply_needs_the_right_to_create() {
-    let world = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
+async fn create_by_put_or_apply_needs_create_permission() {
+    let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let grant = async |verbs: Value| {
         let rules =
             json!([{"apiGroups": ["", "coordination.k8s.io"], "resources": ["configmaps", "leases"], "verbs": verbs}]);
         let role = json!({"metadata": {"name": "jane"}, "rules": rules});
         let path = format!("{RBAC}/namespaces/default/roles");
-        if world.call("POST", &path, &role).await.code == 409 {
-            assert_eq!(world.call("PUT", &format!("{path}/jane"), &role).await.code, 200);
+        if server.call("POST", &path, &role).await.code == 409 {
+            assert_eq!(server.call("PUT", &format!("{path}/jane"), &role).await.code, 200);
         }
     };
-    let of = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "jane"});
+    let role_ref = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "jane"});
     let subject = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "jane"});
-    let binding = json!({"metadata": {"name": "jane"}, "roleRef": of, "subjects": [subject]});
-    assert_eq!(world.call("POST", &format!("{RBAC}/namespaces/default/rolebindings"), &binding).await.code, 201);
+    let binding = json!({"metadata": {"name": "jane"}, "roleRef": role_ref, "subjects": [subject]});
+    assert_eq!(server.call("POST", &format!("{RBAC}/namespaces/default/rolebindings"), &binding).await.code, 201);
     for (verbs, code) in [(json!(["get", "update", "patch"]), 403), (json!(["create", "get", "update", "patch"]), 201)]
     {
         grant(verbs).await;
         let lease = json!({"metadata": {"name": "l"}});
-        let put = world.call_as("jane", "PUT", &format!("{leases}/l"), &lease).await;
+        let put = server.call_as("jane", "PUT", &format!("{leases}/l"), &lease).await;
         assert_eq!(put.code, code, "{}", put.text());
         let path = format!("{MAPS}/new?fieldManager=me");
-        let applied = patch_as(&world, "jane", APPLY, &path, objects::config_map("new", "1")).await;
+        let applied = patch_as(&server, "jane", APPLY, &path, objects::config_map("new", "1")).await;
         assert_eq!(applied.code, code, "{}", applied.text());
     }
 }
 
 #[tokio::test]
 async fn fields_set_by_the_server_have_no_owner() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
-    assert_eq!(world.call("POST", &format!("{SERVICES}?fieldManager=helm"), &service).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{SERVICES}?fieldManager=helm"), &service).await.code, 201);
     let spec = json!({"ipFamilyPolicy": "PreferDualStack", "ports": [{"port": 80, "protocol": "TCP"}]});
     let config = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}, "spec": spec});
-    let applied = patch(&world, APPLY, &format!("{SERVICES}/s?fieldManager=k"), config).await;
+    let applied = patch(&server, APPLY, &format!("{SERVICES}/s?fieldManager=k"), config).await;
     assert_eq!(applied.code, 200, "{}", applied.text());
 
-    let pod = world.call("POST", &format!("{PODS}?fieldManager=helm"), &objects::pod("p")).await.json();
+    let pod = server.call("POST", &format!("{PODS}?fieldManager=helm"), &objects::pod("p")).await.json();
     assert!(pod["spec"]["tolerations"].is_array(), "{pod}");
     let fields = &pod["metadata"]["managedFields"][0]["fieldsV1"]["f:spec"];
     assert!(fields.get("f:containers").is_some() && fields.get("f:tolerations").is_none(), "{fields}");
 }
 
 #[tokio::test]
-async fn duplicate_fields_of_a_patch_are_told_or_refused() {
-    let world = TestServer::start().await;
-    maps(&world, &["m"]).await;
+async fn duplicate_fields_in_a_patch_cause_a_warning_or_an_error() {
+    let server = TestServer::start().await;
+    maps(&server, &["m"]).await;
     let body = r#"{"data":{"a":"1","a":"2"}}"#;
     let operations = r#"[{"op":"add","path":"/data/a","value":"1","value":"2"}]"#;
     let cases = [
@@ -229,143 +229,143 @@ async fn duplicate_fields_of_a_patch_are_told_or_refused() {
         (JSON_PATCH, operations, r#"json patch duplicate field \"[0].value\""#),
     ];
     for (media, body, text) in cases {
-        let refused = patch(&world, media, &format!("{MAPS}/m?fieldValidation=Strict"), body).await;
-        assert_eq!(code_and_reason(&refused), "422 Invalid", "{media}: {}", refused.text());
-        assert!(refused.text().contains(&format!("strict decoding error: {text}")), "{media}: {}", refused.text());
-        let warned = patch(&world, media, &format!("{MAPS}/m"), body).await;
+        let response = patch(&server, media, &format!("{MAPS}/m?fieldValidation=Strict"), body).await;
+        assert_eq!(code_and_reason(&response), "422 Invalid", "{media}: {}", response.text());
+        assert!(response.text().contains(&format!("strict decoding error: {text}")), "{media}: {}", response.text());
+        let warned = patch(&server, media, &format!("{MAPS}/m"), body).await;
         assert_eq!((warned.code, &warned.json()["data"]["a"]), (200, &json!("2")), "{media}");
         assert_eq!(warnings(&warned), [format!("299 - \"{text}\"")], "{media}");
-        let ignored = patch(&world, media, &format!("{MAPS}/m?fieldValidation=Ignore"), body).await;
+        let ignored = patch(&server, media, &format!("{MAPS}/m?fieldValidation=Ignore"), body).await;
         assert_eq!((ignored.code, warnings(&ignored).len()), (200, 0), "{media}");
     }
 }
 
 #[tokio::test]
 async fn reviews_honour_field_validation() {
-    let world = TestServer::start().await;
-    world.call("POST", "/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "a"}})).await;
+    let server = TestServer::start().await;
+    server.call("POST", "/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "a"}})).await;
     let review = json!({"bogus": 1, "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    for (validation, want) in [("Strict", (400, 0)), ("Warn", (201, 1)), ("Ignore", (201, 0))] {
-        let answer = world.call("POST", &format!("{path}?fieldValidation={validation}"), &review).await;
-        assert_eq!((answer.code, warnings(&answer).len()), want, "{validation}: {}", answer.text());
+    for (validation, expected) in [("Strict", (400, 0)), ("Warn", (201, 1)), ("Ignore", (201, 0))] {
+        let response = server.call("POST", &format!("{path}?fieldValidation={validation}"), &review).await;
+        assert_eq!((response.code, warnings(&response).len()), expected, "{validation}: {}", response.text());
     }
     let evict = json!({"metadata": {"name": "p"}, "bogus": 1});
-    world.call("POST", PODS, &objects::pod("p")).await;
-    assert_eq!(world.call("POST", &format!("{PODS}/p/eviction?fieldValidation=Strict"), &evict).await.code, 400);
+    server.call("POST", PODS, &objects::pod("p")).await;
+    assert_eq!(server.call("POST", &format!("{PODS}/p/eviction?fieldValidation=Strict"), &evict).await.code, 400);
 }
 
 #[tokio::test]
 async fn a_dry_run_shows_the_addresses_and_ports_of_a_service() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let mut service = objects::service("s");
     service["spec"]["type"] = "NodePort".into();
-    let shown = world.call("POST", &format!("{SERVICES}?dryRun=All"), &service).await;
-    let spec = &shown.json()["spec"];
-    assert!(spec["clusterIP"].as_str().is_some_and(|ip| ip.starts_with("10.43.")), "{}", shown.text());
+    let dry_run = server.call("POST", &format!("{SERVICES}?dryRun=All"), &service).await;
+    let spec = &dry_run.json()["spec"];
+    assert!(spec["clusterIP"].as_str().is_some_and(|ip| ip.starts_with("10.43.")), "{}", dry_run.text());
     assert_eq!(spec["clusterIPs"], json!([spec["clusterIP"]]));
     assert!(spec["ports"][0]["nodePort"].is_i64(), "{spec}");
     service["spec"]["clusterIP"] = "10.43.0.20".into();
-    assert_eq!(world.call("POST", SERVICES, &service).await.code, 201, "nothing was taken");
+    assert_eq!(server.call("POST", SERVICES, &service).await.code, 201, "nothing was taken");
     service["metadata"]["name"] = "t".into();
-    let taken = world.call("POST", &format!("{SERVICES}?dryRun=All"), &service).await;
-    assert_eq!(code_and_reason(&taken), "422 Invalid", "{}", taken.text());
+    let duplicate = server.call("POST", &format!("{SERVICES}?dryRun=All"), &service).await;
+    assert_eq!(code_and_reason(&duplicate), "422 Invalid", "{}", duplicate.text());
 }
 
 #[tokio::test]
-async fn clients_do_not_set_what_the_system_counts() {
-    let world = TestServer::start().await;
+async fn system_metadata_cannot_be_changed_by_updates() {
+    let server = TestServer::start().await;
     let mut map = objects::config_map("m", "1");
     map["metadata"]["resourceVersion"] = "5".into();
-    assert_eq!(world.call("POST", &format!("{MAPS}?dryRun=All"), &map).await.code, 201);
+    assert_eq!(server.call("POST", &format!("{MAPS}?dryRun=All"), &map).await.code, 201);
     map["metadata"] = json!({"name": "m", "generation": 7});
-    assert_eq!(world.call("POST", MAPS, &map).await.json()["metadata"]["generation"], 7);
+    assert_eq!(server.call("POST", MAPS, &map).await.json()["metadata"]["generation"], 7);
     map["metadata"] = json!({"name": "m", "generation": 9, "generateName": "m-"});
-    let updated = world.call("PUT", &format!("{MAPS}/m"), &map).await.json();
+    let updated = server.call("PUT", &format!("{MAPS}/m"), &map).await.json();
     assert_eq!((&updated["metadata"]["generation"], &updated["metadata"]["generateName"]), (&json!(7), &json!("m-")));
     for (key, value) in [("deletionTimestamp", json!(kybern_testkit::START)), ("deletionGracePeriodSeconds", json!(5))]
     {
         map["metadata"] = json!({"name": "m", key: value});
-        let refused = world.call("PUT", &format!("{MAPS}/m"), &map).await;
-        assert_eq!(code_and_reason(&refused), "422 Invalid", "{}", refused.text());
-        assert!(refused.text().contains(&format!("metadata.{key}: Invalid value")), "{}", refused.text());
+        let response = server.call("PUT", &format!("{MAPS}/m"), &map).await;
+        assert_eq!(code_and_reason(&response), "422 Invalid", "{}", response.text());
+        assert!(response.text().contains(&format!("metadata.{key}: Invalid value")), "{}", response.text());
     }
     map["metadata"] = json!({"name": "m", "resourceVersion": "x"});
-    let refused = world.call("PUT", &format!("{MAPS}/m"), &map).await;
-    assert_eq!(refused.json()["message"], r#"strconv.ParseUint: parsing "x": invalid syntax"#);
+    let response = server.call("PUT", &format!("{MAPS}/m"), &map).await;
+    assert_eq!(response.json()["message"], r#"strconv.ParseUint: parsing "x": invalid syntax"#);
 }
 
 #[tokio::test]
-async fn cluster_scoped_objects_lose_a_namespace() {
-    let world = TestServer::start().await;
+async fn namespace_of_a_cluster_scoped_object_is_cleared() {
+    let server = TestServer::start().await;
     let role = json!({"metadata": {"name": "a", "namespace": "pt"}, "rules": []});
-    let created = world.call("POST", &format!("{RBAC}/clusterroles"), &role).await;
+    let created = server.call("POST", &format!("{RBAC}/clusterroles"), &role).await;
     assert_eq!((created.code, created.json()["metadata"].get("namespace")), (201, None), "{}", created.text());
-    assert_eq!(world.call("PUT", &format!("{RBAC}/clusterroles/a"), &role).await.code, 200);
+    assert_eq!(server.call("PUT", &format!("{RBAC}/clusterroles/a"), &role).await.code, 200);
 }
 
 #[tokio::test]
 async fn refused_requests_carry_their_warnings() {
-    let world = TestServer::start().await;
-    let answer = world.call("POST", MAPS, &json!({"metadata": {"name": "A"}, "bogus": 1})).await;
-    assert_eq!((answer.code, warnings(&answer)), (422, vec![r#"299 - "unknown field \"bogus\"""#]));
+    let server = TestServer::start().await;
+    let response = server.call("POST", MAPS, &json!({"metadata": {"name": "A"}, "bogus": 1})).await;
+    assert_eq!((response.code, warnings(&response)), (422, vec![r#"299 - "unknown field \"bogus\"""#]));
 }
 
 #[tokio::test]
 async fn a_scale_is_checked_like_any_body() {
-    let world = TestServer::start().await;
-    world.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
+    let server = TestServer::start().await;
+    server.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
     let path = format!("{DEPLOYMENTS}/d/scale");
-    let wrong_type = patch(&world, MERGE, &path, r#"{"spec":{"replicas":"5"}}"#).await;
+    let wrong_type = patch(&server, MERGE, &path, r#"{"spec":{"replicas":"5"}}"#).await;
     assert_eq!(code_and_reason(&wrong_type), "422 Invalid", "{}", wrong_type.text());
-    let unknown = patch(&world, MERGE, &format!("{path}?fieldValidation=Strict"), r#"{"spec":{"replica":5}}"#).await;
+    let unknown = patch(&server, MERGE, &format!("{path}?fieldValidation=Strict"), r#"{"spec":{"replica":5}}"#).await;
     assert_eq!(code_and_reason(&unknown), "422 Invalid", "{}", unknown.text());
-    let other = json!({"metadata": {"name": "d", "uid": "other"}, "spec": {"replicas": 1}});
-    assert_eq!(code_and_reason(&world.call("PUT", &path, &other).await), "409 Conflict");
-    assert_eq!(world.call("GET", &path, &no_body()).await.json()["spec"]["replicas"], 3);
-    let right = json!({"metadata": {"name": "d"}, "spec": {"replicas": 1}});
-    assert_eq!(world.call("PUT", &path, &right).await.json()["spec"]["replicas"], 1);
+    let wrong_uid = json!({"metadata": {"name": "d", "uid": "other"}, "spec": {"replicas": 1}});
+    assert_eq!(code_and_reason(&server.call("PUT", &path, &wrong_uid).await), "409 Conflict");
+    assert_eq!(server.call("GET", &path, &no_body()).await.json()["spec"]["replicas"], 3);
+    let valid_scale = json!({"metadata": {"name": "d"}, "spec": {"replicas": 1}});
+    assert_eq!(server.call("PUT", &path, &valid_scale).await.json()["spec"]["replicas"], 1);
 }
 
 #[tokio::test]
 async fn json_patch_replaces_missing_labels() {
-    let world = TestServer::start().await;
-    maps(&world, &["m"]).await;
+    let server = TestServer::start().await;
+    maps(&server, &["m"]).await;
     let operations = r#"[{"op":"replace","path":"/metadata/labels","value":{"x":"y"}}]"#;
-    let patched = patch(&world, JSON_PATCH, &format!("{MAPS}/m"), operations).await;
+    let patched = patch(&server, JSON_PATCH, &format!("{MAPS}/m"), operations).await;
     assert_eq!((patched.code, &patched.json()["metadata"]["labels"]), (200, &json!({"x": "y"})), "{}", patched.text());
 }
 
 #[tokio::test]
 async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let mut map = objects::config_map("m", "v");
     map["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    world.call("POST", MAPS, &map).await;
+    server.call("POST", MAPS, &map).await;
     let path = format!("{MAPS}/m");
-    world.call("DELETE", &path, &no_body()).await;
-    for (grace, want) in [(no_body(), "200"), (json!(0), "200"), (json!(5), "422 Invalid")] {
+    server.call("DELETE", &path, &no_body()).await;
+    for (grace, expected) in [(no_body(), "200"), (json!(0), "200"), (json!(5), "422 Invalid")] {
         map["metadata"]["deletionGracePeriodSeconds"] = grace.clone();
-        let answer = world.call("PUT", &path, &map).await;
-        assert_eq!(code_and_reason(&answer), want, "{grace}: {}", answer.text());
+        let response = server.call("PUT", &path, &map).await;
+        assert_eq!(code_and_reason(&response), expected, "{grace}: {}", response.text());
     }
 }
 
 /// At most 100 faults are reported, whatever the patch contains.
 #[tokio::test]
-async fn the_faults_of_a_patch_are_bounded() {
-    let world = TestServer::start().await;
-    maps(&world, &["m"]).await;
+async fn field_errors_of_a_patch_are_limited() {
+    let server = TestServer::start().await;
+    maps(&server, &["m"]).await;
     let unknown: Vec<String> = (0..500).map(|i| format!("\"x{i}\":1")).collect();
     let body = format!(r#"[{{"op":"add","path":"/data/a","value":"b",{}}}]"#, unknown.join(","));
-    let refused = patch(&world, JSON_PATCH, &format!("{MAPS}/m?fieldValidation=Strict"), body).await;
-    assert_eq!(code_and_reason(&refused), "422 Invalid", "{}", refused.text());
-    assert_eq!(refused.json()["message"].as_str().map(|text| text.matches("unknown field").count()), Some(100));
+    let response = patch(&server, JSON_PATCH, &format!("{MAPS}/m?fieldValidation=Strict"), body).await;
+    assert_eq!(code_and_reason(&response), "422 Invalid", "{}", response.text());
+    assert_eq!(response.json()["message"].as_str().map(|text| text.matches("unknown field").count()), Some(100));
 }
 
 #[tokio::test]
 async fn an_empty_list_of_managed_fields_ends_tracking() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let replacement = json!([{"op": "replace", "path": "/metadata/managedFields", "value": []}]);
     let cases = [
         (MERGE, json!({"metadata": {"managedFields": []}})),
@@ -374,28 +374,28 @@ async fn an_empty_list_of_managed_fields_ends_tracking() {
     ];
     let path = format!("{MAPS}/a");
     for (media, body) in cases {
-        maps(&world, &["a"]).await;
-        let answer = match media {
-            "" => world.call("PUT", &path, &body).await,
-            _ => patch(&world, media, &path, &body).await,
+        maps(&server, &["a"]).await;
+        let response = match media {
+            "" => server.call("PUT", &path, &body).await,
+            _ => patch(&server, media, &path, &body).await,
         };
-        assert_eq!((answer.code, answer.json()["metadata"].get("managedFields")), (200, None), "{media}");
-        assert_eq!(world.call("DELETE", &path, &no_body()).await.code, 200);
+        assert_eq!((response.code, response.json()["metadata"].get("managedFields")), (200, None), "{media}");
+        assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
     }
 }
 
 /// Kubernetes stores such an object without them too, rather than refusing it.
 #[tokio::test]
 async fn an_object_that_is_too_large_loses_its_managed_fields() {
-    let world = TestServer::start().await;
+    let server = TestServer::start().await;
     let map = |name: &str, keys: u32| {
         let data: Value = (0..keys).map(|key| (format!("k{key:05}"), json!(""))).collect();
         json!({"metadata": {"name": name}, "data": data})
     };
-    let small = world.call("POST", MAPS, &map("a", 10)).await.json();
+    let small = server.call("POST", MAPS, &map("a", 10)).await.json();
     assert!(small["metadata"]["managedFields"].is_array());
     for (method, path, name, code) in [("PUT", format!("{MAPS}/a"), "a", 200), ("POST", MAPS.to_owned(), "b", 201)] {
-        let answer = world.call(method, &path, &map(name, 70_000)).await;
-        assert_eq!((answer.code, answer.json()["metadata"].get("managedFields")), (code, None), "{method}");
+        let response = server.call(method, &path, &map(name, 70_000)).await;
+        assert_eq!((response.code, response.json()["metadata"].get("managedFields")), (code, None), "{method}");
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, mpsc};
 
 /// Number of queued client messages for each port. When a queue is full, no further messages are read from the
 /// client.
-const QUEUED: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 
 /// The server's side.
 pub(super) struct Channels {
@@ -48,15 +48,16 @@ impl Channels {
     pub(super) async fn open<T: Io>(io: T, protocol: Subprotocol, ports: &[u16]) -> Result<Self, Error> {
         let (sink, stream) = websocket::split(websocket::open(io, Role::Server).await);
         let sink = Arc::new(Mutex::new(sink));
-        let (user, in_use) = mpsc::channel(1);
+        let (in_use_sender, in_use) = mpsc::channel(1);
         let (mut waiting, mut inbound) = (VecDeque::new(), Vec::new());
         let numbers = (0..=u8::MAX).step_by(2);
         for (number, &port) in numbers.zip(ports) {
-            let sender = |number| ChannelSender { protocol, number, sink: sink.clone(), _in_use: user.clone() };
+            let sender =
+                |number| ChannelSender { protocol, number, sink: sink.clone(), _in_use: in_use_sender.clone() };
             let (data, error) = (sender(number), sender(number + 1));
             data.send(&port.to_le_bytes()).await?;
             error.send(&port.to_le_bytes()).await?;
-            let (from_client, queue) = mpsc::channel(QUEUED);
+            let (from_client, queue) = mpsc::channel(QUEUE_CAPACITY);
             inbound.push(from_client);
             let stream = |send, recv| Stream { send: Sender(Outgoing::Channel(send)), recv: Receiver(recv) };
             // The client sends nothing on an error channel, so its queue is closed.

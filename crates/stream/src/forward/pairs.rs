@@ -17,7 +17,7 @@ pub(super) struct StreamPairs {
     connection: Connection,
     halves: HashMap<String, HalfPair>,
     /// The client's next request id.
-    next: u64,
+    next_request_id: u64,
 }
 
 struct HalfPair {
@@ -29,7 +29,7 @@ struct HalfPair {
 
 impl StreamPairs {
     pub(super) fn new(connection: Connection) -> Self {
-        Self { connection, halves: HashMap::new(), next: 0 }
+        Self { connection, halves: HashMap::new(), next_request_id: 0 }
     }
 
     /// Returns the next connection that the client requests, or `None` if the client has gone. Resets streams
@@ -50,7 +50,7 @@ impl StreamPairs {
 
     async fn accept_before_deadline(&mut self) -> Result<Result<Option<Stream>, Error>, tokio::time::error::Elapsed> {
         match self.halves.values().map(|h| h.deadline).min() {
-            Some(at) => tokio::time::timeout_at(at, self.connection.accept()).await,
+            Some(deadline) => tokio::time::timeout_at(deadline, self.connection.accept()).await,
             None => Ok(self.connection.accept().await),
         }
     }
@@ -83,8 +83,8 @@ impl StreamPairs {
 
     /// Opens a connection to a port, on the client's side.
     pub(super) async fn open(&mut self, port: u16) -> Result<ForwardedConnection, Error> {
-        let (id, port_text) = (self.next.to_string(), port.to_string());
-        self.next += 1;
+        let (id, port_text) = (self.next_request_id.to_string(), port.to_string());
+        self.next_request_id += 1;
         let headers = |kind| Headers::new([("streamtype", kind), ("port", &port_text), ("requestid", &id)]);
         let mut error = self.connection.open(headers("error")).await?;
         error.send.end().await?;

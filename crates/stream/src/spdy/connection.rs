@@ -70,7 +70,7 @@ pub(super) struct Shared {
 struct Streams {
     entries: HashMap<u32, Entry>,
     /// Initial send window of a stream, or `None` until the peer announces one.
-    initial: Option<i64>,
+    initial_window: Option<i64>,
     /// The id of the next stream that this side opens.
     next: u32,
     /// The id of the last stream that the peer opened.
@@ -119,7 +119,7 @@ impl Shared {
         reply: Option<oneshot::Sender<()>>,
     ) -> Stream {
         let (inbound, received) = mpsc::channel(self.limits.queue);
-        let window = Arc::new(Window::new(streams.initial));
+        let window = Arc::new(Window::new(streams.initial_window));
         let entry = Entry { inbound: Some(inbound), reply, window: window.clone(), sent_fin: false };
         streams.entries.insert(id, entry);
         Stream::new(id, headers, self.clone(), window, received)
@@ -164,7 +164,7 @@ impl Connection {
         let (data, data_queue) = mpsc::channel(DATA_QUEUE);
         let (control, control_queue) = mpsc::channel(CONTROL_QUEUE);
         let next = if role == Role::Client { 1 } else { 2 };
-        let streams = Streams { entries: HashMap::new(), initial: None, next, last: 0, closed: false };
+        let streams = Streams { entries: HashMap::new(), initial_window: None, next, last: 0, closed: false };
         let shared = Arc::new(Shared {
             data,
             control,
@@ -230,9 +230,9 @@ impl Connection {
     /// The error that ended the connection.
     pub async fn accept(&mut self) -> Result<Option<Stream>, Error> {
         // Reserve a slot for the response first, so that a cancelled call loses no stream.
-        let room = self.shared.data.reserve().await.map_err(|_| Error::Closed);
+        let permit = self.shared.data.reserve().await.map_err(|_| Error::Closed);
         if let Some(stream) = self.incoming.recv().await {
-            room?.send(Outgoing::Frame(Frame::SynReply { id: stream.id, fin: false, headers: Headers::default() }));
+            permit?.send(Outgoing::Frame(Frame::SynReply { id: stream.id, fin: false, headers: Headers::default() }));
             return Ok(Some(stream));
         }
         match self.reader.take() {
@@ -253,12 +253,12 @@ impl Connection {
         self.incoming.close();
         let timeouts = self.role.close_timeouts();
         let last = self.shared.lock().last;
-        let goodbye = async {
+        let flush = async {
             self.shared.data.send(Outgoing::Frame(Frame::GoAway { last, status: 0 })).await.ok()?;
             self.shared.data.send(Outgoing::Finish).await.ok()?;
             (&mut self.writer).await.ok()
         };
-        let flushed = tokio::time::timeout(timeouts.flush, goodbye).await.is_ok();
+        let flushed = tokio::time::timeout(timeouts.flush, flush).await.is_ok();
         let reader = self.reader.take().filter(|_| flushed);
         if let Some(reader) = reader
             && tokio::time::timeout(timeouts.linger, reader).await.is_err()
@@ -318,7 +318,7 @@ struct Reader {
 
 impl Reader {
     async fn run<R: tokio::io::AsyncRead + Unpin>(mut self, mut source: FramedRead<R, Decoder>) -> Result<(), Error> {
-        let result = self.frames(&mut source).await;
+        let result = self.read_frames(&mut source).await;
         if let Err(error) = &result {
             tracing::debug!(%error, "cannot read frames");
             let last = self.shared.lock().last;
@@ -328,7 +328,7 @@ impl Reader {
         result
     }
 
-    async fn frames<R: tokio::io::AsyncRead + Unpin>(
+    async fn read_frames<R: tokio::io::AsyncRead + Unpin>(
         &mut self,
         source: &mut FramedRead<R, Decoder>,
     ) -> Result<(), Error> {
@@ -348,7 +348,7 @@ impl Reader {
         Ok(())
     }
 
-    fn is_peers(&self, id: u32) -> bool {
+    fn is_peer_initiated(&self, id: u32) -> bool {
         (id % 2 == 1) == (self.role == Role::Server)
     }
 
@@ -359,12 +359,12 @@ impl Reader {
     async fn syn_stream(&self, id: u32, fin: bool, headers: Headers) -> Result<(), Error> {
         let stream = {
             let mut streams = self.shared.lock();
-            if !self.is_peers(id) || id <= streams.last {
+            if !self.is_peer_initiated(id) || id <= streams.last {
                 return Err(Error::Malformed("stream id"));
             }
             streams.last = id;
-            let room = streams.entries.len() < self.shared.limits.streams && !self.opened.is_closed();
-            room.then(|| self.shared.register(&mut streams, id, headers, None))
+            let has_room = streams.entries.len() < self.shared.limits.streams && !self.opened.is_closed();
+            has_room.then(|| self.shared.register(&mut streams, id, headers, None))
         };
         let Some(stream) = stream else {
             return self.reply(Frame::RstStream { id, status: status::REFUSED_STREAM });
@@ -409,15 +409,15 @@ impl Reader {
 
     fn was_opened(&self, id: u32) -> bool {
         let streams = self.shared.lock();
-        if self.is_peers(id) { id <= streams.last } else { id < streams.next && id != 0 }
+        if self.is_peer_initiated(id) { id <= streams.last } else { id < streams.next && id != 0 }
     }
     /// Forwards an item to a stream and waits while its queue is full. Items for dropped streams are discarded.
     async fn deliver(&self, id: u32, inbound: Inbound) {
-        let last = matches!(inbound, Inbound::End | Inbound::Reset(_));
+        let is_last = matches!(inbound, Inbound::End | Inbound::Reset(_));
         let queue = {
             let mut streams = self.shared.lock();
             let entry = streams.entries.get_mut(&id);
-            entry.and_then(|e| if last { e.inbound.take() } else { e.inbound.clone() })
+            entry.and_then(|e| if is_last { e.inbound.take() } else { e.inbound.clone() })
         };
         if let Some(queue) = queue {
             queue.send(inbound).await.ok();
@@ -436,13 +436,13 @@ impl Reader {
 
     fn ping(&self, id: u32) -> Result<(), Error> {
         // Replies have the parity of the sender's ids. This side sends no pings, so it only answers the peer's.
-        if self.is_peers(id) { self.reply(Frame::Ping(id)) } else { Ok(()) }
+        if self.is_peer_initiated(id) { self.reply(Frame::Ping(id)) } else { Ok(()) }
     }
 
     fn settings(&self, entries: &[(u32, u32)]) {
         let Some((_, size)) = entries.iter().rev().find(|(id, _)| *id == INITIAL_WINDOW_SIZE) else { return };
         let mut streams = self.shared.lock();
-        streams.initial = Some(i64::from(*size));
+        streams.initial_window = Some(i64::from(*size));
         for e in streams.entries.values() {
             e.window.set_initial(*size);
         }

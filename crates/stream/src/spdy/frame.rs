@@ -13,7 +13,7 @@ pub const MAX_DATA: usize = 64 * 1024;
 pub const INITIAL_WINDOW_SIZE: u32 = 7;
 
 const VERSION: u16 = 3;
-const HEAD: usize = 8;
+const HEADER_LEN: usize = 8;
 const FLAG_FIN: u8 = 1;
 const FLAG_UNIDIRECTIONAL: u8 = 2;
 const ID_MASK: u32 = 0x7fff_ffff;
@@ -102,13 +102,13 @@ pub enum Frame {
 pub struct Decoder {
     headers: Decompressor,
     /// The data frame whose payload is still being received.
-    data: Option<OpenData>,
+    data: Option<PartialDataFrame>,
 }
 
-struct OpenData {
+struct PartialDataFrame {
     id: u32,
     fin: bool,
-    left: usize,
+    remaining: usize,
 }
 
 impl codec::Decoder for Decoder {
@@ -120,12 +120,12 @@ impl codec::Decoder for Decoder {
             if self.data.is_some() {
                 return Ok(self.data_piece(buffer));
             }
-            let Some(head) = buffer.first_chunk::<HEAD>() else { return Ok(None) };
+            let Some(head) = buffer.first_chunk::<HEADER_LEN>() else { return Ok(None) };
             let (word, flags) = (u32::from_be_bytes([head[0], head[1], head[2], head[3]]), head[4]);
             let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
             if word & !ID_MASK == 0 {
-                self.data = Some(OpenData { id: word, fin: flags & FLAG_FIN != 0, left: length });
-                buffer.advance(HEAD);
+                self.data = Some(PartialDataFrame { id: word, fin: flags & FLAG_FIN != 0, remaining: length });
+                buffer.advance(HEADER_LEN);
                 continue;
             }
             if (word >> 16) as u16 & 0x7fff != VERSION {
@@ -134,11 +134,11 @@ impl codec::Decoder for Decoder {
             if length > MAX_CONTROL {
                 return Err(Error::Limit("control frame"));
             }
-            if buffer.len() < HEAD + length {
-                buffer.reserve(HEAD + length - buffer.len());
+            if buffer.len() < HEADER_LEN + length {
+                buffer.reserve(HEADER_LEN + length - buffer.len());
                 return Ok(None);
             }
-            buffer.advance(HEAD);
+            buffer.advance(HEADER_LEN);
             let payload = buffer.split_to(length);
             // Unknown frame types are ignored, so that newer peers can use them.
             if let Some(frame) = self.control((word & 0xffff) as u16, flags, &payload)? {
@@ -150,14 +150,14 @@ impl codec::Decoder for Decoder {
 
 impl Decoder {
     fn data_piece(&mut self, buffer: &mut BytesMut) -> Option<Frame> {
-        let open = self.data.as_mut()?;
-        if buffer.is_empty() && open.left > 0 {
+        let partial = self.data.as_mut()?;
+        if buffer.is_empty() && partial.remaining > 0 {
             return None;
         }
-        let bytes = buffer.split_to(open.left.min(buffer.len()).min(MAX_DATA)).freeze();
-        open.left -= bytes.len();
-        let frame = Frame::Data { id: open.id, fin: open.fin && open.left == 0, bytes };
-        if open.left == 0 {
+        let bytes = buffer.split_to(partial.remaining.min(buffer.len()).min(MAX_DATA)).freeze();
+        partial.remaining -= bytes.len();
+        let frame = Frame::Data { id: partial.id, fin: partial.fin && partial.remaining == 0, bytes };
+        if partial.remaining == 0 {
             self.data = None;
         }
         Some(frame)
@@ -181,15 +181,15 @@ impl Decoder {
                 }
             }
             kind::RST_STREAM => {
-                let (id, status) = pair(payload, "RST_STREAM")?;
+                let (id, status) = read_pair(payload, "RST_STREAM")?;
                 Frame::RstStream { id, status }
             }
             kind::GOAWAY => {
-                let (last, status) = pair(payload, "GOAWAY")?;
+                let (last, status) = read_pair(payload, "GOAWAY")?;
                 Frame::GoAway { last, status }
             }
             kind::WINDOW_UPDATE => {
-                let (id, delta) = pair(payload, "WINDOW_UPDATE")?;
+                let (id, delta) = read_pair(payload, "WINDOW_UPDATE")?;
                 Frame::WindowUpdate { id, delta: delta & ID_MASK }
             }
             kind::PING => Frame::Ping(u32::from_be_bytes(payload.try_into().map_err(|_| Error::Malformed("PING"))?)),
@@ -199,14 +199,14 @@ impl Decoder {
     }
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Result<u32, Error> {
-    let b = bytes.get(at..).and_then(|b| b.first_chunk::<4>()).ok_or(Error::Malformed("frame is truncated"))?;
+fn u32_at(bytes: &[u8], offset: usize) -> Result<u32, Error> {
+    let b = bytes.get(offset..).and_then(|b| b.first_chunk::<4>()).ok_or(Error::Malformed("frame is truncated"))?;
     Ok(u32::from_be_bytes(*b))
 }
 
-fn pair(payload: &[u8], what: &'static str) -> Result<(u32, u32), Error> {
+fn read_pair(payload: &[u8], frame_type: &'static str) -> Result<(u32, u32), Error> {
     if payload.len() != 8 {
-        return Err(Error::Malformed(what));
+        return Err(Error::Malformed(frame_type));
     }
     Ok((u32_at(payload, 0)? & ID_MASK, u32_at(payload, 4)?))
 }
@@ -247,7 +247,7 @@ impl codec::Encoder<Frame> for Encoder {
             Frame::SynStream { id, fin, unidirectional, headers } => {
                 let block = self.headers.compress(&headers)?;
                 let flags = fin_flag(fin) | if unidirectional { FLAG_UNIDIRECTIONAL } else { 0 };
-                control_head(out, kind::SYN_STREAM, flags, 10 + block.len())?;
+                put_control_header(out, kind::SYN_STREAM, flags, 10 + block.len())?;
                 out.put_u32(id);
                 out.put_u32(0); // associated stream: none
                 out.put_u16(0); // highest priority, no credential slot
@@ -259,11 +259,11 @@ impl codec::Encoder<Frame> for Encoder {
             Frame::GoAway { last, status } => put_pair(out, kind::GOAWAY, last, status)?,
             Frame::WindowUpdate { id, delta } => put_pair(out, kind::WINDOW_UPDATE, id, delta)?,
             Frame::Ping(id) => {
-                control_head(out, kind::PING, 0, 4)?;
+                put_control_header(out, kind::PING, 0, 4)?;
                 out.put_u32(id);
             }
             Frame::Settings(entries) => {
-                control_head(out, kind::SETTINGS, 0, 4 + entries.len() * 8)?;
+                put_control_header(out, kind::SETTINGS, 0, 4 + entries.len() * 8)?;
                 out.put_u32(entries.len() as u32);
                 for (id, value) in entries {
                     out.put_u32(id & 0x00ff_ffff);
@@ -274,7 +274,7 @@ impl codec::Encoder<Frame> for Encoder {
                 if bytes.len() > MAX_DATA {
                     return Err(Error::Limit("data frame"));
                 }
-                out.reserve(HEAD + bytes.len());
+                out.reserve(HEADER_LEN + bytes.len());
                 out.put_u32(id & ID_MASK);
                 put_flags_and_length(out, fin_flag(fin), bytes.len());
                 out.put_slice(&bytes);
@@ -294,7 +294,7 @@ impl Encoder {
         headers: &Headers,
     ) -> Result<(), Error> {
         let block = self.headers.compress(headers)?;
-        control_head(out, kind, fin_flag(fin), 4 + block.len())?;
+        put_control_header(out, kind, fin_flag(fin), 4 + block.len())?;
         out.put_u32(id);
         out.put_slice(&block);
         Ok(())
@@ -306,17 +306,17 @@ fn fin_flag(fin: bool) -> u8 {
 }
 
 fn put_pair(out: &mut BytesMut, kind: u16, first: u32, second: u32) -> Result<(), Error> {
-    control_head(out, kind, 0, 8)?;
+    put_control_header(out, kind, 0, 8)?;
     out.put_u32(first);
     out.put_u32(second);
     Ok(())
 }
 
-fn control_head(out: &mut BytesMut, kind: u16, flags: u8, length: usize) -> Result<(), Error> {
+fn put_control_header(out: &mut BytesMut, kind: u16, flags: u8, length: usize) -> Result<(), Error> {
     if length > MAX_CONTROL {
         return Err(Error::Limit("control frame"));
     }
-    out.reserve(HEAD + length);
+    out.reserve(HEADER_LEN + length);
     out.put_u16(0x8000 | VERSION);
     out.put_u16(kind);
     put_flags_and_length(out, flags, length);

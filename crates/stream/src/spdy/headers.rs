@@ -219,13 +219,13 @@ impl Decompressor {
         let mut out = Vec::with_capacity(1024);
         loop {
             let (read, written) = (self.zlib.total_in(), out.len());
-            let mut seeded = false;
+            let mut dictionary_was_set = false;
             match self.zlib.decompress_vec(input, &mut out, FlushDecompress::Sync) {
                 Ok(Status::Ok | Status::BufError) => {}
                 Ok(Status::StreamEnd) => return Err(Error::Malformed("header compression ended")),
                 Err(e) if e.needs_dictionary().is_some() => {
                     self.zlib.set_dictionary(&dictionary()).map_err(|_| Error::Malformed("header dictionary"))?;
-                    seeded = true;
+                    dictionary_was_set = true;
                 }
                 Err(_) => return Err(Error::Malformed("header compression")),
             }
@@ -236,9 +236,9 @@ impl Decompressor {
             }
             if out.len() == out.capacity() {
                 out.reserve(out.capacity());
-            } else if input.is_empty() && !seeded {
+            } else if input.is_empty() && !dictionary_was_set {
                 return Ok(out);
-            } else if used == 0 && out.len() == written && !seeded {
+            } else if used == 0 && out.len() == written && !dictionary_was_set {
                 return Err(Error::Malformed("header compression"));
             }
         }
@@ -251,7 +251,7 @@ mod tests {
 
     /// The Adler-32 of SPDY/3's dictionary, which zlib writes into the stream's header.
     #[test]
-    fn the_dictionary_is_the_one_every_peer_has() {
+    fn dictionary_has_the_checksum_of_the_specification() {
         let block = Compressor::new().and_then(|mut c| c.compress(&Headers::default())).expect("compress");
         assert_eq!(dictionary().len(), 1423);
         assert_eq!(block[2..6], [0xe3, 0xc6, 0xa7, 0xc2]);
@@ -273,16 +273,16 @@ mod tests {
     }
 
     #[test]
-    fn names_go_out_in_lower_case_and_are_found_in_any() {
+    fn names_are_sent_in_lower_case_and_matched_ignoring_case() {
         let mut c = Compressor::new().expect("compressor");
         let h = Headers::new([("streamType", "error")]);
-        let back = Decompressor::default().decompress(&c.compress(&h).expect("compress")).expect("decompress");
-        assert_eq!(back.0[0].0, "streamtype");
-        assert_eq!(back.get("streamType"), Some("error"));
+        let decoded = Decompressor::default().decompress(&c.compress(&h).expect("compress")).expect("decompress");
+        assert_eq!(decoded.0[0].0, "streamtype");
+        assert_eq!(decoded.get("streamType"), Some("error"));
     }
 
     #[test]
-    fn a_bomb_is_refused() {
+    fn decompression_bomb_is_rejected() {
         let mut zlib = Compress::new(Compression::best(), true);
         zlib.set_dictionary(&dictionary()).expect("dictionary");
         let mut out = Vec::with_capacity(100_000);

@@ -37,23 +37,23 @@ impl Stream {
         window: Arc<Window>,
         inbound: mpsc::Receiver<Inbound>,
     ) -> Self {
-        let core = Arc::new(Core { id, shared });
+        let handle = Arc::new(StreamHandle { id, shared });
         Self {
             id,
             headers,
-            send: SendHalf { core: core.clone(), window, ended: false },
-            recv: RecvHalf { core, inbound, consumed: 0, ended: false },
+            send: SendHalf { handle: handle.clone(), window, ended: false },
+            recv: RecvHalf { handle, inbound, consumed: 0, ended: false },
         }
     }
 }
 
 /// Releases the stream when both halves are dropped.
-struct Core {
+struct StreamHandle {
     id: u32,
     shared: Arc<Shared>,
 }
 
-impl Drop for Core {
+impl Drop for StreamHandle {
     fn drop(&mut self) {
         self.shared.release(self.id);
     }
@@ -61,7 +61,7 @@ impl Drop for Core {
 
 /// The sending half of a stream.
 pub struct SendHalf {
-    core: Arc<Core>,
+    handle: Arc<StreamHandle>,
     window: Arc<Window>,
     ended: bool,
 }
@@ -76,10 +76,10 @@ impl SendHalf {
             return Err(Error::Closed);
         }
         while !bytes.is_empty() {
-            let wanted = self.window.take(bytes.len().min(MAX_DATA)).await?;
-            let n = self.core.shared.session.take(wanted).await?;
-            self.window.give_back(wanted - n);
-            self.frame(bytes.split_to(n), false).await?;
+            let reserved = self.window.take(bytes.len().min(MAX_DATA)).await?;
+            let n = self.handle.shared.session.take(reserved).await?;
+            self.window.give_back(reserved - n);
+            self.send_frame(bytes.split_to(n), false).await?;
         }
         Ok(())
     }
@@ -92,20 +92,20 @@ impl SendHalf {
             return Ok(());
         }
         self.ended = true;
-        self.frame(Bytes::new(), true).await?;
-        self.core.shared.mark_finished(self.core.id);
+        self.send_frame(Bytes::new(), true).await?;
+        self.handle.shared.mark_finished(self.handle.id);
         Ok(())
     }
 
-    async fn frame(&self, bytes: Bytes, fin: bool) -> Result<(), Error> {
-        let frame = Frame::Data { id: self.core.id, fin, bytes };
-        self.core.shared.data.send(Outgoing::Frame(frame)).await.map_err(|_| Error::Closed)
+    async fn send_frame(&self, bytes: Bytes, fin: bool) -> Result<(), Error> {
+        let frame = Frame::Data { id: self.handle.id, fin, bytes };
+        self.handle.shared.data.send(Outgoing::Frame(frame)).await.map_err(|_| Error::Closed)
     }
 }
 
 /// The receiving half of a stream.
 pub struct RecvHalf {
-    core: Arc<Core>,
+    handle: Arc<StreamHandle>,
     inbound: mpsc::Receiver<Inbound>,
     /// Number of bytes read since the last window update.
     consumed: u32,
@@ -123,7 +123,7 @@ impl RecvHalf {
         }
         match self.inbound.recv().await {
             Some(Inbound::Data(bytes)) => {
-                self.credit(bytes.len() as u32);
+                self.update_window(bytes.len() as u32);
                 Ok(Some(bytes))
             }
             Some(Inbound::End) => {
@@ -135,11 +135,11 @@ impl RecvHalf {
         }
     }
     /// Extends the peer's window once at least half of it was read, so that few frames are needed.
-    fn credit(&mut self, bytes: u32) {
-        let Some(window) = self.core.shared.window else { return };
+    fn update_window(&mut self, bytes: u32) {
+        let Some(window) = self.handle.shared.window else { return };
         self.consumed = self.consumed.saturating_add(bytes);
         if self.consumed >= window / 2
-            && self.core.shared.send_control(Frame::WindowUpdate { id: self.core.id, delta: self.consumed })
+            && self.handle.shared.send_control(Frame::WindowUpdate { id: self.handle.id, delta: self.consumed })
         {
             self.consumed = 0;
         }

@@ -24,33 +24,33 @@ impl Window {
     pub(super) fn new(initial: Option<i64>) -> Self {
         Self { state: Mutex::new(State { initial, ..State::default() }), changed: Notify::new() }
     }
-    /// Waits until the window is open, and takes up to `wanted` bytes from it.
-    pub(super) async fn take(&self, wanted: usize) -> Result<usize, Error> {
+    /// Waits until the window is open, and takes up to `max_bytes` bytes from it.
+    pub(super) async fn take(&self, max_bytes: usize) -> Result<usize, Error> {
         loop {
             let changed = self.changed.notified();
-            if let Some(n) = self.try_take(wanted)? {
+            if let Some(n) = self.try_take(max_bytes)? {
                 return Ok(n);
             }
             changed.await;
         }
     }
 
-    fn try_take(&self, wanted: usize) -> Result<Option<usize>, Error> {
+    fn try_take(&self, max_bytes: usize) -> Result<Option<usize>, Error> {
         let mut s = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if s.closed {
             return Err(Error::Closed);
         }
-        let left = s.initial.map_or(i64::MAX, |i| i.saturating_add(s.granted).saturating_sub(s.sent));
-        if left <= 0 {
+        let available = s.initial.map_or(i64::MAX, |i| i.saturating_add(s.granted).saturating_sub(s.sent));
+        if available <= 0 {
             return Ok(None);
         }
-        let n = wanted.min(usize::try_from(left).unwrap_or(usize::MAX));
+        let n = max_bytes.min(usize::try_from(available).unwrap_or(usize::MAX));
         s.sent = s.sent.saturating_add(n as i64);
         Ok(Some(n))
     }
 
-    fn change(&self, by: impl FnOnce(&mut State)) {
-        by(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+    fn change(&self, update: impl FnOnce(&mut State)) {
+        update(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
         self.changed.notify_waiters();
     }
     /// Returns bytes that were taken but not sent.
@@ -77,7 +77,7 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn windows_bind_after_the_announcement_and_count_what_was_sent_before() {
+    fn window_applies_once_announced_and_counts_earlier_bytes() {
         let w = Window::default();
         assert_eq!(w.take(1000).now_or_never().and_then(Result::ok), Some(1000));
         w.set_initial(1500);

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_mean_what_kubernetes_says() {
+    fn messages_are_parsed_as_in_kubernetes() {
         let data = |c, b: &'static str| Some(ChannelMessage::Data(c, Bytes::from(b)));
         check(Subprotocol::V5, Message::binary(&b"\x00ls\n"[..]), data(0, "ls\n"));
         check(Subprotocol::V5, Message::binary(&b"\xff\x00"[..]), Some(ChannelMessage::End(0)));

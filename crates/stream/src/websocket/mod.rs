@@ -63,20 +63,20 @@ pub(crate) fn error(error: tungstenite::Error) -> Error {
 /// close, within a time limit.
 pub(crate) async fn close(sink: &mut MessageSink, stream: &mut MessageStream, role: Role) {
     let timeouts = role.close_timeouts();
-    let goodbye = async {
+    let send_close = async {
         sink.send(close_message()).await.ok()?;
         sink.close().await.ok()
     };
     // Some peers only read after their own data was read.
-    let gone = async { while let Some(Ok(_)) = stream.next().await {} };
-    tokio::pin!(gone);
+    let peer_closed = async { while let Some(Ok(_)) = stream.next().await {} };
+    tokio::pin!(peer_closed);
     let flushed = tokio::select! {
         // Polled first: reading also sends the response if the peer closed first.
         biased;
-        () = &mut gone => return,
-        said = tokio::time::timeout(timeouts.flush, goodbye) => matches!(said, Ok(Some(()))),
+        () = &mut peer_closed => return,
+        result = tokio::time::timeout(timeouts.flush, send_close) => matches!(result, Ok(Some(()))),
     };
     if flushed {
-        tokio::time::timeout(timeouts.linger, gone).await.ok();
+        tokio::time::timeout(timeouts.linger, peer_closed).await.ok();
     }
 }

@@ -21,35 +21,35 @@ pub enum Format {
 }
 
 impl Format {
-    fn message(self, piece: Bytes) -> Message {
+    fn message(self, chunk: Bytes) -> Message {
         match self {
-            Self::Binary => Message::Binary(piece),
-            Self::Text => Utf8Bytes::try_from(piece.clone()).map_or(Message::Binary(piece), Message::Text),
-            Self::Base64 => Message::text(STANDARD.encode(piece)),
+            Self::Binary => Message::Binary(chunk),
+            Self::Text => Utf8Bytes::try_from(chunk.clone()).map_or(Message::Binary(chunk), Message::Text),
+            Self::Base64 => Message::text(STANDARD.encode(chunk)),
         }
     }
 }
 
 /// Sends each piece as one message until there are no more or the client has gone, and closes the connection
 /// gracefully. Ignores the client's messages.
-pub async fn send_all<T: Io>(io: T, format: Format, pieces: impl Stream<Item = Bytes>) {
+pub async fn send_all<T: Io>(io: T, format: Format, chunks: impl Stream<Item = Bytes>) {
     let (mut sink, mut stream) = split(open(io, Role::Server).await);
-    let is_over = {
-        let sending = async {
-            let mut pieces = pin!(pieces);
-            while let Some(piece) = pieces.next().await {
-                if sink.send(format.message(piece)).await.is_err() {
+    let needs_close = {
+        let send_chunks = async {
+            let mut chunks = pin!(chunks);
+            while let Some(chunk) = chunks.next().await {
+                if sink.send(format.message(chunk)).await.is_err() {
                     break;
                 }
             }
         };
-        let gone = async { while let Some(Ok(_)) = stream.next().await {} };
+        let client_closed = async { while let Some(Ok(_)) = stream.next().await {} };
         tokio::select! {
-            () = sending => true,
-            () = gone => false,
+            () = send_chunks => true,
+            () = client_closed => false,
         }
     };
-    if is_over {
+    if needs_close {
         close(&mut sink, &mut stream, Role::Server).await;
     }
 }

@@ -17,25 +17,25 @@ fn deployments_of(namespace: &str) -> Value {
 }
 
 /// Creates a policy, its binding and a namespace, all of one name. Returns the path of the namespace's apps.
-async fn bind(three: &TestCluster, kind: &str, name: &str, mut policy: Value, binding: Value) -> String {
-    create_namespace(three, name).await;
+async fn bind(cluster: &TestCluster, kind: &str, name: &str, mut policy: Value, binding: Value) -> String {
+    create_namespace(cluster, name).await;
     policy["matchConstraints"] = deployments_of(name);
     for (resource, mut spec) in [("policies", policy), ("policybindings", binding)] {
         if resource == "policybindings" {
             spec["policyName"] = name.into();
         }
         let object = json!({"metadata": {"name": name}, "spec": spec});
-        create(three, &format!("{CONFIGURATIONS}/{kind}admission{resource}"), &object).await;
+        create(cluster, &format!("{CONFIGURATIONS}/{kind}admission{resource}"), &object).await;
     }
     format!("/apis/apps/v1/namespaces/{name}")
 }
 
 /// Creates Deployments with one replica until all servers refuse them; no other error may occur. Then others pass.
-async fn check_refused(three: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
-    let apps = bind(three, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
+async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
+    let apps = bind(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
     let deployments = format!("{apps}/deployments");
     on_all_servers("the policy refuses", async || {
-        let reply = three.post(&format!("{deployments}?dryRun=All"), &objects::deployment("marker", 1)).await;
+        let reply = cluster.post(&format!("{deployments}?dryRun=All"), &objects::deployment("marker", 1)).await;
         if reply.code == 201 {
             return Err(reply.json);
         }
@@ -44,13 +44,13 @@ async fn check_refused(three: &TestCluster, name: &str, policy: Value, expected:
         Ok(())
     })
     .await;
-    create(three, &deployments, &objects::deployment("a", allowed_replicas)).await;
-    create(three, &format!("{apps}/replicasets"), &objects::replica_set("a", 1)).await;
+    create(cluster, &deployments, &objects::deployment("a", allowed_replicas)).await;
+    create(cluster, &format!("{apps}/replicasets"), &objects::replica_set("a", 1)).await;
 }
 
 #[test]
-fn a_validating_policy_refuses_deployments() {
-    run(async |three| {
+fn validating_policy_denies_deployments() {
+    run(async |cluster| {
         const NAME: &str = "policy-replicas";
         let message = "object.spec.replicas + ' replicas are too few'";
         let policy = json!({"validations": [
@@ -58,134 +58,134 @@ fn a_validating_policy_refuses_deployments() {
             {"expression": format!("namespaceObject.metadata.name == '{NAME}'"), "messageExpression": message},
         ]});
         // Both messages compile; a text and a number cannot be joined when they are evaluated.
-        check_refused(three, NAME, policy, "denied request: failed expression: object.spec.replicas > 1", 2).await;
+        check_denied(cluster, NAME, policy, "denied request: failed expression: object.spec.replicas > 1", 2).await;
     });
 }
 
 #[test]
 fn a_validating_policy_uses_variables() {
-    run(async |three| {
+    run(async |cluster| {
         let policy = json!({
             "variables": [{"name": "replicas", "expression": "object.spec.replicas"},
                           {"name": "oddReplicas", "expression": "variables.replicas % 2 == 1"}],
             "validations": [{"expression": "variables.replicas > 1"}, {"expression": "variables.oddReplicas"}],
         });
-        check_refused(three, "policy-variables", policy, "failed expression: variables.replicas > 1", 3).await;
+        check_denied(cluster, "policy-variables", policy, "failed expression: variables.replicas > 1", 3).await;
     });
 }
 
 /// Creates Deployments until all servers change them.
-async fn check_changed(three: &TestCluster, name: &str, expression: &str, is_changed: impl Fn(&Value) -> bool) {
+async fn check_changed(cluster: &TestCluster, name: &str, expression: &str, is_changed: impl Fn(&Value) -> bool) {
     let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
     let policy = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
-    let apps = bind(three, "mutating", name, policy, json!({})).await;
+    let apps = bind(cluster, "mutating", name, policy, json!({})).await;
     on_all_servers("the policy changes objects", async || {
-        let reply = three.post(&format!("{apps}/deployments?dryRun=All"), &objects::deployment("marker", 1)).await;
+        let reply = cluster.post(&format!("{apps}/deployments?dryRun=All"), &objects::deployment("marker", 1)).await;
         assert_eq!(reply.code, 201, "{}", reply.json);
         if is_changed(&reply.json) { Ok(()) } else { Err(reply.json) }
     })
     .await;
     let deployments = format!("{apps}/deployments");
-    create(three, &deployments, &objects::deployment("a", 1)).await;
-    assert!(is_changed(&three.get(&format!("{deployments}/a")).await.json));
-    assert_eq!(three.delete(&format!("{deployments}/a"), &no_body()).await.code, 200);
+    create(cluster, &deployments, &objects::deployment("a", 1)).await;
+    assert!(is_changed(&cluster.get(&format!("{deployments}/a")).await.json));
+    assert_eq!(cluster.delete(&format!("{deployments}/a"), &no_body()).await.code, 200);
 }
 
 #[test]
 fn a_mutating_policy_adds_annotations() {
-    run(async |three| {
+    run(async |cluster| {
         let expression = "Object{metadata: Object.metadata{annotations: {'my-key': 'my-value'}}}";
         let is_changed = |object: &Value| object["metadata"]["annotations"]["my-key"] == "my-value";
-        check_changed(three, "policy-annotations", expression, is_changed).await;
+        check_changed(cluster, "policy-annotations", expression, is_changed).await;
     });
 }
 
 #[test]
 fn a_mutating_policy_changes_deployments() {
-    run(async |three| {
+    run(async |cluster| {
         let expression = "Object{spec: Object.spec{replicas: 1337}}";
-        check_changed(three, "policy-scale", expression, |object| object["spec"]["replicas"] == 1337).await;
+        check_changed(cluster, "policy-scale", expression, |object| object["spec"]["replicas"] == 1337).await;
     });
 }
 
 /// Uses every verb of a resource. `spec` must have no effect.
-async fn check_verbs(three: &TestCluster, resource: &str, spec: Value, has_status: bool) {
-    let served = three.get(CONFIGURATIONS).await.json;
+async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_status: bool) {
+    let served = cluster.get(CONFIGURATIONS).await.json;
     let is_served =
         |name: &str| served["resources"].as_array().expect("resources").iter().any(|resource| resource["name"] == name);
     assert_eq!([is_served(resource), is_served(&format!("{resource}/status"))], [true, has_status]);
 
     let path = format!("{CONFIGURATIONS}/{resource}");
     let labelled = format!("{path}?labelSelector=test%3D{resource}");
-    let mut lines = three.watch(&format!("{labelled}&watch=true")).await;
+    let mut lines = cluster.watch(&format!("{labelled}&watch=true")).await;
     let object = json!({"metadata": {"generateName": "verbs-", "labels": {"test": resource}}, "spec": spec});
     let mut created = Vec::new();
     for _ in 0..3 {
-        let made = create(three, &path, &object).await;
-        let name = made["metadata"]["name"].as_str().expect("a name").to_owned();
+        let response = create(cluster, &path, &object).await;
+        let name = response["metadata"]["name"].as_str().expect("a name").to_owned();
         assert_eq!(type_and_name(&next_event(&mut lines).await), format!("ADDED {name}"));
         created.push(name);
     }
 
     let name = created.remove(0);
     let first = format!("{path}/{name}");
-    let patched = three.merge(&first, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
+    let patched = cluster.merge(&first, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
     assert_eq!(patched.code, 200, "{}", patched.json);
-    let mut stored = three.get(&first).await.json;
+    let mut stored = cluster.get(&first).await.json;
     stored["metadata"]["annotations"]["updated"] = "yes".into();
-    let updated = three.put(&first, &stored).await;
+    let updated = cluster.put(&first, &stored).await;
     assert_eq!(updated.code, 200, "{}", updated.json);
     let annotations = json!({"patched": "yes", "updated": "yes"});
-    assert_eq!(three.get(&first).await.json["metadata"]["annotations"], annotations);
+    assert_eq!(cluster.get(&first).await.json["metadata"]["annotations"], annotations);
     let status = format!("{first}/status");
-    assert_eq!(three.get(&status).await.code, if has_status { 200 } else { 404 });
+    assert_eq!(cluster.get(&status).await.code, if has_status { 200 } else { 404 });
     if has_status {
         let condition = json!({"type": "Test", "status": "False", "reason": "ByTest", "message": "changed",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        let patched = three.merge(&status, &json!({"status": {"conditions": [condition]}})).await;
+        let patched = cluster.merge(&status, &json!({"status": {"conditions": [condition]}})).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        assert_eq!(three.get(&first).await.json["status"]["conditions"], json!([condition]));
+        assert_eq!(cluster.get(&first).await.json["status"]["conditions"], json!([condition]));
     }
-    assert_eq!(three.delete(&first, &no_body()).await.code, 200);
+    assert_eq!(cluster.delete(&first, &no_body()).await.code, 200);
     for kind in ["MODIFIED", "MODIFIED", "MODIFIED", "DELETED"].iter().skip(usize::from(!has_status)) {
         assert_eq!(type_and_name(&next_event(&mut lines).await), format!("{kind} {name}"));
     }
 
     created.sort();
-    assert_eq!(names(&three.get(&labelled).await.json), created);
-    assert_eq!(three.delete(&labelled, &no_body()).await.code, 200);
-    assert!(names(&three.get(&labelled).await.json).is_empty());
+    assert_eq!(names(&cluster.get(&labelled).await.json), created);
+    assert_eq!(cluster.delete(&labelled, &no_body()).await.code, 200);
+    assert!(names(&cluster.get(&labelled).await.json).is_empty());
 }
 
 #[test]
 fn validating_policies_have_all_verbs() {
-    run(async |three| {
+    run(async |cluster| {
         let spec = json!({"matchConstraints": deployments_of("nowhere"), "validations": [{"expression": "true"}]});
-        check_verbs(three, "validatingadmissionpolicies", spec, true).await;
+        check_verbs(cluster, "validatingadmissionpolicies", spec, true).await;
     });
 }
 
 #[test]
 fn bindings_of_validating_policies_have_all_verbs() {
-    run(async |three| {
+    run(async |cluster| {
         let spec = json!({"policyName": "none", "validationActions": ["Deny"]});
-        check_verbs(three, "validatingadmissionpolicybindings", spec, false).await;
+        check_verbs(cluster, "validatingadmissionpolicybindings", spec, false).await;
     });
 }
 
 #[test]
 fn mutating_policies_have_all_verbs() {
-    run(async |three| {
+    run(async |cluster| {
         let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{}"}});
         let spec = json!({"matchConstraints": deployments_of("nowhere"), "reinvocationPolicy": "Never",
             "mutations": [mutation]});
-        check_verbs(three, "mutatingadmissionpolicies", spec, false).await;
+        check_verbs(cluster, "mutatingadmissionpolicies", spec, false).await;
     });
 }
 
 #[test]
 fn bindings_of_mutating_policies_have_all_verbs() {
-    run(async |three| {
-        check_verbs(three, "mutatingadmissionpolicybindings", json!({"policyName": "none"}), false).await;
+    run(async |cluster| {
+        check_verbs(cluster, "mutatingadmissionpolicybindings", json!({"policyName": "none"}), false).await;
     });
 }

@@ -19,16 +19,16 @@ fn messages(service: &Value) -> Vec<&str> {
 
 #[test]
 fn an_extension_api_server_is_reached_through_every_server() {
-    run(async |three| {
-        let servers = &three.servers;
+    run(async |cluster| {
+        let servers = &cluster.servers;
         let extension = ExtensionServer::start_in(PATH, servers.certificates.clone(), &servers.worlds).await;
         let service = json!({"metadata": {"name": NAME, "labels": {"test": "aggregation"}}, "spec": {
             "group": "aggregated.example.com", "version": "v1alpha1", "groupPriorityMinimum": 2000, "versionPriority": 200,
             "caBundle": STANDARD.encode(&extension.ca), "service": {"namespace": "default", "name": "extension"}}});
-        create(three, API_SERVICES, &service).await;
+        create(cluster, API_SERVICES, &service).await;
         let (path, things) = (format!("{API_SERVICES}/{NAME}"), format!("{PATH}/namespaces/default/things"));
         on_all_servers("the API is served", async || {
-            let reply = three.get(&things).await;
+            let reply = cluster.get(&things).await;
             if reply.code == 200 {
                 return Ok(());
             }
@@ -38,43 +38,43 @@ fn an_extension_api_server_is_reached_through_every_server() {
         })
         .await;
         wait_until("all checks passed", async || {
-            let service = three.get(&format!("{path}/status")).await.json;
+            let service = cluster.get(&format!("{path}/status")).await.json;
             if messages(&service).contains(&"all checks passed") { Ok(()) } else { Err(service) }
         })
         .await;
 
         let thing = json!({"metadata": {"name": "b"}});
         for _ in 0..3 {
-            let made = create(three, &things, &thing).await;
-            assert_eq!(made, thing);
-            assert_eq!(names(&three.get(&things).await.json), ["a"]);
-            assert_eq!(three.get(PATH).await.json["resources"][0]["name"], "things");
-            assert_eq!(three.delete(&things, &no_body()).await.code, 201);
+            let created = create(cluster, &things, &thing).await;
+            assert_eq!(created, thing);
+            assert_eq!(names(&cluster.get(&things).await.json), ["a"]);
+            assert_eq!(cluster.get(PATH).await.json["resources"][0]["name"], "things");
+            assert_eq!(cluster.delete(&things, &no_body()).await.code, 201);
         }
         let received: Vec<String> =
             extension.take_requests().iter().map(|request| request.method.to_string()).collect();
         assert_eq!(received[received.len() - 12..], ["POST", "GET", "GET", "DELETE"].repeat(3));
 
         let patch = json!({"metadata": {"labels": {"patched": "yes"}}, "spec": {"versionPriority": 400}});
-        let patched = three.merge(&path, &patch).await;
+        let patched = cluster.merge(&path, &patch).await;
         assert_eq!((patched.code, &patched.json["spec"]["versionPriority"]), (200, &json!(400)), "{}", patched.json);
         let condition = |message: &str| json!({"type": message, "status": "True", "reason": "E2E", "message": message, "lastTransitionTime": null});
-        let mut stored = three.get(&format!("{path}/status")).await.json;
+        let mut stored = cluster.get(&format!("{path}/status")).await.json;
         stored["status"]["conditions"].as_array_mut().expect("conditions").push(condition("Updated"));
-        let updated = three.put(&format!("{path}/status"), &stored).await;
+        let updated = cluster.put(&format!("{path}/status"), &stored).await;
         assert_eq!(updated.code, 200, "{}", updated.json);
         let patch = json!({"status": {"conditions": [condition("Patched")]}}).to_string();
         let status = format!("{path}/status");
-        let patched = three.request("PATCH", &status, "application/strategic-merge-patch+json", patch).await;
+        let patched = cluster.request("PATCH", &status, "application/strategic-merge-patch+json", patch).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        let conditions = three.get(&path).await.json;
+        let conditions = cluster.get(&path).await.json;
         for message in ["all checks passed", "Updated", "Patched"] {
             assert!(messages(&conditions).contains(&message), "{conditions}");
         }
 
         let labelled = format!("{API_SERVICES}?labelSelector=patched%3Dyes");
-        assert_eq!(names(&three.get(&labelled).await.json), [NAME]);
-        assert_eq!(three.delete(&labelled, &no_body()).await.code, 200);
-        assert!(names(&three.get(&labelled).await.json).is_empty());
+        assert_eq!(names(&cluster.get(&labelled).await.json), [NAME]);
+        assert_eq!(cluster.delete(&labelled, &no_body()).await.code, 200);
+        assert!(names(&cluster.get(&labelled).await.json).is_empty());
     });
 }

@@ -12,84 +12,84 @@ use serde_json::{Value, json};
 
 #[test]
 fn a_definition_is_created_and_deleted() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "created.example.com";
-        let path = define(three, &definition(GROUP, &[("v1", any_fields())])).await;
-        create(three, &things(GROUP, "v1"), &thing(GROUP, "v1", "a", json!({}))).await;
+        let path = define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create(cluster, &things(GROUP, "v1"), &thing(GROUP, "v1", "a", json!({}))).await;
         for _ in 0..3 {
-            assert_eq!(names(&three.get(&things(GROUP, "v1")).await.json), ["a"]);
+            assert_eq!(names(&cluster.get(&things(GROUP, "v1")).await.json), ["a"]);
         }
-        let deleted = three.delete(&path, &no_body()).await;
+        let deleted = cluster.delete(&path, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
-        assert_eq!(three.delete(&format!("{}/a", things(GROUP, "v1")), &no_body()).await.code, 200);
-        finish_deletion(three, &path).await;
+        assert_eq!(cluster.delete(&format!("{}/a", things(GROUP, "v1")), &no_body()).await.code, 200);
+        finish_deletion(cluster, &path).await;
         on_all_servers("the kind is gone", async || {
-            let reply = three.get(&things(GROUP, "v1")).await;
+            let reply = cluster.get(&things(GROUP, "v1")).await;
             if reply.code == 404 { Ok(()) } else { Err(reply.json) }
         })
         .await;
-        assert_eq!(three.get(&path).await.verdict(), "404 NotFound");
+        assert_eq!(cluster.get(&path).await.verdict(), "404 NotFound");
     });
 }
 
 #[test]
 fn definitions_are_listed_and_deleted_by_label() {
-    run(async |three| {
+    run(async |cluster| {
         for number in 0..10 {
-            let mut one = definition(&format!("listed{number}.example.com"), &[("v1", any_fields())]);
-            one["metadata"]["labels"] = json!({"test": "listed"});
-            create(three, DEFINITIONS, &one).await;
+            let mut crd = definition(&format!("listed{number}.example.com"), &[("v1", any_fields())]);
+            crd["metadata"]["labels"] = json!({"test": "listed"});
+            create(cluster, DEFINITIONS, &crd).await;
         }
         let labelled = format!("{DEFINITIONS}?labelSelector=test%3Dlisted");
-        let listed = names(&three.get(&labelled).await.json);
+        let listed = names(&cluster.get(&labelled).await.json);
         assert_eq!(listed.len(), 10, "{listed:?}");
-        let deleted = three.delete(&labelled, &no_body()).await;
+        let deleted = cluster.delete(&labelled, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
         for name in listed {
-            finish_deletion(three, &format!("{DEFINITIONS}/{name}")).await;
+            finish_deletion(cluster, &format!("{DEFINITIONS}/{name}")).await;
         }
         for _ in 0..3 {
-            assert!(names(&three.get(&labelled).await.json).is_empty());
+            assert!(names(&cluster.get(&labelled).await.json).is_empty());
         }
     });
 }
 
 #[test]
 fn the_status_of_a_definition_is_read_and_written() {
-    run(async |three| {
-        let path = define(three, &definition("status.example.com", &[("v1", any_fields())])).await;
+    run(async |cluster| {
+        let path = define(cluster, &definition("status.example.com", &[("v1", any_fields())])).await;
         let status = format!("{path}/status");
-        let mut stored = three.get(&status).await.json;
+        let mut stored = cluster.get(&status).await.json;
         // Clients in Go send the fields that they leave empty.
         let condition =
             |message: &str| json!({"type": "", "status": "", "lastTransitionTime": null, "message": message});
         let conditions = stored["status"]["conditions"].as_array_mut().expect("conditions");
         conditions.push(condition("updated"));
         let mut conditions = conditions.clone();
-        let updated = three.put(&status, &stored).await;
+        let updated = cluster.put(&status, &stored).await;
         assert_eq!((updated.code, &updated.json["spec"]), (200, &stored["spec"]), "{}", updated.json);
         let messages = |definition: &Value| {
             let conditions = definition["status"]["conditions"].as_array().cloned().unwrap_or_default();
             conditions.iter().map(|condition| condition["message"].clone()).collect::<Vec<_>>()
         };
-        assert!(messages(&three.get(&path).await.json).contains(&json!("updated")));
+        assert!(messages(&cluster.get(&path).await.json).contains(&json!("updated")));
         conditions.push(condition("patched"));
-        let patched = three.merge(&status, &json!({"status": {"conditions": conditions}})).await;
+        let patched = cluster.merge(&status, &json!({"status": {"conditions": conditions}})).await;
         assert_eq!((patched.code, &patched.json["spec"]), (200, &stored["spec"]), "{}", patched.json);
-        assert!(messages(&three.get(&path).await.json).ends_with(&[json!("updated"), json!("patched")]));
+        assert!(messages(&cluster.get(&path).await.json).ends_with(&[json!("updated"), json!("patched")]));
     });
 }
 
 #[test]
-fn discovery_names_definitions() {
-    run(async |three| {
-        let groups = three.get("/apis").await.json;
+fn discovery_lists_custom_resource_definitions() {
+    run(async |cluster| {
+        let groups = cluster.get("/apis").await.json;
         let group = groups["groups"].as_array().expect("groups").iter().find(|g| g["name"] == "apiextensions.k8s.io");
         let version = json!({"groupVersion": "apiextensions.k8s.io/v1", "version": "v1"});
         assert_eq!(group.expect("the group")["versions"], json!([version]));
-        let group = three.get("/apis/apiextensions.k8s.io").await.json;
+        let group = cluster.get("/apis/apiextensions.k8s.io").await.json;
         assert_eq!((&group["name"], &group["versions"][0]), (&json!("apiextensions.k8s.io"), &version));
-        let resources = three.get("/apis/apiextensions.k8s.io/v1").await.json;
+        let resources = cluster.get("/apis/apiextensions.k8s.io/v1").await.json;
         let names = resources["resources"].as_array().expect("resources").iter().map(|r| r["name"].clone());
         assert!(names.collect::<Vec<_>>().contains(&json!("customresourcedefinitions")), "{resources}");
     });
@@ -97,21 +97,21 @@ fn discovery_names_definitions() {
 
 #[test]
 fn defaults_are_set_when_objects_are_read_and_written() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "defaults.example.com";
         let text = json!({"type": "string"});
         let schema = json!({"type": "object", "properties": {"a": text, "b": text, "c": text}});
-        let path = define(three, &definition(GROUP, &[("v1", schema)])).await;
+        let path = define(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let collection = things(GROUP, "v1");
-        create(three, &collection, &thing(GROUP, "v1", "old", json!({}))).await;
+        create(cluster, &collection, &thing(GROUP, "v1", "old", json!({}))).await;
         let fields = |object: &Value| [&object["a"], &object["b"], &object["c"]].map(Clone::clone);
         let change_schema = async |patch: Value| {
-            let changed = three.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
+            let changed = cluster.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
             assert_eq!(changed.code, 200, "{}", changed.json);
         };
         let wait_for = async |name: &str, expected: Value| {
             on_all_servers("the defaults", async || {
-                let object = three.get(&format!("{collection}/{name}")).await.json;
+                let object = cluster.get(&format!("{collection}/{name}")).await.json;
                 if json!(fields(&object)) == expected { Ok(()) } else { Err(object) }
             })
             .await;
@@ -122,7 +122,7 @@ fn defaults_are_set_when_objects_are_read_and_written() {
         ]))
         .await;
         wait_for("old", json!(["A", "B", null])).await;
-        let new = create(three, &collection, &thing(GROUP, "v1", "new", json!({}))).await;
+        let new = create(cluster, &collection, &thing(GROUP, "v1", "new", json!({}))).await;
         assert_eq!(fields(&new), [json!("A"), json!("B"), Value::Null]);
         change_schema(json!([
             {"op": "remove", "path": field("a")}, {"op": "remove", "path": field("b")},
@@ -136,24 +136,24 @@ fn defaults_are_set_when_objects_are_read_and_written() {
 
 #[test]
 fn objects_are_watched_by_their_names() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "watched.example.com";
         let mut cluster_wide = definition(GROUP, &[("v1", any_fields())]);
         cluster_wide["spec"]["scope"] = "Cluster".into();
-        define(three, &cluster_wide).await;
+        define(cluster, &cluster_wide).await;
         let collection = format!("/apis/{GROUP}/v1/test-things");
         let mut watches = Vec::new();
         for name in ["a", "b"] {
             let path = format!("{collection}?watch=true&fieldSelector=metadata.name%3D{name}");
-            watches.push(three.watch(&path).await);
+            watches.push(cluster.watch(&path).await);
         }
         for name in ["a", "b"] {
-            create(three, &collection, &thing(GROUP, "v1", name, json!({}))).await;
+            create(cluster, &collection, &thing(GROUP, "v1", name, json!({}))).await;
         }
         for name in ["b", "a"] {
             let object = format!("{collection}/{name}");
-            assert_eq!(three.merge(&object, &json!({"num": 1})).await.code, 200);
-            assert_eq!(three.delete(&object, &no_body()).await.code, 200);
+            assert_eq!(cluster.merge(&object, &json!({"num": 1})).await.code, 200);
+            assert_eq!(cluster.delete(&object, &no_body()).await.code, 200);
         }
         for (lines, name) in watches.iter_mut().zip(["a", "b"]) {
             for kind in ["ADDED", "MODIFIED", "DELETED"] {
@@ -164,9 +164,9 @@ fn objects_are_watched_by_their_names() {
 }
 
 /// Waits until each server finds these objects by a field selector.
-async fn wait_for_selected(three: &TestCluster, selector: &str, expected: &[&str]) {
+async fn wait_for_selected(cluster: &TestCluster, selector: &str, expected: &[&str]) {
     on_all_servers(selector, async || {
-        let found = three.get(selector).await.json;
+        let found = cluster.get(selector).await.json;
         if names(&found) == expected { Ok(()) } else { Err(found) }
     })
     .await;
@@ -174,27 +174,27 @@ async fn wait_for_selected(three: &TestCluster, selector: &str, expected: &[&str
 
 #[test]
 fn objects_are_selected_by_the_fields_of_each_version() {
-    run(async |three| {
+    run(async |cluster| {
         let webhook = Webhook::start().await;
-        define(three, &webhook.definition("v1")).await;
-        create(three, V1, &v1("a", "host1:80")).await;
-        create(three, V1, &v1("b", "host1:8080")).await;
-        create(three, V2, &v2("c", "host1", "80")).await;
+        define(cluster, &webhook.definition("v1")).await;
+        create(cluster, V1, &v1("a", "host1:80")).await;
+        create(cluster, V1, &v1("b", "host1:8080")).await;
+        create(cluster, V2, &v2("c", "host1", "80")).await;
         let selectors = [
             format!("{V1}?fieldSelector=spec.hostPort%3Dhost1:80"),
             format!("{V2}?fieldSelector=spec.host%3Dhost1,spec.port%3D80"),
         ];
         let mut watches = Vec::new();
         for selector in &selectors {
-            wait_for_selected(three, selector, &["a", "c"]).await;
-            let revision = three.get(selector).await.revision();
-            watches.push(three.watch(&format!("{selector}&watch=true&resourceVersion={revision}")).await);
+            wait_for_selected(cluster, selector, &["a", "c"]).await;
+            let revision = cluster.get(selector).await.revision();
+            watches.push(cluster.watch(&format!("{selector}&watch=true&resourceVersion={revision}")).await);
         }
         for (path, patch) in [
             (format!("{V2}/a"), json!({"spec": {"port": "8080"}})),
             (format!("{V1}/b"), json!({"spec": {"hostPort": "host1:80"}})),
         ] {
-            let changed = three.merge(&path, &patch).await;
+            let changed = cluster.merge(&path, &patch).await;
             assert_eq!(changed.code, 200, "{}", changed.json);
         }
         for (lines, field) in watches.iter_mut().zip(["hostPort", "host"]) {
@@ -204,10 +204,10 @@ fn objects_are_selected_by_the_fields_of_each_version() {
                 assert!(event["object"]["spec"][field].is_string(), "{event}");
             }
         }
-        let deleted = three.delete(&selectors[1], &no_body()).await;
+        let deleted = cluster.delete(&selectors[1], &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
         for collection in [V1, V2] {
-            wait_for_selected(three, collection, &["a"]).await;
+            wait_for_selected(cluster, collection, &["a"]).await;
         }
     });
 }

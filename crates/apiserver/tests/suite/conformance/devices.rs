@@ -8,49 +8,49 @@ use serde_json::{Value, json};
 const GROUP: &str = "/apis/resource.k8s.io/v1";
 
 /// Creates, lists, watches, changes and deletes objects of a resource.
-async fn check_verbs(three: &TestCluster, collection: &str, spec: &Value) {
+async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
     let (first, labelled) = (format!("{collection}/first"), format!("{collection}?labelSelector=test%3Dverbs"));
-    let mut events = three.watch(&format!("{labelled}&watch=true")).await;
+    let mut events = cluster.watch(&format!("{labelled}&watch=true")).await;
     for name in ["first", "second"] {
         let object = json!({"metadata": {"name": name, "labels": {"test": "verbs"}}, "spec": spec});
-        create(three, collection, &object).await;
+        create(cluster, collection, &object).await;
         assert_eq!(type_and_name(&next_event(&mut events).await), format!("ADDED {name}"));
     }
-    assert_eq!(names(&three.get(&labelled).await.json), ["first", "second"]);
+    assert_eq!(names(&cluster.get(&labelled).await.json), ["first", "second"]);
 
-    let patched = three.merge(&first, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
+    let patched = cluster.merge(&first, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
     assert_eq!(patched.code, 200, "{}", patched.json);
-    let mut stored = three.get(&first).await.json;
+    let mut stored = cluster.get(&first).await.json;
     stored["metadata"]["annotations"]["updated"] = "yes".into();
-    let updated = three.put(&first, &stored).await;
+    let updated = cluster.put(&first, &stored).await;
     assert_eq!(updated.code, 200, "{}", updated.json);
     let annotations = json!({"patched": "yes", "updated": "yes"});
-    assert_eq!(three.get(&first).await.json["metadata"]["annotations"], annotations);
+    assert_eq!(cluster.get(&first).await.json["metadata"]["annotations"], annotations);
 
-    assert_eq!(three.delete(&first, &no_body()).await.code, 200);
+    assert_eq!(cluster.delete(&first, &no_body()).await.code, 200);
     for kind in ["MODIFIED", "MODIFIED", "DELETED"] {
         assert_eq!(type_and_name(&next_event(&mut events).await), format!("{kind} first"));
     }
-    check_patches(three, &format!("{collection}/second")).await;
-    assert_eq!(three.delete(&labelled, &no_body()).await.code, 200);
-    assert!(names(&three.get(&labelled).await.json).is_empty());
+    check_patches(cluster, &format!("{collection}/second")).await;
+    assert_eq!(cluster.delete(&labelled, &no_body()).await.code, 200);
+    assert!(names(&cluster.get(&labelled).await.json).is_empty());
 }
 
 /// Sends patches with the type and uid of the object, and with strict checks, as the suite does.
-async fn check_patches(three: &TestCluster, path: &str) {
+async fn check_patches(cluster: &TestCluster, path: &str) {
     for (media_type, query, label) in [
         ("application/strategic-merge-patch+json", "", "strategic"),
         ("application/merge-patch+json", "", "merge"),
         (APPLY_PATCH, "&fieldManager=test-apply&force=true", "apply"),
     ] {
-        let mut stored = three.get(path).await.json;
+        let mut stored = cluster.get(path).await.json;
         let mut metadata = stored["metadata"].take();
         let members = metadata.as_object_mut().expect("metadata");
         members.retain(|key, _| ["name", "namespace", "uid"].contains(&key.as_str()));
         members.insert("labels".into(), json!({label: "yes"}));
         let patch = json!({"apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": metadata});
         let path = format!("{path}?fieldValidation=Strict{query}");
-        let patched = three.request("PATCH", &path, media_type, patch.to_string()).await;
+        let patched = cluster.request("PATCH", &path, media_type, patch.to_string()).await;
         assert_eq!(patched.code, 200, "{label}: {}", patched.json);
         assert_eq!(patched.json["metadata"]["labels"][label], "yes");
     }
@@ -63,52 +63,52 @@ fn one_device() -> Value {
 /// "CRUD operations for deviceclasses"
 #[test]
 fn device_classes_have_all_verbs() {
-    run(async |three| {
+    run(async |cluster| {
         let spec = json!({"selectors": [{"cel": {"expression": "device.driver == 'gpu.example.com'"}}]});
-        check_verbs(three, &format!("{GROUP}/deviceclasses"), &spec).await;
+        check_verbs(cluster, &format!("{GROUP}/deviceclasses"), &spec).await;
     });
 }
 
 /// "CRUD operations for resoureslices"
 #[test]
 fn resource_slices_have_all_verbs() {
-    run(async |three| {
+    run(async |cluster| {
         let pool = json!({"name": "n1", "resourceSliceCount": 1});
         let devices = json!([{"name": "d0"}]);
         let spec = json!({"driver": "gpu.example.com", "nodeName": "n1", "pool": pool, "devices": devices});
-        check_verbs(three, &format!("{GROUP}/resourceslices"), &spec).await;
+        check_verbs(cluster, &format!("{GROUP}/resourceslices"), &spec).await;
     });
 }
 
 /// "CRUD operations for resourceclaimtemplates"
 #[test]
 fn resource_claim_templates_have_all_verbs() {
-    run(async |three| {
-        create_namespace(three, "claim-templates").await;
+    run(async |cluster| {
+        create_namespace(cluster, "claim-templates").await;
         let templates = format!("{GROUP}/namespaces/claim-templates/resourceclaimtemplates");
-        check_verbs(three, &templates, &json!({"spec": one_device()})).await;
+        check_verbs(cluster, &templates, &json!({"spec": one_device()})).await;
     });
 }
 
 /// "CRUD operations for resourceclaims"
 #[test]
 fn resource_claims_have_all_verbs_and_a_status() {
-    run(async |three| {
-        create_namespace(three, "claims").await;
+    run(async |cluster| {
+        create_namespace(cluster, "claims").await;
         let claims = format!("{GROUP}/namespaces/claims/resourceclaims");
-        check_verbs(three, &claims, &one_device()).await;
+        check_verbs(cluster, &claims, &one_device()).await;
 
-        create(three, &claims, &json!({"metadata": {"name": "a"}, "spec": one_device()})).await;
+        create(cluster, &claims, &json!({"metadata": {"name": "a"}, "spec": one_device()})).await;
         let status = format!("{claims}/a/status");
         let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "n1", "device": "d0"});
         let allocation = json!({"devices": {"results": [result]}});
-        let patched = three.merge(&status, &json!({"status": {"allocation": allocation}})).await;
+        let patched = cluster.merge(&status, &json!({"status": {"allocation": allocation}})).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        let mut stored = three.get(&status).await.json;
+        let mut stored = cluster.get(&status).await.json;
         assert_eq!(stored["status"]["allocation"]["devices"]["results"][0]["device"], "d0");
-        let user = json!({"resource": "pods", "name": "p", "uid": "p"});
-        stored["status"]["reservedFor"] = json!([user]);
-        assert_eq!(three.put(&status, &stored).await.code, 200);
-        assert_eq!(three.get(&format!("{claims}/a")).await.json["status"]["reservedFor"], json!([user]));
+        let consumer = json!({"resource": "pods", "name": "p", "uid": "p"});
+        stored["status"]["reservedFor"] = json!([consumer]);
+        assert_eq!(cluster.put(&status, &stored).await.code, 200);
+        assert_eq!(cluster.get(&format!("{claims}/a")).await.json["status"]["reservedFor"], json!([consumer]));
     });
 }

@@ -12,8 +12,8 @@ const CLIENT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDis
                       g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
 /// Reads an aggregated document.
-async fn aggregated(three: &TestCluster, path: &str, accept: &str) -> Value {
-    let reply = three.get_as(path, accept).await;
+async fn aggregated(cluster: &TestCluster, path: &str, accept: &str) -> Value {
+    let reply = cluster.get_as(path, accept).await;
     let media = reply.headers["content-type"].to_str().expect("text").to_owned();
     assert!(media.contains("as=APIGroupDiscoveryList") && media.contains("v=v2"), "{media}");
     assert_eq!((reply.code, &reply.json["kind"]), (200, &json!("APIGroupDiscoveryList")));
@@ -21,10 +21,10 @@ async fn aggregated(three: &TestCluster, path: &str, accept: &str) -> Value {
 }
 
 fn check_built_in_groups(accept: &'static str) {
-    run(async |three| {
-        let core = aggregated(three, "/api", accept).await;
+    run(async |cluster| {
+        let core = aggregated(cluster, "/api", accept).await;
         assert_eq!(core["items"][0]["versions"][0]["version"], "v1");
-        let groups = names(&aggregated(three, "/apis", accept).await);
+        let groups = names(&aggregated(cluster, "/apis", accept).await);
         for group in ["admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "apps", "batch"]
         {
             assert!(groups.iter().any(|name| name == group), "{groups:?}");
@@ -43,10 +43,10 @@ fn client_libraries_get_aggregated_documents() {
 }
 
 fn check_new_group(group: &'static str, accept: &'static str) {
-    run(async |three| {
-        define(three, &definition(group, &[("v1", any_fields())])).await;
+    run(async |cluster| {
+        define(cluster, &definition(group, &[("v1", any_fields())])).await;
         on_all_servers("the new group", async || {
-            let document = aggregated(three, "/apis", accept).await;
+            let document = aggregated(cluster, "/apis", accept).await;
             let mut found = document["items"].as_array().into_iter().flatten();
             let found = found.find(|item| item["metadata"]["name"] == group).ok_or_else(|| document.clone())?;
             let resource = &found["versions"][0]["resources"][0];
@@ -69,8 +69,8 @@ fn client_libraries_find_custom_resources() {
 
 #[test]
 fn the_preferred_version_is_a_version_of_the_group() {
-    run(async |three| {
-        let groups = three.get("/apis").await.json;
+    run(async |cluster| {
+        let groups = cluster.get("/apis").await.json;
         for group in groups["groups"].as_array().expect("groups") {
             let name = group["name"].as_str().expect("a name");
             let versions = group["versions"].as_array().expect("versions");
@@ -78,7 +78,7 @@ fn the_preferred_version_is_a_version_of_the_group() {
             // Groups of other tests come and go.
             if !name.ends_with("example.com") {
                 assert_eq!(
-                    &three.get(&format!("/apis/{name}")).await.json["preferredVersion"],
+                    &cluster.get(&format!("/apis/{name}")).await.json["preferredVersion"],
                     &group["preferredVersion"]
                 );
             }
@@ -88,13 +88,13 @@ fn the_preferred_version_is_a_version_of_the_group() {
 
 #[test]
 fn each_version_of_a_group_has_resources() {
-    run(async |three| {
-        let groups = three.get("/apis").await.json;
+    run(async |cluster| {
+        let groups = cluster.get("/apis").await.json;
         let versions = groups["groups"].as_array().expect("groups").iter().flat_map(|group| {
             group["versions"].as_array().into_iter().flatten().filter_map(|version| version["groupVersion"].as_str())
         });
         for version in versions.filter(|version| !version.contains("example.com")) {
-            let list = three.get(&format!("/apis/{version}")).await.json;
+            let list = cluster.get(&format!("/apis/{version}")).await.json;
             assert_eq!((&list["kind"], &list["groupVersion"]), (&json!("APIResourceList"), &json!(version)));
             assert!(list["resources"].as_array().is_some_and(|resources| !resources.is_empty()), "{list}");
         }
@@ -102,12 +102,12 @@ fn each_version_of_a_group_has_resources() {
 }
 
 #[test]
-fn a_review_is_no_table() {
-    run(async |three| {
+fn review_cannot_be_returned_as_a_table() {
+    run(async |cluster| {
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
         let review = json!({"spec": {"resourceAttributes": {"verb": "list", "resource": "pods"}}});
-        create(three, path, &review).await;
-        let refused = three.post_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io", &review).await;
-        assert_eq!(refused.verdict(), "406 NotAcceptable", "{}", refused.json);
+        create(cluster, path, &review).await;
+        let response = cluster.post_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io", &review).await;
+        assert_eq!(response.verdict(), "406 NotAcceptable", "{}", response.json);
     });
 }

@@ -8,29 +8,31 @@ use serde_json::{Value, json};
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments?fieldValidation=Strict";
 
 /// Creates a Deployment with other text in its JSON; returns the message.
-async fn refused_deployment(three: &TestCluster, name: &str, text: &str, other: &str) -> String {
+async fn deployment_error(cluster: &TestCluster, name: &str, text: &str, replacement: &str) -> String {
     let deployment = objects::deployment(name, 1).to_string();
     assert!(deployment.contains(text), "{deployment}");
-    let refused = three.request("POST", DEPLOYMENTS, "application/json", deployment.replacen(text, other, 1)).await;
-    assert_eq!(refused.verdict(), "400 BadRequest");
-    refused.message().to_owned()
+    let response =
+        cluster.request("POST", DEPLOYMENTS, "application/json", deployment.replacen(text, replacement, 1)).await;
+    assert_eq!(response.verdict(), "400 BadRequest");
+    response.message().to_owned()
 }
 
 #[test]
 fn unknown_and_duplicate_fields_of_a_deployment_are_refused() {
-    run(async |three| {
-        let twice = r#""unknownField":1,"replicas":1,"replicas":1"#;
-        let message = refused_deployment(three, "strict", r#""replicas":1"#, twice).await;
-        let why = r#"strict decoding error: unknown field "spec.unknownField", duplicate field "spec.replicas""#;
-        assert!(message.ends_with(why), "{message}");
+    run(async |cluster| {
+        let bad_fields = r#""unknownField":1,"replicas":1,"replicas":1"#;
+        let message = deployment_error(cluster, "strict", r#""replicas":1"#, bad_fields).await;
+        let expected_message =
+            r#"strict decoding error: unknown field "spec.unknownField", duplicate field "spec.replicas""#;
+        assert!(message.ends_with(expected_message), "{message}");
     });
 }
 
 #[test]
 fn unknown_metadata_of_a_deployment_is_refused() {
-    run(async |three| {
+    run(async |cluster| {
         let name = r#""name":"strict-metadata""#;
-        let message = refused_deployment(three, "strict-metadata", name, &format!(r#"{name},"unknownMeta":1"#)).await;
+        let message = deployment_error(cluster, "strict-metadata", name, &format!(r#"{name},"unknownMeta":1"#)).await;
         assert!(message.ends_with(r#"strict decoding error: unknown field "metadata.unknownMeta""#), "{message}");
     });
 }
@@ -44,73 +46,73 @@ fn schema() -> Value {
 }
 
 /// Applies the configuration of the object `a`, JSON or YAML.
-async fn apply(three: &TestCluster, group: &str, config: String) -> Reply {
+async fn apply(cluster: &TestCluster, group: &str, config: String) -> Reply {
     let path = format!("{}/a?fieldManager=test&fieldValidation=Strict", things(group, "v1"));
-    three.request("PATCH", &path, APPLY_PATCH, config).await
+    cluster.request("PATCH", &path, APPLY_PATCH, config).await
 }
 
 /// Creates a definition, and returns the message for an object with these fields.
-async fn refused_apply(three: &TestCluster, group: &str, fields: Value) -> String {
-    define(three, &definition(group, &[("v1", schema())])).await;
-    let refused = apply(three, group, thing(group, "v1", "a", fields).to_string()).await;
-    assert!(refused.code >= 400, "{}", refused.json);
-    refused.message().to_owned()
+async fn apply_error(cluster: &TestCluster, group: &str, fields: Value) -> String {
+    define(cluster, &definition(group, &[("v1", schema())])).await;
+    let response = apply(cluster, group, thing(group, "v1", "a", fields).to_string()).await;
+    assert!(response.code >= 400, "{}", response.json);
+    response.message().to_owned()
 }
 
 #[test]
 fn a_valid_custom_resource_is_applied() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "valid.example.com";
-        define(three, &definition(GROUP, &[("v1", schema())])).await;
+        define(cluster, &definition(GROUP, &[("v1", schema())])).await;
         let template = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": {}});
         let fields = json!({"spec": {"schedule": "* * * * *", "template": template}});
-        let applied = apply(three, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
+        let applied = apply(cluster, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
         assert_eq!(applied.code, 201, "{}", applied.json);
-        assert_eq!(three.get(&format!("{}/a", things(GROUP, "v1"))).await.json["spec"]["template"], template);
+        assert_eq!(cluster.get(&format!("{}/a", things(GROUP, "v1"))).await.json["spec"]["template"], template);
     });
 }
 
 #[test]
 fn any_fields_are_applied_without_a_schema() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "open.example.com";
-        define(three, &definition(GROUP, &[("v1", any_fields())])).await;
+        define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         let fields = json!({"unknownField": {"unknown": [1]}});
-        let applied = apply(three, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
+        let applied = apply(cluster, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
         assert_eq!((applied.code, &applied.json["unknownField"]["unknown"]), (201, &json!([1])), "{}", applied.json);
     });
 }
 
 #[test]
 fn an_unknown_field_of_a_custom_resource_is_refused() {
-    run(async |three| {
-        let message = refused_apply(three, "unknown-field.example.com", json!({"unknownField": 1})).await;
+    run(async |cluster| {
+        let message = apply_error(cluster, "unknown-field.example.com", json!({"unknownField": 1})).await;
         assert!(message.contains(".unknownField: field not declared in schema"), "{message}");
     });
 }
 
 #[test]
 fn unknown_metadata_of_a_custom_resource_is_refused() {
-    run(async |three| {
+    run(async |cluster| {
         let fields = json!({"metadata": {"unknownMeta": 1}});
-        let message = refused_apply(three, "unknown-meta.example.com", fields).await;
+        let message = apply_error(cluster, "unknown-meta.example.com", fields).await;
         assert!(message.contains(".metadata.unknownMeta: field not declared in schema"), "{message}");
         let template = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"unknownMeta": 1}});
         let fields = json!({"spec": {"template": template}});
-        let message = refused_apply(three, "unknown-template.example.com", fields).await;
+        let message = apply_error(cluster, "unknown-template.example.com", fields).await;
         assert!(message.contains(".spec.template.metadata.unknownMeta: field not declared in schema"), "{message}");
     });
 }
 
 #[test]
 fn duplicate_fields_of_a_custom_resource_are_refused_with_their_line() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "duplicates.example.com";
-        define(three, &definition(GROUP, &[("v1", any_fields())])).await;
+        define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         let head = format!("apiVersion: {GROUP}/v1\nkind: Test-Thing\nmetadata:\n  name: a\n");
         let config = format!("{head}spec:\n  first: 1\n  foo: foo1\n  second: 2\n  foo: foo2\n");
-        let refused = apply(three, GROUP, config).await;
-        assert_eq!(refused.verdict(), "400 BadRequest", "{}", refused.json);
-        assert!(refused.message().contains(r#"line 9: key "foo" already set in map"#), "{}", refused.message());
+        let response = apply(cluster, GROUP, config).await;
+        assert_eq!(response.verdict(), "400 BadRequest", "{}", response.json);
+        assert!(response.message().contains(r#"line 9: key "foo" already set in map"#), "{}", response.message());
     });
 }

@@ -59,27 +59,27 @@ fn run(test: impl AsyncFnOnce(&TestCluster)) {
 }
 
 /// Creates an object and returns it.
-async fn create(three: &TestCluster, path: &str, object: &Value) -> Value {
-    let made = three.post(path, object).await;
-    assert_eq!(made.code, 201, "{path}: {}", made.json);
-    made.json
+async fn create(cluster: &TestCluster, path: &str, object: &Value) -> Value {
+    let created = cluster.post(path, object).await;
+    assert_eq!(created.code, 201, "{path}: {}", created.json);
+    created.json
 }
 
 /// Creates a namespace and returns the path of its core resources.
-async fn create_namespace(three: &TestCluster, name: &str) -> String {
-    create(three, "/api/v1/namespaces", &json!({"metadata": {"name": name}})).await;
+async fn create_namespace(cluster: &TestCluster, name: &str) -> String {
+    create(cluster, "/api/v1/namespaces", &json!({"metadata": {"name": name}})).await;
     format!("/api/v1/namespaces/{name}")
 }
 
 /// Repeats a check until it has passed on each of the servers. It sends one request, so that each server gets one.
-async fn on_all_servers(what: &str, mut check: impl AsyncFnMut() -> Result<(), Value>) {
+async fn on_all_servers(description: &str, mut check: impl AsyncFnMut() -> Result<(), Value>) {
     let mut passed = 0;
-    wait_until(what, async || {
+    wait_until(description, async || {
         match check().await {
             Ok(()) => passed += 1,
-            Err(other) => {
+            Err(last_value) => {
                 passed = 0;
-                return Err(other);
+                return Err(last_value);
             }
         }
         if passed == 3 { Ok(()) } else { Err(Value::Null) }
@@ -133,24 +133,24 @@ fn thing(group: &str, version: &str, name: &str, fields: Value) -> Value {
 }
 
 /// Creates a definition and accepts its names, as the leader's controller does. Returns its path.
-async fn define(three: &TestCluster, definition: &Value) -> String {
-    let made = create(three, DEFINITIONS, definition).await;
-    let name = made["metadata"]["name"].as_str().expect("a name");
-    let all = three.get(DEFINITIONS).await.json;
+async fn define(cluster: &TestCluster, definition: &Value) -> String {
+    let created = create(cluster, DEFINITIONS, definition).await;
+    let name = created["metadata"]["name"].as_str().expect("a name");
+    let all = cluster.get(DEFINITIONS).await.json;
     let is_other = |other: &&Value| {
-        other["spec"]["group"] == made["spec"]["group"] && other["metadata"]["name"] != made["metadata"]["name"]
+        other["spec"]["group"] == created["spec"]["group"] && other["metadata"]["name"] != created["metadata"]["name"]
     };
     let others = all["items"].as_array().expect("definitions").iter().filter(is_other);
-    let decision = calculate_names(&made, others, "2026-01-01T00:00:00Z");
+    let decision = calculate_names(&created, others, "2026-01-01T00:00:00Z");
     let path = format!("{DEFINITIONS}/{name}");
     let status = json!({"status": {"acceptedNames": decision.accepted, "conditions": decision.conditions}});
-    let accepted = three.merge(&format!("{path}/status"), &status).await;
+    let accepted = cluster.merge(&format!("{path}/status"), &status).await;
     assert_eq!(accepted.code, 200, "{}", accepted.json);
     path
 }
 
 /// Lets a deleted definition go once its objects are deleted, as the leader's controller does.
-async fn finish_deletion(three: &TestCluster, definition: &str) {
-    let freed = three.merge(definition, &json!({"metadata": {"finalizers": null}})).await;
-    assert_eq!(freed.code, 200, "{}", freed.json);
+async fn finish_deletion(cluster: &TestCluster, definition: &str) {
+    let response = cluster.merge(definition, &json!({"metadata": {"finalizers": null}})).await;
+    assert_eq!(response.code, 200, "{}", response.json);
 }

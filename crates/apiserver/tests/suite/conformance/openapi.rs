@@ -6,7 +6,7 @@ use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
 
 /// A schema with fields at several depths.
-fn bars() -> Value {
+fn nested_schema() -> Value {
     json!({
         "type": "object", "description": "A thing for tests.",
         "properties": {
@@ -21,11 +21,11 @@ fn bars() -> Value {
 }
 
 /// Waits until the document of version 2 is as expected this many times in a row. Each request goes to the next server.
-async fn wait_for_definitions(three: &TestCluster, times: usize, is_expected: impl Fn(&Value) -> bool) {
+async fn wait_for_definitions(cluster: &TestCluster, times: usize, is_expected: impl Fn(&Value) -> bool) {
     let mut passed = 0;
     wait_until("the definitions", async || {
         while passed < times {
-            let document = three.get("/openapi/v2").await;
+            let document = cluster.get("/openapi/v2").await;
             assert!(document.headers.contains_key("etag"), "{}", document.code);
             if !is_expected(&document.json["definitions"]) {
                 passed = 0;
@@ -46,8 +46,8 @@ fn model(group: &str, version: &str) -> String {
 
 /// Returns what `kubectl explain` prints of a field, which it reads from the document of version 3; None if it does not
 /// exist.
-async fn explain(three: &TestCluster, group: &str, version: &str, fields: &[&str]) -> Option<String> {
-    let document = three.get(&format!("/openapi/v3/apis/{group}/{version}")).await.json;
+async fn explain(cluster: &TestCluster, group: &str, version: &str, fields: &[&str]) -> Option<String> {
+    let document = cluster.get(&format!("/openapi/v3/apis/{group}/{version}")).await.json;
     let mut schema = &document["components"]["schemas"][model(group, version)];
     assert_eq!(schema["x-kubernetes-group-version-kind"][0]["kind"], "Test-Thing", "{document}");
     for field in fields {
@@ -58,30 +58,30 @@ async fn explain(three: &TestCluster, group: &str, version: &str, fields: &[&str
 }
 
 /// Sends an object as `kubectl create` does; returns the code and the message.
-async fn create_strictly(three: &TestCluster, group: &str, object: &Value) -> (u16, String) {
+async fn create_strictly(cluster: &TestCluster, group: &str, object: &Value) -> (u16, String) {
     let path = format!("{}?fieldManager=kubectl-create&fieldValidation=Strict", things(group, "v1"));
-    let reply = three.post(&path, object).await;
+    let reply = cluster.post(&path, object).await;
     (reply.code, reply.message().to_owned())
 }
 
 #[test]
 fn a_schema_is_published_and_checked() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "schema.example.com";
-        define(three, &definition(GROUP, &[("v1", bars())])).await;
+        define(cluster, &definition(GROUP, &[("v1", nested_schema())])).await;
         let name = model(GROUP, "v1");
-        wait_for_definitions(three, 10, |definitions| {
+        wait_for_definitions(cluster, 10, |definitions| {
             let spec = &definitions[&name]["properties"]["spec"];
             spec["properties"]["bars"]["items"]["required"] == json!(["name"])
         })
         .await;
         let with_bar = |bar: Value| thing(GROUP, "v1", "a", json!({"spec": {"bars": [bar]}}));
         let valid = with_bar(json!({"name": "one", "age": "10", "feeling": "Great"}));
-        assert_eq!(create_strictly(three, GROUP, &valid).await.0, 201);
-        let applied =
+        assert_eq!(create_strictly(cluster, GROUP, &valid).await.0, 201);
+        let apply_path =
             format!("{}/a?fieldManager=kubectl-client-side-apply&fieldValidation=Strict", things(GROUP, "v1"));
-        assert_eq!(three.merge(&applied, &json!({"spec": {"bars": [{"name": "two"}]}})).await.code, 200);
-        for (bar, code, why) in [
+        assert_eq!(cluster.merge(&apply_path, &json!({"spec": {"bars": [{"name": "two"}]}})).await.code, 200);
+        for (bar, code, expected_message) in [
             (
                 json!({"name": "one", "unknown": 1}),
                 400,
@@ -90,8 +90,8 @@ fn a_schema_is_published_and_checked() {
             (json!({"age": "10"}), 422, "spec.bars[0].name: Required value"),
             (json!({"name": "one", "feeling": "Odd"}), 422, r#"spec.bars[0].feeling: Unsupported value: "Odd""#),
         ] {
-            let (refused, message) = create_strictly(three, GROUP, &with_bar(bar)).await;
-            assert_eq!((refused, message.contains(why)), (code, true), "{message}");
+            let (actual_code, message) = create_strictly(cluster, GROUP, &with_bar(bar)).await;
+            assert_eq!((actual_code, message.contains(expected_message)), (code, true), "{message}");
         }
         let texts = [
             (vec![], "A thing for tests."),
@@ -100,17 +100,17 @@ fn a_schema_is_published_and_checked() {
             (vec!["spec", "bars", "age"], "Age of the bar."),
         ];
         for (fields, text) in texts {
-            assert_eq!(explain(three, GROUP, "v1", &fields).await.as_deref(), Some(text));
+            assert_eq!(explain(cluster, GROUP, "v1", &fields).await.as_deref(), Some(text));
         }
-        assert!(explain(three, GROUP, "v1", &["metadata"]).await.is_some());
-        assert_eq!(explain(three, GROUP, "v1", &["spec", "bars2"]).await, None);
+        assert!(explain(cluster, GROUP, "v1", &["metadata"]).await.is_some());
+        assert_eq!(explain(cluster, GROUP, "v1", &["spec", "bars2"]).await, None);
     });
 }
 
 /// Creates and applies an object with fields that no schema declares.
-async fn check_any_fields(three: &TestCluster, group: &str, fields: Value) {
-    assert_eq!(create_strictly(three, group, &thing(group, "v1", "a", fields.clone())).await.0, 201);
-    let stored = three.get(&format!("{}/a", things(group, "v1"))).await.json;
+async fn check_any_fields(cluster: &TestCluster, group: &str, fields: Value) {
+    assert_eq!(create_strictly(cluster, group, &thing(group, "v1", "a", fields.clone())).await.0, 201);
+    let stored = cluster.get(&format!("{}/a", things(group, "v1"))).await.json;
     for (field, value) in fields.as_object().expect("fields") {
         assert_eq!(&stored[field], value);
     }
@@ -118,67 +118,67 @@ async fn check_any_fields(three: &TestCluster, group: &str, fields: Value) {
 
 #[test]
 fn a_definition_without_schema_is_published_as_an_object() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "schemaless.example.com";
-        define(three, &definition(GROUP, &[("v1", any_fields())])).await;
+        define(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
         let name = model(GROUP, "v1");
         let kind = json!([{"group": GROUP, "version": "v1", "kind": "Test-Thing"}]);
         let expected = json!({"type": "object", "x-kubernetes-group-version-kind": kind});
-        wait_for_definitions(three, 3, |definitions| definitions[&name] == expected).await;
-        check_any_fields(three, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
-        assert_eq!(explain(three, GROUP, "v1", &[]).await.as_deref(), Some(""));
+        wait_for_definitions(cluster, 3, |definitions| definitions[&name] == expected).await;
+        check_any_fields(cluster, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
+        assert_eq!(explain(cluster, GROUP, "v1", &[]).await.as_deref(), Some(""));
     });
 }
 
 #[test]
 fn unknown_fields_are_kept_at_the_root() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "open-root.example.com";
-        let mut schema = bars();
+        let mut schema = nested_schema();
         schema["x-kubernetes-preserve-unknown-fields"] = true.into();
-        define(three, &definition(GROUP, &[("v1", schema)])).await;
+        define(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let name = model(GROUP, "v1");
-        wait_for_definitions(three, 3, |definitions| {
+        wait_for_definitions(cluster, 3, |definitions| {
             definitions[&name]["type"] == "object" && definitions[&name]["properties"].is_null()
         })
         .await;
-        check_any_fields(three, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
-        assert_eq!(explain(three, GROUP, "v1", &[]).await.as_deref(), Some("A thing for tests."));
+        check_any_fields(cluster, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
+        assert_eq!(explain(cluster, GROUP, "v1", &[]).await.as_deref(), Some("A thing for tests."));
     });
 }
 
 #[test]
-fn unknown_fields_are_kept_inside() {
-    run(async |three| {
+fn unknown_fields_are_kept_in_a_nested_object() {
+    run(async |cluster| {
         const GROUP: &str = "open-spec.example.com";
-        let mut schema = bars();
+        let mut schema = nested_schema();
         schema["properties"]["spec"]["x-kubernetes-preserve-unknown-fields"] = true.into();
-        define(three, &definition(GROUP, &[("v1", schema)])).await;
+        define(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let name = model(GROUP, "v1");
-        wait_for_definitions(three, 3, |definitions| {
+        wait_for_definitions(cluster, 3, |definitions| {
             let fields = &definitions[&name]["properties"];
             fields["spec"].is_object() && fields["spec"]["properties"].is_null() && fields["status"].is_object()
         })
         .await;
-        check_any_fields(three, GROUP, json!({"spec": {"b": [{"c": "d"}]}})).await;
-        let refused = create_strictly(three, GROUP, &thing(GROUP, "v1", "b", json!({"other": 1}))).await;
-        assert_eq!(refused.0, 400, "{}", refused.1);
-        assert_eq!(explain(three, GROUP, "v1", &["spec", "bars"]).await.as_deref(), Some("The bars of the thing."));
+        check_any_fields(cluster, GROUP, json!({"spec": {"b": [{"c": "d"}]}})).await;
+        let response = create_strictly(cluster, GROUP, &thing(GROUP, "v1", "b", json!({"other": 1}))).await;
+        assert_eq!(response.0, 400, "{}", response.1);
+        assert_eq!(explain(cluster, GROUP, "v1", &["spec", "bars"]).await.as_deref(), Some("The bars of the thing."));
     });
 }
 
 /// Creates definitions and waits until each of their versions is published.
-async fn check_published(three: &TestCluster, definitions: Vec<Value>) {
+async fn check_published(cluster: &TestCluster, definitions: Vec<Value>) {
     let mut models = Vec::new();
     for definition in &definitions {
-        define(three, definition).await;
+        define(cluster, definition).await;
         let (group, kind) = (definition["spec"]["group"].clone(), definition["spec"]["names"]["kind"].clone());
         for version in definition["spec"]["versions"].as_array().expect("versions") {
             let model = model(group.as_str().expect("a group"), version["name"].as_str().expect("a name"));
             models.push(model.replace("Test-Thing", kind.as_str().expect("a kind")));
         }
     }
-    wait_for_definitions(three, 3, |definitions| {
+    wait_for_definitions(cluster, 3, |definitions| {
         models.iter().all(|model| definitions[model]["properties"]["spec"].is_object())
     })
     .await;
@@ -194,62 +194,62 @@ fn renamed(mut definition: Value, plural: &str, kind: &str) -> Value {
 
 #[test]
 fn definitions_of_different_groups_are_published() {
-    run(async |three| {
+    run(async |cluster| {
         let groups = ["first-group.example.com", "second-group.example.com"];
-        check_published(three, groups.map(|group| definition(group, &[("v1", bars())])).into()).await;
+        check_published(cluster, groups.map(|group| definition(group, &[("v1", nested_schema())])).into()).await;
     });
 }
 
 #[test]
 fn definitions_of_different_versions_are_published() {
-    run(async |three| {
-        let one = definition("versions.example.com", &[("v2", bars()), ("v3", bars())]);
+    run(async |cluster| {
+        let multi_version = definition("versions.example.com", &[("v2", nested_schema()), ("v3", nested_schema())]);
         let others = ["v4", "v5"].map(|version| {
-            let definition = definition("shared.example.com", &[(version, bars())]);
+            let definition = definition("shared.example.com", &[(version, nested_schema())]);
             renamed(definition, &format!("things-{version}"), &format!("Thing-{version}"))
         });
-        check_published(three, [vec![one], others.into()].concat()).await;
+        check_published(cluster, [vec![multi_version], others.into()].concat()).await;
     });
 }
 
 #[test]
 fn definitions_of_different_kinds_are_published() {
-    run(async |three| {
+    run(async |cluster| {
         let kinds = [("cats", "Cat"), ("dogs", "Dog")];
-        let definition = || definition("kinds.example.com", &[("v1", bars())]);
-        check_published(three, kinds.map(|(plural, kind)| renamed(definition(), plural, kind)).into()).await;
+        let definition = || definition("kinds.example.com", &[("v1", nested_schema())]);
+        check_published(cluster, kinds.map(|(plural, kind)| renamed(definition(), plural, kind)).into()).await;
     });
 }
 
 #[test]
 fn a_renamed_version_is_published_under_its_new_name() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "renamed.example.com";
-        let path = define(three, &definition(GROUP, &[("v2", bars()), ("v3", bars())])).await;
+        let path = define(cluster, &definition(GROUP, &[("v2", nested_schema()), ("v3", nested_schema())])).await;
         let [v2, v3, v4] = ["v2", "v3", "v4"].map(|version| model(GROUP, version));
-        let is_there = |definitions: &Value, name: &str| definitions.get(name).is_some();
-        wait_for_definitions(three, 3, |all| is_there(all, &v2) && is_there(all, &v3)).await;
-        let place = "/spec/versions/1/name";
+        let contains = |definitions: &Value, name: &str| definitions.get(name).is_some();
+        wait_for_definitions(cluster, 3, |all| contains(all, &v2) && contains(all, &v3)).await;
+        let pointer = "/spec/versions/1/name";
         let patch =
-            json!([{"op": "test", "path": place, "value": "v3"}, {"op": "replace", "path": place, "value": "v4"}]);
-        let changed = three.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
+            json!([{"op": "test", "path": pointer, "value": "v3"}, {"op": "replace", "path": pointer, "value": "v4"}]);
+        let changed = cluster.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
         assert_eq!(changed.code, 200, "{}", changed.json);
-        wait_for_definitions(three, 3, |all| is_there(all, &v2) && is_there(all, &v4) && !is_there(all, &v3)).await;
+        wait_for_definitions(cluster, 3, |all| contains(all, &v2) && contains(all, &v4) && !contains(all, &v3)).await;
     });
 }
 
 #[test]
 fn a_version_that_is_not_served_is_not_published() {
-    run(async |three| {
+    run(async |cluster| {
         const GROUP: &str = "unserved.example.com";
-        let path = define(three, &definition(GROUP, &[("v5", bars()), ("v6", bars())])).await;
-        let before = three.get(&path).await;
+        let path = define(cluster, &definition(GROUP, &[("v5", nested_schema()), ("v6", nested_schema())])).await;
+        let before = cluster.get(&path).await;
         let mut changed = before.json.clone();
         changed["spec"]["versions"][1]["served"] = false.into();
-        let updated = three.put(&path, &changed).await;
+        let updated = cluster.put(&path, &changed).await;
         assert_eq!(updated.code, 200, "{}", updated.json);
         assert!(updated.revision() > before.revision());
         let [v5, v6] = ["v5", "v6"].map(|version| model(GROUP, version));
-        wait_for_definitions(three, 3, |all| all.get(&v5).is_some() && all.get(&v6).is_none()).await;
+        wait_for_definitions(cluster, 3, |all| all.get(&v5).is_some() && all.get(&v6).is_none()).await;
     });
 }

@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Number of inputs in a short run.
-const SHORT: u64 = 4_000;
+const SHORT_RUN_INPUTS: u64 = 4_000;
 
 /// The keys, accounts and authenticators for the inputs.
 struct Fixture {
     keys: ClusterKeys,
-    assembly: Authentication,
+    authentication: Authentication,
     objects: Arc<dyn Lister>,
     now: i64,
 }
@@ -27,40 +27,40 @@ struct Fixture {
 /// Reads an input and returns a description of the result.
 type Reader = fn(&Fixture, &[u8]) -> String;
 
-fn request(place: &Fixture, read: kybern_authn::Result<CertificateRequest>) -> String {
-    let request = match read {
+fn check_request(fixture: &Fixture, parsed: kybern_authn::Result<CertificateRequest>) -> String {
+    let request = match parsed {
         Ok(request) => request,
         Err(e) => return e.to_string(),
     };
     let (usages, node) = (["client auth".to_owned()], UserInfo { name: "system:node:a".into(), ..UserInfo::default() });
-    let mut said = String::new();
+    let mut description = String::new();
     for name in ["kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving", "legacy-unknown"] {
         let signer = Signer::from_name(&format!("kubernetes.io/{name}")).expect("a signer");
-        said += &result_text(signer.check(&request, &usages));
-        said += &format!("{:?}", signer.approval(&request, &usages, &node));
+        description += &result_text(signer.check(&request, &usages));
+        description += &format!("{:?}", signer.approval(&request, &usages, &node));
     }
-    let (at, hour) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
+    let (start, hour) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
     let usages = Usages::parse(&usages).expect("usages");
-    if let Ok(signed) = request.sign(&place.keys.client_ca, &usages, at, hour) {
+    if let Ok(signed) = request.sign(&fixture.keys.client_ca, &usages, start, hour) {
         let chain: Vec<Vec<u8>> = certificates(&signed).expect("ours").iter().map(|c| c.to_vec()).collect();
-        let outcome = certificate(place, &chain);
+        let outcome = authenticate_chain(fixture, &chain);
         // The signed data must be the data that was checked.
         if let AuthOutcome::Authenticated(user) = &outcome {
             assert_eq!(Some(user.name.as_str()), request.common_name());
             assert!(request.organizations.iter().all(|o| user.is_in(o)));
         }
-        said += &format!("{outcome:?}");
+        description += &format!("{outcome:?}");
     }
-    said
+    description
 }
 
-fn certificate(place: &Fixture, chain: &[Vec<u8>]) -> AuthOutcome {
-    let credentials = Credentials { chain, now: place.now, path: "/api", ..Credentials::default() };
-    place.assembly.authenticator.authenticate(&credentials, place.objects.as_ref())
+fn authenticate_chain(fixture: &Fixture, chain: &[Vec<u8>]) -> AuthOutcome {
+    let credentials = Credentials { chain, now: fixture.now, path: "/api", ..Credentials::default() };
+    fixture.authentication.authenticator.authenticate(&credentials, fixture.objects.as_ref())
 }
 
-fn shown(place: &Fixture, chain: &[Vec<u8>]) -> String {
-    match certificate(place, chain) {
+fn check_chain(fixture: &Fixture, chain: &[Vec<u8>]) -> String {
+    match authenticate_chain(fixture, chain) {
         AuthOutcome::Authenticated(user) => {
             assert_eq!(user.name, "kybern-admin", "nobody else was ever signed");
             "known".into()
@@ -69,10 +69,10 @@ fn shown(place: &Fixture, chain: &[Vec<u8>]) -> String {
     }
 }
 
-fn token(place: &Fixture, bytes: &[u8]) -> String {
+fn token(fixture: &Fixture, bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
-    let credentials = Credentials { bearer: Some(&text), now: place.now, path: "/api", ..Credentials::default() };
-    match place.assembly.authenticator.authenticate(&credentials, place.objects.as_ref()) {
+    let credentials = Credentials { bearer: Some(&text), now: fixture.now, path: "/api", ..Credentials::default() };
+    match fixture.authentication.authenticator.authenticate(&credentials, fixture.objects.as_ref()) {
         AuthOutcome::Authenticated(user) => {
             assert_eq!(user.name, "system:serviceaccount:default:web", "nobody else has a token");
             "known".into()
@@ -81,20 +81,20 @@ fn token(place: &Fixture, bytes: &[u8]) -> String {
     }
 }
 
-const REQUEST: Reader = |place, bytes| request(place, CertificateRequest::from_pem(bytes));
-const REQUEST_DER: Reader = |place, bytes| request(place, CertificateRequest::from_der(bytes));
-const CERTIFICATES: Reader = |place, bytes| match certificates(&String::from_utf8_lossy(bytes)) {
-    Ok(list) => shown(place, &list.iter().map(|c| c.to_vec()).collect::<Vec<_>>()),
+const REQUEST: Reader = |fixture, bytes| check_request(fixture, CertificateRequest::from_pem(bytes));
+const REQUEST_DER: Reader = |fixture, bytes| check_request(fixture, CertificateRequest::from_der(bytes));
+const CERTIFICATES: Reader = |fixture, bytes| match certificates(&String::from_utf8_lossy(bytes)) {
+    Ok(list) => check_chain(fixture, &list.iter().map(|c| c.to_vec()).collect::<Vec<_>>()),
     Err(e) => e.to_string(),
 };
-const CHAIN: Reader = |place, bytes| shown(place, &[bytes.to_vec()]);
+const CHAIN: Reader = |fixture, bytes| check_chain(fixture, &[bytes.to_vec()]);
 const KUBECONFIG: Reader = |_, bytes| match Kubeconfig::parse(&String::from_utf8_lossy(bytes)) {
     Ok(config) => result_text(config.http_config()),
     Err(e) => e.to_string(),
 };
 const JOIN: Reader = |_, bytes| result_text(String::from_utf8_lossy(bytes).parse::<JoinToken>());
 const BUNDLE: Reader = |_, bytes| result_text(ClusterKeys::from_bundle(&String::from_utf8_lossy(bytes)));
-const SEALED: Reader = |place, bytes| match place.keys.sealing.open(bytes, b"here") {
+const SEALED: Reader = |fixture, bytes| match fixture.keys.sealing.open(bytes, b"here") {
     Ok(plain) => {
         assert_eq!(plain, b"a secret", "what opens is what was sealed");
         "opened".into()
@@ -102,13 +102,14 @@ const SEALED: Reader = |place, bytes| match place.keys.sealing.open(bytes, b"her
     Err(e) => e.to_string(),
 };
 
-/// Returns a correctly signed certificate request in which `word` has changed the valid names.
-fn asked(mut word: impl FnMut(&str) -> String) -> Vec<u8> {
-    let names: Vec<String> = (0..2).map(|_| word("a.example")).filter(|n| n.is_ascii() && !n.is_empty()).collect();
+/// Returns a correctly signed certificate request in which `change_name` has changed the valid names.
+fn signed_request(mut change_name: impl FnMut(&str) -> String) -> Vec<u8> {
+    let names: Vec<String> =
+        (0..2).map(|_| change_name("a.example")).filter(|n| n.is_ascii() && !n.is_empty()).collect();
     let mut params = rcgen::CertificateParams::new(names).unwrap_or_default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(rcgen::DnType::CommonName, word("system:node:a"));
-    params.distinguished_name.push(rcgen::DnType::OrganizationName, word("system:nodes"));
+    params.distinguished_name.push(rcgen::DnType::CommonName, change_name("system:node:a"));
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, change_name("system:nodes"));
     let key = rcgen::KeyPair::from_pem(&new_key_pem().expect("a key")).expect("a key");
     params.serialize_request(&key).map(|r| r.der().to_vec()).unwrap_or_default()
 }
@@ -116,34 +117,34 @@ fn asked(mut word: impl FnMut(&str) -> String) -> Vec<u8> {
 /// Returns a token with changed parts under the original signature.
 fn forged(token: &[u8], random: &mut Random) -> Vec<u8> {
     use base64::Engine as _;
-    let code = base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    let base64url = base64::engine::general_purpose::URL_SAFE_NO_PAD;
     let text = String::from_utf8_lossy(token);
     let mut parts: Vec<String> = text.split('.').map(str::to_owned).collect();
-    let at = random.below(parts.len().min(2));
-    let decoded = code.decode(&parts[at]).unwrap_or_default();
+    let index = random.below(parts.len().min(2));
+    let decoded = base64url.decode(&parts[index]).unwrap_or_default();
     let mut tree: Value = serde_json::from_slice(&decoded).unwrap_or_else(|_| json!({"alg": "none"}));
     mutate::tree(
         &mut tree,
         &json!({"alg": "none", "typ": "JWT", "sub": "system:serviceaccount:kube-system:x"}),
         random,
     );
-    parts[at] = code.encode(tree.to_string());
+    parts[index] = base64url.encode(tree.to_string());
     parts.join(".").into_bytes()
 }
 
-async fn fixture() -> (Fixture, Vec<Sample<Reader>>) {
+async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
     let start: jiff::Timestamp = START.parse().expect("a time");
     let keys = ClusterKeys::create(start).expect("keys");
-    let assembly = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly");
-    let world = Builder::default().issuer(assembly.issuer.clone()).start().await;
+    let authentication = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly");
+    let test_server = Builder::default().issuer(authentication.issuer.clone()).start().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    world.call("POST", accounts, &json!({"metadata": {"name": "web"}})).await;
-    let minted = world.call("POST", &format!("{accounts}/web/token"), &json!({"spec": {}})).await.json();
+    test_server.call("POST", accounts, &json!({"metadata": {"name": "web"}})).await;
+    let minted = test_server.call("POST", &format!("{accounts}/web/token"), &json!({"spec": {}})).await.json();
     let minted = minted["status"]["token"].as_str().expect("a token").to_owned();
 
     let admin = keys.admin_certificate(start).expect("issued");
     let der = certificates(&admin.chain).expect("a chain").remove(0).to_vec();
-    let request = asked(str::to_owned);
+    let request = signed_request(str::to_owned);
     let pem = format!(
         "-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n",
         base64::Engine::encode(&base64::engine::general_purpose::STANDARD, &request)
@@ -163,31 +164,38 @@ async fn fixture() -> (Fixture, Vec<Sample<Reader>>) {
         ("a server's keys", BUNDLE, keys.to_bundle().expect("a bundle").into_bytes()),
         ("a sealed value", SEALED, sealed),
     ];
-    (Fixture { keys, assembly, objects: world.server.lister(), now: start.as_second() + 60 }, Sample::table(seeds))
+    (
+        Fixture { keys, authentication, objects: test_server.server.lister(), now: start.as_second() + 60 },
+        Sample::table(seeds),
+    )
 }
 
 #[tokio::test]
-async fn credentials_are_read_or_refused() {
-    let (place, seeds) = fixture().await;
+async fn credentials_are_accepted_or_rejected() {
+    let (fixture, seeds) = set_up().await;
     for seed in &seeds {
-        let said = (seed.read)(&place, &seed.bytes);
-        assert!(!said.contains("malformed") && !said.contains("Rejected"), "{}: {said}", seed.target_name);
+        let description = (seed.read)(&fixture, &seed.bytes);
+        assert!(
+            !description.contains("malformed") && !description.contains("Rejected"),
+            "{}: {description}",
+            seed.target_name
+        );
     }
-    let mut run = Run::new(SHORT, seeds);
+    let mut run = Run::new(SHORT_RUN_INPUTS, seeds);
     while run.should_continue() {
         let (mut input, other) = (run.pick(), run.pick());
         let random = &mut run.random;
         match input.target_name {
             "a token" if random.one_in(2) => input.bytes = forged(&input.bytes, random),
-            "a request in DER" if random.one_in(2) => input.bytes = asked(|good| mutate::text(good, random)),
+            "a request in DER" if random.one_in(2) => input.bytes = signed_request(|good| mutate::text(good, random)),
             _ => mutate::bytes(&mut input.bytes, &other.bytes, random),
         }
-        let answer = {
-            let _watched = ExecutionGuard::new(input.target_name, &input.bytes);
-            (input.read)(&place, &input.bytes)
+        let outcome = {
+            let _guard = ExecutionGuard::new(input.target_name, &input.bytes);
+            (input.read)(&fixture, &input.bytes)
         };
-        let answer = format!("{}: {answer}", input.target_name);
-        run.learn(input, &answer);
+        let outcome = format!("{}: {outcome}", input.target_name);
+        run.learn(input, &outcome);
     }
     run.report("credentials", 20);
 }

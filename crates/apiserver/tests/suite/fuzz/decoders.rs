@@ -13,54 +13,54 @@ use kybern_fuzz::{ExecutionGuard, Random, mutate};
 use serde_json::{Value, json};
 
 /// Number of inputs in a short run.
-const SHORT: u64 = 3_000;
+const SHORT_RUN_INPUTS: u64 = 3_000;
 
 #[test]
-fn decoders_take_anything() {
-    let mut run = run(SHORT);
+fn decoders_handle_arbitrary_input() {
+    let mut run = run(SHORT_RUN_INPUTS);
     while run.should_continue() {
         let (mut input, other) = (run.pick(), run.pick());
-        let answer = match run.random.below(8) {
+        let outcome = match run.random.below(8) {
             0 | 1 => {
                 mutate::tree(&mut input.tree, &other.tree, &mut run.random);
                 let bytes = input.tree.to_string().into_bytes();
-                body(&input, BodyType::Json, &bytes)
+                check_body(&input, BodyType::Json, &bytes)
             }
             2 => {
                 let mut bytes = input.tree.to_string().into_bytes();
                 mutate::bytes(&mut bytes, other.tree.to_string().as_bytes(), &mut run.random);
-                body(&input, BodyType::Json, &bytes)
+                check_body(&input, BodyType::Json, &bytes)
             }
             3 => {
                 mutate::tree(&mut input.tree, &other.tree, &mut run.random);
                 let bytes = codec::to_yaml(&input.tree).expect("YAML").into_bytes();
-                body(&input, BodyType::Yaml, &bytes)
+                check_body(&input, BodyType::Yaml, &bytes)
             }
             4 => {
                 let mut bytes = codec::to_yaml(&input.tree).expect("YAML").into_bytes();
                 mutate::bytes(&mut bytes, b"&a *a - : [{}]|>!!binary\n  \t#%@`", &mut run.random);
-                body(&input, BodyType::Yaml, &bytes)
+                check_body(&input, BodyType::Yaml, &bytes)
             }
             5 => {
                 mutate::bytes(&mut input.bytes, &other.bytes, &mut run.random);
                 let bytes = input.bytes.clone();
-                body(&input, BodyType::Protobuf, &bytes)
+                check_body(&input, BodyType::Protobuf, &bytes)
             }
             6 => {
                 mutate::tree(&mut input.tree, &other.tree, &mut run.random);
-                config(&input)
+                check_apply_config(&input)
             }
-            _ => words(&input, &mut run.random),
+            _ => check_text_parsers(&input, &mut run.random),
         };
-        run.learn(input, &answer);
+        run.learn(input, &outcome);
     }
     run.report("decoders", 20);
 }
 
 /// Decodes a body and runs every step before it is stored.
-fn body(input: &Input, media: BodyType, bytes: &[u8]) -> String {
+fn check_body(input: &Input, media: BodyType, bytes: &[u8]) -> String {
     let def = input.def;
-    let _watched = ExecutionGuard::new(&def.kind, bytes);
+    let _guard = ExecutionGuard::new(&def.kind, bytes);
     let version = def.served.last().expect("a version");
     let tree = match codec::decode_body(media, bytes, def, version, FieldValidation::Warn) {
         Ok(decoded) => decoded.tree,
@@ -92,32 +92,32 @@ fn body(input: &Input, media: BodyType, bytes: &[u8]) -> String {
         },
         "what is read is what was written"
     );
-    through_protobuf(input, &new);
+    check_protobuf_round_trip(input, &new);
     causes.first().map_or_else(|| format!("accepted {}", def.kind), |c| format!("{} {}", c.field, c.message))
 }
 
 /// Accepted input must have a protobuf form, and must not change in a second round trip.
-fn through_protobuf(input: &Input, tree: &Value) {
+fn check_protobuf_round_trip(input: &Input, tree: &Value) {
     let (def, version) = (input.def, &input.def.served[0]);
-    let there = |tree: Value| {
+    let round_trip = |tree: Value| {
         let complete = codec::served_tree(def, version, tree).to_string();
         let Ok(Some(bytes)) = codec::to_protobuf(complete.as_bytes()) else { return None };
-        let back = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict);
-        Some(back.expect("a message of ours is read").tree)
+        let decoded = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict);
+        Some(decoded.expect("a message of ours is read").tree)
     };
-    if let Some(once) = there(tree.clone()) {
-        assert_eq!(there(once.clone()), Some(once), "{}", def.kind);
+    if let Some(once) = round_trip(tree.clone()) {
+        assert_eq!(round_trip(once.clone()), Some(once), "{}", def.kind);
     }
 }
 
-fn config(input: &Input) -> String {
+fn check_apply_config(input: &Input) -> String {
     let mut tree = input.tree.clone();
     if let Some(object) = tree.as_object_mut() {
         object.insert("kind".into(), input.def.kind.as_str().into());
         object.insert("apiVersion".into(), input.def.api_version(&input.def.served[0]).into());
     }
     let text = codec::to_yaml(&tree).expect("YAML");
-    let _watched = ExecutionGuard::new("an apply", text.as_bytes());
+    let _guard = ExecutionGuard::new("an apply", text.as_bytes());
     match codec::decode_config(text.as_bytes(), input.def, &input.def.served[0], FieldValidation::Strict) {
         Ok(decoded) => format!("apply {}", decoded.warnings.len()),
         Err(status) => {
@@ -129,8 +129,8 @@ fn config(input: &Input) -> String {
 }
 
 /// Fuzzes the parsers of small text languages.
-fn words(input: &Input, random: &mut Random) -> String {
-    const GOOD: &[&str] = &[
+fn check_text_parsers(input: &Input, random: &mut Random) -> String {
+    const VALID_TEXTS: &[&str] = &[
         "a=b,c in (d,e),!f",
         "a>5,b<6,c!=d",
         "metadata.name=x,metadata.namespace!=y",
@@ -145,38 +145,38 @@ fn words(input: &Input, random: &mut Random) -> String {
         "a/b",
         "10.0.0.0/8",
     ];
-    let text = mutate::text(random.of::<&str>(GOOD), random);
+    let text = mutate::text(random.of::<&str>(VALID_TEXTS), random);
     let text = mutate::text(&text, random);
-    let _watched = ExecutionGuard::new("words", text.as_bytes());
+    let _guard = ExecutionGuard::new("words", text.as_bytes());
     let labels = Selector::parse(&text);
     let fields = FieldSelector::parse(input.def, &text);
     let quantity = text.parse::<Quantity>();
     if let Ok(quantity) = &quantity {
-        let again: Quantity = quantity.to_string().parse().expect("its own form");
-        assert_eq!(again, *quantity, "{text}");
-        assert_eq!(again.to_string(), quantity.to_string(), "{text}");
+        let reparsed: Quantity = quantity.to_string().parse().expect("its own form");
+        assert_eq!(reparsed, *quantity, "{text}");
+        assert_eq!(reparsed.to_string(), quantity.to_string(), "{text}");
     }
     if let Ok(selector) = &labels {
-        let again = Selector::parse(&selector.to_string()).expect("its own form");
-        assert_eq!(again.to_string(), selector.to_string(), "{text}");
+        let reparsed = Selector::parse(&selector.to_string()).expect("its own form");
+        assert_eq!(reparsed.to_string(), selector.to_string(), "{text}");
     }
-    let at = time::parse(&text);
+    let timestamp = time::parse(&text);
     let schedule = Schedule::parse(&text);
     if let (Ok(schedule), Ok(zone)) = (&schedule, time_zone("Europe/Berlin")) {
         let next = schedule.next(jiff::Timestamp::UNIX_EPOCH, &zone);
-        assert!(next.is_none_or(|at| at > jiff::Timestamp::UNIX_EPOCH), "{text}");
+        assert!(next.is_none_or(|timestamp| timestamp > jiff::Timestamp::UNIX_EPOCH), "{text}");
     }
     let object =
         Selector::from_object(Some(&json!({"matchExpressions": [{"key": text, "operator": "In", "values": [text]}]})));
-    let told = |e: Option<String>| e.unwrap_or_else(|| "fine".into());
+    let describe = |e: Option<String>| e.unwrap_or_else(|| "fine".into());
     format!(
         "{} | {} | {} | {} | {} | {} | {}",
-        told(labels.err()),
-        told(fields.err()),
-        told(quantity.err().map(|e| e.to_string())),
-        at.is_some(),
-        told(schedule.err()),
-        told(object.err()),
+        describe(labels.err()),
+        describe(fields.err()),
+        describe(quantity.err().map(|e| e.to_string())),
+        timestamp.is_some(),
+        describe(schedule.err()),
+        describe(object.err()),
         time_zone(&text).is_ok(),
     )
 }

@@ -20,15 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Number of inputs in a short run.
-const SHORT: u64 = 2_000;
+const SHORT_RUN_INPUTS: u64 = 2_000;
 
 /// Responses by path.
 #[derive(Default)]
 struct ExternalServer(Mutex<BTreeMap<String, Vec<u8>>>);
 
 impl ExternalServer {
-    fn set_response(&self, path: &str, answer: &[u8]) {
-        self.0.lock().insert(path.to_owned(), answer.to_vec());
+    fn set_response(&self, path: &str, body: &[u8]) {
+        self.0.lock().insert(path.to_owned(), body.to_vec());
     }
     fn response(&self, url: &str) -> HttpFuture<'static> {
         let path = url.splitn(4, '/').nth(3).unwrap_or_default();
@@ -58,7 +58,7 @@ enum ResponseKind {
 
 struct Fixture {
     world: TestServer,
-    party: Arc<ExternalServer>,
+    external_server: Arc<ExternalServer>,
     issuer: Issuer,
     now: i64,
 }
@@ -80,15 +80,20 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 impl Fixture {
     async fn new() -> Self {
-        let (party, issuer) = (Arc::new(ExternalServer::default()), Issuer::start().await);
+        let (external_server, issuer) = (Arc::new(ExternalServer::default()), Issuer::start().await);
         let settings = image_policy(&json!({"imagePolicy": {"kubeConfigFile": "unused"}})).expect("settings");
-        let policy = ImagePolicy::new(settings, "https://hook.example/images", party.clone());
-        let switch = |s: &mut kybern_admission::ChainOptions| {
+        let policy = ImagePolicy::new(settings, "https://hook.example/images", external_server.clone());
+        let enable_plugin = |s: &mut kybern_admission::ChainOptions| {
             s.enable = vec!["ImagePolicyWebhook".into()];
             s.image_policy = Some(policy);
         };
-        let world = Builder::default().admission(switch).start().await;
-        Self { world, party, issuer, now: START.parse::<jiff::Timestamp>().expect("a time").as_second() }
+        let server = Builder::default().admission(enable_plugin).start().await;
+        Self {
+            world: server,
+            external_server,
+            issuer,
+            now: START.parse::<jiff::Timestamp>().expect("a time").as_second(),
+        }
     }
 
     /// Returns valid responses.
@@ -108,51 +113,54 @@ impl Fixture {
         ]
     }
 
-    async fn decide(&self, what: ResponseKind, tree: &Value, bytes: &[u8], number: u64) -> String {
-        match what {
-            ResponseKind::Discovery | ResponseKind::Keys | ResponseKind::Claims => self.issued(what, tree, bytes).await,
+    async fn decide(&self, response_kind: ResponseKind, tree: &Value, bytes: &[u8], number: u64) -> String {
+        match response_kind {
+            ResponseKind::Discovery | ResponseKind::Keys | ResponseKind::Claims => {
+                self.authenticate_oidc(response_kind, tree, bytes).await
+            }
             ResponseKind::Token => {
-                self.party.set_response("/token", bytes);
+                self.external_server.set_response("/token", bytes);
                 let audiences = ["api".to_owned()];
                 let url = "https://hook.example/token";
-                let tokens = WebhookAuthenticator::new(url, &audiences, Duration::from_secs(60), self.party.clone());
+                let tokens =
+                    WebhookAuthenticator::new(url, &audiences, Duration::from_secs(60), self.external_server.clone());
                 self.authenticate(&tokens, "t").await
             }
-            ResponseKind::Access => self.access(bytes).await,
+            ResponseKind::Access => self.authorize_by_webhook(bytes).await,
             ResponseKind::Images => {
-                self.party.set_response("/images", bytes);
+                self.external_server.set_response("/images", bytes);
                 let mut pod = objects::pod("a");
                 pod["spec"]["containers"][0]["image"] = format!("i{number}").into();
                 let path = "/api/v1/namespaces/default/pods?dryRun=All";
-                let answer = self.world.call("POST", path, &pod).await;
-                assert!(matches!(answer.code, 201 | 403), "{}", answer.text());
-                answer.json()["message"].to_string().replace('"', "")
+                let body = self.world.call("POST", path, &pod).await;
+                assert!(matches!(body.code, 201 | 403), "{}", body.text());
+                body.json()["message"].to_string().replace('"', "")
             }
         }
     }
 
-    async fn issued(&self, what: ResponseKind, tree: &Value, bytes: &[u8]) -> String {
+    async fn authenticate_oidc(&self, response_kind: ResponseKind, tree: &Value, bytes: &[u8]) -> String {
         for (path, (_, page)) in self.issuer.pages.lock().iter() {
-            self.party.set_response(path, page.as_bytes());
+            self.external_server.set_response(path, page.as_bytes());
         }
-        match what {
-            ResponseKind::Discovery => self.party.set_response(DISCOVERY, bytes),
-            ResponseKind::Keys => self.party.set_response("/keys", bytes),
+        match response_kind {
+            ResponseKind::Discovery => self.external_server.set_response(DISCOVERY, bytes),
+            ResponseKind::Keys => self.external_server.set_response("/keys", bytes),
             _ => {}
         }
-        let claims = if what == ResponseKind::Claims { tree.clone() } else { self.issuer.claims("jane") };
-        let way = |_: &str| Ok::<_, String>(self.party.clone() as Arc<dyn HttpClient>);
-        let oidc = OidcAuthenticator::new(self.issuer.believed(""), way).expect("an authenticator");
+        let claims = if response_kind == ResponseKind::Claims { tree.clone() } else { self.issuer.claims("jane") };
+        let client_for = |_: &str| Ok::<_, String>(self.external_server.clone() as Arc<dyn HttpClient>);
+        let oidc = OidcAuthenticator::new(self.issuer.believed(""), client_for).expect("an authenticator");
         self.authenticate(&oidc, &self.issuer.sign(&claims)).await
     }
 
-    async fn authenticate(&self, by: &dyn Authenticator, token: &str) -> String {
+    async fn authenticate(&self, authenticator: &dyn Authenticator, token: &str) -> String {
         let credentials = Credentials { bearer: Some(token), now: self.now, path: "/api", ..Credentials::default() };
         let objects = self.world.server.lister();
-        if by.authenticate(&credentials, objects.as_ref()) == AuthOutcome::Pending {
-            by.resolve_pending(&credentials, objects.as_ref()).await;
+        if authenticator.authenticate(&credentials, objects.as_ref()) == AuthOutcome::Pending {
+            authenticator.resolve_pending(&credentials, objects.as_ref()).await;
         }
-        match by.authenticate(&credentials, objects.as_ref()) {
+        match authenticator.authenticate(&credentials, objects.as_ref()) {
             AuthOutcome::Authenticated(user) => {
                 assert!(!user.name.is_empty(), "a user without a name");
                 "known".into()
@@ -161,46 +169,47 @@ impl Fixture {
         }
     }
 
-    async fn access(&self, bytes: &[u8]) -> String {
-        self.party.set_response("/access", bytes);
+    async fn authorize_by_webhook(&self, bytes: &[u8]) -> String {
+        self.external_server.set_response("/access", bytes);
         let clock = Arc::new(FixedClock::new(START.parse().expect("a time")));
         let settings = WebhookSettings { fails_closed: true, ..WebhookSettings::new("hook", "".into()) };
-        let webhook = WebhookAuthorizer::new(settings, "https://hook.example/access", self.party.clone(), clock);
-        let standard = UnionAuthorizer::with(vec![AuthorizerKind::Webhook(webhook)]);
+        let webhook =
+            WebhookAuthorizer::new(settings, "https://hook.example/access", self.external_server.clone(), clock);
+        let authorizer = UnionAuthorizer::with(vec![AuthorizerKind::Webhook(webhook)]);
         let user = UserInfo { name: "jane".into(), ..UserInfo::default() };
-        let asked = Attributes { user, verb: "get".into(), path: "/x".into(), ..Attributes::default() };
+        let attributes = Attributes { user, verb: "get".into(), path: "/x".into(), ..Attributes::default() };
         let objects = self.world.server.lister();
-        assert_eq!(standard.authorize(&asked, objects.as_ref()), Decision::Pending);
-        standard.resolve_pending(&asked, objects.as_ref()).await;
-        let decision = standard.authorize(&asked, objects.as_ref());
+        assert_eq!(authorizer.authorize(&attributes, objects.as_ref()), Decision::Pending);
+        authorizer.resolve_pending(&attributes, objects.as_ref()).await;
+        let decision = authorizer.authorize(&attributes, objects.as_ref());
         assert_ne!(decision, Decision::Pending, "there is a decision, whatever was said");
         if matches!(decision, Decision::Allow(_)) {
-            let said: Review = serde_json::from_slice(bytes).expect("only JSON allows");
-            assert!(said.status.allowed && said.status.denied != Some(true));
+            let review: Review = serde_json::from_slice(bytes).expect("only JSON allows");
+            assert!(review.status.allowed && review.status.denied != Some(true));
         }
         format!("{decision:?}")
     }
 }
 
 #[tokio::test]
-async fn answers_from_outside_lead_to_a_decision() {
-    let place = Fixture::new().await;
-    let mut run = Run::new(SHORT, place.seeds());
+async fn external_responses_always_lead_to_a_decision() {
+    let fixture = Fixture::new().await;
+    let mut run = Run::new(SHORT_RUN_INPUTS, fixture.seeds());
     let mut number = 0;
     while run.should_continue() {
-        let ((what, mut tree), (_, other)) = (run.pick(), run.pick());
+        let ((response_kind, mut tree), (_, other)) = (run.pick(), run.pick());
         mutate::tree(&mut tree, &other, &mut run.random);
         let mut bytes = tree.to_string().into_bytes();
         if run.random.one_in(3) {
             mutate::bytes(&mut bytes, other.to_string().as_bytes(), &mut run.random);
         }
         number += 1;
-        let answer = {
-            let _watched = ExecutionGuard::new("an answer from outside", &bytes);
-            place.decide(what, &tree, &bytes, number).await
+        let body = {
+            let _guard = ExecutionGuard::new("an answer from outside", &bytes);
+            fixture.decide(response_kind, &tree, &bytes, number).await
         };
-        let kind = char::from(b'a' + what as u8);
-        run.learn((what, tree), &format!("{kind}: {answer}"));
+        let kind = char::from(b'a' + response_kind as u8);
+        run.learn((response_kind, tree), &format!("{kind}: {body}"));
     }
     run.report("answers", 20);
 }

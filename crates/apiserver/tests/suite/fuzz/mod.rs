@@ -24,8 +24,8 @@ struct Input {
 }
 
 /// Creates a run that starts from the objects of the kinds' golden files.
-fn run(least: u64) -> Run<Input> {
-    Run::new(least, seeds())
+fn run(min_inputs: u64) -> Run<Input> {
+    Run::new(min_inputs, seeds())
 }
 
 #[derive(serde::Deserialize)]

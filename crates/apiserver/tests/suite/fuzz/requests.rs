@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Number of requests in a short run.
-const SHORT: u64 = 1_500;
+const SHORT_RUN_REQUESTS: u64 = 1_500;
 /// Number of connections in a short run.
-const CONNECTIONS: u64 = 60;
+const SHORT_RUN_CONNECTIONS: u64 = 60;
 
 const METHODS: &[&str] = &["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS", "BREW"];
 const MEDIA: &[&str] = &[
@@ -82,13 +82,14 @@ fn path(input: &Input, random: &mut Random) -> String {
     if !random.one_in(4) {
         parts.push((*random.of(&["a", "a", "here", "missing", "A", "..", "a%2fb", "a%00"])).into());
         if random.one_in(3) {
-            let own = def.subresources.iter().map(|s| s.name.to_string()).nth(random.below(def.subresources.len() + 1));
-            parts.push(own.unwrap_or_else(|| "status".into()));
+            let subresource =
+                def.subresources.iter().map(|s| s.name.to_string()).nth(random.below(def.subresources.len() + 1));
+            parts.push(subresource.unwrap_or_else(|| "status".into()));
         }
     }
     if random.one_in(20) {
-        let at = random.below(parts.len());
-        parts[at] = mutate::text(&parts[at], random);
+        let index = random.below(parts.len());
+        parts[index] = mutate::text(&parts[index], random);
     }
     let encoded = parts.iter().map(|p| {
         // Characters that are invalid in a path never reach the server.
@@ -149,7 +150,7 @@ fn payload(input: &Input, other: &Input, random: &mut Random) -> Vec<u8> {
 }
 
 /// Messages of client errors for which Kubernetes too answers 500.
-const MEANT: [&str; 7] = [
+const EXPECTED_500_MESSAGES: [&str; 7] = [
     "resourceVersion should not be set on objects to be created",
     "strconv.ParseUint: parsing",
     "failed to create typed patch object",
@@ -165,22 +166,28 @@ fn check_response(code: u16, body: &[u8], method: &str, headers: &http::HeaderMa
         return code.to_string();
     }
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
-    let plain = headers.get("content-type").is_some_and(|t| t.to_str().unwrap_or_default().starts_with("text/plain"));
+    let is_plain_text =
+        headers.get("content-type").is_some_and(|t| t.to_str().unwrap_or_default().starts_with("text/plain"));
     let message = status["message"].as_str().unwrap_or_default();
-    let of_protobuf_or_yaml = status.is_null() && !plain && !body.is_empty();
-    assert!(status["kind"] == "Status" || plain || of_protobuf_or_yaml, "{code}: {}", String::from_utf8_lossy(body));
+    let is_protobuf_or_yaml = status.is_null() && !is_plain_text && !body.is_empty();
+    assert!(
+        status["kind"] == "Status" || is_plain_text || is_protobuf_or_yaml,
+        "{code}: {}",
+        String::from_utf8_lossy(body)
+    );
     assert!(status.is_null() || status["code"] == code, "{status}");
-    let meant = code != 500 || of_protobuf_or_yaml || MEANT.iter().any(|text| message.contains(text));
-    assert!(meant, "{status}");
+    let is_expected =
+        code != 500 || is_protobuf_or_yaml || EXPECTED_500_MESSAGES.iter().any(|text| message.contains(text));
+    assert!(is_expected, "{status}");
     format!("{code} {message}")
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_are_answered_whatever_they_say() {
-    let world = TestServer::start().await;
-    maps(&world, &["here", "a"]).await;
-    world.call("POST", "/api/v1/namespaces/default/pods", &objects::pod("a")).await;
-    let mut run = run(SHORT);
+async fn arbitrary_requests_get_a_valid_response() {
+    let test_server = TestServer::start().await;
+    maps(&test_server, &["here", "a"]).await;
+    test_server.call("POST", "/api/v1/namespaces/default/pods", &objects::pod("a")).await;
+    let mut run = run(SHORT_RUN_REQUESTS);
     while run.should_continue() {
         let (input, other) = (run.pick(), run.pick());
         let random = &mut run.random;
@@ -194,9 +201,9 @@ async fn requests_are_answered_whatever_they_say() {
             .header("accept", *random.of(ACCEPT))
             .body(Full::new(Bytes::from(body.clone())));
         let Ok(request) = request else { continue };
-        let what = format!("{method} {path} {:?}", request.headers());
-        let watched = ExecutionGuard::new(&what, &body);
-        let response = world.server.handle(request).await;
+        let description = format!("{method} {path} {:?}", request.headers());
+        let guard = ExecutionGuard::new(&description, &body);
+        let response = test_server.server.handle(request).await;
         let (parts, stream) = response.into_parts();
         let code = parts.status.as_u16();
         // A successful response may be an endless stream.
@@ -204,19 +211,19 @@ async fn requests_are_answered_whatever_they_say() {
             400.. => stream.collect().await.expect("a body").to_bytes(),
             _ => Bytes::new(),
         };
-        let answer = check_response(code, &bytes, method, &parts.headers);
-        drop(watched);
-        run.learn(input, &answer);
+        let outcome = check_response(code, &bytes, method, &parts.headers);
+        drop(guard);
+        run.learn(input, &outcome);
     }
     run.report("requests", 20);
-    assert_eq!(world.call("GET", MAPS, &no_body()).await.code, 200, "the server lives");
+    assert_eq!(test_server.call("GET", MAPS, &no_body()).await.code, 200, "the server lives");
 }
 
 #[tokio::test]
 async fn malformed_http_ends_only_its_connection() {
-    let world = TestServer::start().await;
-    let served = serve(&world).await;
-    let mut run = run(CONNECTIONS);
+    let server = TestServer::start().await;
+    let served = serve(&server).await;
+    let mut run = run(SHORT_RUN_CONNECTIONS);
     while run.should_continue() {
         let (input, other) = (run.pick(), run.pick());
         let body = input.tree.to_string();
@@ -227,21 +234,21 @@ async fn malformed_http_ends_only_its_connection() {
         )
         .into_bytes();
         mutate::bytes(&mut bytes, other.tree.to_string().as_bytes(), &mut run.random);
-        let _watched = ExecutionGuard::new("a connection", &bytes);
+        let _guard = ExecutionGuard::new("a connection", &bytes);
         let mut stream = tokio::net::TcpStream::connect(served.address).await.expect("a connection");
         // The server may refuse the request before it has read everything.
         let _ = stream.write_all(&bytes).await;
         // No more data will come, so the server has nothing to wait for.
         let _ = stream.shutdown().await;
-        let mut answer = Vec::new();
-        let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut answer)).await;
+        let mut response = Vec::new();
+        let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut response)).await;
         // A reset also ends the connection.
         assert!(read.is_ok(), "the server holds the connection");
-        let first = String::from_utf8_lossy(&answer).lines().next().unwrap_or("closed").to_owned();
-        assert!(first == "closed" || first.starts_with("HTTP/1."), "{first}");
-        run.learn(input, &first);
+        let status_line = String::from_utf8_lossy(&response).lines().next().unwrap_or("closed").to_owned();
+        assert!(status_line == "closed" || status_line.starts_with("HTTP/1."), "{status_line}");
+        run.learn(input, &status_line);
     }
     run.report("connections", 2);
-    assert_eq!(world.call("GET", MAPS, &no_body()).await.code, 200, "the server lives");
+    assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200, "the server lives");
     served.end().await;
 }

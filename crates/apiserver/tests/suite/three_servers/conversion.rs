@@ -6,25 +6,25 @@ use crate::helpers::names;
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn every_server_converts_what_the_others_store() {
-    for three in TestCluster::both().await {
+async fn every_server_converts_objects_written_through_the_others() {
+    for cluster in TestCluster::both().await {
         let webhook = Webhook::start().await;
-        assert_eq!(three.post(DEFINITIONS, &webhook.definition("v1")).await.code, 201);
-        assert_eq!(three.merge(&format!("{DEFINITION}/status"), &accepted()).await.code, 200);
-        let mut lines = three.watch(&format!("{V2}?watch=1")).await;
+        assert_eq!(cluster.post(DEFINITIONS, &webhook.definition("v1")).await.code, 201);
+        assert_eq!(cluster.merge(&format!("{DEFINITION}/status"), &accepted()).await.code, 200);
+        let mut lines = cluster.watch(&format!("{V2}?watch=1")).await;
         let mut expected = Vec::new();
         // Each request goes to the next server; the storage version changes in the middle.
         for round in 0..12 {
             if round == 6 {
-                let changed = three.merge(DEFINITION, &json!({"spec": webhook.definition("v2")["spec"]})).await;
+                let changed = cluster.merge(DEFINITION, &json!({"spec": webhook.definition("v2")["spec"]})).await;
                 assert_eq!(changed.code, 200, "{}", changed.json);
             }
             let name = format!("b{round:02}");
-            let made = match round % 2 {
-                0 => three.post(V1, &v1(&name, &format!("h:{round}"))).await,
-                _ => three.post(V2, &v2(&name, "h", &round.to_string())).await,
+            let created = match round % 2 {
+                0 => cluster.post(V1, &v1(&name, &format!("h:{round}"))).await,
+                _ => cluster.post(V2, &v2(&name, "h", &round.to_string())).await,
             };
-            assert_eq!(made.code, 201, "{}", made.json);
+            assert_eq!(created.code, 201, "{}", created.json);
             if round < 6 {
                 let event = lines.next().await.expect("an event");
                 assert_eq!(
@@ -35,7 +35,7 @@ async fn every_server_converts_what_the_others_store() {
             expected.push(name);
         }
         for _ in 0..3 {
-            let (first, second) = (three.get(V1).await.json, three.get(V2).await.json);
+            let (first, second) = (cluster.get(V1).await.json, cluster.get(V2).await.json);
             assert_eq!((names(&first), names(&second)), (expected.clone(), expected.clone()));
             let items = |list: &Value| list["items"].as_array().expect("items").clone();
             for (round, (first, second)) in items(&first).iter().zip(items(&second)).enumerate() {
@@ -43,6 +43,6 @@ async fn every_server_converts_what_the_others_store() {
                 assert_eq!(second["spec"]["port"], round.to_string());
             }
         }
-        three.end().await;
+        cluster.end().await;
     }
 }

@@ -101,8 +101,8 @@ impl TestCluster {
             worlds.push(if worlds.is_empty() { builder } else { builder.empty() }.start().await);
         }
         let (mut served, tls) = (Vec::new(), certificates.api_server());
-        for world in &worlds {
-            served.push(serve_with(world, Some(tls.clone())).await);
+        for server in &worlds {
+            served.push(serve_with(server, Some(tls.clone())).await);
         }
         let tls = tls_config(certificates.server_ca().as_bytes(), None).expect("a CA");
         let client = Client::builder(TokioExecutor::new()).build(Connector::new(tls));
@@ -191,10 +191,10 @@ impl TestCluster {
 
     /// Advances the clock, so that old revisions expire.
     pub async fn later(&self, time: Duration) {
-        for world in &self.servers.worlds {
+        for server in &self.servers.worlds {
             // A consistent list: the caches hold what was written before.
-            assert_eq!(world.call("GET", MAPS, &no_body()).await.code, 200);
-            world.clock.advance(time);
+            assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200);
+            server.clock.advance(time);
         }
     }
 

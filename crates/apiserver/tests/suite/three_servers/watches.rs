@@ -6,17 +6,17 @@ use std::time::Duration;
 
 fn describe(event: &Value) -> String {
     let object = &event["object"];
-    let what = object["metadata"]["name"].as_str().or(object["reason"].as_str()).unwrap_or("-");
-    format!("{} {what}", event["type"].as_str().unwrap_or("?"))
+    let name_or_reason = object["metadata"]["name"].as_str().or(object["reason"].as_str()).unwrap_or("-");
+    format!("{} {name_or_reason}", event["type"].as_str().unwrap_or("?"))
 }
 
 #[tokio::test]
-async fn a_watch_begins_where_its_resource_version_says() {
-    let three = TestCluster::start().await;
-    let first = three.maps(&["a"]).await;
-    three.maps(&["b"]).await;
-    let latest = three.get(MAPS).await.revision();
-    let begins = [
+async fn watch_starts_at_its_resource_version() {
+    let cluster = TestCluster::start().await;
+    let first = cluster.maps(&["a"]).await;
+    cluster.maps(&["b"]).await;
+    let latest = cluster.get(MAPS).await.revision();
+    let cases = [
         ("".to_owned(), vec!["ADDED a", "ADDED b"]),
         ("&resourceVersion=0".to_owned(), vec!["ADDED a", "ADDED b"]),
         (format!("&resourceVersion={first}"), vec!["ADDED b"]),
@@ -25,87 +25,87 @@ async fn a_watch_begins_where_its_resource_version_says() {
     // A watch from any state may begin earlier; a consistent read on every server makes this state the
     // earliest.
     for _ in 0..3 {
-        three.get(MAPS).await;
+        cluster.get(MAPS).await;
     }
     let mut streams = Vec::new();
-    for (query, present) in &begins {
-        streams.push((three.watch(&format!("{MAPS}?watch=1{query}")).await, present.clone()));
+    for (query, initial_events) in &cases {
+        streams.push((cluster.watch(&format!("{MAPS}?watch=1{query}")).await, initial_events.clone()));
     }
-    three.maps(&["c"]).await;
-    for (mut lines, mut wanted) in streams {
-        wanted.push("ADDED c");
-        for want in wanted {
-            assert_eq!(describe(&lines.next().await.expect("an event")), want);
+    cluster.maps(&["c"]).await;
+    for (mut lines, mut expected_events) in streams {
+        expected_events.push("ADDED c");
+        for expected in expected_events {
+            assert_eq!(describe(&lines.next().await.expect("an event")), expected);
         }
     }
-    let refused = three.get(&format!("{MAPS}?watch=1&resourceVersion=x")).await;
-    assert_eq!(refused.verdict(), "422 Invalid", "a list says 400");
-    three.end().await;
+    let response = cluster.get(&format!("{MAPS}?watch=1&resourceVersion=x")).await;
+    assert_eq!(response.verdict(), "422 Invalid", "a list says 400");
+    cluster.end().await;
 }
 
 #[tokio::test]
-async fn a_watch_from_the_future_holds_back_what_comes_before() {
-    let three = TestCluster::start().await;
-    let now = three.maps(&["a"]).await;
-    let mut lines = three.watch(&format!("{MAPS}?watch=1&resourceVersion={}", now + 5)).await;
+async fn watch_from_a_future_revision_skips_earlier_events() {
+    let cluster = TestCluster::start().await;
+    let revision_now = cluster.maps(&["a"]).await;
+    let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={}", revision_now + 5)).await;
     let mut first = None;
     for name in ["b", "c", "d", "e", "f", "g", "h"] {
         // The servers write too, so the test cannot predict the first write after this one.
-        let revision = three.maps(&[name]).await;
-        first = first.or((revision > now + 5).then_some(name));
+        let revision = cluster.maps(&[name]).await;
+        first = first.or((revision > revision_now + 5).then_some(name));
     }
     let first = first.expect("seven come after five");
     assert_eq!(describe(&lines.next().await.expect("an event")), format!("ADDED {first}"));
-    three.end().await;
+    cluster.end().await;
 }
 
 #[tokio::test]
 async fn every_write_through_one_server_reaches_the_others_in_order() {
-    for three in TestCluster::both().await {
-        let from = three.get(MAPS).await.revision();
+    for cluster in TestCluster::both().await {
+        let from = cluster.get(MAPS).await.revision();
         let mut streams = Vec::new();
         for _ in 0..3 {
-            streams.push(three.watch(&format!("{MAPS}?watch=1&resourceVersion={from}")).await);
+            streams.push(cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={from}")).await);
         }
-        let mut wanted = Vec::new();
+        let mut expected_events = Vec::new();
         for round in 0..20 {
             let name = format!("m{round}");
-            wanted.push(("ADDED", three.maps(&[&name]).await));
-            let changed = three.merge(&format!("{MAPS}/{name}"), &json!({"data": {"key": round.to_string()}})).await;
-            wanted.push(("MODIFIED", changed.revision()));
+            expected_events.push(("ADDED", cluster.maps(&[&name]).await));
+            let changed = cluster.merge(&format!("{MAPS}/{name}"), &json!({"data": {"key": round.to_string()}})).await;
+            expected_events.push(("MODIFIED", changed.revision()));
             if round % 3 == 0 {
-                three.delete(&format!("{MAPS}/{name}"), &no_body()).await;
-                wanted.push(("DELETED", 0));
+                cluster.delete(&format!("{MAPS}/{name}"), &no_body()).await;
+                expected_events.push(("DELETED", 0));
             }
         }
         for lines in &mut streams {
             let mut last = from;
-            for (kind, revision) in &wanted {
+            for (kind, revision) in &expected_events {
                 let event = lines.next().await.expect("an event");
-                let at: u64 =
+                let event_revision: u64 =
                     event["object"]["metadata"]["resourceVersion"].as_str().expect("text").parse().expect("a number");
                 assert_eq!(event["type"], *kind);
-                assert!(at > last && (*revision == 0 || at == *revision), "{event}");
-                last = at;
+                assert!(event_revision > last && (*revision == 0 || event_revision == *revision), "{event}");
+                last = event_revision;
             }
         }
-        three.end().await;
+        cluster.end().await;
     }
 }
 
 #[tokio::test]
-async fn selectors_turn_changes_into_comings_and_goings() {
-    for three in TestCluster::both().await {
-        let from = three.maps(&["a"]).await;
-        let mut lines = three.watch(&format!("{MAPS}?watch=1&resourceVersion={from}&labelSelector=app%3Dweb")).await;
+async fn selector_turns_label_changes_into_added_and_deleted_events() {
+    for cluster in TestCluster::both().await {
+        let from = cluster.maps(&["a"]).await;
+        let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={from}&labelSelector=app%3Dweb")).await;
         let label = |value: &str| json!({"metadata": {"labels": {"app": value}}});
         let path = format!("{MAPS}/a");
-        three.merge(&path, &label("web")).await;
-        three.merge(&path, &json!({"data": {"key": "2"}})).await;
-        let left = three.merge(&path, &label("db")).await.revision();
-        three.merge(&path, &json!({"data": {"key": "3"}})).await;
-        three.merge(&path, &label("web")).await;
-        three.delete(&path, &no_body()).await;
+        cluster.merge(&path, &label("web")).await;
+        cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
+        let unmatched_revision = cluster.merge(&path, &label("db")).await.revision();
+        cluster.merge(&path, &json!({"data": {"key": "3"}})).await;
+        cluster.merge(&path, &label("web")).await;
+        cluster.delete(&path, &no_body()).await;
         let mut events = Vec::new();
         for _ in 0..5 {
             events.push(lines.next().await.expect("an event"));
@@ -113,80 +113,80 @@ async fn selectors_turn_changes_into_comings_and_goings() {
         let kinds: Vec<&str> = events.iter().filter_map(|e| e["type"].as_str()).collect();
         assert_eq!(kinds, ["ADDED", "MODIFIED", "DELETED", "ADDED", "DELETED"]);
         assert_eq!(events[2]["object"]["metadata"]["labels"]["app"], "web", "as it was while it matched");
-        assert_eq!(events[2]["object"]["metadata"]["resourceVersion"], left.to_string());
-        three.end().await;
+        assert_eq!(events[2]["object"]["metadata"]["resourceVersion"], unmatched_revision.to_string());
+        cluster.end().await;
     }
 }
 
 #[tokio::test]
 async fn initial_events_end_with_a_bookmark() {
-    for three in TestCluster::both().await {
-        let newest = three.maps(&["a", "b"]).await;
+    for cluster in TestCluster::both().await {
+        let newest = cluster.maps(&["a", "b"]).await;
         let base = format!("{MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
         for rv in [String::new(), "&resourceVersion=".into(), format!("&resourceVersion={newest}")] {
-            let mut lines = three.watch(&format!("{base}&allowWatchBookmarks=true{rv}")).await;
+            let mut lines = cluster.watch(&format!("{base}&allowWatchBookmarks=true{rv}")).await;
             assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED a", "{rv}");
             assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED b", "{rv}");
-            let mark = lines.next().await.expect("the end of them");
-            assert_eq!((&mark["type"], &mark["object"]["kind"]), (&json!("BOOKMARK"), &json!("ConfigMap")));
-            let metadata = &mark["object"]["metadata"];
+            let bookmark = lines.next().await.expect("the end of them");
+            assert_eq!((&bookmark["type"], &bookmark["object"]["kind"]), (&json!("BOOKMARK"), &json!("ConfigMap")));
+            let metadata = &bookmark["object"]["metadata"];
             assert_eq!(metadata["annotations"]["k8s.io/initial-events-end"], "true");
-            let at: u64 = metadata["resourceVersion"].as_str().expect("text").parse().expect("a number");
-            assert!(at >= newest);
+            let event_revision: u64 = metadata["resourceVersion"].as_str().expect("text").parse().expect("a number");
+            assert!(event_revision >= newest);
         }
         // Receives only new events.
         let mut lines =
-            three.watch(&format!("{MAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
-        three.maps(&["c"]).await;
+            cluster.watch(&format!("{MAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
+        cluster.maps(&["c"]).await;
         assert_eq!(describe(&lines.next().await.expect("an event")), "ADDED c");
-        for wrong in [
+        for invalid_query in [
             "sendInitialEvents=true",
             "sendInitialEvents=true&resourceVersionMatch=Exact",
             "sendInitialEvents=false",
             "resourceVersionMatch=NotOlderThan&resourceVersion=1",
         ] {
-            let refused = three.get(&format!("{MAPS}?watch=1&{wrong}")).await;
-            assert_eq!(refused.verdict(), "422 Invalid", "{wrong}");
+            let response = cluster.get(&format!("{MAPS}?watch=1&{invalid_query}")).await;
+            assert_eq!(response.verdict(), "422 Invalid", "{invalid_query}");
         }
-        three.end().await;
+        cluster.end().await;
     }
 }
 
 #[tokio::test]
-async fn a_stream_ends_in_time_and_says_how_far_it_came() {
-    let three = TestCluster::start().await;
-    let newest = three.maps(&["a"]).await;
+async fn watch_ends_at_its_timeout_with_a_bookmark() {
+    let cluster = TestCluster::start().await;
+    let newest = cluster.maps(&["a"]).await;
     let query = format!("watch=1&resourceVersion={newest}&allowWatchBookmarks=true&timeoutSeconds=3");
-    let began = tokio::time::Instant::now();
-    let (mut with, mut without) = (
-        three.watch(&format!("{MAPS}?{query}")).await,
-        three.watch(&format!("{MAPS}?watch=1&resourceVersion={newest}&timeoutSeconds=3")).await,
+    let start = tokio::time::Instant::now();
+    let (mut with_bookmarks, mut without_bookmarks) = (
+        cluster.watch(&format!("{MAPS}?{query}")).await,
+        cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={newest}&timeoutSeconds=3")).await,
     );
     // After a write to another kind the bookmark is newer than every event of this stream.
-    let moved = three.post("/api/v1/namespaces", &kybern_testkit::objects::namespace("n")).await.revision();
-    let mark = with.next().await.expect("a bookmark");
-    assert_eq!(mark["type"], "BOOKMARK");
-    let metadata = mark["object"]["metadata"].as_object().expect("metadata");
+    let newer_revision = cluster.post("/api/v1/namespaces", &kybern_testkit::objects::namespace("n")).await.revision();
+    let bookmark = with_bookmarks.next().await.expect("a bookmark");
+    assert_eq!(bookmark["type"], "BOOKMARK");
+    let metadata = bookmark["object"]["metadata"].as_object().expect("metadata");
     assert_eq!(metadata.keys().collect::<Vec<_>>(), ["resourceVersion"], "and nothing else");
-    let at: u64 = metadata["resourceVersion"].as_str().expect("text").parse().expect("a number");
-    assert!(at >= moved, "{at}");
-    assert!(with.next().await.is_none() && without.next().await.is_none(), "a clean end");
-    let lasted = began.elapsed();
-    assert!(lasted > Duration::from_millis(2_500) && lasted < Duration::from_secs(10), "{lasted:?}");
-    three.end().await;
+    let event_revision: u64 = metadata["resourceVersion"].as_str().expect("text").parse().expect("a number");
+    assert!(event_revision >= newer_revision, "{event_revision}");
+    assert!(with_bookmarks.next().await.is_none() && without_bookmarks.next().await.is_none(), "a clean end");
+    let elapsed = start.elapsed();
+    assert!(elapsed > Duration::from_millis(2_500) && elapsed < Duration::from_secs(10), "{elapsed:?}");
+    cluster.end().await;
 }
 
 #[tokio::test]
-async fn a_watch_that_comes_too_late_is_told_within_the_stream() {
-    let three = TestCluster::start().await;
-    let old = three.maps(&["a"]).await;
+async fn expired_revision_is_reported_as_an_error_event() {
+    let cluster = TestCluster::start().await;
+    let old = cluster.maps(&["a"]).await;
     for name in ["b", "c", "d"] {
-        three.later(Duration::from_secs(600)).await;
-        three.maps(&[name]).await;
+        cluster.later(Duration::from_secs(600)).await;
+        cluster.maps(&[name]).await;
     }
-    three.later(Duration::from_secs(600)).await;
+    cluster.later(Duration::from_secs(600)).await;
     for _ in 0..3 {
-        let mut lines = three.watch(&format!("{MAPS}?watch=1&resourceVersion={old}")).await;
+        let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={old}")).await;
         let error = lines.next().await.expect("the reason");
         let status = &error["object"];
         assert_eq!((&error["type"], &status["kind"]), (&json!("ERROR"), &json!("Status")));
@@ -195,19 +195,19 @@ async fn a_watch_that_comes_too_late_is_told_within_the_stream() {
         assert!(text.starts_with(&format!("too old resource version: {old} (")), "{text}");
         assert!(lines.next().await.is_none());
     }
-    three.end().await;
+    cluster.end().await;
 }
 
 #[tokio::test]
 async fn one_object_is_watched_by_its_name() {
-    let three = TestCluster::start().await;
-    let from = three.maps(&["a", "b"]).await;
-    let one = format!("watch=1&resourceVersion={from}&fieldSelector=metadata.name%3Db");
-    let mut lines = three.watch(&format!("{MAPS}?{one}")).await;
-    three.merge(&format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
-    three.merge(&format!("{MAPS}/b"), &json!({"data": {"key": "2"}})).await;
+    let cluster = TestCluster::start().await;
+    let from = cluster.maps(&["a", "b"]).await;
+    let query = format!("watch=1&resourceVersion={from}&fieldSelector=metadata.name%3Db");
+    let mut lines = cluster.watch(&format!("{MAPS}?{query}")).await;
+    cluster.merge(&format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
+    cluster.merge(&format!("{MAPS}/b"), &json!({"data": {"key": "2"}})).await;
     assert_eq!(describe(&lines.next().await.expect("an event")), "MODIFIED b");
-    let mut everywhere = three.watch("/api/v1/watch/namespaces/default/configmaps").await;
-    assert_eq!(describe(&everywhere.next().await.expect("an event")), "ADDED a", "the older path");
-    three.end().await;
+    let mut legacy_watch = cluster.watch("/api/v1/watch/namespaces/default/configmaps").await;
+    assert_eq!(describe(&legacy_watch.next().await.expect("an event")), "ADDED a", "the older path");
+    cluster.end().await;
 }

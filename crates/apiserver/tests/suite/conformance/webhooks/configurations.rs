@@ -18,10 +18,10 @@ async fn start(kind: &'static str) -> Reviewer {
 }
 
 /// Waits until each server calls the webhooks for new config maps, or no longer.
-async fn wait_for_reviews(three: &TestCluster, namespace: &str, are_reviewed: bool) {
+async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, are_reviewed: bool) {
     let maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
     on_all_servers(if are_reviewed { "reviews" } else { "no reviews" }, async || {
-        let reply = three.post(&maps, &objects::config_map("a", "x")).await;
+        let reply = cluster.post(&maps, &objects::config_map("a", "x")).await;
         let is_reviewed = reply.message().contains("all are refused") || reply.json["data"]["changed"] == "yes";
         if is_reviewed == are_reviewed { Ok(()) } else { Err(reply.json) }
     })
@@ -30,23 +30,23 @@ async fn wait_for_reviews(three: &TestCluster, namespace: &str, are_reviewed: bo
 
 /// Changes the operations of a webhook by PUT and PATCH.
 fn check_updated_rules(kind: &'static str) {
-    run(async |three| {
+    run(async |cluster| {
         let name = format!("{}-rules", kind.to_lowercase());
-        create_namespace(three, &name).await;
+        create_namespace(cluster, &name).await;
         let hook = start(kind).await.hook("all", covering(&name, "", &["configmaps"]));
         let (collection, body) = configuration(kind, &name, vec![hook]);
-        create(three, &collection, &body).await;
-        wait_for_reviews(three, &name, true).await;
+        create(cluster, &collection, &body).await;
+        wait_for_reviews(cluster, &name, true).await;
         let path = format!("{collection}/{name}");
-        let mut changed = three.get(&path).await.json;
+        let mut changed = cluster.get(&path).await.json;
         changed["webhooks"][0]["rules"][0]["operations"] = json!(["UPDATE"]);
-        let updated = three.put(&path, &changed).await;
+        let updated = cluster.put(&path, &changed).await;
         assert_eq!(updated.code, 200, "{}", updated.json);
-        wait_for_reviews(three, &name, false).await;
+        wait_for_reviews(cluster, &name, false).await;
         let patch = json!([{"op": "replace", "path": "/webhooks/0/rules/0/operations", "value": ["CREATE"]}]);
-        let patched = three.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
+        let patched = cluster.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        wait_for_reviews(three, &name, true).await;
+        wait_for_reviews(cluster, &name, true).await;
     });
 }
 
@@ -62,24 +62,24 @@ fn rules_of_mutating_webhooks_are_updated() {
 
 /// Creates ten configurations, lists them by label and deletes them together.
 fn check_collection(kind: &'static str) {
-    run(async |three| {
+    run(async |cluster| {
         let namespace = format!("{}-collection", kind.to_lowercase());
-        create_namespace(three, &namespace).await;
+        create_namespace(cluster, &namespace).await;
         let (reviewer, mut collection) = (start(kind).await, String::new());
         for number in 0..10 {
             let hook = reviewer.hook("all", covering(&namespace, "", &["configmaps"]));
             let (path, mut body) = configuration(kind, &format!("{namespace}-{number}"), vec![hook]);
             body["metadata"]["labels"] = json!({"test": namespace});
-            create(three, &path, &body).await;
+            create(cluster, &path, &body).await;
             collection = path;
         }
         let labelled = format!("{collection}?labelSelector=test%3D{namespace}");
-        assert_eq!(names(&three.get(&labelled).await.json).len(), 10);
-        wait_for_reviews(three, &namespace, true).await;
-        let deleted = three.delete(&labelled, &no_body()).await;
+        assert_eq!(names(&cluster.get(&labelled).await.json).len(), 10);
+        wait_for_reviews(cluster, &namespace, true).await;
+        let deleted = cluster.delete(&labelled, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
-        assert!(names(&three.get(&labelled).await.json).is_empty());
-        wait_for_reviews(three, &namespace, false).await;
+        assert!(names(&cluster.get(&labelled).await.json).is_empty());
+        wait_for_reviews(cluster, &namespace, false).await;
     });
 }
 
@@ -106,22 +106,22 @@ fn with_conditions(kind: &str, name: &str, conditions: &Value) -> (String, Value
 
 /// Creates and updates match conditions.
 fn check_conditions(kind: &'static str) {
-    run(async |three| {
+    run(async |cluster| {
         let name = format!("{}-conditions", kind.to_lowercase());
         let first = json!([
             {"name": "expression-1", "expression": "object.metadata.namespace == 'production'"},
             {"name": "expression-2", "expression": "object.metadata.name.startsWith('a')"},
         ]);
         let (collection, body) = with_conditions(kind, &name, &first);
-        create(three, &collection, &body).await;
+        create(cluster, &collection, &body).await;
         let path = format!("{collection}/{name}");
-        let mut stored = three.get(&path).await.json;
+        let mut stored = cluster.get(&path).await.json;
         assert_eq!(stored["webhooks"][0]["matchConditions"], first);
         let second = json!([{"name": "expression-3", "expression": "request.userInfo.username != 'a'"}]);
         stored["webhooks"][0]["matchConditions"] = second.clone();
-        let updated = three.put(&path, &stored).await;
+        let updated = cluster.put(&path, &stored).await;
         assert_eq!(updated.code, 200, "{}", updated.json);
-        assert_eq!(three.get(&path).await.json["webhooks"][0]["matchConditions"], second);
+        assert_eq!(cluster.get(&path).await.json["webhooks"][0]["matchConditions"], second);
     });
 }
 
@@ -136,12 +136,12 @@ fn conditions_of_mutating_webhooks_are_stored() {
 }
 
 fn check_bad_condition(kind: &'static str) {
-    run(async |three| {
+    run(async |cluster| {
         let bad = json!([{"name": "bad", "expression": "... [] bad expression"}]);
         let (collection, body) = with_conditions(kind, "bad-conditions", &bad);
-        let refused = three.post(&collection, &body).await;
-        assert_eq!(refused.verdict(), "422 Invalid");
-        assert!(refused.message().contains("compilation failed"), "{}", refused.message());
+        let response = cluster.post(&collection, &body).await;
+        assert_eq!(response.verdict(), "422 Invalid");
+        assert!(response.message().contains("compilation failed"), "{}", response.message());
     });
 }
 
@@ -157,26 +157,26 @@ fn bad_conditions_of_mutating_webhooks_are_refused() {
 
 #[test]
 fn webhook_configurations_are_never_reviewed() {
-    run(async |three| {
+    run(async |cluster| {
         const NAME: &str = "webhook-exempt";
-        create_namespace(three, NAME).await;
-        let denying = start("Validating").await;
-        let labelling = Reviewer::start(|_, _| {
+        create_namespace(cluster, NAME).await;
+        let validating_webhook = start("Validating").await;
+        let mutating_webhook = Reviewer::start(|_, _| {
             Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"added": "yes"}}]))
         });
-        let labelling = labelling.await;
+        let mutating_webhook = mutating_webhook.await;
         let resources = ["validatingwebhookconfigurations", "mutatingwebhookconfigurations"];
-        let mut covered = covering(NAME, "admissionregistration.k8s.io", &resources);
-        covered["rules"][0]["operations"] = json!(["*"]);
-        register(three, "Mutating", NAME, vec![labelling.hook("label", covered.clone())]).await;
-        register(three, "Validating", NAME, vec![denying.hook("deny", covered)]).await;
+        let mut settings = covering(NAME, "admissionregistration.k8s.io", &resources);
+        settings["rules"][0]["operations"] = json!(["*"]);
+        register(cluster, "Mutating", NAME, vec![mutating_webhook.hook("label", settings.clone())]).await;
+        register(cluster, "Validating", NAME, vec![validating_webhook.hook("deny", settings)]).await;
         for kind in ["Validating", "Mutating"] {
             let (collection, body) = configuration(kind, "webhook-exempt-other", Vec::new());
-            let made = create(three, &collection, &body).await;
-            assert_eq!(made["metadata"]["labels"], Value::Null);
-            let deleted = three.delete(&format!("{collection}/webhook-exempt-other"), &no_body()).await;
+            let created = create(cluster, &collection, &body).await;
+            assert_eq!(created["metadata"]["labels"], Value::Null);
+            let deleted = cluster.delete(&format!("{collection}/webhook-exempt-other"), &no_body()).await;
             assert_eq!(deleted.code, 200, "{}", deleted.json);
         }
-        assert!(denying.take("deny").is_empty() && labelling.take("label").is_empty());
+        assert!(validating_webhook.take("deny").is_empty() && mutating_webhook.take("label").is_empty());
     });
 }

@@ -18,16 +18,16 @@ fn covering(namespace: &str, group: &str, resources: &[&str]) -> Value {
 }
 
 /// Creates a configuration of `kind` with the namespace's name, and waits until every server calls its webhooks.
-async fn register(three: &TestCluster, kind: &str, namespace: &str, mut hooks: Vec<Value>) {
+async fn register(cluster: &TestCluster, kind: &str, namespace: &str, mut hooks: Vec<Value>) {
     let marker = Reviewer::start(|_, _| Reply::Deny("marked")).await;
-    let mut marked = covering(namespace, "", &["configmaps"]);
-    marked["matchConditions"] = json!([{"name": "marker", "expression": "object.metadata.name == 'marker'"}]);
-    hooks.push(marker.hook("marker", marked));
+    let mut settings = covering(namespace, "", &["configmaps"]);
+    settings["matchConditions"] = json!([{"name": "marker", "expression": "object.metadata.name == 'marker'"}]);
+    hooks.push(marker.hook("marker", settings));
     let (path, body) = configuration(kind, namespace, hooks);
-    create(three, &path, &body).await;
+    create(cluster, &path, &body).await;
     let maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
     on_all_servers("a marker is refused", async || {
-        let reply = three.post(&maps, &json!({"metadata": {"name": "marker"}})).await;
+        let reply = cluster.post(&maps, &json!({"metadata": {"name": "marker"}})).await;
         if reply.code == 201 { Err(reply.json) } else { Ok(()) }
     })
     .await;

@@ -20,10 +20,10 @@ async fn two_stages() -> Reviewer {
 }
 
 /// Registers both for a resource of a namespace.
-async fn register_stages(three: &TestCluster, namespace: &str, group: &str, resource: &str) {
+async fn register_stages(cluster: &TestCluster, namespace: &str, group: &str, resource: &str) {
     let reviewer = two_stages().await;
     let hooks = ["first", "second"].map(|name| reviewer.hook(name, covering(namespace, group, &[resource])));
-    register(three, "Mutating", namespace, hooks.into()).await;
+    register(cluster, "Mutating", namespace, hooks.into()).await;
 }
 
 /// Returns the data of an object that went through both stages.
@@ -33,29 +33,29 @@ fn both_stages() -> Value {
 
 #[test]
 fn config_maps_are_changed_by_one_webhook_after_the_other() {
-    run(async |three| {
+    run(async |cluster| {
         const NAME: &str = "webhook-stages";
-        let core = create_namespace(three, NAME).await;
-        register_stages(three, NAME, "", "configmaps").await;
+        let core = create_namespace(cluster, NAME).await;
+        register_stages(cluster, NAME, "", "configmaps").await;
         let map = json!({"metadata": {"name": "a"}, "data": {"start": "yes"}});
-        create(three, &format!("{core}/configmaps"), &map).await;
-        assert_eq!(three.get(&format!("{core}/configmaps/a")).await.json["data"], both_stages());
+        create(cluster, &format!("{core}/configmaps"), &map).await;
+        assert_eq!(cluster.get(&format!("{core}/configmaps/a")).await.json["data"], both_stages());
     });
 }
 
 #[test]
 fn changed_pods_get_defaults() {
-    run(async |three| {
+    run(async |cluster| {
         const NAME: &str = "webhook-pods";
-        let core = create_namespace(three, NAME).await;
+        let core = create_namespace(cluster, NAME).await;
         let container = json!({"name": "added", "image": "example.org/added:1"});
         let reviewer = Reviewer::start(move |_, _| {
             Reply::Patch(json!([{"op": "add", "path": "/spec/initContainers", "value": [container]}]))
         });
         let hook = reviewer.await.hook("add", covering(NAME, "", &["pods"]));
-        register(three, "Mutating", NAME, vec![hook]).await;
-        create(three, &format!("{core}/pods"), &objects::pod("a")).await;
-        let stored = three.get(&format!("{core}/pods/a")).await.json;
+        register(cluster, "Mutating", NAME, vec![hook]).await;
+        create(cluster, &format!("{core}/pods"), &objects::pod("a")).await;
+        let stored = cluster.get(&format!("{core}/pods/a")).await.json;
         let added = &stored["spec"]["initContainers"][0];
         assert_eq!((&added["name"], &added["terminationMessagePolicy"]), (&json!("added"), &json!("File")), "{stored}");
     });
@@ -63,63 +63,63 @@ fn changed_pods_get_defaults() {
 
 /// Creates a namespace and a definition with these versions, whose objects both webhooks change. Returns the
 /// definition's path.
-async fn define_changed(three: &TestCluster, name: &str, versions: &[(&str, Value)]) -> String {
+async fn define_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&str, Value)]) -> String {
     let group = format!("{name}.example.com");
-    create_namespace(three, name).await;
-    let path = define(three, &definition(&group, versions)).await;
-    register_stages(three, name, &group, "test-things").await;
+    create_namespace(cluster, name).await;
+    let path = define(cluster, &definition(&group, versions)).await;
+    register_stages(cluster, name, &group, "test-things").await;
     path
 }
 
 #[test]
 fn custom_resources_are_changed() {
-    run(async |three| {
+    run(async |cluster| {
         const NAME: &str = "webhook-changes";
-        define_changed(three, NAME, &[("v1", any_fields())]).await;
+        define_with_webhooks(cluster, NAME, &[("v1", any_fields())]).await;
         let group = format!("{NAME}.example.com");
         let collection = format!("/apis/{group}/v1/namespaces/{NAME}/test-things");
-        create(three, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
-        assert_eq!(three.get(&format!("{collection}/a")).await.json["data"], both_stages());
+        create(cluster, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
+        assert_eq!(cluster.get(&format!("{collection}/a")).await.json["data"], both_stages());
     });
 }
 
 #[test]
-fn changes_are_pruned() {
-    run(async |three| {
+fn webhook_changes_to_custom_resources_are_pruned() {
+    run(async |cluster| {
         const NAME: &str = "webhook-pruned";
         let text = json!({"type": "string"});
         let schema = json!({"type": "object", "properties": {"data": {"type": "object",
             "properties": {"start": text, "stage-1": text}}}});
-        define_changed(three, NAME, &[("v1", schema)]).await;
+        define_with_webhooks(cluster, NAME, &[("v1", schema)]).await;
         let group = format!("{NAME}.example.com");
         let collection = format!("/apis/{group}/v1/namespaces/{NAME}/test-things");
-        create(three, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
-        let stored = three.get(&format!("{collection}/a")).await.json;
+        create(cluster, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
+        let stored = cluster.get(&format!("{collection}/a")).await.json;
         assert_eq!(stored["data"], json!({"start": "yes", "stage-1": "yes"}));
     });
 }
 
 #[test]
-fn custom_resources_are_changed_after_their_storage_version() {
-    run(async |three| {
+fn custom_resources_are_mutated_after_the_storage_version_changes() {
+    run(async |cluster| {
         const NAME: &str = "webhook-stored";
-        let path = define_changed(three, NAME, &[("v1", any_fields()), ("v2", any_fields())]).await;
+        let path = define_with_webhooks(cluster, NAME, &[("v1", any_fields()), ("v2", any_fields())]).await;
         let group = format!("{NAME}.example.com");
         let collection = |version: &str| format!("/apis/{group}/{version}/namespaces/{NAME}/test-things");
-        create(three, &collection("v1"), &thing(&group, "v1", "a", json!({"data": {}}))).await;
-        let mut versions = three.get(&path).await.json["spec"]["versions"].take();
+        create(cluster, &collection("v1"), &thing(&group, "v1", "a", json!({"data": {}}))).await;
+        let mut versions = cluster.get(&path).await.json["spec"]["versions"].take();
         for (index, is_stored) in [(0, false), (1, true)] {
             versions[index]["storage"] = is_stored.into();
         }
         let patch = json!({"spec": {"versions": versions}}).to_string();
-        let changed = three.request("PATCH", &path, "application/strategic-merge-patch+json", patch).await;
+        let changed = cluster.request("PATCH", &path, "application/strategic-merge-patch+json", patch).await;
         assert_eq!(changed.code, 200, "{}", changed.json);
         assert_eq!(changed.json["status"]["storedVersions"], json!(["v1", "v2"]));
         let patch = json!([{"op": "add", "path": "/data/start", "value": "yes"}]).to_string();
-        let patched = three.request("PATCH", &format!("{}/a", collection("v2")), JSON_PATCH, patch).await;
+        let patched = cluster.request("PATCH", &format!("{}/a", collection("v2")), JSON_PATCH, patch).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
         for version in ["v1", "v2"] {
-            assert_eq!(three.get(&format!("{}/a", collection(version))).await.json["data"], both_stages());
+            assert_eq!(cluster.get(&format!("{}/a", collection(version))).await.json["data"], both_stages());
         }
     });
 }

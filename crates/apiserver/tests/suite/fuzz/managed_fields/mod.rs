@@ -25,13 +25,13 @@ fn managed_fields_match_the_reference_implementation() {
         let (mut input, other) = (run.pick(), run.pick());
         let (def, mut stored) = (input.def, None);
         for second in 0..WRITES {
-            let mut sent = input.tree.clone();
+            let mut body = input.tree.clone();
             if second > 0 {
-                mutate::tree(&mut sent, &other.tree, &mut run.random);
+                mutate::tree(&mut body, &other.tree, &mut run.random);
             }
-            let Some(mut new) = decode(def, &sent) else { continue };
-            input.tree = sent;
-            send_managed_fields(&mut new, stored.as_ref(), &mut run.random);
+            let Some(mut new) = decode(def, &body) else { continue };
+            input.tree = body;
+            add_managed_fields(&mut new, stored.as_ref(), &mut run.random);
             let manager = *run.random.of(&["kubectl", "manager", "a \"b\"\\"]);
             let subresource = *run.random.of(&["", "", "status"]);
             let api_version = *run.random.of(&["v1", "v1", "apps/v1"]);
@@ -46,32 +46,32 @@ fn managed_fields_match_the_reference_implementation() {
 }
 
 /// Decodes a body into a tree in the stored version, if it is accepted.
-fn decode(def: &KindDef, sent: &Value) -> Option<Value> {
-    let bytes = sent.to_string().into_bytes();
+fn decode(def: &KindDef, body: &Value) -> Option<Value> {
+    let bytes = body.to_string().into_bytes();
     let decoded = codec::decode_body(BodyType::Json, &bytes, def, def.stored_version(), FieldValidation::Ignore);
     decoded.ok().map(|decoded| decoded.tree).filter(|tree| tree["metadata"].is_object())
 }
 
 /// Adds managed fields to the body of an update: usually none, otherwise the stored ones, mutated ones or `[{}]`.
-fn send_managed_fields(new: &mut Value, stored: Option<&Bytes>, random: &mut Random) {
+fn add_managed_fields(new: &mut Value, stored: Option<&Bytes>, random: &mut Random) {
     let Some(stored) = stored.and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok()) else { return };
-    let mut sent = stored["metadata"]["managedFields"].clone();
+    let mut entries = stored["metadata"]["managedFields"].clone();
     match random.below(8) {
         0 | 1 => {}
-        2 => mutate::tree(&mut sent, &stored, random),
-        3 if random.one_in(8) => sent = json!([{}]),
+        2 => mutate::tree(&mut entries, &stored, random),
+        3 if random.one_in(8) => entries = json!([{}]),
         _ => return,
     }
     // The codec rejects anything but a list before managed fields are updated.
-    if sent.is_array() {
-        new["metadata"]["managedFields"] = sent;
+    if entries.is_array() {
+        new["metadata"]["managedFields"] = entries;
     }
 }
 
 /// Writes an object with both implementations, checks that they agree, and returns the stored bytes.
 fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &Writer<'_>) -> Bytes {
     let text = new.to_string();
-    let _watched = ExecutionGuard::new(&def.kind, text.as_bytes());
+    let _guard = ExecutionGuard::new(&def.kind, text.as_bytes());
     let node = schema::node(&def.stored_version().schema).expect("a schema");
     let encode = |old: Option<Value>, update: &dyn Fn(Option<&Value>, &mut Value)| {
         let mut new = new.clone();

@@ -15,7 +15,7 @@ const MAX_UPDATE_ENTRIES: usize = 10;
 /// The manager of the merged entry.
 const ANCIENT: &str = "ancient-changes";
 /// Initial capacity in bytes, which is enough for most keys of list items.
-const USUAL_KEY: usize = 48;
+const KEY_CAPACITY: usize = 48;
 
 /// One manager's entry.
 #[derive(Debug, Clone, PartialEq)]
@@ -140,9 +140,9 @@ pub(super) fn update_managers(
         put_entries(new, Vec::new());
         return;
     }
-    let sent = take_entries(new).filter(|entries| !entries.is_empty() && writer.subresource.is_empty());
-    let mut entries = match (sent, old) {
-        (Some(sent), _) => sent,
+    let client_entries = take_entries(new).filter(|entries| !entries.is_empty() && writer.subresource.is_empty());
+    let mut entries = match (client_entries, old) {
+        (Some(client_entries), _) => client_entries,
         (None, Some(old)) => read_entries(old),
         (None, None) => Vec::new(),
     };
@@ -163,16 +163,16 @@ fn ends_tracking(tree: &Value) -> bool {
 
 /// Assigns the touched fields to the writer and removes touched and removed fields from all other entries.
 fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &Writer<'_>) {
-    let mut own = None;
+    let mut writer_index = None;
     for (index, entry) in entries.iter_mut().enumerate() {
         if entry.belongs_to(writer, Operation::Update) {
-            own = Some(index);
+            writer_index = Some(index);
         } else {
             entry.fields.subtract(&changes.touched);
         }
         entry.fields.subtract(&changes.removed);
     }
-    match own {
+    match writer_index {
         Some(index) if !changes.touched.is_empty() => {
             let entry = &mut entries[index];
             entry.fields.unite(changes.touched);
@@ -243,20 +243,20 @@ fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Ownership
         codec::normalize_zeros(node, &mut unset);
     }
     let mut walk = Walk::default();
-    let none = Map::new();
-    let (old, new) = (members(Some(old.unwrap_or(&unset))).unwrap_or(&none), members(Some(new)).unwrap_or(&none));
+    let empty = Map::new();
+    let (old, new) = (members(Some(old.unwrap_or(&unset))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
     for key in keys(old, new).filter(|key| scope.covers(key)) {
-        let (node, always) = member(node, key);
+        let (node, is_always_present) = member(node, key);
         let (a, b) = (old.get(key), new.get(key));
         if key == "metadata" {
             let mut inner = Walk::default();
-            let (a, b) = (members(a).unwrap_or(&none), members(b).unwrap_or(&none));
+            let (a, b) = (members(a).unwrap_or(&empty), members(b).unwrap_or(&empty));
             for key in keys(a, b).filter(|k| !UNTRACKED_METADATA.contains(k)) {
                 inner.child(field(key), node.member(key).unwrap_or(&ANY), a.get(key), b.get(key), false);
             }
             walk.nest(field(key), inner);
         } else {
-            walk.child(field(key), node, a, b, always);
+            walk.child(field(key), node, a, b, is_always_present);
         }
     }
     Changes { touched: FieldSet::from_map(walk.touched), removed: FieldSet::from_map(walk.removed) }
@@ -283,13 +283,21 @@ struct Walk {
 }
 
 impl Walk {
-    /// Compares the values of one element. `always` marks structs that Kubernetes' types always contain:
+    /// Compares the values of one element. `is_always_present` marks structs that Kubernetes' types always contain:
     /// setting one owns its members, not the struct itself.
-    fn child(&mut self, element: String, node: &SchemaNode, old: Option<&Value>, new: Option<&Value>, always: bool) {
+    fn child(
+        &mut self,
+        element: String,
+        node: &SchemaNode,
+        old: Option<&Value>,
+        new: Option<&Value>,
+        is_always_present: bool,
+    ) {
         match (old, new) {
             (None, Some(new)) => {
-                let below = paths_below(node, new);
-                self.touched.insert(element, if always { Value::Object(below) } else { with_self(below) });
+                let children = paths_below(node, new);
+                self.touched
+                    .insert(element, if is_always_present { Value::Object(children) } else { with_self(children) });
             }
             (Some(old), None) => {
                 self.removed.insert(element, with_self(paths_below(node, old)));
@@ -323,16 +331,16 @@ impl Walk {
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
                 for key in keys(old, new) {
-                    let (inner, always) = member(node, key);
-                    self.child(field(key), inner, old.get(key), new.get(key), always);
+                    let (inner, is_always_present) = member(node, key);
+                    self.child(field(key), inner, old.get(key), new.get(key), is_always_present);
                 }
                 true
             }
             (Value::Array(old), Value::Array(new)) => {
                 let item = node.element().unwrap_or(&ANY);
                 let (old, new) = (by_element(node, old), by_element(node, new));
-                let gone = old.keys().filter(|k| !new.contains_key(*k));
-                for element in new.keys().chain(gone) {
+                let removed_keys = old.keys().filter(|k| !new.contains_key(*k));
+                for element in new.keys().chain(removed_keys) {
                     let (a, b) = (old.get(element).copied(), new.get(element).copied());
                     self.child(element.clone(), item, a, b, false);
                 }
@@ -366,7 +374,7 @@ fn item_key(list: &SchemaNode, item: &Value) -> String {
             };
             let mut parts: Vec<(&str, Cow<'_, Value>)> = keys.iter().filter_map(|k| Some((&**k, value(k)?))).collect();
             parts.sort_unstable_by_key(|(name, _)| *name);
-            let mut key = String::with_capacity(USUAL_KEY);
+            let mut key = String::with_capacity(KEY_CAPACITY);
             key.push_str("k:{");
             for (i, (name, value)) in parts.into_iter().enumerate() {
                 key.push_str(if i > 0 { ",\"" } else { "\"" });
@@ -378,7 +386,7 @@ fn item_key(list: &SchemaNode, item: &Value) -> String {
             key
         }
         _ => {
-            let mut key = String::with_capacity(USUAL_KEY);
+            let mut key = String::with_capacity(KEY_CAPACITY);
             key.push_str("v:");
             push_json(&mut key, item);
             key
@@ -399,11 +407,11 @@ fn push_json(out: &mut String, value: &Value) {
 }
 
 /// Marks an element with children as a member itself. An element without children is a member anyway.
-fn with_self(mut below: Map<String, Value>) -> Value {
-    if !below.is_empty() {
-        below.insert(".".to_owned(), Value::Object(Map::new()));
+fn with_self(mut children: Map<String, Value>) -> Value {
+    if !children.is_empty() {
+        children.insert(".".to_owned(), Value::Object(Map::new()));
     }
-    Value::Object(below)
+    Value::Object(children)
 }
 
 /// Returns every path below a value; empty for atomic values.
@@ -469,49 +477,51 @@ fn is_well_formed(map: &Map<String, Value>) -> bool {
     })
 }
 
-fn owns_itself(map: &Map<String, Value>) -> bool {
+fn is_member(map: &Map<String, Value>) -> bool {
     map.is_empty() || map.contains_key(SELF)
 }
 
-fn own_itself(map: &mut Map<String, Value>) {
+fn mark_as_member(map: &mut Map<String, Value>) {
     map.insert(SELF.to_owned(), Value::Object(Map::new()));
 }
 
 fn unite(into: &mut Map<String, Value>, from: Map<String, Value>) {
-    for (key, theirs) in from {
+    for (key, other_children) in from {
         match into.get_mut(&key).and_then(Value::as_object_mut) {
             None => {
-                into.insert(key, theirs);
+                into.insert(key, other_children);
             }
-            Some(ours) => {
-                let Value::Object(theirs) = theirs else { continue };
-                let member = owns_itself(ours) || owns_itself(&theirs);
-                unite(ours, theirs);
-                if member && !ours.is_empty() {
-                    own_itself(ours);
+            Some(children) => {
+                let Value::Object(other_children) = other_children else { continue };
+                let member = is_member(children) || is_member(&other_children);
+                unite(children, other_children);
+                if member && !children.is_empty() {
+                    mark_as_member(children);
                 }
             }
         }
     }
 }
 
-fn subtract(from: &mut Map<String, Value>, what: &Map<String, Value>) {
-    for (key, theirs) in what {
-        let (Some(ours), Some(theirs)) = (from.get_mut(key).and_then(Value::as_object_mut), theirs.as_object()) else {
+fn subtract(from: &mut Map<String, Value>, other: &Map<String, Value>) {
+    for (key, other_children) in other {
+        let (Some(children), Some(other_children)) =
+            (from.get_mut(key).and_then(Value::as_object_mut), other_children.as_object())
+        else {
             continue;
         };
         if key == SELF {
             continue;
         }
-        let member = owns_itself(ours) && !owns_itself(theirs);
-        let had_children = !ours.is_empty();
-        ours.remove(SELF);
-        subtract(ours, theirs);
-        match (ours.is_empty(), member) {
+        let member = is_member(children) && !is_member(other_children);
+        let had_children = !children.is_empty();
+        children.remove(SELF);
+        subtract(children, other_children);
+        match (children.is_empty(), member) {
             (true, false) => {
                 from.remove(key);
             }
-            (false, true) if had_children => own_itself(ours),
+            (false, true) if had_children => mark_as_member(children),
             _ => {}
         }
     }
