@@ -163,7 +163,7 @@ async fn watches() {
         watchers.push(tokio::spawn(async move {
             let (mut events, mut chunks) = (0, 0);
             while let Some(Ok(chunk)) = body.next().await {
-                // Each event is a line that begins like this; the initial object comes first.
+                // Counts the events by the names of their objects, which all begin with `m`.
                 events += chunk.windows(9).filter(|w| w == b"\"name\":\"m").count();
                 chunks += 1;
                 if events >= EVENTS {
@@ -183,10 +183,10 @@ async fn watches() {
         chunks += watcher.await.expect("the watcher ran");
     }
     print("delivery to a watcher", start.elapsed(), WATCHERS * EVENTS);
-    println!("{:.1} events in a piece", (WATCHERS * EVENTS) as f64 / f64::from(chunks));
+    println!("{:.1} events per chunk", (WATCHERS * EVENTS) as f64 / f64::from(chunks));
 }
 
-/// Prints the mean duration of `work` with a copy of `input`. Making the copy and dropping the result do not count.
+/// Prints the mean duration of `work` on a copy of `input`. Making the copy and dropping the result are not timed.
 fn stage<T: Clone, R>(label: &str, input: &T, work: impl Fn(&mut T) -> R) {
     let count = env_number("COUNT", 20_000);
     let mut elapsed = Duration::ZERO;
@@ -212,7 +212,7 @@ impl Stages {
         Writer { manager: "bench", subresource: "", api_version: "v1", now: self.now }
     }
 
-    /// Prints the steps from the body to an object that is ready for admission, and returns it.
+    /// Measures the steps from the request body to an object that is ready for admission, and returns the object.
     fn decode(&self) -> Value {
         let served = self.def.stored_version();
         let mut body = pod("pod");
@@ -230,7 +230,7 @@ impl Stages {
         pod
     }
 
-    /// Prints the steps of admission and validation, which complete the object.
+    /// Measures the steps of admission and validation, which also fill in the rest of `pod`.
     async fn admit(&self, test_server: &TestServer, pod: &mut Value) {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         let code = test_server.call("POST", "/api/v1/namespaces/default/serviceaccounts", &account).await.code;
@@ -282,7 +282,8 @@ impl Stages {
         });
     }
 
-    /// Prints the steps from the object to the stored bytes, and those of every server and controller that gets them.
+    /// Measures the steps from the object to the stored bytes, and the decoding that every server and controller does
+    /// when it receives them.
     async fn store(&self, pod: &Value) -> Bytes {
         stage("encode", pod, |pod| codec::encode(self.def, pod));
         let encoded = codec::encode(self.def, pod);
@@ -303,8 +304,8 @@ impl Stages {
         bytes
     }
 
-    /// Prints the further steps of a merge patch, and their sum. The API server leaves the managed fields as JSON. For
-    /// comparison, the sum is also printed for managed fields as trees.
+    /// Measures the additional steps of a merge patch, and their sum. The API server keeps the managed fields as JSON
+    /// text. For comparison, the sum is also measured with the managed fields parsed into trees.
     fn patch(&self, bytes: &Bytes) {
         let decode = |bytes: &Bytes, is_text: bool| {
             let decode = if is_text { codec::decode_for_update } else { codec::decode_stored };
@@ -332,7 +333,7 @@ impl Stages {
         stage("patch: sum, fields as trees", bytes, |bytes| patch(bytes, false));
     }
 
-    /// Applies a merge patch that sets a label. `is_text` is true if the managed fields are JSON.
+    /// Applies a merge patch that sets a label. `is_text` is true if the managed fields are kept as JSON text.
     fn patch_label(&self, stored: &Value, is_text: bool) -> Value {
         let served = self.def.stored_version();
         let mut current = stored.clone();

@@ -42,7 +42,7 @@ fn main() {
 
 /// Returns the CPU time of this thread.
 fn cpu_time() -> Duration {
-    let usage = getrusage(UsageWho::RUSAGE_THREAD).expect("the thread's own usage");
+    let usage = getrusage(UsageWho::RUSAGE_THREAD).expect("the thread's resource usage");
     let part =
         |t: nix::sys::time::TimeVal| Duration::from_micros((t.tv_sec() * 1_000_000 + t.tv_usec()).unsigned_abs());
     part(usage.user_time()) + part(usage.system_time())
@@ -69,7 +69,7 @@ fn signature() -> f64 {
     let der = rustls::pki_types::pem::PemObject::from_pem_slice(pem.as_bytes()).expect("a key");
     let key = rustls::crypto::aws_lc_rs::sign::any_ecdsa_type(&der).expect("a key");
     let signer = key.choose_scheme(&[rustls::SignatureScheme::ECDSA_NISTP256_SHA256]).expect("a scheme");
-    cost(10_000, || drop(black_box(signer.sign(b"what is signed").expect("signed"))))
+    cost(10_000, || drop(black_box(signer.sign(b"a test message").expect("signed"))))
 }
 
 /// A cluster's keys and a test server with a service account and roles.
@@ -96,7 +96,7 @@ impl Fixture {
         let start: jiff::Timestamp = START.parse().expect("a time");
         let keys = ClusterKeys::create(start).expect("keys");
         let authentication =
-            Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly");
+            Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator");
         let test_server = Builder::default().issuer(authentication.issuer.clone()).start().await;
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         create(&test_server, accounts, &json!({"metadata": {"name": "web"}})).await;
@@ -118,7 +118,7 @@ impl Fixture {
         let AuthOutcome::Authenticated(user) =
             self.authentication.authenticator.authenticate(credentials, self.objects.as_ref())
         else {
-            panic!("nobody");
+            panic!("the credentials were rejected");
         };
         let decision = authorizer.authorize(&list_pods_attributes(user), self.objects.as_ref());
         assert!(matches!(black_box(&decision), Decision::Allow(_)), "{decision:?}");
@@ -159,7 +159,7 @@ impl Fixture {
             });
             let is_allowed = || matches!(authorizer.authorize(&attributes, self.objects.as_ref()), Decision::Allow(_));
             assert_eq!(is_allowed(), allowed);
-            let label = if allowed { "a yes" } else { "a no" };
+            let label = if allowed { "allowed" } else { "denied" };
             let us = cost(ROUNDS, || _ = black_box(is_allowed()));
             print_row(&format!("RBAC with {BINDINGS} bindings: {label}"), us, "<= 5 us");
         }
@@ -171,8 +171,8 @@ fn list_pods_attributes(user: UserInfo) -> Attributes {
     Attributes { user, verb: "list".into(), version, resource, namespace, ..Attributes::default() }
 }
 
-/// Waits until the server's cache, which the authoriser reads, holds every write so far. A list waits for the
-/// same.
+/// Waits until the server's cache, which the authoriser reads, contains every write so far. A list request does not
+/// return before that.
 async fn wait_for_caches(server: &TestServer) {
     let response = server.call("GET", &format!("{RBAC}/clusterrolebindings"), &Value::Null).await;
     assert_eq!(response.code, 200, "{}", response.text());
@@ -214,10 +214,10 @@ fn handshakes(signature: f64) {
         while session.is_handshaking() {
             session.complete_io(&mut socket).expect("a handshake");
         }
-        assert!(session.peer_certificates().is_some(), "the client showed its certificate");
+        assert!(session.peer_certificates().is_some(), "the client presented its certificate");
     }
     let us = micros_per_round(cpu_time() - start, HANDSHAKES);
-    client_thread.join().expect("the client ended well");
+    client_thread.join().expect("the client thread did not panic");
     print_row(
         "full TLS handshake with a client certificate",
         us,
@@ -226,7 +226,8 @@ fn handshakes(signature: f64) {
     println!("{:<58} {:>10.1}", "  in signatures of the crypto library", us / signature);
 }
 
-/// Alternates between the two namespaces, so that other load on the machine affects both alike.
+/// Measures pod creation with and without a quota. Alternates between the two namespaces, so that other load on the
+/// machine affects both alike.
 async fn quotas() {
     const BATCHES: usize = 20;
     let server = Builder::default().start().await;

@@ -1,5 +1,5 @@
-//! Connections into pods through a served API: test clients over both framings, a node over the real gRPC
-//! listener, and (on demand) kubectl.
+//! Tests connections to pods through a listening API server, with test clients over SPDY and WebSocket, a fake node on
+//! the real gRPC listener, and (on demand) kubectl.
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
@@ -33,8 +33,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 const EXIT: &str = r#"{"metadata":{},"status":"Failure","message":"command terminated with non-zero exit code","reason":"NonZeroExitCode","details":{"causes":[{"reason":"ExitCode","message":"3"}]}}"#;
 
-/// Authenticates a token as the node of that name; without a token the user is the administrator (kubectl sends
-/// none over plain HTTP).
+/// Authenticates a token as the node with that name. A request without a token is from the administrator (kubectl sends
+/// no token over plain HTTP).
 struct AnyUser;
 
 impl Authenticator for AnyUser {
@@ -88,8 +88,8 @@ async fn serve() -> Served {
     Served { world: test_server, address, _stop: stop.drop_guard() }
 }
 
-/// Connects a node to the real listener. Commands echo their input in upper case and exit with 3 at its end;
-/// ports echo; the log is one line.
+/// Connects a fake node to the real listener. Its commands echo their input in upper case and exit with code 3 at the
+/// end of the input. Its ports echo, and each log has one line.
 async fn node(served: &Served) {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", served.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
@@ -194,7 +194,7 @@ async fn request(
     let mut request = http::Request::builder().method(method).uri(path).body(Empty::<Bytes>::new()).expect("a request");
     *request.headers_mut() = headers;
     request.headers_mut().insert("host", "kybern".parse().expect("a header"));
-    let response = sender.send_request(request).await.expect("an answer");
+    let response = sender.send_request(request).await.expect("a response");
     if response.status() == 101 {
         return Ok(TokioIo::new(hyper::upgrade::on(response).await.expect("upgraded")));
     }
@@ -302,7 +302,7 @@ async fn a_log_is_read_over_websocket() {
     for (protocol, expected) in cases {
         let mut client = socket(&served, path, protocol).await;
         let first = client.next().await.expect("open").expect("a message");
-        assert!(first.is_empty(), "the connection is there: {first:?}");
+        assert!(first.is_empty(), "the first message is empty: {first:?}");
         assert_eq!(client.next().await.expect("open").expect("a message"), expected);
         assert!(client.next().await.expect("open").expect("a message").is_close());
     }
@@ -357,7 +357,7 @@ async fn pods_services_and_nodes_are_proxied() {
         for (name, value) in [("x-mine", "1"), ("te", "trailers"), ("proxy-authorization", "Basic eA==")] {
             headers.insert(name, value.parse().expect("a value"));
         }
-        request(&served, "GET", path, headers).await.expect_err("an answer")
+        request(&served, "GET", path, headers).await.expect_err("a response")
     };
     let (code, text) = get("/api/v1/namespaces/default/pods/web:81/proxy/a%2Fb?c=d").await;
     let link = "<a href=\"/api/v1/namespaces/default/pods/web:81/proxy/next\">10.42.0.7:81</a>";
@@ -367,7 +367,7 @@ async fn pods_services_and_nodes_are_proxied() {
         assert!(lower.contains(part), "no {part}: {text}");
     }
     for part in ["te: trailers", "proxy-authorization"] {
-        assert!(!lower.contains(part), "{part} went through: {text}");
+        assert!(!lower.contains(part), "{part} was forwarded: {text}");
     }
     for path in
         ["/api/v1/namespaces/default/services/web:http/proxy/", "/api/v1/namespaces/default/services/web:80/proxy/"]
@@ -376,7 +376,7 @@ async fn pods_services_and_nodes_are_proxied() {
         assert!(code == 201 && text.contains(">10.42.0.9:8080</a>"), "{path}: {code} {text}");
     }
     for path in ["/api/v1/namespaces/default/pods/web:81/proxy", "/api/v1/namespaces/default/services/web:80/proxy/"] {
-        let (code, text) = request(&served, "OPTIONS", path, http::HeaderMap::new()).await.expect_err("an answer");
+        let (code, text) = request(&served, "OPTIONS", path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 201 && text.contains("OPTIONS / HTTP/1.1"), "{path}: {code} {text}");
     }
     let trace = request(&served, "TRACE", "/api/v1/namespaces/default/pods/web:81/proxy/", http::HeaderMap::new());
@@ -389,7 +389,6 @@ async fn pods_services_and_nodes_are_proxied() {
     assert!(code == 400 && text.contains("invalid pod request"), "{code} {text}");
 }
 
-/// A server without a stream to the node reaches it through the one that has it.
 #[tokio::test]
 async fn only_nodes_can_read_image_blobs_from_another_node() {
     let served = serve().await;
@@ -414,7 +413,7 @@ async fn only_nodes_can_read_image_blobs_from_another_node() {
     assert_eq!(read_blob("n1", "sha256:abc", 6, Some("n2")).await, Ok((11, "world".into())));
     assert_eq!(read_blob("n1", "sha256:def", 0, Some("n2")).await, Err(tonic::Code::NotFound));
     assert_eq!(read_blob("n3", "sha256:abc", 0, Some("n2")).await, Err(tonic::Code::Unavailable), "not connected");
-    assert_eq!(read_blob("n1", "sha256:abc", 0, None).await, Err(tonic::Code::PermissionDenied), "no node");
+    assert_eq!(read_blob("n1", "sha256:abc", 0, None).await, Err(tonic::Code::PermissionDenied), "not a node");
 }
 
 #[tokio::test]
@@ -447,7 +446,7 @@ async fn a_peer_relays_to_its_node() {
     assert_eq!(received, [(Channel::Stdout, "FAR".into()), (Channel::Error, EXIT.into())]);
     session.close().await;
     let unknown = without_node.world.server.nodes().open("n9", What::Dial(pb::Dial::default())).await;
-    assert_eq!(unknown.expect_err("nobody has it").code, 503);
+    assert_eq!(unknown.expect_err("no server is connected to n9").code, 503);
 }
 
 /// Tests a feed over the real listener: existing objects, then changes. A node sees only the objects that it
@@ -538,11 +537,11 @@ async fn usage_is_requested_from_the_nodes() {
     }
     let list = admin(&served.world).list(&metrics, &Default::default()).await.expect("usage");
     let names: Vec<&str> = list.items.iter().map(|o| o.metadata.name.as_str()).collect();
-    assert_eq!(names, ["n1"], "who does not answer is left out");
+    assert_eq!(names, ["n1"], "nodes that do not respond are omitted");
     let node_metrics: serde_json::Value = list.items[0].tree().expect("JSON");
     assert_eq!(node_metrics["usage"], json!({ "cpu": "1000000n", "memory": "1024Ki" }));
     for path in ["/api/v1/nodes/n1/proxy/stats/summary", "/api/v1/nodes/n1:10250/proxy/stats/summary"] {
-        let (code, text) = request(&served, "GET", path, http::HeaderMap::new()).await.expect_err("an answer");
+        let (code, text) = request(&served, "GET", path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 200 && text.contains("usageNanoCores"), "{path}: {code} {text}");
     }
     let send = async |line: &str, body: &str| {
@@ -558,7 +557,7 @@ async fn usage_is_requested_from_the_nodes() {
     assert!(response.starts_with("HTTP/1.1 301 ") && response.contains("\r\nlocation: logs/\r\n"), "{response}");
     let response = send("POST /api/v1/nodes/n1/proxy/echo", "a body").await;
     assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("a body"), "{response}");
-    let missing = admin(&served.world).get(&metrics, "", "n2").await.expect_err("n2 does not answer");
+    let missing = admin(&served.world).get(&metrics, "", "n2").await.expect_err("n2 does not respond");
     assert_eq!((missing.code, missing.message.as_str()), (404, "nodes.metrics.k8s.io \"n2\" not found"));
 }
 
@@ -582,14 +581,15 @@ async fn policies(served: &Served, node: &str) -> Result<tonic::Streaming<pb::Po
 #[tokio::test]
 async fn node_receives_only_the_policies_of_its_own_pods() {
     let served = serve().await;
-    let response = policies(&served, "").await.expect_err("only nodes are told");
+    let response = policies(&served, "").await.expect_err("only nodes may subscribe");
     assert_eq!(response.code(), tonic::Code::PermissionDenied);
-    let (mut n1, mut n2) = (policies(&served, "n1").await.expect("told"), policies(&served, "n2").await.expect("told"));
+    let (mut n1, mut n2) =
+        (policies(&served, "n1").await.expect("a stream"), policies(&served, "n2").await.expect("a stream"));
     let first = n1.message().await.expect("a message").expect("an update");
     assert!(first.whole && first.policies.is_empty());
     assert_eq!(first.pods, [pb::PolicyPod { name: "default/web".into(), policies: Vec::new() }]);
     let other = n2.message().await.expect("a message").expect("an update");
-    assert_eq!(other, pb::PolicyUpdate { whole: true, ..Default::default() }, "n2 has no pods, and is told of none");
+    assert_eq!(other, pb::PolicyUpdate { whole: true, ..Default::default() }, "n2 has no pods, so its update is empty");
 
     let admin = admin(&served.world);
     let policy = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
@@ -607,7 +607,7 @@ async fn node_receives_only_the_policies_of_its_own_pods() {
     client["spec"]["nodeName"] = json!("n2");
     admin.write(&pod_target(""), Write::Create(client.to_string().into())).await.expect("a pod");
     let update = n2.message().await.expect("a message").expect("an update");
-    assert_eq!(update.pods[0].policies, ["default/p"], "a pod comes with the policies that were there before it");
+    assert_eq!(update.pods[0].policies, ["default/p"], "a new pod gets the existing policies");
     let status = json!({ "status": { "podIP": "10.42.1.7", "podIPs": [{ "ip": "10.42.1.7" }] } });
     let patch = Write::Patch(MERGE_PATCH, status.to_string().into());
     admin.write(&policies_target("pods", "status", "client"), patch).await.expect("a status");

@@ -1,4 +1,4 @@
-//! Unauthenticated connections are closed.
+//! Tests that unauthenticated connections are closed, and that a token cannot authenticate a server.
 
 use kybern_api::attributes::UserInfo;
 use kybern_api::certificates::SERVERS;
@@ -35,7 +35,7 @@ async fn idle_unauthenticated_connections_are_closed() {
         ("silence", Vec::new()),
         ("half a preface", PREFACE[..10].to_vec()),
         ("a preface alone", PREFACE.to_vec()),
-        ("no answer to the server's last words", [PREFACE, SETTINGS].concat()),
+        ("no response to the server's GOAWAY", [PREFACE, SETTINGS].concat()),
     ];
     for (description, client_bytes) in cases {
         let mut stream = TcpStream::connect(address).await.expect("connected");
@@ -47,7 +47,7 @@ async fn idle_unauthenticated_connections_are_closed() {
     }
 }
 
-/// Authenticates every token as a server's, like an issuer that assigns groups freely.
+/// Puts every user into the servers' group, like an issuer that assigns any group.
 struct TrustingAuthenticator;
 
 impl Authenticator for TrustingAuthenticator {

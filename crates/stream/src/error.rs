@@ -24,7 +24,7 @@ pub enum Error {
     /// The peer did not respond in time.
     #[error("timed out waiting for {0}")]
     TimedOut(&'static str),
-    /// The peer opened other streams than the request announced.
+    /// The peer opened a stream that the request did not announce.
     #[error("unexpected stream: {0}")]
     UnexpectedStream(String),
     /// The request does not ask for a supported upgrade.

@@ -1,7 +1,7 @@
 //! Byte streams that are multiplexed over one upgraded HTTP connection, as in Kubernetes' exec, attach and
 //! port-forward: SPDY/3.1 streams, WebSocket channels, and SPDY tunnelled through WebSocket.
 //!
-//! This crate knows neither HTTP servers and clients (callers provide an upgraded byte stream) nor pods,
+//! This crate contains no HTTP server or client (callers provide an upgraded byte stream) and does not deal with pods,
 //! authorization or `Status` objects. It depends on no other crate of the project.
 //!
 //! Entry points, each usable by clients and servers:
@@ -14,9 +14,9 @@
 //! - [`mux`]: channels with flow control over any message stream (between servers and nodes). [`relay`]
 //!   connects a session to such a channel.
 //!
-//! Invariants: memory for each connection is bounded, because a slow reader stops the peer instead of filling a
-//! queue. Malformed input ends the connection or returns an [`Error`], and never panics. Every task belongs to
-//! the value that spawned it, and ends when that is dropped.
+//! Invariants: memory for each connection is bounded, because a slow reader applies backpressure to the peer instead of
+//! filling a queue. Malformed input ends the connection or returns an [`Error`], and never causes a panic. Every task
+//! belongs to the value that spawned it, and ends when that value is dropped.
 
 mod error;
 pub mod forward;
@@ -55,9 +55,9 @@ struct CloseTimeouts {
 }
 
 impl Role {
-    /// Returns the time limits. A client may read slowly (`kubectl exec … | less`) and still receives
-    /// everything; the transport detects a client that has gone. A container runtime that does not close its
-    /// end is abandoned.
+    /// Returns the time limits. A server waits a long time, so that a client that reads slowly (`kubectl exec … |
+    /// less`) still receives everything; the transport detects a client that has disconnected. A client waits only
+    /// briefly for a container runtime that does not close its end.
     fn close_timeouts(self) -> CloseTimeouts {
         match self {
             Self::Server => CloseTimeouts { flush: Duration::MAX, linger: Duration::from_secs(600) },

@@ -1,8 +1,8 @@
 //! Channels with flow control over one message stream, such as the reverse stream between servers and nodes.
 //! Each channel has numbered byte streams. The transport delivers whole frames in order.
 //!
-//! A sender may have [`CREDIT`] bytes unread by the receiver. This bounds the queues, and a slow channel never
-//! blocks the shared transport.
+//! A sender may send at most [`CREDIT`] bytes that the receiver has not read yet. This bounds the queues, and a slow
+//! channel never blocks the shared transport.
 
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -15,8 +15,8 @@ pub const CREDIT: u32 = 256 * 1024;
 pub const MAX_CHANNELS: usize = 4096;
 /// Maximum size of a frame in bytes.
 const MAX_FRAME: usize = 32 * 1024;
-/// Maximum number of frames queued at the receiver. All of the credit may arrive as single bytes, such as
-/// keystrokes. Frames without bytes (ends of streams) use no credit, so this also bounds their number.
+/// Maximum number of frames queued at the receiver. It equals the credit, because each frame may carry a single byte,
+/// such as a keystroke. It also limits empty frames (ends of streams), which use no credit.
 const MAX_QUEUED: usize = CREDIT as usize;
 
 /// The contents of a frame.
@@ -82,9 +82,9 @@ struct Entry {
 /// A channel. Dropping both halves closes it with an error.
 #[derive(Debug)]
 pub struct Channel {
-    /// To send.
+    /// The sending half.
     pub sender: Sender,
-    /// To receive.
+    /// The receiving half.
     pub receiver: Receiver,
 }
 
@@ -130,8 +130,8 @@ impl Link {
     pub fn new(out: FrameSink) -> Arc<Self> {
         Arc::new(Self { out, channels: Mutex::new(Some(HashMap::new())) })
     }
-    /// Adds a channel with an id that both sides know. Returns `None` if the link is closed or full, or the id
-    /// is in use.
+    /// Adds a channel with an ID that both sides have agreed on. Returns `None` if the link is closed or full, or if
+    /// the ID is in use.
     pub fn register(self: &Arc<Self>, id: u64) -> Option<Channel> {
         let (inbound, queue) = mpsc::channel(MAX_QUEUED);
         let credit = Arc::new(Semaphore::new(CREDIT as usize));
@@ -145,7 +145,7 @@ impl Link {
         let receiver = Receiver { handle: handle.clone(), inbound: queue, peer_credit, consumed: 0, finished: false };
         Some(Channel { sender: Sender { handle, credit }, receiver })
     }
-    /// Handles a frame from the peer without waiting. Frames of closed channels are dropped.
+    /// Handles a frame from the peer without waiting. Frames for closed channels are dropped.
     pub fn deliver(&self, id: u64, body: FrameBody) {
         let result = {
             let channels = lock(&self.channels);

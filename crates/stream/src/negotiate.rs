@@ -9,12 +9,12 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-/// Header with the version of the streams inside SPDY. The client sends the versions that it supports, and the
-/// server the one that it has selected.
+/// Header with the version of the streams inside SPDY. The client sends the versions that it supports, and the server
+/// responds with the version that it selected.
 pub const STREAM_VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// Header of a refusal, with the versions that the server supports.
+/// Header in the response to a rejected upgrade that lists the versions the server supports.
 pub const ACCEPTED_VERSIONS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
-/// Remote command whose final status is JSON.
+/// The version of the remote command protocol whose final status is JSON.
 pub const REMOTE_COMMAND_V4: &str = "v4.channel.k8s.io";
 /// Port-forward over SPDY.
 pub const PORT_FORWARD: &str = "portforward.k8s.io";

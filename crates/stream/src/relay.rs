@@ -5,10 +5,10 @@ use crate::mux::{self, ChannelError};
 use crate::session::{Channel, Receiver, Sender, Session, StreamEvent};
 use bytes::Bytes;
 
-/// Forwards data until one side ends. Returns the open session and the reason if the channel was interrupted,
-/// so that the caller can send the final status and close the session. The channel is closed on return.
+/// Forwards data until one side ends. Returns the session, which is still open, and the error if the channel was
+/// interrupted, so that the caller can send the final status and close the session. The channel is closed on return.
 ///
-/// `convert_status` converts data of the error stream, for peers that use another format.
+/// `convert_status` converts the data of the error stream, for peers that use another format.
 pub async fn remote_command(
     session: Session,
     channel: mux::Channel,
@@ -16,8 +16,8 @@ pub async fn remote_command(
 ) -> (Session, Option<ChannelError>) {
     let Session { mut sender, mut receiver } = session;
     let mux::Channel { sender: to_channel, receiver: mut from_channel } = channel;
-    // The session's streams may all end while the channel still sends data, and vice versa. Only a lost side
-    // ends both directions.
+    // The session's streams may all end while the channel still sends data, and vice versa. Both directions stop only
+    // when the session's peer disconnects or the channel closes.
     let channel_error = tokio::select! {
         () = session_to_channel(&mut receiver, &to_channel) => None,
         channel_error = channel_to_session(&mut from_channel, &mut sender, convert_status) => channel_error,
@@ -26,7 +26,7 @@ pub async fn remote_command(
     (Session { sender, receiver }, channel_error)
 }
 
-/// Returns when the session's peer has gone or sent malformed data.
+/// Returns when the session's peer has disconnected or sent malformed data.
 async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
     loop {
         let result = match from.next().await {
@@ -45,8 +45,8 @@ async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
     }
 }
 
-/// Returns when the channel has ended, or with `None` when the output can no longer be sent. Input that is no
-/// longer read is dropped: a process may close its input and still write much output.
+/// Returns when the channel has ended, or with `None` when the output can no longer be sent. Input that is no longer
+/// read is dropped, because a process may close its input and still write a lot of output.
 async fn channel_to_session(
     from: &mut mux::Receiver,
     to: &mut Sender,

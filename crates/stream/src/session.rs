@@ -41,11 +41,11 @@ impl Channel {
     pub fn from_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|c| u32::from(c.number()) == number)
     }
-    /// Returns the `streamType` header of its SPDY stream.
+    /// Returns the `streamType` header of the channel's SPDY stream.
     pub fn stream_type(self) -> &'static str {
         ["stdin", "stdout", "stderr", "error", "resize"][self as usize]
     }
-    /// Returns true if this side reads the stream.
+    /// Returns true if the side with this role reads the stream.
     fn is_read_by(self, role: Role) -> bool {
         matches!(self, Self::Stdin | Self::Resize) == (role == Role::Server)
     }
@@ -118,7 +118,7 @@ impl Session {
     /// Starts the server's side of an upgraded transport. Waits for the client to open its streams.
     ///
     /// # Errors
-    /// If the client opens other streams than `options`, or opens them too late.
+    /// If the client opens a stream that is not in `options`, or opens its streams too late.
     pub async fn accept<T: Io>(io: T, framing: Framing, options: StreamOptions) -> Result<Self, Error> {
         match framing {
             Framing::Spdy => Self::accept_spdy(Connection::new(io, Role::Server, Limits::default())?, options).await,
@@ -244,8 +244,7 @@ impl Sender {
             }
         }
     }
-    /// Ends one stream if the framing supports it. WebSocket servers cannot end a stream, and clients only
-    /// since v5.
+    /// Ends one stream if the framing supports it. Over WebSocket, only clients can end a stream, and only since v5.
     ///
     /// # Errors
     /// If the connection has ended.
@@ -270,7 +269,7 @@ impl Sender {
 }
 
 impl Receiver {
-    /// Returns the next item of a stream that this side reads, or `None` if the peer has gone.
+    /// Returns the next event of a stream that this side reads, or `None` if the peer has disconnected.
     ///
     /// # Errors
     /// If the peer sent malformed data.

@@ -97,8 +97,8 @@ async fn a_terminal_has_sizes_and_no_stderr() {
         let (mut client, server) = sessions(framing, TTY).await;
         let server = tokio::spawn(echo(server));
         client.sender.send(Channel::Resize, Bytes::from("80x24")).await.expect("resize");
-        // Streams are independent of each other: the echo does not mean that the size has arrived, so yield to
-        // the reader.
+        // Streams are independent of each other, so the input could overtake the size. Yield to let the server read the
+        // size first.
         tokio::task::yield_now().await;
         client.sender.send(Channel::Stdin, Bytes::from("exit\n")).await.expect("send");
         let outputs = collect(&mut client).await;
@@ -157,7 +157,7 @@ async fn data_sent_before_the_connection_closed_is_received() {
     assert_eq!(received, 100_000);
 }
 
-/// A peer that sends single frames and reads separately.
+/// A peer that sends individual frames, with a separate pipe for each direction.
 struct Peer {
     encoder: Encoder,
     writer: DuplexStream,
@@ -175,7 +175,7 @@ impl Peer {
     async fn send_frame(&mut self, frame: Frame) {
         let mut bytes = BytesMut::new();
         self.encoder.encode(frame, &mut bytes).expect("encode");
-        self.writer.write_all(&bytes).await.expect("said");
+        self.writer.write_all(&bytes).await.expect("write");
     }
 
     /// Sends half a megabyte on the first stream.
@@ -194,7 +194,7 @@ async fn count_bytes(stream: &mut Stream) -> usize {
     received
 }
 
-/// A peer that closes its socket resets connections that are written to. Data that it sent before must still be
+/// Writing to a peer that has closed its socket resets the connection. Data that the peer sent earlier must still be
 /// readable.
 #[tokio::test]
 async fn a_failed_write_loses_nothing_that_was_received() {
@@ -222,11 +222,11 @@ async fn a_client_that_only_reads_writes_nothing() {
     assert!(syn_stream_len > 0);
     let send_and_close = async {
         peer.send_bulk_data().await;
-        peer.writer.shutdown().await.expect("the end");
+        peer.writer.shutdown().await.expect("shutdown");
     };
     assert_eq!(tokio::join!(count_bytes(&mut stream), send_and_close).0, 500_000);
     drop(connection);
-    assert_eq!(peer.reader.read(&mut buffer).await.expect("the end"), 0);
+    assert_eq!(peer.reader.read(&mut buffer).await.expect("EOF"), 0);
 }
 
 /// A slow reader (`kubectl exec … | less`) receives all data and a clean end.
@@ -262,13 +262,13 @@ async fn a_vanished_client_ends_the_session() {
         let mut sends = 0;
         while server.sender.send(Channel::Stdout, Bytes::from("x")).await.is_ok() {
             sends += 1;
-            assert!(sends < 100_000, "{framing:?}: sending must fail in the end");
+            assert!(sends < 100_000, "{framing:?}: sending must fail eventually");
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// While nothing is read, a sender fills the receiver's window and no more.
+/// While the receiver reads nothing, the sender fills the receiver's window and then blocks.
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_does_not_read_stops_the_sender() {
     let (client, server) = duplex(4096);
@@ -280,7 +280,7 @@ async fn a_reader_that_does_not_read_stops_the_sender() {
     let mut server_stream = server_stream.expect("accept").expect("stream");
     let send_result =
         tokio::time::timeout(Duration::from_secs(1), client_stream.send.send(vec![1; 1_000_000].into())).await;
-    assert!(send_result.is_err(), "the window must bind");
+    assert!(send_result.is_err(), "the window must block the sender");
     let mut received = 0;
     while let Ok(chunk) = tokio::time::timeout(Duration::from_secs(1), server_stream.recv.recv()).await {
         received += chunk.expect("recv").map_or(0, |b| b.len());
@@ -441,7 +441,7 @@ async fn output_stops_when_the_client_closes() {
     let mut client = websocket::open(client, Role::Client).await;
     let server = tokio::spawn(output::send_all(server, Format::Text, futures::stream::pending()));
     client.close(None).await.expect("close");
-    assert!(client.next().await.expect("an answer").expect("a message").is_close());
+    assert!(client.next().await.expect("a response").expect("a message").is_close());
     drop(client);
     server.await.expect("server");
 }
@@ -453,7 +453,7 @@ async fn half_pairs_expire() {
     let client = Connection::new(client, Role::Client, Limits::default()).expect("client");
     let mut server = Forwarder::new(server, Framing::Spdy, Role::Server).await.expect("server");
     let server = tokio::spawn(async move { server.accept().await });
-    // The reset may arrive before the acceptance.
+    // The reset may arrive before the SYN_REPLY.
     if let Ok(mut invalid_stream) = client.open(Headers::new([("streamtype", "data"), ("port", "http")])).await {
         assert!(matches!(invalid_stream.recv.recv().await, Err(Error::Reset(_))));
     }

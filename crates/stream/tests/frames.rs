@@ -101,7 +101,7 @@ fn broken_frames_are_errors() {
         ("short RST_STREAM", "800300030000000400000005"),
         ("SETTINGS count beyond the frame", "800300040000000400000009"),
         ("SYN_STREAM without its fields", "800300010000000400000001"),
-        ("header block that is no zlib", "800300010000000e00000001000000000000deadbeef"),
+        ("header block that is not zlib", "800300010000000e00000001000000000000deadbeef"),
         ("HTTP instead of SPDY", &hex::encode("HTTP/1.1 400 Bad")),
     ];
     for (name, bytes) in cases {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// The verbs that need a call.
+/// The verbs whose authorization needs an external call.
 const VERBS_NEEDING_CALL: [&str; 4] = ["change", "change-more", "review", "accept"];
 
 /// Allows everything, but some verbs only after a call.

@@ -1,4 +1,4 @@
-//! Service addresses as objects: ranges, families, and the repair of lost allocations.
+//! Tests the IPAddress objects of Services: ServiceCIDRs, IP families, and the repair of lost allocations.
 
 use crate::helpers::code_and_reason;
 use crate::sockets::serve;
@@ -114,11 +114,11 @@ async fn service_gets_an_address_for_each_requested_family() {
     assert_eq!(get(&server, ADDRESSES).await["items"].as_array().map(Vec::len), Some(1), "the second is free again");
 }
 
-/// Waits until a key exists in the store, or until it does not.
+/// Waits until a key exists in the store or, if `should_exist` is false, until it is gone.
 async fn wait_for_key(server: &TestServer, key: &[u8], should_exist: bool) {
     let mut watch = server.store.watch(Bytes::copy_from_slice(key), 0).expect("a watch");
     while server.store.get(key).is_some() != should_exist {
-        while !matches!(watch.next().await.expect("news"), WatchItem::Events(..)) {}
+        while !matches!(watch.next().await.expect("a watch item"), WatchItem::Events(..)) {}
     }
 }
 
@@ -136,7 +136,7 @@ async fn lost_and_leaked_allocations_are_repaired() {
         ttl: None,
     };
     let ops = vec![put(LEAKED), Op::Delete(Bytes::from_static(ADDRESS))];
-    server.store.txn(Txn { ops, ..Txn::default() }).await.expect("a broken store");
+    server.store.txn(Txn { ops, ..Txn::default() }).await.expect("the allocations are corrupted");
     let served = serve(&server).await;
     wait_for_key(&server, LEAKED, false).await;
     wait_for_key(&server, ADDRESS, true).await;

@@ -1,4 +1,4 @@
-//! Every way to write passes admission: tests the restrictions of nodes on all of them.
+//! Tests that every write path goes through admission, using the restrictions on nodes.
 
 use crate::helpers::{code_and_reason, no_body};
 use base64::Engine as _;
@@ -181,10 +181,10 @@ async fn pod_gets_the_topology_labels_of_its_node() {
 
     let mut unbound = objects::pod("free");
     unbound["metadata"]["labels"] =
-        json!({"topology.kubernetes.io/zone": "wished-for", "topology.kubernetes.io/region": "r"});
+        json!({"topology.kubernetes.io/zone": "requested", "topology.kubernetes.io/region": "r"});
     create(&server, PODS, &unbound).await;
     create(&server, &format!("{PODS}/free/binding"), &binding("free")).await;
-    assert_eq!(labels("free").await, expected, "what is so wins over what was wished for");
+    assert_eq!(labels("free").await, expected, "the node's labels replace the pod's");
 
     let mut preassigned = objects::pod("placed");
     preassigned["metadata"]["labels"] = json!({"topology.kubernetes.io/region": "own"});

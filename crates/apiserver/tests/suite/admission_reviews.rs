@@ -1,4 +1,4 @@
-//! The reviews that admission webhooks receive, their number, and the effect of the webhooks' changes.
+//! Tests which reviews admission webhooks receive, how often, and the effect of their patches.
 
 use crate::helpers::{MAPS, no_body};
 use crate::reviewer::{Reply, Reviewer, configure};
@@ -208,7 +208,7 @@ async fn connect_requests_are_reviewed_with_their_options() {
         assert_eq!((&request["object"], &request["operation"]), (&options, &json!("CONNECT")), "{path}");
         if path.starts_with("exec") {
             let message = response.json()["message"].clone();
-            assert_eq!(message, "you must specify at least one command for the container", "the webhook took it away");
+            assert_eq!(message, "you must specify at least one command for the container", "the webhook removed it");
         }
         if path.starts_with("proxy") {
             assert_eq!(response.code, 301, "a proxy without a path redirects to its root: {}", response.text());

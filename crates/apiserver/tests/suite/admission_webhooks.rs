@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use kybern_testkit::TestServer;
 use serde_json::{Value, json};
 
-/// Starts a webhook that labels objects with its name, refuses those named `bad`, and warns about those named
-/// `odd`.
+/// Starts a webhook that labels objects with the webhook's name, denies objects named `bad`, and warns about objects
+/// named `odd`.
 async fn start_webhook() -> HttpsServer {
     let handler = |path: &str, review: Value| {
         let request = &review["request"];
@@ -82,7 +82,7 @@ async fn delete_with_a_failed_uid_precondition_is_not_reviewed() {
     let options = json!({"preconditions": {"uid": "other"}});
     assert_eq!(server.call("DELETE", &format!("{MAPS}/a"), &options).await.code, 409);
     assert!(reviewer.take("review").is_empty());
-    assert_eq!(server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await.code, 400, "the webhook refuses it");
+    assert_eq!(server.call("DELETE", &format!("{MAPS}/a"), &no_body()).await.code, 400, "the webhook denies it");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Aggregated APIs through real sockets: an extension API server with TLS answers for a group version.
+//! Tests aggregated APIs over real sockets: an extension API server with TLS serves a group version.
 
 use crate::audit::{audited, stages};
 use crate::extension_server::{ExtensionServer, Mode};
@@ -33,7 +33,7 @@ fn api_service(name: &str, ca: &str) -> Value {
         "versionPriority": 200, "caBundle": STANDARD.encode(ca), "service": {"namespace": "default", "name": "extension"}}})
 }
 
-/// Waits until the condition `Available` has this reason; its message.
+/// Waits until the condition `Available` has this reason, and returns its message.
 async fn wait_for_reason(server: &TestServer, name: &str, reason: &str) -> String {
     wait_for_condition(server, name, reason, "").await
 }
@@ -55,7 +55,7 @@ async fn register(server: &TestServer, service: &Value) {
     assert_eq!(created.code, 201, "{}", created.text());
 }
 
-/// A server that answers for the API, and the API server on a socket.
+/// Starts an extension API server and a listening API server, and waits until the APIService is available.
 async fn start() -> (ExtensionServer, Served) {
     let extension = ExtensionServer::start(PATH).await;
     let served = serve(&extension.world).await;
@@ -92,7 +92,7 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
     assert_eq!((response.code, response.text().as_str()), (201, "{\"a\":1}"), "{}", response.text());
     assert_eq!(extension.take_requests().pop().expect("a request").body, "{\"a\":1}");
     let missing = send_request(&served, request("GET", &format!("{PATH}/others")), "").await;
-    assert_eq!((missing.code, missing.text().as_str()), (404, "not here"), "what it refuses is refused");
+    assert_eq!((missing.code, missing.text().as_str()), (404, "not here"), "errors are passed on");
     let redirected = send_request(&served, request("GET", &format!("{PATH}/redirect")), "").await;
     assert_eq!((redirected.code, redirected.headers.contains_key("location")), (502, false));
     served.end().await;
@@ -125,7 +125,7 @@ async fn watches_and_upgrades_pass_through() {
     use_echo(response).await;
 }
 
-/// Opens a connection for one request, which may ask for another protocol.
+/// Opens a connection for one request, which requests a protocol upgrade unless `upgrade` is empty.
 async fn open(served: &Served, path: &str, upgrade: &str) -> Response<Incoming> {
     let tcp = TcpStream::connect(served.address).await.expect("connected");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.expect("a client");
@@ -137,7 +137,7 @@ async fn open(served: &Served, path: &str, upgrade: &str) -> Response<Incoming> 
     sender.send_request(request.body(Empty::<Bytes>::new()).expect("a request")).await.expect("a response")
 }
 
-/// Sends a word over an upgraded connection, which the extension API server returns before it ends the connection.
+/// Sends a word over an upgraded connection. The extension API server echoes it in upper case and closes.
 async fn use_echo(response: Response<Incoming>) {
     let mut io = TokioIo::new(hyper::upgrade::on(response).await.expect("upgraded"));
     io.write_all(b"hello").await.expect("written");
@@ -230,7 +230,7 @@ async fn get_document(served: &Served, path: &str, accept: &str) -> Value {
     response.json()
 }
 
-/// The version's entry in the aggregated document.
+/// Returns the version's entry in the aggregated discovery document.
 async fn discovered_version(served: &Served) -> Value {
     let document = get_document(served, "/apis", AGGREGATED).await;
     let groups = document["items"].as_array().cloned().unwrap_or_default();
@@ -259,14 +259,14 @@ async fn discovery_and_openapi_include_the_aggregated_api() {
     let group = get_document(&served, "/apis/wardle.example.com", "application/json").await;
     assert_eq!(group["preferredVersion"]["version"], "v1alpha1");
     let resources = get_document(&served, PATH, "application/json").await;
-    assert_eq!(resources["resources"][0]["name"], "things", "its own answer");
+    assert_eq!(resources["resources"][0]["name"], "things", "served by the extension API server");
 
     let v2 = get_document(&served, "/openapi/v2", "application/json").await;
     assert!(v2["paths"][format!("{PATH}/things")].is_object() && v2["definitions"]["Thing"].is_object());
     let index = get_document(&served, "/openapi/v3", "application/json").await;
     let url = index["paths"][PATH.trim_start_matches('/')]["serverRelativeURL"].as_str().expect("a URL").to_owned();
     let v3 = get_document(&served, &url, "application/json").await;
-    assert!(v3["components"]["schemas"]["Thing"].is_object(), "made of version 2: {v3}");
+    assert!(v3["components"]["schemas"]["Thing"].is_object(), "converted from OpenAPI v2: {v3}");
     let document = send_request(&served, request("GET", &url), "").await;
     assert_eq!(document.headers["cache-control"], "public, immutable, max-age=31536000");
     let conditional = request("GET", &url).header("if-none-match", &document.headers["etag"]);
@@ -325,7 +325,7 @@ fn things() -> Resource {
     Resource::new("wardle.example.com", "v1alpha1", "things")
 }
 
-/// Waits until the server knows resources of extension API servers.
+/// Waits until the server has discovered resources of extension API servers.
 async fn wait_for_resources(test_server: &TestServer) -> AggregatedResources {
     let mut resources = test_server.server.aggregated_resources();
     let aggregated = resources.wait_for(|aggregated| !aggregated.resources.is_empty());
@@ -333,8 +333,8 @@ async fn wait_for_resources(test_server: &TestServer) -> AggregatedResources {
     AggregatedResources::clone(&aggregated.expect("in time").expect("a list"))
 }
 
-/// Deletes all things of a namespace as the namespace controller does. Returns method and path of the requests that the
-/// extension API server has received.
+/// Deletes all `things` in a namespace as the namespace controller does. Returns the method and path of each request
+/// that the extension API server received.
 async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
     let target = Target {
         resource: things(),
@@ -358,7 +358,7 @@ async fn objects_are_deleted_individually_without_deletecollection() {
     wait_for_resources(&extension.world).await;
     extension.set_mode(Mode::NoCollections);
     let requests = [format!("DELETE {THINGS}"), format!("GET {THINGS}"), format!("DELETE {THINGS}/a")];
-    assert_eq!(delete_things(&extension).await, requests, "the server finds it out");
+    assert_eq!(delete_things(&extension).await, requests, "deletecollection is tried first");
 
     trigger_refresh(&extension.world, "verbs").await;
     wait_until("the new list of verbs", async || {
@@ -366,11 +366,11 @@ async fn objects_are_deleted_individually_without_deletecollection() {
         if verbs.as_array().is_some_and(|verbs| verbs.len() == 5) { Ok(()) } else { Err(verbs) }
     })
     .await;
-    assert_eq!(delete_things(&extension).await, requests[1..], "the server knows it");
+    assert_eq!(delete_things(&extension).await, requests[1..], "discovery rules out deletecollection");
     served.end().await;
 }
 
-/// Changes a label of the APIService, which is a reason to read its documents again.
+/// Changes a label of the APIService, which makes the API server fetch its documents again.
 async fn trigger_refresh(server: &TestServer, label: &str) {
     let patch = json!({"metadata": {"labels": {"look": label}}});
     let patched = server.call("PATCH", &format!("{API_SERVICES}/{NAME}"), &patch).await;
@@ -424,14 +424,14 @@ async fn local_apis_are_registered_as_api_services() {
     let uid = async || server.call("GET", &path, &no_body()).await.json()["metadata"]["uid"].clone();
     let before = uid().await;
     assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 200);
-    wait_until("it comes back", async || {
+    wait_until("the APIService is recreated", async || {
         let current_uid = uid().await;
         if current_uid.is_string() && current_uid != before { Ok(()) } else { Err(current_uid) }
     })
     .await;
     let patch = json!({"spec": {"versionPriority": 1}});
     assert_eq!(server.call("PATCH", &path, &patch).await.code, 200);
-    wait_until("it is corrected", async || {
+    wait_until("the priority is restored", async || {
         let priority = server.call("GET", &path, &no_body()).await.json()["spec"]["versionPriority"].clone();
         if priority == 100 { Ok(()) } else { Err(priority) }
     })
@@ -461,7 +461,7 @@ async fn extension_apiserver_authentication_config_map_is_maintained() {
         for key in ["client-ca-file", "requestheader-client-ca-file"] {
             assert_eq!(certificates(&text(key)).expect("certificates").len(), 1, "{key}");
         }
-        // It comes back.
+        // The next iteration checks that the ConfigMap is recreated.
         assert_eq!(server.call("DELETE", path, &no_body()).await.code, 200);
     }
     served.end().await;

@@ -1,4 +1,4 @@
-//! Audit events: recorded data, and data that must never be recorded.
+//! Tests what audit events record, and what they must never record.
 
 use crate::helpers::{MAPS, maps, no_body};
 use crate::reviewer::{CONFIGURATIONS, Reply, Reviewer, configure, configure_as};
@@ -29,7 +29,7 @@ impl MemorySink {
     }
 }
 
-/// Returns a server with audit logging, and the place of its events.
+/// Returns a builder for a server with audit logging, and the sink that receives its events.
 pub fn audited(rules: Value, omit_stages: Value) -> (Builder, Arc<MemorySink>) {
     let sink = Arc::new(MemorySink::default());
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": omit_stages, "rules": rules});
@@ -66,7 +66,7 @@ async fn request_is_audited_at_each_stage() {
     assert_eq!(event["responseStatus"], json!({"metadata": {}, "code": 201}));
     assert_eq!(event["requestReceivedTimestamp"], "2026-01-02T03:04:05.000000Z");
     assert_eq!(event["annotations"]["authorization.k8s.io/decision"], "allow");
-    assert!(!event.to_string().contains("kept private"), "Metadata holds no objects");
+    assert!(!event.to_string().contains("kept private"), "the Metadata level records no objects");
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn object_ref_is_filled_in_from_the_request_body() {
         assert_eq!(object_ref[key], created[key], "{key}");
     }
     let (_, object_ref) = object("POST", MAPS, &json!({"metadata": {"name": "A"}})).await;
-    assert_eq!(object_ref["name"], "A", "an object that is refused");
+    assert_eq!(object_ref["name"], "A", "a rejected object");
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn denied_and_impersonated_requests_are_audited() {
 
     let long = "x".repeat(65);
     let response = server.http(request(&[("authorization", "Bearer admin"), ("audit-id", &long)])).await;
-    assert_ne!(response.headers["audit-id"], long.as_str(), "a client's own id is bounded");
+    assert_ne!(response.headers["audit-id"], long.as_str(), "an overlong audit ID is replaced");
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn contents_of_secrets_and_tokens_are_never_audited() {
     let resource = kybern_client::transport::Resource::new("", "v1", "secrets");
     admin.get(&resource, "default", "s").await.expect("the secret");
     let events = sink.take();
-    assert_eq!(events.len(), 14, "each is written down: {events:?}");
+    assert_eq!(events.len(), 14, "every request is audited: {events:?}");
     for event in events {
         assert_eq!(event["level"], "Metadata");
         assert!(!event.to_string().contains(password), "{event}");
@@ -206,7 +206,7 @@ async fn watch_is_audited_at_start_and_completion() {
     assert_eq!(stages(&sink.take()), ["ResponseComplete"]);
 }
 
-/// Kubernetes counts each log among the long-running requests, also one that ends by itself.
+/// Kubernetes treats every log request as long-running, even without `follow`.
 #[tokio::test]
 async fn log_request_is_audited_at_start_and_completion() {
     let (server, sink) = audited_server(json!([{"level": "Metadata"}]), json!(["RequestReceived"])).await;
@@ -298,12 +298,9 @@ async fn log_file_has_one_line_per_event_and_dropped_events_are_counted() {
         .collect();
     assert_eq!(admin_events.len(), 2, "{text}");
     let mut exposition = String::new();
-    prometheus_client::encoding::text::encode(&mut exposition, &metrics).expect("figures");
+    prometheus_client::encoding::text::encode(&mut exposition, &metrics).expect("encoded metrics");
     assert!(exposition.contains(&format!("apiserver_audit_event_total {}", events.len())), "{exposition}");
-    assert!(
-        exposition.contains("apiserver_audit_dropped_total 1"),
-        "what comes after the end is counted: {exposition}"
-    );
+    assert!(exposition.contains("apiserver_audit_dropped_total 1"), "events after close are dropped: {exposition}");
 }
 
 #[tokio::test]
@@ -321,14 +318,14 @@ async fn pod_security_violations_are_audited() {
     };
     let annotations = annotations_for(&pod).await;
     assert_eq!(annotations["pod-security.kubernetes.io/enforce-policy"], "baseline:latest");
-    let violations = annotations["pod-security.kubernetes.io/audit-violations"].as_str().expect("found").to_owned();
+    let violations = annotations["pod-security.kubernetes.io/audit-violations"].as_str().expect("text").to_owned();
     assert!(
         violations.starts_with("would violate PodSecurity \"restricted:latest\": allowPrivilegeEscalation"),
         "{violations}"
     );
     pod["spec"]["hostNetwork"] = true.into();
     let violations = annotations_for(&pod).await["pod-security.kubernetes.io/audit-violations"].to_string();
-    assert!(violations.contains("host namespaces"), "also where it is refused: {violations}");
+    assert!(violations.contains("host namespaces"), "rejected pods are annotated too: {violations}");
 }
 
 #[tokio::test]
@@ -359,7 +356,7 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
     let annotations = sink.take().remove(0)["annotations"].take();
     let text = |key: &str| annotations[key].as_str().unwrap_or_default().to_owned();
     let json_at = |key: &str| serde_json::from_str::<Value>(&text(key)).unwrap_or_default();
-    // Mutating webhooks are counted including those that do not match, validating ones without them.
+    // The index of a mutating webhook also counts webhooks that do not match; the index of a validating one does not.
     for stage in
         ["mutation.webhook.admission.k8s.io/round_0_index_2", "validating.webhook.admission.k8s.io/round_0_index_1"]
     {
@@ -398,13 +395,13 @@ async fn policy_violations_are_audited_up_to_a_limit() {
     let (response, annotations) = create("a", json!({"value": "x"})).await;
     assert_eq!((response.code, &annotations["strict/value"]), (201, &json!("x")), "{annotations}");
     let violations = annotations["validation.policy.admission.k8s.io/validation_failure"].as_str().expect("violations");
-    let violations: Vec<Value> = serde_json::from_str(violations).expect("a whole list");
+    let violations: Vec<Value> = serde_json::from_str(violations).expect("a complete list");
     assert_eq!(violations.len(), 50);
     let last = json!({"message": message, "policy": "strict", "binding": "here", "expressionIndex": 49,
         "validationActions": ["Audit"]});
     assert_eq!(violations[49], last);
 
-    // An annotation that cannot be computed is an error, which the binding's actions are not about.
+    // An annotation that cannot be evaluated is an error, regardless of the binding's `validationActions`.
     let (rejected, _) = create("b", json!({"other": "x"})).await;
     let expected_message = "ValidatingAdmissionPolicy 'strict' with binding 'here' denied request: expression \
                'string(object.data.value)' resulted in error: no such key: value";

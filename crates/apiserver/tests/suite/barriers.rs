@@ -1,4 +1,4 @@
-//! Read barriers: their causes, and the server's answers while it cannot complete one.
+//! Tests which requests cause a read barrier, and how the server responds while it cannot complete one.
 
 use crate::helpers::{MAPS, maps, no_body};
 use crate::write_rules::{APPLY, JSON_PATCH, patch};
@@ -20,12 +20,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A store that counts read barriers, and completes none until it is allowed to.
+/// A store that counts read barriers, and blocks them while `caught_up` is false.
 struct CountingStore {
     store: Arc<dyn Store>,
     barriers: AtomicUsize,
     caught_up: watch::Sender<bool>,
-    /// The state that is visible until the next barrier or write.
+    /// A stale view that reads return until the next barrier or write.
     stale_view: Mutex<Option<Arc<dyn View>>>,
 }
 
@@ -40,21 +40,21 @@ impl CountingStore {
         })
     }
     fn set_stale_view(&self, stale_view: Option<Arc<dyn View>>) {
-        *self.stale_view.lock().expect("nobody panicked") = stale_view;
+        *self.stale_view.lock().expect("not poisoned") = stale_view;
     }
 }
 
 #[async_trait::async_trait]
 impl Store for CountingStore {
     fn view(&self) -> Arc<dyn View> {
-        self.stale_view.lock().expect("nobody panicked").clone().unwrap_or_else(|| self.store.view())
+        self.stale_view.lock().expect("not poisoned").clone().unwrap_or_else(|| self.store.view())
     }
     fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error> {
         self.store.view_at(revision)
     }
     async fn read_barrier(&self) -> Result<Revision, Error> {
         self.barriers.fetch_add(1, Ordering::Relaxed);
-        self.caught_up.subscribe().wait_for(|yes| *yes).await.expect("the sender is ours");
+        self.caught_up.subscribe().wait_for(|yes| *yes).await.expect("the store owns the sender");
         self.set_stale_view(None);
         self.store.read_barrier().await
     }
@@ -82,7 +82,7 @@ impl Store for CountingStore {
 
 fn new_authentication() -> Authentication {
     let keys = ClusterKeys::create(START.parse().expect("a time")).expect("keys");
-    Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly")
+    Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator")
 }
 
 async fn status_for_token(server: &TestServer, token: &str) -> u16 {
@@ -107,7 +107,7 @@ async fn unauthenticated_clients_share_read_barriers() {
     for token in ["nonsense", &forged, "a.b.c", "abcdef.0123"] {
         assert_eq!(status_for_token(&server, token).await, 401, "{token}");
     }
-    assert_eq!(store.barriers.load(Ordering::Relaxed), before, "what is bad stays bad");
+    assert_eq!(store.barriers.load(Ordering::Relaxed), before, "invalid tokens cause no barrier");
 
     // An unknown bootstrap token may have been created a moment ago, so it is looked up again, with a shared
     // barrier.
@@ -119,7 +119,7 @@ async fn unauthenticated_clients_share_read_barriers() {
         assert_eq!(request.await.expect("the request ran"), 401);
     }
     let rounds = store.barriers.load(Ordering::Relaxed) - before;
-    assert!((1..=2).contains(&rounds), "{rounds} rounds for 200 unknown users at once");
+    assert!((1..=2).contains(&rounds), "{rounds} barriers for 200 concurrent unknown tokens");
 }
 
 #[tokio::test]
@@ -151,7 +151,7 @@ async fn no_write_is_checked_against_stale_state() {
     store.set_stale_view(Some(store.store.view()));
     assert_eq!(other_server.call("PATCH", &path, &key("2")).await.code, 200);
     let reverted = stale_server.call("PATCH", &path, &json!({"data": first["data"]})).await;
-    assert_eq!((reverted.code, &reverted.json()["data"]), (200, &first["data"]), "there it changed something");
+    assert_eq!((reverted.code, &reverted.json()["data"]), (200, &first["data"]), "the patch is not a no-op");
     assert_eq!(other_server.call("GET", &path, &no_body()).await.json()["data"], first["data"]);
 
     store.set_stale_view(Some(store.store.view()));
@@ -183,7 +183,7 @@ async fn patch_is_not_rejected_because_of_stale_state() {
     store.set_stale_view(Some(store.store.view()));
     assert_eq!(apply(&other_server, "one", json!({"kept": "1"})).await.code, 200);
     let applied = apply(&stale_server, "two", json!({"free": "2"})).await;
-    assert_eq!(applied.code, 200, "its owner has given it up: {}", applied.text());
+    assert_eq!(applied.code, 200, "the first manager has released the field: {}", applied.text());
 }
 
 #[tokio::test]
@@ -239,8 +239,9 @@ async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
     assert_eq!(ready.code, 500);
     assert!(ready.text().contains("[-]etcd failed") && ready.text().contains("[-]informer-sync failed"));
     assert_eq!(server.call("GET", "/livez", &no_body()).await.code, 200);
-    assert_eq!(start.elapsed(), Duration::ZERO, "what is known is said at once");
-    // Even requests that accept any state fail: it may be older than the state served before a restart.
+    assert_eq!(start.elapsed(), Duration::ZERO, "health checks do not wait");
+    // Even requests that accept any resource version fail, because the state may be older than the one served before a
+    // restart.
     for path in ["/api/v1/configmaps?resourceVersion=0", "/api/v1/namespaces", "/version"] {
         assert_eq!(server.call("GET", path, &no_body()).await.code, 500, "{path}");
     }
@@ -251,7 +252,7 @@ async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
     tokio::task::yield_now().await;
     let start = tokio::time::Instant::now();
     store.caught_up.send_replace(true);
-    assert_eq!(early_request.await.expect("the request ran"), 200, "who waits goes on");
+    assert_eq!(early_request.await.expect("the request ran"), 200, "the waiting request completes");
     let ready = server.call("GET", "/readyz", &no_body()).await;
     assert_eq!((ready.code, ready.text().as_str(), start.elapsed()), (200, "ok", Duration::ZERO));
 }
@@ -282,7 +283,7 @@ async fn components_are_unhealthy_without_a_quorum() {
         let items = list["items"].as_array().expect("a list").iter();
         items.filter(|item| item["conditions"][0]["status"] == "True").count()
     };
-    // The Leases are read from a cache, which follows with a delay.
+    // The Leases are read from a cache, which lags behind the store.
     while healthy_count().await < 3 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -332,7 +333,7 @@ async fn readiness_includes_additional_checks() {
     let server = Builder::default().check("kms-providers", kms_health.subscribe()).start().await;
     let get = async |path: &str| server.call("GET", path, &no_body()).await;
     assert!(get("/readyz?verbose").await.text().contains("[+]kms-providers ok"));
-    kms_health.send(Err("it is sealed".into())).expect("the server listens");
+    kms_health.send(Err("it is sealed".into())).expect("the server holds the receiver");
     let response = get("/readyz").await;
     assert_eq!(response.code, 500);
     assert!(

@@ -55,7 +55,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
     let pods_path = || PODS.to_owned();
     let rows: [Row<'_>; 12] = [
         (
-            "less than no CPU",
+            "a negative CPU request",
             "POST",
             pods_path(),
             JSON,
@@ -64,7 +64,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "spec.containers[0].resources.requests[cpu]: Invalid value: \"-1\"",
         ),
         (
-            "a quantity that is none",
+            "an invalid quantity",
             "POST",
             pods_path(),
             JSON,
@@ -73,7 +73,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "quantities must match",
         ),
         (
-            "more than the limit",
+            "a request above the limit",
             "POST",
             pods_path(),
             JSON,
@@ -82,7 +82,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "must be less than or equal to cpu limit",
         ),
         (
-            "10,000 containers of one name",
+            "10,000 containers with the same name",
             "POST",
             pods_path(),
             JSON,
@@ -100,7 +100,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "spec.containers[0].env[999].name",
         ),
         (
-            "a path out of the volume",
+            "a subPath outside the volume",
             "POST",
             pods_path(),
             JSON,
@@ -113,7 +113,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "must not contain '..'",
         ),
         (
-            "a path of the host with ..",
+            "a hostPath with ..",
             "POST",
             pods_path(),
             JSON,
@@ -122,7 +122,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "must not contain '..'",
         ),
         (
-            "a seccomp profile out of its directory",
+            "a seccomp profile outside its directory",
             "POST",
             pods_path(),
             JSON,
@@ -133,7 +133,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "localhostProfile",
         ),
         (
-            "a sysctl that is none",
+            "an invalid sysctl name",
             "POST",
             pods_path(),
             JSON,
@@ -142,7 +142,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "sysctls[0].name",
         ),
         (
-            "a user below zero",
+            "a negative user ID",
             "POST",
             pods_path(),
             JSON,
@@ -151,7 +151,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "runAsUser",
         ),
         (
-            "ports that are none",
+            "a port out of range",
             "POST",
             pods_path(),
             JSON,
@@ -160,7 +160,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
             "must be between 1 and 65535",
         ),
         (
-            "an object beyond what is stored",
+            "an object too large to store",
             "POST",
             "/apis/apps/v1/namespaces/default/controllerrevisions".into(),
             JSON,
@@ -170,7 +170,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
         ),
     ];
     check(&served, &rows).await;
-    assert_eq!(server.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "none was kept");
+    assert_eq!(server.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "no pod was stored");
     served.end().await;
 }
 
@@ -197,7 +197,7 @@ async fn each_rejection_has_its_specific_message() {
     };
     let rows: [Row<'_>; 7] = [
         (
-            "a pod against Pod Security",
+            "a pod that violates Pod Security",
             "POST",
             "/api/v1/namespaces/strict/pods".into(),
             JSON,
@@ -206,7 +206,7 @@ async fn each_rejection_has_its_specific_message() {
             "violates PodSecurity \"restricted:latest\"",
         ),
         (
-            "into a namespace that ends",
+            "a terminating namespace",
             "POST",
             "/api/v1/namespaces/ending/configmaps".into(),
             JSON,
@@ -215,7 +215,7 @@ async fn each_rejection_has_its_specific_message() {
             "because it is being terminated",
         ),
         (
-            "into a namespace that is not",
+            "a missing namespace",
             "POST",
             "/api/v1/namespaces/none/configmaps".into(),
             JSON,
@@ -224,7 +224,7 @@ async fn each_rejection_has_its_specific_message() {
             "namespaces \"none\" not found",
         ),
         (
-            "a field that another owns",
+            "a field that another manager owns",
             "PATCH",
             format!("{MAPS}/here?fieldManager=second"),
             APPLY,
@@ -233,7 +233,7 @@ async fn each_rejection_has_its_specific_message() {
             "conflict with \"first\"",
         ),
         (
-            "a namespace the cluster needs",
+            "a system namespace",
             "DELETE",
             "/api/v1/namespaces/kube-system".into(),
             JSON,
@@ -242,7 +242,7 @@ async fn each_rejection_has_its_specific_message() {
             "this namespace may not be deleted",
         ),
         (
-            "a request for a certificate of nobody",
+            "a CSR with an invalid signer name",
             "POST",
             "/apis/certificates.k8s.io/v1/certificatesigningrequests".into(),
             JSON,
@@ -361,7 +361,7 @@ async fn patches_are_validated_like_other_writes() {
             "pod updates may not change fields other than",
         ),
         (
-            "a directive that is none",
+            "an unknown directive",
             "PATCH",
             format!("{PODS}/p"),
             "application/strategic-merge-patch+json",
@@ -370,7 +370,7 @@ async fn patches_are_validated_like_other_writes() {
             "",
         ),
         (
-            "a list element without its key",
+            "a list element without its merge key",
             "PATCH",
             format!("{PODS}/p"),
             "application/strategic-merge-patch+json",

@@ -1,4 +1,4 @@
-//! The console, and requests that browsers send for other pages.
+//! Tests the console, and requests that browsers send on behalf of other sites.
 
 use crate::helpers::{MAPS, no_body};
 use bytes::Bytes;

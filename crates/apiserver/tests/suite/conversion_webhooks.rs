@@ -1,4 +1,4 @@
-//! Custom resources whose versions a webhook converts, over real sockets and with a real webhook.
+//! Tests custom resources whose versions are converted by a webhook, over real sockets and with a real webhook.
 
 use crate::helpers::{MAPS, code_and_reason, names, no_body};
 use crate::https_server::HttpsServer;
@@ -24,13 +24,13 @@ pub const V2: &str = "/apis/example.com/v2/namespaces/default/backends";
 const APPLY: &str = "application/apply-patch+yaml";
 const MERGE: &str = "application/merge-patch+json";
 
-/// Changes the answer of a webhook before it is sent.
+/// Changes a webhook's response before it is sent.
 type Fault = fn(&mut Value);
 
 /// A webhook that turns `hostPort` of version v1 into `host` and `port` of version v2, and back.
 pub struct Webhook {
     https_server: HttpsServer,
-    /// The number of objects of each call.
+    /// The number of objects in each call.
     calls: Arc<Mutex<Vec<usize>>>,
     fault: Arc<Mutex<Option<Fault>>>,
 }
@@ -72,7 +72,7 @@ impl Webhook {
         *self.fault.lock() = None;
     }
 
-    /// A definition with both versions, the second of which is preferred.
+    /// Returns a CRD with both versions, of which v2 is preferred.
     pub fn definition(&self, storage_version: &str) -> Value {
         let client = json!({"url": format!("{}/convert", self.https_server.url), "caBundle": STANDARD.encode(&self.https_server.ca)});
         definition(&["v1", "v2"], storage_version, &client)
@@ -127,7 +127,7 @@ fn definition(versions: &[&str], storage_version: &str, client: &Value) -> Value
     })
 }
 
-/// Returns the status that the leader's controller writes when it accepts a definition.
+/// Returns the status that the leader's controller writes when it accepts a CRD.
 pub fn accepted() -> Value {
     let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     let names = json!({"plural": "backends", "singular": "backend", "kind": "Backend", "listKind": "BackendList"});
@@ -144,7 +144,7 @@ pub fn v2(name: &str, host: &str, port: &str) -> Value {
     json!({"apiVersion": "example.com/v2", "kind": "Backend", "metadata": {"name": name}, "spec": spec})
 }
 
-/// A server behind a socket, and the webhook of its definition.
+/// A listening API server and the conversion webhook for its CRD.
 struct Fixture {
     server: TestServer,
     served: Served,
@@ -200,10 +200,10 @@ impl Fixture {
         let request = http::Request::get(format!("http://{}{path}", self.served.address));
         let request = request.header("authorization", "Bearer admin").body(Empty::<Bytes>::new()).expect("a request");
         let client = Client::builder(TokioExecutor::new()).build_http();
-        Lines::new(client.request(request).await.expect("an answer").into_body())
+        Lines::new(client.request(request).await.expect("a response").into_body())
     }
 
-    /// The JSON of an object in the store.
+    /// Returns an object as it is stored.
     fn stored(&self, name: &str) -> Value {
         let entry = self.server.store.get(format!("/registry/example.com/backends/default/{name}").as_bytes());
         serde_json::from_slice(&entry.expect("a stored object").value).expect("JSON")
@@ -245,7 +245,7 @@ async fn every_version_reads_and_writes_every_object() {
             .await;
         assert_eq!(patched.json()["spec"]["port"], "5", "{}", patched.text());
         let invalid = fixture.call("PATCH", &format!("{V2}/a"), &json!({"spec": {"port": 5}})).await;
-        assert_eq!(code_and_reason(&invalid), "422 Invalid", "checks are those of the request's version");
+        assert_eq!(code_and_reason(&invalid), "422 Invalid", "the request's version is validated");
 
         let status = fixture.call("PATCH", &format!("{V2}/a/status"), &json!({"status": {"replicas": 3}})).await;
         assert_eq!(status.json()["status"]["replicas"], 3, "{}", status.text());
@@ -293,7 +293,7 @@ async fn managed_fields_belong_to_a_version_and_are_compared_in_it() {
     assert_eq!(
         entry_of("one")["fieldsV1"]["f:spec"],
         json!({"f:replicas": {}}),
-        "the forced change took hostPort away"
+        "the forced change took over hostPort"
     );
     assert_eq!(entry_of("two")["apiVersion"], "example.com/v2");
     assert_eq!(entry_of("two")["fieldsV1"]["f:spec"], json!({"f:host": {}, "f:port": {}, "f:replicas": {}}));
@@ -381,7 +381,7 @@ async fn objects_stay_readable_when_the_storage_version_changes() {
         assert_eq!(ports(&fixture.get(V2).await), json!(["1", "2", "3"]));
         assert_eq!(fixture.get(V1).await["items"][2]["spec"]["hostPort"], "h:3");
         assert_eq!(fixture.stored("b")["spec"].get("hostPort"), Some(&json!("h:2")), "it has not been written since");
-        // An administrator forgets one object when the others have been migrated.
+        // The administrator migrates only `a`, overlooks `b`, and removes v1 from the stored versions.
         let written = fixture.call("PATCH", &format!("{V2}/a"), &json!({})).await;
         assert_eq!(written.code, 200, "{}", written.text());
         assert_eq!(fixture.stored("a")["spec"]["port"], "1", "a write that changes nothing stores the storage version");
@@ -460,18 +460,18 @@ async fn requests_without_conversion_work_while_the_webhook_is_down() {
         }
     };
     assert_eq!(error["object"]["code"], 500, "{error}");
-    assert!(lines.next().await.is_none(), "a watch that cannot go on ends");
+    assert!(lines.next().await.is_none(), "the watch ends after the error");
 
-    // Deletions change metadata alone.
+    // A deletion changes only metadata, so it needs no conversion.
     let deleted = fixture.call("DELETE", &format!("{V2}/a"), &no_body()).await;
     let object = deleted.json();
     assert_eq!((deleted.code, &object["apiVersion"], object.get("spec")), (200, &json!("example.com/v2"), None));
     assert!(object["metadata"]["deletionTimestamp"].is_string(), "{object}");
     assert_eq!(fixture.call("DELETE", &format!("{V2}/b"), &no_body()).await.code, 200);
-    // The components of a server see all objects, and can change their metadata.
+    // Controllers in the server see all objects and can change their metadata.
     let kinds = fixture.server.server.custom_kinds().borrow().clone();
     let resource = Resource::new("example.com", &kinds[0].served[0].version, "backends");
-    assert_eq!(resource.version, "v1", "they use the storage version");
+    assert_eq!(resource.version, "v1", "controllers use the storage version");
     let admin = fixture.server.admin();
     let listed = admin.list(&resource, &Selection::default()).await.expect("a list");
     assert_eq!(listed.items.len(), 2);
@@ -489,7 +489,7 @@ async fn requests_without_conversion_work_while_the_webhook_is_down() {
     fixture.get(&format!("{V2}/c")).await;
     fixture.call("PATCH", &format!("{V1}/c"), &json!({"spec": {"hostPort": "h:2"}})).await;
     let failed = fixture.call("GET", &format!("{V2}/c"), &no_body()).await;
-    assert_eq!(failed.code, 500, "only what was converted before is known: {}", failed.text());
+    assert_eq!(failed.code, 500, "only earlier conversions are cached: {}", failed.text());
     fixture.webhook.recover();
     assert_eq!(names(&fixture.get(V2).await), ["c"]);
     fixture.end().await;
@@ -514,7 +514,7 @@ async fn hanging_webhook_does_not_delay_other_requests() {
     };
     tokio::select! {
         () = other_requests => {}
-        response = &mut hanging_request => panic!("an answer: {response}"),
+        response = &mut hanging_request => panic!("unexpected response: {response}"),
     }
 }
 
@@ -526,7 +526,7 @@ async fn webhook_call_times_out_after_thirty_seconds() {
     let client = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
     let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client)).await;
     fixture.create(V1, &v1("a", "h:1")).await;
-    // Without a socket of the client's own, only the webhook is waited for.
+    // The request is sent in-process, so the paused clock only skips the wait for the webhook.
     tokio::time::pause();
     let start = tokio::time::Instant::now();
     let failed = fixture.server.call("GET", &format!("{V2}/a"), &no_body()).await;
@@ -561,7 +561,7 @@ async fn admission_sees_the_version_that_it_matches() {
         "matchConditions": [{"name": "host", "expression": "object.spec.host == 'h'"}]});
     post("mutatingwebhookconfigurations", "test", json!({"webhooks": [hook]})).await;
     let created = fixture.create(V1, &v1("a", "h:1")).await;
-    assert_eq!(created["spec"]["hostPort"], "h:77", "the patch of version v2 counts in version v1");
+    assert_eq!(created["spec"]["hostPort"], "h:77", "the patch to v2 is converted to v1");
 
     let policy = json!({"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "object.spec.host != 'bad'"}]});
     post("validatingadmissionpolicies", "hosts", json!({"spec": policy})).await;

@@ -1,4 +1,4 @@
-//! Kinds that a CustomResourceDefinition declares are served like built-in ones.
+//! Tests that kinds declared by a CustomResourceDefinition are served like built-in kinds.
 
 use crate::reviewer::configure;
 use kybern_testkit::{TestResponse, TestServer};
@@ -156,7 +156,8 @@ async fn new_crd_appears_immediately_in_discovery_and_openapi() {
     assert!(v2["definitions"]["com.example.stable.v1.CronTabList"]["required"][0] == "items");
 }
 
-/// Controllers keep what they know of custom resources for as long as these come and go, and a definition may be large.
+/// Controllers hold on to their list of custom kinds for a long time. It must not keep a replaced definition alive,
+/// because a definition can be large.
 #[tokio::test]
 async fn replaced_definition_is_freed() {
     let test_server = world_with_tabs().await;
@@ -171,7 +172,7 @@ async fn replaced_definition_is_freed() {
     let labels = json!({"metadata": {"labels": {"a": "b"}}});
     let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     assert_eq!(test_server.call("PATCH", &path, &labels).await.code, 200);
-    assert!(old.upgrade().is_none(), "{} holders", old.strong_count());
+    assert!(old.upgrade().is_none(), "{} references remain", old.strong_count());
 }
 
 #[tokio::test]
@@ -235,7 +236,7 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     assert_eq!(server.call("GET", TABS, &none()).await.code, 404);
 }
 
-/// An operator is often removed together with its definitions, and the server of its webhooks goes first.
+/// An operator is often removed together with its CRDs, and its webhook server is deleted first.
 #[tokio::test]
 async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
     let server = world_with_tabs().await;
@@ -249,7 +250,7 @@ async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
         server.http(request.body("".into()).expect("a request")).await.code
     };
     let finalizer = "system:serviceaccount:kube-system:crd-finalizer";
-    assert_eq!(delete(finalizer).await, 500, "the definition stays");
+    assert_eq!(delete(finalizer).await, 500, "the CRD is not being deleted yet");
     let definition = format!("{DEFINITIONS}/crontabs.stable.example.com");
     assert_eq!(server.call("DELETE", &definition, &none()).await.code, 200);
     assert_eq!(delete("admin").await, 500);

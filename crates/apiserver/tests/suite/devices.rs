@@ -1,4 +1,4 @@
-//! Devices over the API: classes, slices, claims and what they have of their own.
+//! Tests the dynamic resource allocation API: ResourceClaims and ResourceSlices.
 
 use crate::helpers::{code_and_reason, names, no_body};
 use kybern_testkit::TestServer;

@@ -6,8 +6,8 @@ use kybern_api::kinds;
 use kybern_testkit::TestServer;
 use serde_json::{Value, json};
 
-/// The reference data, also used for the table of kinds: `group/version plural kind scope verbs | subresources
-/// | short names | categories`.
+/// The reference data, which the tests of the kind table also use: `group/version plural kind scope verbs |
+/// subresources | short names | categories`.
 const REFERENCE_DATA: &str = include_str!("../../../api/tests/data/resources.txt");
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
@@ -26,7 +26,7 @@ struct ReferenceEntry {
 
 struct Subresource {
     name: &'static str,
-    /// Group and version of the body's kind, when it differs.
+    /// The group and version of the subresource's kind, if they differ from the parent resource's.
     group_version: Option<(&'static str, &'static str)>,
     kind: &'static str,
     verbs: Vec<&'static str>,
@@ -173,7 +173,7 @@ async fn discovery_matches_the_reference_data() {
     }
     let expected_count: usize =
         kinds::table().iter().filter(|d| d.support != Support::NotServed).map(|d| d.served.len()).sum();
-    assert_eq!(served_count, expected_count, "every served version of a kind has a fact");
+    assert_eq!(served_count, expected_count, "every served version of a kind is in the reference data");
 }
 
 #[tokio::test]
@@ -184,7 +184,7 @@ async fn groups_prefer_the_version_that_kubernetes_prefers() {
         let name = group["name"].as_str().expect("a name");
         let expected = match name {
             "autoscaling" => "v2",
-            // Another server serves this group in Kubernetes, and has no newer version.
+            // In Kubernetes, metrics-server serves this group, and it has no newer version.
             "metrics.k8s.io" => "v1beta1",
             _ => "v1",
         };

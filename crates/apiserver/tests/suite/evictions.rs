@@ -1,4 +1,4 @@
-//! Evictions against disruption budgets.
+//! Tests evictions with PodDisruptionBudgets.
 
 use kybern_testkit::{TestResponse, TestServer, objects};
 use serde_json::{Value, json};
@@ -136,7 +136,7 @@ async fn unhealthy_pods_follow_the_eviction_policy() {
         )
         .await;
         assert_eq!(evict(&server, "sick", Value::Null).await.code, code, "{policy} with {healthy}");
-        assert_eq!(budget_status(&server).await["disruptedPods"], Value::Null, "nothing was spent");
+        assert_eq!(budget_status(&server).await["disruptedPods"], Value::Null, "the budget is unchanged");
     }
 }
 
@@ -150,7 +150,7 @@ async fn evicted_pod_gets_the_disruption_target_condition() {
     let pod = server.call("GET", &format!("{PODS}/held"), &Value::Null).await.json();
     let condition =
         pod["status"]["conditions"].as_array().and_then(|c| c.iter().find(|c| c["type"] == "DisruptionTarget"));
-    let condition = condition.expect("a mark");
+    let condition = condition.expect("a DisruptionTarget condition");
     assert_eq!((&condition["status"], &condition["reason"]), (&json!("True"), &json!("EvictionByEvictionAPI")));
     assert_eq!(condition["message"], "Eviction API: evicting");
     assert!(pod["metadata"]["deletionTimestamp"].is_string());

@@ -1,5 +1,5 @@
-//! An extension API server: real TLS behind a Service, which is reached through a node. It wants the certificate of
-//! the front proxy.
+//! An extension API server for tests. It serves real TLS behind a Service, is reached through a fake node, and requires
+//! the front proxy's client certificate.
 
 use crate::https_server::machine_time;
 use bytes::Bytes;
@@ -37,11 +37,11 @@ type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 pub enum Mode {
     #[default]
     Well,
-    /// Every document is a web page.
+    /// Every response is HTML instead of JSON.
     Garbage,
-    /// It never answers.
+    /// Requests never get a response.
     Hangs,
-    /// Nobody listens.
+    /// Connections are refused.
     Down,
     /// Objects can only be deleted one by one.
     NoCollections,
@@ -63,20 +63,20 @@ impl ReceivedRequest {
 }
 
 struct State {
-    /// Group and version that it serves.
+    /// The path of the group version that the server serves.
     path: String,
     mode: Mutex<Mode>,
     requests: Mutex<Vec<ReceivedRequest>>,
-    /// Lines of all watches.
+    /// The event lines for all watches.
     events: watch::Sender<Vec<String>>,
 }
 
 /// The certificates of a cluster's API servers.
 pub struct ClusterCertificates {
     keys: ClusterKeys,
-    /// The servers' identity towards extension API servers.
+    /// The identity that the API servers present to extension API servers.
     pub front_proxy: FrontProxy,
-    /// The CAs for clients stay valid as long as this.
+    /// Keeps the channel that publishes the client CAs open.
     _authorities: watch::Sender<Arc<ClientAuthorities>>,
 }
 
@@ -93,7 +93,7 @@ impl ClusterCertificates {
         Self { keys, front_proxy, _authorities: authorities }
     }
 
-    /// The CA of serving certificates, PEM.
+    /// Returns the CA for serving certificates, in PEM.
     pub fn server_ca(&self) -> String {
         self.keys.server_ca.certificate_pem()
     }
@@ -109,24 +109,25 @@ impl ClusterCertificates {
         self.keys.serving_certificate("server", &names, "cluster.local", machine_time()).expect("issued")
     }
 
-    /// Returns the configuration of an API server's socket on the loopback address.
+    /// Returns the TLS configuration for an API server on the loopback address.
     pub fn api_server(&self) -> Arc<ServerConfig> {
         let identity = Identity::new(&self.issue("server")).expect("identity");
         Arc::new(api_server(identity).expect("settings"))
     }
 }
 
-/// The server, and a cluster that can reach it.
+/// An extension API server, and an API server that can reach it.
 pub struct ExtensionServer {
     pub world: TestServer,
-    /// The CA of its certificate, PEM.
+    /// The CA that signed the extension API server's certificate, in PEM.
     pub ca: String,
     state: Arc<State>,
     _certificates: Arc<ClusterCertificates>,
 }
 
 impl ExtensionServer {
-    /// Starts one for `/apis/GROUP/VERSION`, and an API server with a Service `default/extension` for it.
+    /// Starts an extension API server for `/apis/GROUP/VERSION`, and an API server with the Service `default/extension`
+    /// for it.
     pub async fn start(path: &str) -> Self {
         Self::start_with(path, Builder::default()).await
     }
@@ -138,7 +139,8 @@ impl ExtensionServer {
         Self::start_in(path, certificates, &[server]).await
     }
 
-    /// Starts one for `/apis/GROUP/VERSION` and its Service in a running cluster, all servers of which can reach it.
+    /// Starts an extension API server for `/apis/GROUP/VERSION` and creates its Service in a running cluster. Each of
+    /// `servers` can reach it.
     pub async fn start_in(path: &str, certificates: Arc<ClusterCertificates>, servers: &[TestServer]) -> Self {
         let authorities = certificates.front_proxy.authorities.borrow().clone();
         let tls = tls_config(&certificates.issue("extension.default.svc"), &authorities.front_proxy);
@@ -168,13 +170,13 @@ impl ExtensionServer {
         self.state.events.send_modify(|events| events.push(format!("{event}\n")));
     }
 
-    /// The requests since the last time, but for those of the API server itself.
+    /// Returns the requests received since the last call, except those that the API server made on its own behalf.
     pub fn take_requests(&self) -> Vec<ReceivedRequest> {
         let all = std::mem::take(&mut *self.state.requests.lock());
         all.into_iter().filter(|request| request.header("x-remote-user") != ["system:kube-aggregator"]).collect()
     }
 
-    /// The ETags that the requests for the OpenAPI v2 document offered, empty for none.
+    /// Returns the `If-None-Match` header of each request for the OpenAPI v2 document; empty if it had none.
     pub fn offered_etags(&self) -> Vec<String> {
         let requests = self.state.requests.lock();
         let documents = requests.iter().filter(|request| request.path == "/openapi/v2");
@@ -263,7 +265,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
     match (parts.method, path.as_str()) {
         (Method::GET, path) if path == state.path => text(200, &resources(mode).to_string()),
         (Method::GET, "/openapi/v2") => {
-            // Each answer has a new ETag.
+            // Each response has a new ETag.
             let count = state.requests.lock().iter().filter(|request| request.path == "/openapi/v2").count();
             let mut response = text(200, &openapi(&state.path).to_string());
             response.headers_mut().insert("etag", format!("\"{count}\"").parse().expect("a value"));
@@ -283,7 +285,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
     }
 }
 
-/// The lines that come from now on; an empty one ends the stream.
+/// Streams the event lines that are sent from now on. An empty line ends the stream.
 fn events(state: &State) -> impl futures::Stream<Item = Bytes> + Send + 'static {
     let mut events = state.events.subscribe();
     let sent = events.borrow_and_update().len();
@@ -314,7 +316,7 @@ fn openapi(path: &str) -> Value {
         "paths": {format!("{path}/things"): {"get": {"responses": response}}, "/version": {}}})
 }
 
-/// Plays node `n1`: whatever is dialled is the extension API server.
+/// Simulates the node `n1`, which connects every dial request to the extension API server.
 async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State>) {
     let (connection, mut queue) = test_server.server.nodes().attach("n1");
     let to_server = connection.clone();

@@ -1,4 +1,4 @@
-//! API Priority and Fairness: clients that flood the server wait or are refused, while others are served.
+//! Tests API Priority and Fairness: clients that flood the server are queued or rejected, while others are served.
 
 use crate::helpers::wait_until;
 use crate::sockets::serve;
@@ -21,8 +21,8 @@ async fn create(server: &TestServer, path: &str, object: Value) -> Value {
     response.json()
 }
 
-/// Creates a priority level for jane alone, with one seat. Further requests are queued or refused as `limit_response`
-/// specifies.
+/// Creates a priority level with one seat and a FlowSchema that assigns only jane to it. Further requests are queued or
+/// rejected as `limit_response` specifies.
 async fn create_level_for_jane(server: &TestServer, limit_response: Value) -> (Value, Value) {
     let limited = json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0, "limitResponse": limit_response});
     let level = json!({"metadata": {"name": "jane"}, "spec": {"type": "Limited", "limited": limited}});
@@ -36,7 +36,7 @@ async fn create_level_for_jane(server: &TestServer, limit_response: Value) -> (V
     (create(server, LEVELS, level).await, create(server, SCHEMAS, schema).await)
 }
 
-/// Sends a request of jane's that occupies her seat until it is aborted, since its body never ends.
+/// Sends a request as jane whose body never ends, so that it occupies her seat until the task is aborted.
 async fn occupy_seat(test_server: &TestServer) -> tokio::task::JoinHandle<()> {
     let (started_sender, started_receiver) = tokio::sync::oneshot::channel();
     let first = futures::stream::once(async move {
@@ -54,7 +54,7 @@ async fn occupy_seat(test_server: &TestServer) -> tokio::task::JoinHandle<()> {
     let task = tokio::spawn(async move {
         server.handle(request).await;
     });
-    started_receiver.await.expect("it is read");
+    started_receiver.await.expect("the server reads the body");
     task
 }
 
@@ -83,7 +83,7 @@ async fn default_flow_schemas_are_reconciled() {
     let precedence = async |name: &str| schema(name).await.json()["spec"]["matchingPrecedence"].clone();
     assert_eq!((precedence("service-accounts").await, precedence("kube-scheduler").await), (json!(9000), json!(77)));
     assert_eq!(schema("of-an-older-version").await.code, 404);
-    assert_eq!(schema("global-default").await.json(), untouched, "what is as it should be is not written");
+    assert_eq!(schema("global-default").await.json(), untouched, "a correct schema is not rewritten");
     served.end().await;
 }
 
@@ -102,7 +102,7 @@ async fn level_without_queues_rejects_and_reports_schema_and_level() {
             *object["metadata"]["uid"].as_str().unwrap()
         );
     }
-    assert_eq!(list_as(&server, "joe").await.code, 200, "others have seats of their own");
+    assert_eq!(list_as(&server, "joe").await.code, 200, "other users have separate seats");
     assert_eq!(server.call_as("jane", "GET", "/api/v1/ghosts", &Value::Null).await.code, 429);
     let metrics = server.call("GET", "/metrics", &Value::Null).await.text();
     let name = "apiserver_request_terminations_total";
@@ -150,7 +150,7 @@ async fn a_level_with_queues_lets_requests_wait() {
     let (queued_request, excess_request) = (list_as(&test_server, "jane"), list_as(&test_server, "jane"));
     tokio::pin!(queued_request, excess_request);
     assert!(futures::poll!(&mut queued_request).is_pending());
-    assert_eq!(excess_request.await.code, 429, "one waits already");
+    assert_eq!(excess_request.await.code, 429, "the queue is full");
     blocking_request.abort();
     let _ = blocking_request.await;
     assert_eq!(queued_request.await.code, 200);

@@ -1,4 +1,4 @@
-//! Helpers of this suite.
+//! Helpers for this test suite.
 
 use kybern_testkit::{TestResponse, TestServer};
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ pub fn no_body() -> Value {
     json!(null)
 }
 
-/// Repeats a request until the answer is as expected, for at most 30 seconds.
+/// Repeats `check` until it returns `Ok`, and panics after about 30 seconds.
 pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Result<T, Value>) -> T {
     let mut last = Value::Null;
     for _ in 0..1_500 {
@@ -45,10 +45,10 @@ pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Re
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    panic!("{description}; there is: {last}");
+    panic!("timed out waiting for {description}; last value: {last}");
 }
 
-/// Writes in intervals so long that the caches drop the earlier changes.
+/// Creates one ConfigMap per name and advances the clock after each, so far that the caches drop the earlier changes.
 pub async fn expire_changes(server: &TestServer, map_names: &[&str]) {
     for name in map_names {
         maps(server, &[name]).await;

@@ -1,4 +1,4 @@
-//! Past states of objects.
+//! Tests `?history=true`, which returns the past states of an object.
 
 use crate::helpers::{MAPS, code_and_reason, expire_changes, maps, no_body};
 use kybern_testkit::rbac::UnionAuthorizer;
@@ -72,7 +72,7 @@ async fn long_history_is_paginated() {
         let page = server.call("GET", &path, &no_body()).await.json();
         found.extend(states(&page));
         let Some(token) = page["metadata"]["continue"].as_str() else {
-            assert!(page_number > 0, "several parts");
+            assert!(page_number > 0, "there are several pages");
             break;
         };
         token.clone_into(&mut next);

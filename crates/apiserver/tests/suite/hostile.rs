@@ -1,5 +1,5 @@
-//! Input that is crafted to exhaust a server: it is answered with a Status in bounded time and memory, and none
-//! of it is stored.
+//! Tests input that is crafted to exhaust a server. The server responds with a Status in bounded time and memory, and
+//! stores none of it.
 
 use crate::helpers::{MAPS, code_and_reason, maps, no_body};
 use crate::sockets::{Served, send_request, serve};
@@ -49,7 +49,7 @@ fn alias_bomb() -> String {
     format!("metadata: {{name: x}}\ndata:\n  {}", text.replace('\n', "\n  "))
 }
 
-/// Returns a hundred thousand different items, followed by one that is refused.
+/// Returns 100,000 different items followed by `last`, which the server rejects.
 fn many(item: impl Fn(usize) -> String, last: &str) -> String {
     let mut items: Vec<String> = (0..100_000).map(item).collect();
     items.push(last.to_owned());
@@ -78,7 +78,7 @@ fn many_operations(count: usize) -> String {
     Value::from(vec![json!({"op": "test", "path": "/data/key", "value": "x"}); count]).to_string()
 }
 
-/// Returns a patch in which every copy doubles a value.
+/// Returns a patch that copies a value of 1 KiB 4,000 times.
 fn copying_patch() -> String {
     let mut ops = vec![json!({"op": "add", "path": "/data/c0", "value": "x".repeat(1024)})];
     for i in 0..4_000 {
@@ -111,7 +111,7 @@ async fn hostile_bodies_are_rejected() {
         ("10,000 levels of YAML", "POST", MAPS, YAML, yaml_deep, "400 BadRequest"),
         ("10,000 open brackets", "POST", MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
         ("10,000 levels in a patch", "PATCH", &map_path, MERGE, nested(10_000), "400 BadRequest"),
-        ("more levels than are kept", "POST", REVISIONS, JSON, revision(&nested(110)), "400 BadRequest"),
+        ("more levels than can be stored", "POST", REVISIONS, JSON, revision(&nested(110)), "400 BadRequest"),
         ("the same in YAML", "POST", REVISIONS, YAML, flow, "400 BadRequest"),
         (
             "the same by a patch",
@@ -121,7 +121,7 @@ async fn hostile_bodies_are_rejected() {
             format!(r#"{{"data":{}}}"#, nested(110)),
             "422 Invalid",
         ),
-        ("levels upon levels by a patch", "PATCH", &revision_path, PATCH, deepening_patch("/data"), "422 Invalid"),
+        ("a patch that keeps adding levels", "PATCH", &revision_path, PATCH, deepening_patch("/data"), "422 Invalid"),
         ("a lone surrogate", "POST", MAPS, JSON, map(r#"{"a":"\ud800"}"#), "400 BadRequest"),
         ("NaN", "POST", MAPS, JSON, map(r#"{"a":NaN}"#), "400 BadRequest"),
         (
@@ -141,8 +141,8 @@ async fn hostile_bodies_are_rejected() {
             "400 BadRequest",
         ),
         ("a fraction", "POST", REVISIONS, JSON, r#"{"metadata":{"name":"x"},"revision":1.5}"#.into(), "400 BadRequest"),
-        ("a number for a text", "POST", MAPS, JSON, map(r#"{"a":1}"#), "400 BadRequest"),
-        ("bytes that are no UTF-8", "POST", MAPS, JSON, map("{}") + "\u{0}", "400 BadRequest"),
+        ("a number instead of a string", "POST", MAPS, JSON, map(r#"{"a":1}"#), "400 BadRequest"),
+        ("a trailing NUL byte", "POST", MAPS, JSON, map("{}") + "\u{0}", "400 BadRequest"),
         ("two bodies", "POST", MAPS, JSON, map("{}") + &map("{}"), "400 BadRequest"),
         (
             "two documents",
@@ -153,7 +153,7 @@ async fn hostile_bodies_are_rejected() {
             "400 BadRequest",
         ),
         ("no body", "POST", MAPS, JSON, String::new(), "400 BadRequest"),
-        ("a list for an object", "POST", MAPS, JSON, "[]".into(), "400 BadRequest"),
+        ("a list instead of an object", "POST", MAPS, JSON, "[]".into(), "400 BadRequest"),
         ("annotations of 257 KiB", "POST", MAPS, JSON, annotated, "422 Invalid"),
         ("many keys", "POST", MAPS, JSON, keys, "422 Invalid"),
         ("many members of a set", "PATCH", &map_path, STRATEGIC, finalizers, "422 Invalid"),
@@ -168,8 +168,8 @@ async fn hostile_bodies_are_rejected() {
         ),
         ("10,001 operations", "PATCH", &map_path, PATCH, many_operations(10_001), "413 RequestEntityTooLarge"),
         ("copies of 4 MB", "PATCH", &map_path, PATCH, copying_patch(), "422 Invalid"),
-        ("a patch that is no object", "PATCH", &map_path, MERGE, "[]".into(), "400 BadRequest"),
-        ("a JSON patch that is no list", "PATCH", &map_path, PATCH, "{}".into(), "400 BadRequest"),
+        ("a patch that is not an object", "PATCH", &map_path, MERGE, "[]".into(), "400 BadRequest"),
+        ("a JSON patch that is not a list", "PATCH", &map_path, PATCH, "{}".into(), "400 BadRequest"),
         ("an unknown operation", "PATCH", &map_path, PATCH, r#"[{"op":"burn","path":"/data"}]"#.into(), "422 Invalid"),
     ];
     let mut failures = Vec::new();
@@ -183,7 +183,7 @@ async fn hostile_bodies_are_rejected() {
                 response.text()
             ));
         }
-        // The goal is one second; unoptimised code on a machine that also builds gets more.
+        // The target is one second. The limit is higher for unoptimised code on a machine that is also compiling.
         assert!(start.elapsed() < Duration::from_secs(60), "{description} took {:?}", start.elapsed());
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -260,7 +260,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let stored = server.call("GET", MAPS, &no_body()).await.json();
-    assert_eq!(stored["items"].as_array().map(Vec::len), Some(2), "here and there, as before");
+    assert_eq!(stored["items"].as_array().map(Vec::len), Some(2), "both ConfigMaps still exist");
     served.end().await;
 }
 

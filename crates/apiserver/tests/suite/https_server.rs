@@ -1,4 +1,4 @@
-//! An HTTPS server on the loopback address that stands for an external service, and the client for it.
+//! An HTTPS server on the loopback address that stands in for an external service, and a client for it.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -14,17 +14,17 @@ use serde_json::Value;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-/// The status that closes the connection without a response.
+/// A pseudo status code that makes the server close the connection without a response.
 pub const HANG_UP: u16 = 0;
 
-/// Returns status and body for a path and a JSON body (null for none).
+/// Returns the status code and body for a request's path and JSON body (null if it has none).
 type Responder = dyn Fn(&str, Value) -> (u16, String) + Send + Sync;
 
-/// The server.
+/// A running HTTPS server.
 pub struct HttpsServer {
     /// The server's address.
     pub url: String,
-    /// The CA of its certificate, PEM.
+    /// The CA that signed the server's certificate, in PEM.
     pub ca: String,
 }
 
@@ -46,8 +46,8 @@ impl HttpsServer {
         Self::start(|_, _| (HANG_UP, String::new())).await
     }
 
-    /// Starts a webhook that responds to every review with the status that `responder` derives from its spec. The
-    /// received specs are kept.
+    /// Starts a webhook that responds to every review with the status that `responder` derives from its spec. Also
+    /// returns the specs that it receives.
     pub async fn webhook(responder: impl Fn(&Value) -> Value + Send + Sync + 'static) -> (Self, ReceivedReviews) {
         let reviews = ReceivedReviews::default();
         let recorder = reviews.clone();
@@ -62,7 +62,7 @@ impl HttpsServer {
 
     /// Returns a client for the server.
     pub fn client(&self) -> Arc<dyn HttpClient> {
-        client_for_ca(&self.ca).expect("a way")
+        client_for_ca(&self.ca).expect("a client")
     }
 }
 
@@ -82,7 +82,7 @@ pub fn client_for_ca(ca: &str) -> Result<Arc<dyn HttpClient>, Error> {
     Ok(Arc::new(Fetcher::new(tls_config(ca.as_bytes(), None)?, None)))
 }
 
-/// Returns the machine's time, by which rustls validates certificates.
+/// Returns the system time, which rustls uses to validate certificates.
 #[expect(clippy::disallowed_methods, reason = "rustls checks certificates by the same clock")]
 pub fn machine_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
@@ -101,10 +101,10 @@ async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, responder:
                     let body = request.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
                     let (code, text) = responder(&path, serde_json::from_slice(&body).unwrap_or_default());
                     if code == HANG_UP {
-                        return Err(std::io::Error::other("the connection ends here"));
+                        return Err(std::io::Error::other("hanging up"));
                     }
                     let response = http::Response::builder().status(code).header("location", "/elsewhere");
-                    Ok(response.body(Full::new(Bytes::from(text))).expect("an answer"))
+                    Ok(response.body(Full::new(Bytes::from(text))).expect("a response"))
                 }
             });
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());

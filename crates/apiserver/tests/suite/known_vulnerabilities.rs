@@ -1,4 +1,4 @@
-//! Classes of vulnerabilities that other API servers had, each by name.
+//! Tests for classes of vulnerabilities that other API servers have had. Each test names its CVE, if there is one.
 
 use crate::helpers::{MAPS, maps, names, no_body};
 use kybern_testkit::{Builder, TestServer, objects};
@@ -103,7 +103,7 @@ async fn read_permission_does_not_allow_exec_or_attach() {
     }
 }
 
-/// CVE-2023-2727, CVE-2023-2728 and similar: a way into a running pod bypassed admission.
+/// CVE-2023-2727, CVE-2023-2728 and similar: ephemeral containers bypassed admission.
 #[tokio::test]
 async fn ephemeral_containers_are_admitted_like_the_pod() {
     let server = TestServer::start().await;
@@ -113,7 +113,7 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
     assert_eq!(server.call("POST", pods, &pod).await.code, 201);
     let strict = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
     assert_eq!(server.call("PATCH", "/api/v1/namespaces/default", &strict).await.code, 200);
-    // Admission uses the server's caches, which follow with a delay.
+    // Admission uses the server's caches, which lag behind the store.
     let mut privileged = objects::pod("q");
     privileged["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
     let until_enforced = async {
@@ -136,8 +136,8 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
     assert_eq!(allowed.code, 200, "{}", allowed.text());
 }
 
-/// CVE-2021-25735: admission compared a Node with an old object that the client could choose. The old object
-/// must be the stored one, for every way to write.
+/// CVE-2021-25735: admission compared a Node with an old object that the client could choose. The old object must be
+/// the stored one, on every write path.
 #[tokio::test]
 async fn node_updates_are_compared_with_the_stored_object() {
     let server = TestServer::start().await;
@@ -159,14 +159,13 @@ async fn node_updates_are_compared_with_the_stored_object() {
     }
     let rejected = server.call_as(node, "PATCH", path, &patch).await;
     assert_eq!(rejected.code, 403, "{}", rejected.text());
-    // A node also must not change its own Node's owner references to have it collected, or kept
-    // (CVE-2025-5187).
+    // A node must also not change the owner references of its Node, which control garbage collection (CVE-2025-5187).
     let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "gone"});
     let patch = json!({"metadata": {"ownerReferences": [owner]}});
     assert_eq!(server.call_as(node, "PATCH", path, &patch).await.code, 403);
 }
 
-/// CVE-2020-8554: a Service that intercepts an address of others. It is refused by default.
+/// CVE-2020-8554: a Service could intercept traffic to any address through `externalIPs`. They are denied by default.
 #[tokio::test]
 async fn services_cannot_take_external_addresses() {
     let server = TestServer::start().await;
@@ -179,8 +178,8 @@ async fn services_cannot_take_external_addresses() {
     assert_eq!(server.call("PATCH", &format!("{services}/s"), &patch).await.code, 403);
 }
 
-/// CVE-2021-25737: endpoints contained addresses of the node. The tests of the default roles cover the
-/// permission to write endpoints at all (CVE-2021-25740).
+/// CVE-2021-25737: endpoints could contain a node's local addresses. The tests of the default roles cover who may write
+/// endpoints (CVE-2021-25740).
 #[tokio::test]
 async fn endpoints_cannot_contain_node_local_addresses() {
     let server = TestServer::start().await;

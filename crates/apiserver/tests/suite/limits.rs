@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-/// Number of stalled connections that are open at once.
+/// Number of stalled connections that are open at the same time.
 const STALLED: usize = 300;
 
 /// Returns a server with short timeouts for the handshake and the headers.
@@ -102,10 +102,10 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     let mut stream = socket.connect(served.address).await.expect("connected");
     let request = format!("GET {MAPS} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
-    stream.read_exact(&mut [0; 1024]).await.expect("the beginning");
+    stream.read_exact(&mut [0; 1024]).await.expect("the start of the response");
     // Enough time to send everything, if the server did not limit it.
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(reference_count() > before, "the last object has been taken already");
+    assert!(reference_count() > before, "the last object was already serialised");
     drop(stream);
     served.end().await;
 }
@@ -150,12 +150,12 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
     stop.cancel();
 }
 
-/// Opens an HTTP/2 connection; returns the task that ends with it.
+/// Opens an HTTP/2 connection. Also returns a task that finishes when the connection closes.
 async fn connect_http2(served: &Served) -> (SendRequest<Empty<Bytes>>, tokio::task::JoinHandle<()>) {
     let stream = TcpStream::connect(served.address).await.expect("a connection");
     let opened = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (sender, connection) = opened.expect("HTTP/2");
-    // The server may end it with or without an error.
+    // The server may close the connection with or without an error.
     let connection_task = tokio::spawn(async move { drop(connection.await) });
     (sender, connection_task)
 }
@@ -171,12 +171,15 @@ async fn unauthenticated_clients_get_one_request_over_http2() {
     let server = TestServer::start().await;
     let served = serve(&server).await;
     let (mut anonymous, connection_task) = connect_http2(&served).await;
-    let rejected = anonymous.send_request(request(&served, None, "")).await.expect("an answer");
+    let rejected = anonymous.send_request(request(&served, None, "")).await.expect("a response");
     assert_eq!(rejected.status(), 401);
-    tokio::time::timeout(Duration::from_secs(5), connection_task).await.expect("the server ends it").expect("no panic");
+    tokio::time::timeout(Duration::from_secs(5), connection_task)
+        .await
+        .expect("the server closes it")
+        .expect("no panic");
     let (mut authenticated, connection_task) = connect_http2(&served).await;
     for _ in 0..3 {
-        let response = authenticated.send_request(request(&served, Some("admin"), "")).await.expect("an answer");
+        let response = authenticated.send_request(request(&served, Some("admin"), "")).await.expect("a response");
         assert_eq!(response.status(), 200);
     }
     drop(authenticated);
@@ -191,12 +194,15 @@ async fn unauthenticated_http2_connection_stays_open_only_for_the_console() {
     let (mut browser, connection_task) = connect_http2(&served).await;
     for _ in 0..30 {
         let page = http::Request::get(format!("http://{}/console", served.address)).body(Empty::new());
-        let response = browser.send_request(page.expect("a request")).await.expect("an answer");
+        let response = browser.send_request(page.expect("a request")).await.expect("a response");
         assert_eq!(response.status(), 200);
     }
-    let rejected = browser.send_request(request(&served, None, "")).await.expect("an answer");
+    let rejected = browser.send_request(request(&served, None, "")).await.expect("a response");
     assert_eq!(rejected.status(), 401);
-    tokio::time::timeout(Duration::from_secs(5), connection_task).await.expect("the server ends it").expect("no panic");
+    tokio::time::timeout(Duration::from_secs(5), connection_task)
+        .await
+        .expect("the server closes it")
+        .expect("no panic");
     served.end().await;
 }
 

@@ -1,4 +1,4 @@
-//! The API server on the memory store: through in-process requests and over real sockets.
+//! Tests the API server on the memory store, with in-process requests and over real sockets.
 
 mod access_checks;
 mod addresses;

@@ -16,7 +16,7 @@ async fn post(server: &TestServer, resource: &str, name: &str, spec: Value) -> T
         .await
 }
 
-/// Returns a policy about creations and updates of a resource. `extra` replaces fields.
+/// Returns a policy that matches creates and updates of a resource. The fields of `extra` override the defaults.
 fn policy((group, resource): (&str, &str), mutations: Value, extra: Value) -> Value {
     let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [group], "apiVersions": ["v1"], "resources": [resource]});
     let mut spec =
@@ -69,7 +69,7 @@ async fn configurations_merge_by_the_schema_and_get_defaults() {
     assert_eq!(created["metadata"]["annotations"], json!({"scaled": "yes", "pull": "Always"}));
     assert_eq!(created["spec"]["template"]["spec"]["initContainers"][0]["terminationMessagePolicy"], "File");
     let managed = created["metadata"]["managedFields"].to_string();
-    assert!(!managed.contains("f:initContainers"), "nobody owns what a policy sets: {managed}");
+    assert!(!managed.contains("f:initContainers"), "fields set by a policy have no manager: {managed}");
 }
 
 #[tokio::test]
@@ -212,7 +212,7 @@ async fn policies_are_served_and_validated_but_never_mutated() {
     let response = post(&server, "mutatingadmissionpolicies", "wrong", invalid_policy).await;
     let message = "must evaluate to Object but got dyn";
     assert!(response.code == 422 && response.text().contains(message), "{}", response.text());
-    // Webhook configurations do not count as policies.
+    // Unlike policies, webhook configurations are mutated.
     configure(&server, "Validating", Vec::new()).await;
     let hooks = server.call("GET", &format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test"), &no_body()).await;
     assert_eq!(hooks.json()["metadata"]["labels"], json!({"a": "b"}), "{}", hooks.text());
@@ -243,6 +243,6 @@ async fn referring_to_parameters_requires_permission_to_read_them() {
         assert_eq!(server.call("POST", &path, &object).await.code, 201);
         let labelled =
             server.call_as("jane", "PATCH", &format!("{path}/p"), &json!({"metadata": {"labels": {"a": "b"}}})).await;
-        assert_eq!(labelled.code, 200, "the parameters stay as they are: {}", labelled.text());
+        assert_eq!(labelled.code, 200, "unchanged parameters are not checked: {}", labelled.text());
     }
 }

@@ -1,4 +1,4 @@
-//! OIDC users of an issuer on the loopback address, over real TLS, up to the API's response.
+//! Tests OIDC authentication end to end, with an issuer on the loopback address and real TLS.
 
 use crate::https_server::{HttpsServer, client_for_ca, machine_time};
 use jsonwebtoken::jwk::Jwk;
@@ -80,7 +80,7 @@ impl Issuer {
                     "groups": {"claim": "groups", "prefix": "oidc:"}}}],
         });
         let config: AuthenticationConfiguration = serde_json::from_value(config).expect("a configuration");
-        config.check("https://kubernetes.default.svc.cluster.local").expect("a good configuration");
+        config.check("https://kubernetes.default.svc.cluster.local").expect("a valid configuration");
         config
     }
 
@@ -138,6 +138,6 @@ async fn issuer_needs_a_trusted_certificate_and_valid_keys() {
     assert_eq!(
         status_for_token(&issuer.api_server(&issuer.ca).await, &issuer.token("jane")).await,
         201,
-        "and then it is"
+        "valid keys are accepted"
     );
 }

@@ -23,14 +23,14 @@ fn map(name: &str) -> Value {
 }
 
 fn encode(tree: &Value) -> Vec<u8> {
-    codec::to_protobuf(tree.to_string().as_bytes()).expect("it fits").expect("a message")
+    codec::to_protobuf(tree.to_string().as_bytes()).expect("the object is encodable").expect("a message")
 }
 
 fn decode(kind: &str, bytes: &[u8]) -> Value {
     decode_as(kind, ("v1", kind), bytes)
 }
 
-/// Decodes a message of a core definition under another kind and version.
+/// Decodes a message with the schema of a core definition, but expects the given version and kind in its envelope.
 fn decode_as(definition: &str, (version, kind): (&str, &str), bytes: &[u8]) -> Value {
     let definition = format!("io.k8s.api.core.v1.{definition}");
     let expected = ExpectedType { definition: &definition, api_version: Some(version), kind };
@@ -69,7 +69,7 @@ async fn responses_are_protobuf_if_the_client_prefers_it() {
     let preferred = get(&path, "application/vnd.kubernetes.protobuf,application/json").await;
     assert_eq!(preferred.headers["content-type"], codec::PROTOBUF);
     let unsupported = get("/apis/metrics.k8s.io/v1beta1/nodes", "application/vnd.kubernetes.protobuf,application/json");
-    assert_eq!(unsupported.await.headers["content-type"], "application/json", "a kind without messages");
+    assert_eq!(unsupported.await.headers["content-type"], "application/json", "a kind without a protobuf form");
     let protobuf_only = get(&path, codec::PROTOBUF).await;
     assert_eq!(protobuf_only.headers["content-type"], codec::PROTOBUF);
     let mut json = server.call("GET", &path, &no_body()).await.json();
@@ -115,7 +115,7 @@ async fn watch_events_are_length_prefixed_frames() {
     let watch = request("GET", &format!("{MAPS}?watch=true"), ("accept", codec::PROTOBUF), Vec::new());
     let response = test_server.server.handle(watch.map(Full::new)).await;
     assert_eq!(response.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
-    let chunk = response.into_body().frame().await.expect("a piece").expect("no errors").into_data().expect("data");
+    let chunk = response.into_body().frame().await.expect("a chunk").expect("no errors").into_data().expect("data");
     let (length, frame) = chunk.split_first_chunk::<4>().expect("a length");
     assert_eq!(u32::from_be_bytes(*length) as usize, frame.len());
     let object = frame.windows(4).position(|w| w == b"k8s\0").map(|at| &frame[at..]).expect("an object");
@@ -123,7 +123,7 @@ async fn watch_events_are_length_prefixed_frames() {
     assert!(frame.starts_with(b"\x0a\x05ADDED"));
 }
 
-/// The commands with which kubectl creates objects; all of them send protobuf.
+/// The kubectl commands that use typed clients, all of which send protobuf.
 const TYPED_COMMANDS: &[&str] = &[
     "create namespace made",
     "create deployment web --image=x --replicas=2 --port=80",

@@ -1,4 +1,4 @@
-//! Quotas: the usage is charged exactly, in the transaction of the object.
+//! Tests that quota usage is charged exactly, in the same transaction that writes the object.
 
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use serde_json::{Value, json};
@@ -102,7 +102,7 @@ async fn new_quota_counts_existing_objects_and_raised_quota_admits_more() {
     assert_eq!(server.call("POST", maps, &objects::config_map("n", "v")).await.code, 403);
     assert_eq!(server.call("DELETE", &format!("{QUOTAS}/q"), &Value::Null).await.code, 200);
     assert_eq!(server.call("POST", maps, &objects::config_map("n", "v")).await.code, 201);
-    // A new quota with the same name starts from zero.
+    // A new quota with the same name does not inherit the old quota's counters.
     create_quota(&server, "q", json!({"hard": {"count/configmaps": "3"}})).await;
     assert_eq!(server.call("POST", maps, &objects::config_map("o", "v")).await.code, 201);
     assert_eq!(server.call("POST", maps, &objects::config_map("p", "v")).await.code, 403);

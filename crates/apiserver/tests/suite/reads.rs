@@ -1,4 +1,4 @@
-//! Lists and representations.
+//! Tests lists and response formats.
 
 use crate::helpers::{MAPS, code_and_reason, expire_changes, maps, names, no_body};
 use bytes::Bytes;
@@ -294,13 +294,13 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
         written.json()["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned()
     };
     let first = revision().await;
-    assert_eq!(revision().await, first, "nothing is written without a reason");
+    assert_eq!(revision().await, first, "a no-op write stores nothing");
     let switched = ring.announced().expect("announced").switched();
     *encryptor.0.lock() = switched.clone();
     let second = revision().await;
     assert_ne!(second, first);
-    assert_eq!(revision().await, second, "once is enough");
+    assert_eq!(revision().await, second, "the secret is re-encrypted only once");
     *encryptor.0.lock() = switched.without_old();
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
-    assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key can go");
+    assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key is not needed");
 }

@@ -11,7 +11,7 @@ const ROUTES: &str = include_str!("../../../kybern/src/released/routes.txt");
 const RESOURCES: &str = include_str!("../../../kybern/src/released/resources.txt");
 const METRICS: &str = include_str!("../../../kybern/src/released/metrics.txt");
 
-/// Returns the entries of a list that an API server has on its own.
+/// Returns the entries of a list that a standalone API server serves.
 fn served(list: &str) -> impl Iterator<Item = &str> {
     list.lines().filter_map(|line| line.strip_suffix(" served"))
 }

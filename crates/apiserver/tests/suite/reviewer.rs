@@ -1,4 +1,4 @@
-//! Admission webhooks over real TLS that record their reviews, and their configurations.
+//! Admission webhooks for tests, which use real TLS and record their reviews, and helpers to configure them.
 
 use crate::https_server::{HANG_UP, HttpsServer};
 use base64::Engine as _;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 /// The path of webhook configurations and admission policies.
 pub const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 
-/// Returns a webhook `NAME.example.com` at the path `/NAME` that reviews writes of config maps. `extra`
-/// replaces fields.
+/// Returns a webhook `NAME.example.com` at the path `/NAME` that reviews writes of ConfigMaps. The fields of `extra`
+/// override the defaults.
 pub fn hook(https_server: &HttpsServer, name: &str, extra: Value) -> Value {
     let mut hook = json!({
         "name": format!("{name}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
@@ -37,7 +37,7 @@ pub async fn configure_as(server: &TestServer, kind: &str, name: &str, hooks: Ve
     assert_eq!(created.code, 201, "{}", created.text());
 }
 
-/// Returns the path of the configurations of `kind`, and one with this name.
+/// Returns the collection path for configurations of `kind`, and a configuration with this name.
 pub fn configuration(kind: &str, name: &str, hooks: Vec<Value>) -> (String, Value) {
     let body = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": format!("{kind}WebhookConfiguration"),
         "metadata": {"name": name}, "webhooks": hooks});
@@ -48,13 +48,13 @@ pub fn configuration(kind: &str, name: &str, hooks: Vec<Value>) -> (String, Valu
 pub enum Reply {
     /// Allows the request.
     Allow,
-    /// Refuses the request with a message.
+    /// Denies the request with a message.
     Deny(&'static str),
     /// Changes the object by a JSON patch.
     Patch(Value),
-    /// Answers with status 500.
+    /// Responds with status 500.
     Fail,
-    /// Closes the connection without an answer.
+    /// Closes the connection without a response.
     HangUp,
 }
 
@@ -65,7 +65,7 @@ pub struct Reviewer {
 }
 
 impl Reviewer {
-    /// Starts the webhooks. `reply` gets a path and a review's request.
+    /// Starts the webhooks. `reply` is called with the path and the `request` field of each review.
     pub async fn start(reply: impl Fn(&str, &Value) -> Reply + Send + Sync + 'static) -> Self {
         let requests = Arc::<Mutex<Vec<(String, Value)>>>::default();
         let recorded = requests.clone();

@@ -1,4 +1,4 @@
-//! TokenReview: the user of a token, and its audiences.
+//! Tests TokenReviews and SubjectAccessReviews.
 
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::{Authentication, TokenConfig};
@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 async fn server_with_tokens() -> TestServer {
     let keys = ClusterKeys::create(START.parse().expect("a time")).expect("keys");
-    let authentication = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly");
+    let authentication =
+        Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator");
     Builder::default().authenticator(authentication.authenticator).issuer(authentication.issuer).start().await
 }
 

@@ -1,4 +1,4 @@
-//! The API over real sockets: framing, streams, drain.
+//! Tests the API over real sockets: framing, streams and draining.
 
 use crate::console::ByCertificate;
 use crate::extension_server::ClusterCertificates;
@@ -31,7 +31,7 @@ impl Served {
     /// Stops serving.
     pub async fn end(self) {
         self.shutdown.cancel();
-        self.task.await.expect("a clean end");
+        self.task.await.expect("a clean shutdown");
     }
 }
 
@@ -55,7 +55,7 @@ pub async fn send_request(served: &Served, request: http::request::Builder, body
     let (mut parts, body) = request.body(Full::new(body.into())).expect("a request").into_parts();
     parts.uri = format!("http://{}{}", served.address, parts.uri).parse().expect("an address");
     let client = Client::builder(TokioExecutor::new()).build_http();
-    let response = client.request(http::Request::from_parts(parts, body)).await.expect("an answer");
+    let response = client.request(http::Request::from_parts(parts, body)).await.expect("a response");
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await.expect("a body").to_bytes();
     TestResponse { code: parts.status.as_u16(), headers: parts.headers, bytes }
@@ -66,7 +66,7 @@ pub fn client(h2: bool) -> Client<HttpConnector, Empty<Bytes>> {
     Client::builder(TokioExecutor::new()).http2_only(h2).build_http()
 }
 
-/// Returns a GET request of the administrator.
+/// Returns a GET request with the administrator's token.
 pub fn get(served: &Served, path: &str) -> http::Request<Empty<Bytes>> {
     let uri = format!("http://{}{path}", served.address);
     http::Request::get(uri).header("authorization", "Bearer admin").body(Empty::new()).expect("a request")
@@ -78,7 +78,7 @@ async fn lists_work_over_http1_and_http2() {
     maps(&server, &["a", "b"]).await;
     let served = serve(&server).await;
     for h2 in [false, true] {
-        let response = client(h2).request(get(&served, MAPS)).await.expect("an answer");
+        let response = client(h2).request(get(&served, MAPS)).await.expect("a response");
         assert_eq!(response.status(), 200);
         assert!(response.headers().contains_key("audit-id"));
         assert_eq!(response.headers()["cache-control"], "no-cache, private");
@@ -118,9 +118,9 @@ async fn a_watch_streams_and_ends_with_the_server() {
     maps(&server, &["a"]).await;
     let served = serve(&server).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let response = client(false).request(get(&served, &format!("{MAPS}?{query}"))).await.expect("an answer");
+    let response = client(false).request(get(&served, &format!("{MAPS}?{query}"))).await.expect("a response");
     let mut lines = Lines::new(response.into_body());
-    let added = lines.next().await.expect("the object that is there");
+    let added = lines.next().await.expect("the existing object");
     assert_eq!((&added["type"], &added["object"]["kind"]), (&"ADDED".into(), &"ConfigMap".into()));
     let bookmark = lines.next().await.expect("the end of the initial objects");
     assert_eq!(bookmark["type"], "BOOKMARK");
@@ -129,7 +129,7 @@ async fn a_watch_streams_and_ends_with_the_server() {
     assert_eq!(lines.next().await.expect("the new object")["object"]["metadata"]["name"], "b");
     served.shutdown.cancel();
     assert!(lines.next().await.is_none(), "a clean end of the body");
-    served.task.await.expect("a clean end");
+    served.task.await.expect("a clean shutdown");
 }
 
 #[tokio::test]
@@ -138,10 +138,10 @@ async fn watch_from_an_expired_revision_streams_an_error_event() {
     expire_changes(&server, &["a", "b", "c"]).await;
     let served = serve(&server).await;
     let response =
-        client(true).request(get(&served, &format!("{MAPS}?watch=1&resourceVersion=1"))).await.expect("an answer");
+        client(true).request(get(&served, &format!("{MAPS}?watch=1&resourceVersion=1"))).await.expect("a response");
     assert_eq!(response.status(), 200);
     let mut lines = Lines::new(response.into_body());
-    let error = lines.next().await.expect("the reason");
+    let error = lines.next().await.expect("an error event");
     assert_eq!(
         (&error["type"], &error["object"]["code"], &error["object"]["reason"]),
         (&"ERROR".into(), &410.into(), &"Expired".into())
@@ -155,7 +155,7 @@ async fn health_version_and_metrics_endpoints_are_served() {
     maps(&server, &["a"]).await;
     let served = serve(&server).await;
     let text = async |path: &str| {
-        let response = client(false).request(get(&served, path)).await.expect("an answer");
+        let response = client(false).request(get(&served, path)).await.expect("a response");
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         (code, String::from_utf8_lossy(&bytes).into_owned())
@@ -282,10 +282,10 @@ async fn connection_of_an_unresponsive_client_is_closed() {
     let (mut client, connection) = handshake_result.expect("a client");
     tokio::spawn(connection);
     tokio::select! {
-        response = client.send_request(get(&served, "/version")) => assert_eq!(response.expect("an answer").status(), 200),
+        response = client.send_request(get(&served, "/version")) => assert_eq!(response.expect("a response").status(), 200),
         _ = tokio::io::copy_bidirectional(&mut proxy_end, &mut wire) => panic!("the connection broke"),
     }
-    // From here on no packet of the server is acknowledged.
+    // From here on, the client does not respond to anything that the server sends.
     tokio::time::pause();
     let mut rest = Vec::new();
     let closed = tokio::time::timeout(Duration::from_secs(120), wire.read_to_end(&mut rest)).await;

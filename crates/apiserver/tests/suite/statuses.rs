@@ -1,4 +1,4 @@
-//! Responses to invalid requests: code and reason, by case.
+//! Tests the code and reason of the responses to invalid requests.
 
 use crate::helpers::{MAPS, code_and_reason, maps};
 use crate::hostile::send;

@@ -1,4 +1,4 @@
-//! The stored form of objects, whatever a client omits or adds.
+//! Tests the stored form of objects when a client omits or adds fields.
 
 use crate::helpers::MAPS;
 use kybern_testkit::{TestServer, objects};

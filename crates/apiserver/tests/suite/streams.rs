@@ -1,4 +1,4 @@
-//! Streams for browsers: over WebSocket, with the token in the subprotocols.
+//! Tests watches for browsers: over WebSocket, with the token in a subprotocol.
 
 use crate::helpers::{MAPS, maps};
 use crate::sockets::{Served, serve};
@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 
-/// Returns the response's code and subprotocol, and the WebSocket if there is one.
+/// Requests a WebSocket. Returns the response's code and subprotocol, and the WebSocket if the upgrade succeeded.
 pub async fn open(
     served: &Served,
     path: &str,
@@ -36,7 +36,7 @@ pub async fn open(
         request = request.header(*name, *value);
     }
     let response = sender.send_request(request.body(Empty::<Bytes>::new()).expect("a request")).await;
-    let response = response.expect("an answer");
+    let response = response.expect("a response");
     let code = response.status().as_u16();
     let selected_protocol =
         response.headers().get("sec-websocket-protocol").map_or("", |v| v.to_str().expect("text")).to_owned();
@@ -53,7 +53,7 @@ fn token_protocol(text: &str) -> String {
 
 async fn event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String, String) {
     let message = socket.next().await.expect("open").expect("a message");
-    let Message::Text(text) = message else { panic!("a text, not {message:?}") };
+    let Message::Text(text) = message else { panic!("expected text, got {message:?}") };
     let event: Value = serde_json::from_str(&text).expect("one event");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     (text(&event["type"]), text(&event["object"]["metadata"]["name"]))
@@ -76,9 +76,9 @@ async fn a_watch_sends_each_event_as_a_message() {
     maps(&server, &["c"]).await;
     assert_eq!(event(&mut socket).await, added("c"));
     let shutdown = tokio::spawn(served.end());
-    assert!(socket.next().await.expect("an end").expect("a message").is_close());
+    assert!(socket.next().await.expect("a close message").expect("a message").is_close());
     assert!(socket.next().await.is_none());
-    shutdown.await.expect("a clean end");
+    shutdown.await.expect("a clean shutdown");
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn protobuf_events_are_binary_messages_without_a_length() {
     let (_, selected_protocol, socket) = open(&served, &format!("{MAPS}?watch=1"), &headers).await;
     assert_eq!(selected_protocol, "");
     let message = socket.expect("a WebSocket").next().await.expect("open").expect("a message");
-    let Message::Binary(bytes) = message else { panic!("bytes, not {message:?}") };
+    let Message::Binary(bytes) = message else { panic!("expected bytes, got {message:?}") };
     assert!(bytes.starts_with(b"\x0a\x05ADDED"), "{bytes:?}");
 }
 

@@ -1,4 +1,4 @@
-//! HTTP requests, the calls and watches of node agents over gRPC, and in-process requests give the same results.
+//! Tests that HTTP requests, the gRPC calls and watches of node agents, and in-process requests give the same results.
 
 use crate::custom_resources::{TABS, tab, world_with_tabs};
 use crate::helpers::MAPS;
@@ -54,7 +54,7 @@ fn in_namespace(namespace: &str) -> Selection {
     Selection { namespace: namespace.into(), ..Selection::default() }
 }
 
-/// Returns an object as watches and in-process requests contain it.
+/// Removes `kind` and `apiVersion`, which objects in feeds and in-process responses do not have.
 fn without_type(mut object: Value) -> Value {
     let members = object.as_object_mut().expect("an object");
     members.remove("kind");
@@ -205,7 +205,7 @@ async fn in_process_watches_match_http_and_grpc() {
             Some(Ok(WatchEvent::Object(kind, object))) => {
                 assert_eq!((kind.as_str(), object.tree().expect("JSON")), ("MODIFIED", expected.clone()));
             }
-            other => panic!("a change, not {other:?}"),
+            other => panic!("expected a change, got {other:?}"),
         }
         let event = feed.message().await.expect("open").expect("an event");
         assert_eq!((event.r#type(), json_of_event(&event)), (Type::Modified, expected));

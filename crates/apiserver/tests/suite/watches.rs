@@ -1,4 +1,4 @@
-//! Watches through the in-process transport.
+//! Tests watches through the in-process transport.
 
 use crate::helpers::{MAPS, code_and_reason, expire_changes, maps, no_body};
 use futures::StreamExt;
@@ -68,7 +68,7 @@ async fn watch_from_a_compacted_revision_is_expired() {
     expire_changes(&server, &["a", "b", "c"]).await;
     let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
-    let mut watch = client.watch(&config_maps(), &Selection::default(), 1).await.expect("it opens");
+    let mut watch = client.watch(&config_maps(), &Selection::default(), 1).await.expect("a watch");
     assert_eq!(next(&mut watch).await, format!("{:?}", Reason::Expired));
     assert_eq!(next(&mut watch).await, "end");
     let mut fresh = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
@@ -89,7 +89,7 @@ async fn bookmarks_report_the_revision_of_an_idle_watch() {
         newer_revision["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).expect("a revision");
     match watch.next().await {
         Some(Ok(WatchEvent::Bookmark(revision))) => assert_eq!(revision, newer_revision),
-        other => panic!("a bookmark, not {other:?}"),
+        other => panic!("expected a bookmark, got {other:?}"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Webhooks that decide about requests, over real TLS: one authorises, the other reviews images.
+//! Tests the authorization webhook and the image policy webhook over real TLS.
 
 use crate::helpers::{MAPS, no_body};
 use crate::https_server::{HttpsServer, ReceivedReviews};
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Returns a server that asks its roles first and then a webhook, and the server's clock.
+/// Returns a server that authorises with the Node authoriser, RBAC and then a webhook. Also returns the reviews that
+/// the webhook receives, and the clock of its cache.
 async fn with_webhook(
     responder: impl Fn(&Value) -> Value + Send + Sync + 'static,
 ) -> (TestServer, ReceivedReviews, Arc<FixedClock>) {
@@ -41,15 +42,15 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     let attributes = json!({"namespace": "default", "verb": "list", "version": "v1", "resource": "configmaps"});
     let jane = json!({"user": "jane", "groups": ["system:authenticated"], "resourceAttributes": attributes});
     assert_eq!(reviews.take(), [jane]);
-    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 0), "the answer holds");
+    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 0), "the decision is cached");
     clock.advance(Duration::from_secs(300));
-    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 1), "for five minutes");
+    assert_eq!((get("jane", MAPS).await.code, reviews.take().len()), (200, 1), "it expires after five minutes");
 
     let response = get("eve", MAPS).await;
     assert_eq!(response.code, 403);
     assert!(response.text().contains("not on fridays"), "{}", response.text());
-    assert_eq!(reviews.take().len(), 1, "who denies is not asked again");
-    assert_eq!((get("bob", MAPS).await.code, reviews.take().len()), (403, 1), "a no holds over the second look");
+    assert_eq!(reviews.take().len(), 1, "a denial causes one review");
+    assert_eq!((get("bob", MAPS).await.code, reviews.take().len()), (403, 1), "the second check is cached");
 
     get("jane", &format!("{MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;
     let selected = reviews.take().remove(0)["resourceAttributes"].take();
@@ -123,7 +124,7 @@ async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// Returns a server whose images the webhook reviews.
+/// Returns a server that sends the images of pods to this webhook for review.
 async fn with_image_policy(https_server: &HttpsServer, settings: Value) -> TestServer {
     let mut config = json!({"kubeConfigFile": "unused"});
     config.as_object_mut().expect("an object").extend(settings.as_object().expect("an object").clone());
@@ -165,10 +166,10 @@ async fn image_policy_webhook_allows_and_denies_images() {
     let message = "image policy webhook backend denied one or more images: it is evil";
     assert!(response.text().contains(message), "{}", response.text());
     server.call("POST", PODS, &pod("c", "evil")).await;
-    assert_eq!(reviews.take().len(), 1, "the answer about these images holds");
+    assert_eq!(reviews.take().len(), 1, "the denial is cached");
     server.clock.advance(Duration::from_secs(30));
     server.call("POST", PODS, &pod("c", "evil")).await;
-    assert_eq!(reviews.take().len(), 1, "for half a minute");
+    assert_eq!(reviews.take().len(), 1, "it expires after 30 seconds");
 
     let debug = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "evil"}]}});
     let response = server.call("PATCH", &format!("{PODS}/a/ephemeralcontainers"), &debug).await;

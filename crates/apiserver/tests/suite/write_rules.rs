@@ -1,4 +1,4 @@
-//! Kubernetes' rules for writes: names in bodies, patches, apply, field ownership.
+//! Tests Kubernetes' rules for writes: names in bodies, patches, apply and field ownership.
 
 use crate::helpers::{MAPS, code_and_reason, maps, no_body};
 use kybern_rbac::UnionAuthorizer;
@@ -168,10 +168,14 @@ async fn paths_below_a_subresource_are_refused() {
     ] {
         assert_eq!(code_and_reason(&server.call(method, &path, &status).await), "404 NotFound", "{method} {path}");
     }
-    assert_eq!(server.call("PATCH", &format!("{PODS}/p/status/"), &status).await.code, 200, "a last slash is nothing");
+    assert_eq!(
+        server.call("PATCH", &format!("{PODS}/p/status/"), &status).await.code,
+        200,
+        "a trailing slash is ignored"
+    );
 }
 
-/// Permission to update objects was sufficient to create them, by a PUT or an apply with an unused name.
+/// Permission to update objects must not be enough to create them with a PUT or an apply to an unused name.
 #[tokio::test]
 async fn create_by_put_or_apply_needs_create_permission() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
@@ -266,7 +270,7 @@ async fn a_dry_run_shows_the_addresses_and_ports_of_a_service() {
     assert_eq!(spec["clusterIPs"], json!([spec["clusterIP"]]));
     assert!(spec["ports"][0]["nodePort"].is_i64(), "{spec}");
     service["spec"]["clusterIP"] = "10.43.0.20".into();
-    assert_eq!(server.call("POST", SERVICES, &service).await.code, 201, "nothing was taken");
+    assert_eq!(server.call("POST", SERVICES, &service).await.code, 201, "nothing was allocated");
     service["metadata"]["name"] = "t".into();
     let duplicate = server.call("POST", &format!("{SERVICES}?dryRun=All"), &service).await;
     assert_eq!(code_and_reason(&duplicate), "422 Invalid", "{}", duplicate.text());
@@ -351,7 +355,7 @@ async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
     }
 }
 
-/// At most 100 faults are reported, whatever the patch contains.
+/// At most 100 field errors are reported, however many the patch contains.
 #[tokio::test]
 async fn field_errors_of_a_patch_are_limited() {
     let server = TestServer::start().await;
@@ -384,7 +388,7 @@ async fn an_empty_list_of_managed_fields_ends_tracking() {
     }
 }
 
-/// Kubernetes stores such an object without them too, rather than refusing it.
+/// Kubernetes also stores such an object without its managed fields instead of rejecting it.
 #[tokio::test]
 async fn an_object_that_is_too_large_loses_its_managed_fields() {
     let server = TestServer::start().await;

@@ -1,4 +1,4 @@
-//! Creation, updates and deletion.
+//! Tests creating, updating and deleting objects.
 
 use crate::helpers::{MAPS, code_and_reason, maps, no_body};
 use kybern_testkit::{TestResponse, TestServer, objects};
@@ -160,7 +160,7 @@ async fn status_and_spec_are_written_separately() {
     for (path, generation) in [(format!("{path}/status"), 2), (path.clone(), 3)] {
         let annotate = json!({"metadata": {"annotations": {"by": path}}});
         let metadata = server.call("PATCH", &path, &annotate).await.json()["metadata"].clone();
-        assert_eq!(metadata["generation"], generation, "its replica sets get its annotations: {path}");
+        assert_eq!(metadata["generation"], generation, "annotations count, as ReplicaSets copy them: {path}");
     }
     let scaled = server.call("PATCH", &format!("{path}/scale"), &json!({"spec": {"replicas": 4}})).await.json();
     assert_eq!(
@@ -242,7 +242,7 @@ async fn services_allocate_and_release_addresses_and_ports() {
     fixed["metadata"]["name"] = json!("second");
     assert_eq!(code_and_reason(&server.call("POST", services, &fixed).await), "422 Invalid");
     assert_eq!(server.call("DELETE", &format!("{services}/fixed"), &no_body()).await.code, 200);
-    assert_eq!(server.call("POST", services, &fixed).await.code, 201, "a deleted service gives its address back");
+    assert_eq!(server.call("POST", services, &fixed).await.code, 201, "a deleted service releases its address");
 
     let mut node_port = objects::service("open");
     node_port["spec"]["type"] = json!("NodePort");
@@ -294,8 +294,8 @@ async fn apply_conflicts_with_another_manager_unless_forced() {
     assert_eq!((forced.code, forced.json()["data"]["key"].clone()), (200, json!("b")));
 }
 
-/// The client that creates a volume for a claim names the claim; the volume controller completes the reference.
-/// Neither takes it from the other, although references are atomic elsewhere.
+/// The client that creates a volume for a claim sets the claim's name in `claimRef`, and the volume controller adds the
+/// UID. Neither overwrites the other's fields, although other object references are atomic.
 #[tokio::test]
 async fn a_volume_applied_again_keeps_its_binding() {
     let server = TestServer::start().await;
@@ -327,7 +327,7 @@ async fn applying_a_scale_owns_the_replicas() {
         apply_to(&server, format!("{deployments}/web/scale?{options}"), body).await
     };
     assert_eq!(code_and_reason(&apply("force=true", 5).await), "422 Invalid", "it needs a manager");
-    assert_eq!(code_and_reason(&apply("fieldManager=one", 5).await), "409 Conflict", "who made it owns them");
+    assert_eq!(code_and_reason(&apply("fieldManager=one", 5).await), "409 Conflict", "the creator owns the replicas");
     let forced = apply("fieldManager=one&force=true", 5).await;
     assert_eq!((forced.code, &forced.json()["spec"]["replicas"]), (200, &json!(5)));
     let conflict = apply("fieldManager=two", 6).await;
@@ -349,7 +349,7 @@ async fn a_put_creates_where_the_kind_allows_it() {
     let mut with_revision = lease;
     with_revision["metadata"]["resourceVersion"] = created.json()["metadata"]["resourceVersion"].clone();
     let again = server.call("PUT", path, &with_revision).await;
-    assert_eq!(again.code, 201, "what was deleted meanwhile is made anew: {}", again.text());
+    assert_eq!(again.code, 201, "a deleted object is recreated: {}", again.text());
 }
 
 #[tokio::test]

@@ -16,12 +16,12 @@ use tokio::sync::{Mutex, mpsc};
 /// client.
 const QUEUE_CAPACITY: usize = 4;
 
-/// The server's side.
+/// The server's side of a port-forward over WebSocket channels.
 pub(super) struct Channels {
     protocol: Subprotocol,
     sink: Arc<Mutex<MessageSink>>,
     stream: MessageStream,
-    /// Connections that were not returned yet.
+    /// Connections that `accept` has not returned yet.
     waiting: VecDeque<ForwardedConnection>,
     /// Queues for the client's data, one for each port.
     inbound: Vec<mpsc::Sender<Bytes>>,

@@ -25,9 +25,9 @@ pub struct ForwardedConnection {
 
 /// A stream of a forwarded connection.
 pub struct Stream {
-    /// To send.
+    /// The sending half.
     pub send: Sender,
-    /// To receive.
+    /// The receiving half.
     pub recv: Receiver,
 }
 
@@ -101,10 +101,10 @@ enum ForwardTransport {
 }
 
 impl Forwarder {
-    /// Uses an upgraded transport that carries SPDY streams.
+    /// Creates a forwarder on an upgraded transport that carries SPDY streams.
     ///
     /// # Errors
-    /// [`Error::Negotiation`] for WebSocket channels, whose ports must be known: see [`Self::for_ports`].
+    /// [`Error::Negotiation`] for WebSocket channels, which need the list of ports; use [`Self::for_ports`] instead.
     pub async fn new<T: Io>(io: T, framing: Framing, role: Role) -> Result<Self, Error> {
         let connection = match framing {
             Framing::Spdy => Connection::new(io, role, Limits::default())?,
@@ -116,16 +116,17 @@ impl Forwarder {
         Ok(Self(ForwardTransport::Spdy(StreamPairs::new(connection))))
     }
 
-    /// Uses a WebSocket whose request names the ports, on the server's side. Each port is connected once.
+    /// Creates the server's side of a forwarder on a WebSocket whose request lists the ports. Each port gets one
+    /// connection.
     ///
     /// # Errors
-    /// If the client has already gone.
+    /// If the client has already disconnected.
     pub async fn for_ports<T: Io>(io: T, protocol: Subprotocol, ports: &[u16]) -> Result<Self, Error> {
         Ok(Self(ForwardTransport::Channels(Channels::open(io, protocol, ports).await?)))
     }
 
-    /// Returns the next connection that the client requests. Returns `None` if the client has gone, or if all
-    /// connections have ended and no new one is possible.
+    /// Returns the next connection that the client requests. Returns `None` if the client has disconnected, or if all
+    /// connections have ended and the framing allows no new ones.
     ///
     /// # Errors
     /// If the client sent a malformed frame.
@@ -144,7 +145,7 @@ impl Forwarder {
         match &mut self.0 {
             ForwardTransport::Spdy(pairs) => pairs.open(port).await,
             ForwardTransport::Channels(_) => {
-                Err(Error::Negotiation("the request names the ports of a WebSocket".into()))
+                Err(Error::Negotiation("cannot open more ports over WebSocket channels".into()))
             }
         }
     }

@@ -16,7 +16,7 @@ const MAX_HALF_PAIRS: usize = 64;
 pub(super) struct StreamPairs {
     connection: Connection,
     halves: HashMap<String, HalfPair>,
-    /// The client's next request id.
+    /// The client's next request ID.
     next_request_id: u64,
 }
 
@@ -32,7 +32,7 @@ impl StreamPairs {
         Self { connection, halves: HashMap::new(), next_request_id: 0 }
     }
 
-    /// Returns the next connection that the client requests, or `None` if the client has gone. Resets streams
+    /// Returns the next connection that the client requests, or `None` if the client has disconnected. Resets streams
     /// that belong to no pair.
     pub(super) async fn accept(&mut self) -> Result<Option<ForwardedConnection>, Error> {
         loop {
@@ -62,7 +62,7 @@ impl StreamPairs {
             "error" => false,
             _ => return None,
         };
-        // Old clients send no request id: their data stream follows its error stream.
+        // Old clients send no request ID. They open the data stream right after the error stream.
         let id = match stream.headers.get("requestid") {
             Some(id) => id.to_owned(),
             None if is_data => format!("stream-{}", stream.id.saturating_sub(2)),

@@ -1,4 +1,4 @@
-//! A SPDY connection. One task reads frames and forwards them to streams, another one writes frames.
+//! A SPDY connection. One task reads frames and forwards them to their streams, and another task writes frames.
 
 use super::frame::{Decoder, Encoder, Frame, INITIAL_WINDOW_SIZE};
 use super::stream::{Inbound, Stream};
@@ -18,11 +18,11 @@ use tokio_util::task::AbortOnDropHandle;
 /// Maximum number of queued responses to the peer: pings, resets and window updates. If a peer causes more
 /// without reading them, the connection is closed.
 const CONTROL_QUEUE: usize = 256;
-/// Maximum number of data frames that wait to be written, over all streams.
+/// Maximum number of data frames that wait to be written, across all streams.
 const DATA_QUEUE: usize = 8;
 /// Maximum number of opened streams that wait to be accepted.
 const ACCEPT_QUEUE: usize = 32;
-/// The initial window of a SPDY/3.1 connection over all streams, in bytes.
+/// The initial window of a SPDY/3.1 connection, which all streams share, in bytes.
 const SESSION_WINDOW: u32 = 64 * 1024;
 
 /// Limits of a connection.
@@ -55,12 +55,13 @@ pub(super) enum Outgoing {
 pub(super) struct Shared {
     pub(super) data: mpsc::Sender<Outgoing>,
     pub(super) control: mpsc::Sender<Frame>,
-    /// The window over all streams.
+    /// The connection's send window, which all streams share.
     pub(super) session: Window,
     pub(super) limits: Limits,
-    /// The window announced for each stream and kept open, or `None` if only the transport limits the peer. A
-    /// client announces none: container runtimes do not support windows, and close the connection after their
-    /// last data. Any frame that arrives afterwards makes their kernel drop the data that is still in transit.
+    /// The receive window that this side announces and renews for each stream, or `None` if only the transport limits
+    /// the peer. A client announces no window: container runtimes do not support windows, and close the connection
+    /// after their last data. Any frame that arrives afterwards makes their kernel drop the data that is still in
+    /// transit.
     pub(super) window: Option<u32>,
     /// Cancelled when the connection has ended.
     closed: CancellationToken,
@@ -71,9 +72,9 @@ struct Streams {
     entries: HashMap<u32, Entry>,
     /// Initial send window of a stream, or `None` until the peer announces one.
     initial_window: Option<i64>,
-    /// The id of the next stream that this side opens.
+    /// The ID of the next stream that this side opens.
     next: u32,
-    /// The id of the last stream that the peer opened.
+    /// The ID of the last stream that the peer opened.
     last: u32,
     closed: bool,
 }
@@ -101,9 +102,9 @@ impl Shared {
             e.sent_fin = true;
         }
     }
-    /// Removes a stream that has no owner any more. Data that still arrives for it is dropped. Without a FIN
-    /// the peer must be notified by a reset. After a FIN there is no reset, because it could overtake data that
-    /// is still queued.
+    /// Removes a stream after both of its halves were dropped. Data that still arrives for it is discarded. If no FIN
+    /// was sent, a reset notifies the peer. After a FIN there is no reset, because it could overtake data that is still
+    /// queued.
     pub(super) fn release(&self, id: u32) {
         let entry = self.lock().entries.remove(&id);
         if entry.is_some_and(|e| !e.sent_fin) {
@@ -148,7 +149,7 @@ impl Shared {
 pub struct Connection {
     shared: Arc<Shared>,
     incoming: mpsc::Receiver<Stream>,
-    /// Serialises the opening of streams, because their ids must be sent in order.
+    /// Serialises the opening of streams, because their IDs must be sent in order.
     opening: tokio::sync::Mutex<()>,
     reader: Option<AbortOnDropHandle<Result<(), Error>>>,
     writer: AbortOnDropHandle<()>,
@@ -156,7 +157,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Uses an upgraded transport. Must be called inside a tokio runtime.
+    /// Starts a connection on an upgraded transport. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// If the compression cannot be initialised.
@@ -194,7 +195,7 @@ impl Connection {
     /// Opens a stream and waits until the peer has accepted it.
     ///
     /// # Errors
-    /// If the peer refuses the stream, has gone or does not respond in time.
+    /// If the peer refuses the stream, has disconnected or does not respond in time.
     pub async fn open(&self, headers: Headers) -> Result<Stream, Error> {
         let (reply, replied) = oneshot::channel();
         let stream = {
@@ -275,7 +276,7 @@ impl Drop for Connection {
     }
 }
 
-/// Writes queued frames, control frames first, until told to finish or the transport fails.
+/// Writes queued frames, control frames first, until it receives `Outgoing::Finish` or the transport fails.
 async fn write_frames<W: tokio::io::AsyncWrite + Unpin>(
     mut sink: FramedWrite<W, Encoder>,
     mut control: mpsc::Receiver<Frame>,
@@ -302,7 +303,7 @@ async fn write_frames<W: tokio::io::AsyncWrite + Unpin>(
     .await;
     if let Err(error) = result {
         tracing::debug!(%error, "cannot write frames");
-        // Data of the peer may still be in the transport. The reader determines when the connection has ended.
+        // Data from the peer may still be in the transport. The reader determines when the connection has ended.
         shared.close_senders(&mut shared.lock());
     }
 }
@@ -435,7 +436,8 @@ impl Reader {
     }
 
     fn ping(&self, id: u32) -> Result<(), Error> {
-        // Replies have the parity of the sender's ids. This side sends no pings, so it only answers the peer's.
+        // A ping's ID has the parity of the side that initiated it. This side sends no pings, so it only echoes the
+        // peer's.
         if self.is_peer_initiated(id) { self.reply(Frame::Ping(id)) } else { Ok(()) }
     }
 

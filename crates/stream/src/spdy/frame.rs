@@ -59,7 +59,7 @@ pub enum Frame {
         /// The reason, see [`super::status`].
         status: u32,
     },
-    /// Settings as pairs of id and value.
+    /// Settings as pairs of ID and value.
     Settings(Vec<(u32, u32)>),
     /// A ping, which the receiver sends back.
     Ping(u32),

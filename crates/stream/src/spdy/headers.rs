@@ -9,7 +9,7 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 /// Maximum size of a decompressed block in bytes. Prevents decompression bombs.
 pub const MAX_BLOCK: usize = 64 * 1024;
 
-/// The words of SPDY/3's zlib dictionary, each preceded by its length.
+/// The first part of SPDY/3's zlib dictionary. In the dictionary, each word is preceded by its length.
 const WORDS: &[&str] = &[
     "options",
     "head",
@@ -269,7 +269,7 @@ mod tests {
             sizes.push(block.len());
             assert_eq!(d.decompress(&block).expect("decompress"), h);
         }
-        assert!(sizes[100] < sizes[0], "later blocks must profit from earlier ones: {sizes:?}");
+        assert!(sizes[100] < sizes[0], "later blocks must benefit from earlier ones: {sizes:?}");
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
             ("upper-case name", &[0, 0, 0, 1, 0, 0, 0, 1, b'A', 0, 0, 0, 0]),
             ("empty name", &[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0]),
             ("not UTF-8", &[0, 0, 0, 1, 0, 0, 0, 1, b'a', 0, 0, 0, 1, 0xff]),
-            ("bytes behind", &[0, 0, 0, 0, 7]),
+            ("trailing bytes", &[0, 0, 0, 0, 7]),
         ];
         for (name, block) in cases {
             assert!(Headers::from_block(block).is_err(), "{name}");

@@ -19,7 +19,7 @@ pub(super) enum Inbound {
 
 /// A stream. The peer receives a reset if both halves are dropped without [`SendHalf::end`].
 pub struct Stream {
-    /// The stream's id.
+    /// The stream's ID.
     pub id: u32,
     /// The headers with which it was opened.
     pub headers: Headers,

@@ -24,7 +24,7 @@ pub enum Subprotocol {
     V1Base64,
 }
 
-/// Names in order of preference.
+/// The names of the subprotocols, newest first.
 const NAMES: &[(&str, Subprotocol)] = &[
     ("v5.channel.k8s.io", Subprotocol::V5),
     ("v4.channel.k8s.io", Subprotocol::V4),
@@ -40,7 +40,7 @@ pub(crate) enum ChannelMessage {
     End(u8),
     /// The peer closes the connection.
     Close,
-    /// A message that concerns no channel (ping, pong).
+    /// A message that belongs to no channel, such as a ping or pong.
     Ignored,
 }
 

@@ -31,7 +31,7 @@ pub(crate) fn close_message() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
 }
 
-/// Uses an upgraded transport as a WebSocket.
+/// Creates a WebSocket on an upgraded transport.
 pub async fn open<T: Io>(io: T, role: Role) -> WebSocketStream<T> {
     let role = match role {
         Role::Server => protocol::Role::Server,
@@ -67,7 +67,7 @@ pub(crate) async fn close(sink: &mut MessageSink, stream: &mut MessageStream, ro
         sink.send(close_message()).await.ok()?;
         sink.close().await.ok()
     };
-    // Some peers only read after their own data was read.
+    // Keep reading while closing, because some peers only read after their own data has been read.
     let peer_closed = async { while let Some(Ok(_)) = stream.next().await {} };
     tokio::pin!(peer_closed);
     let flushed = tokio::select! {

@@ -30,7 +30,7 @@ impl Format {
     }
 }
 
-/// Sends each piece as one message until there are no more or the client has gone, and closes the connection
+/// Sends each chunk as one message until the stream ends or the client disconnects, and closes the connection
 /// gracefully. Ignores the client's messages.
 pub async fn send_all<T: Io>(io: T, format: Format, chunks: impl Stream<Item = Bytes>) {
     let (mut sink, mut stream) = split(open(io, Role::Server).await);

@@ -23,7 +23,7 @@ pub struct Tunnel<T> {
 }
 
 impl<T: Io> Tunnel<T> {
-    /// Uses an open WebSocket.
+    /// Creates a tunnel over an open WebSocket.
     pub fn new(socket: WebSocketStream<T>) -> Self {
         Self { socket, rest: Bytes::new(), closing: false }
     }

@@ -1,4 +1,4 @@
-//! Specs of ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
+//! Conformance specs for ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
 
 use super::{create, create_namespace, next_event, on_all_servers, run, type_and_name};
 use crate::helpers::{names, no_body};
@@ -16,7 +16,7 @@ fn deployments_of(namespace: &str) -> Value {
     })
 }
 
-/// Creates a policy, its binding and a namespace, all of one name. Returns the path of the namespace's apps.
+/// Creates a policy, its binding and a namespace, all with the same name. Returns the namespace's `apps/v1` path.
 async fn bind(cluster: &TestCluster, kind: &str, name: &str, mut policy: Value, binding: Value) -> String {
     create_namespace(cluster, name).await;
     policy["matchConstraints"] = deployments_of(name);
@@ -30,11 +30,12 @@ async fn bind(cluster: &TestCluster, kind: &str, name: &str, mut policy: Value, 
     format!("/apis/apps/v1/namespaces/{name}")
 }
 
-/// Creates Deployments with one replica until all servers refuse them; no other error may occur. Then others pass.
+/// Creates Deployments with one replica until all servers deny them; no other error may occur. Then checks that a
+/// Deployment with `allowed_replicas` and a ReplicaSet are admitted.
 async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
     let apps = bind(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
     let deployments = format!("{apps}/deployments");
-    on_all_servers("the policy refuses", async || {
+    on_all_servers("the policy denies", async || {
         let reply = cluster.post(&format!("{deployments}?dryRun=All"), &objects::deployment("marker", 1)).await;
         if reply.code == 201 {
             return Err(reply.json);
@@ -57,7 +58,7 @@ fn validating_policy_denies_deployments() {
             {"expression": "object.spec.replicas > 1", "messageExpression": "'too few replicas: ' + object.spec.replicas"},
             {"expression": format!("namespaceObject.metadata.name == '{NAME}'"), "messageExpression": message},
         ]});
-        // Both messages compile; a text and a number cannot be joined when they are evaluated.
+        // Both message expressions compile, but adding a string and a number fails when they are evaluated.
         check_denied(cluster, NAME, policy, "denied request: failed expression: object.spec.replicas > 1", 2).await;
     });
 }
@@ -74,7 +75,7 @@ fn a_validating_policy_uses_variables() {
     });
 }
 
-/// Creates Deployments until all servers change them.
+/// Creates Deployments until all servers mutate them.
 async fn check_changed(cluster: &TestCluster, name: &str, expression: &str, is_changed: impl Fn(&Value) -> bool) {
     let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
     let policy = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});

@@ -1,4 +1,4 @@
-//! The spec of aggregated APIs: an extension API server behind a Service, reached through every server.
+//! The conformance spec for aggregated APIs: an extension API server behind a Service, reached through every server.
 
 use super::{create, on_all_servers, run};
 use crate::extension_server::ExtensionServer;
@@ -32,7 +32,7 @@ fn an_extension_api_server_is_reached_through_every_server() {
             if reply.code == 200 {
                 return Ok(());
             }
-            // Until it is ready, clients have to expect these.
+            // Clients must expect these codes until the API is ready.
             assert!([403, 404, 503].contains(&reply.code), "{}", reply.code);
             Err(reply.json)
         })

@@ -1,5 +1,5 @@
-//! Specs of CustomResourceDefinitions and their objects. Two more, about conversion to another version and lists of
-//! objects that are stored in different versions, are in `three_servers/conversion.rs`.
+//! Conformance specs for CustomResourceDefinitions and their objects. Two more specs, for conversion to another version
+//! and for lists of objects stored in different versions, are in `three_servers/conversion.rs`.
 
 use super::{
     DEFINITIONS, JSON_PATCH, any_fields, create, define, definition, finish_deletion, next_event, on_all_servers, run,
@@ -60,7 +60,7 @@ fn the_status_of_a_definition_is_read_and_written() {
         let path = define(cluster, &definition("status.example.com", &[("v1", any_fields())])).await;
         let status = format!("{path}/status");
         let mut stored = cluster.get(&status).await.json;
-        // Clients in Go send the fields that they leave empty.
+        // Go clients also send the fields that they leave empty.
         let condition =
             |message: &str| json!({"type": "", "status": "", "lastTransitionTime": null, "message": message});
         let conditions = stored["status"]["conditions"].as_array_mut().expect("conditions");

@@ -1,4 +1,4 @@
-//! Specs of the API of dynamic resource allocation.
+//! Conformance specs for the dynamic resource allocation API.
 
 use super::{APPLY_PATCH, create, create_namespace, next_event, run, type_and_name};
 use crate::helpers::{names, no_body};
@@ -36,7 +36,7 @@ async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
     assert!(names(&cluster.get(&labelled).await.json).is_empty());
 }
 
-/// Sends patches with the type and uid of the object, and with strict checks, as the suite does.
+/// Sends patches that include the object's kind and UID, with strict field validation, as the conformance suite does.
 async fn check_patches(cluster: &TestCluster, path: &str) {
     for (media_type, query, label) in [
         ("application/strategic-merge-patch+json", "", "strategic"),

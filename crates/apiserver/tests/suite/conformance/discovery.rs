@@ -1,4 +1,4 @@
-//! Specs of discovery.
+//! Conformance specs for discovery.
 
 use super::{any_fields, create, define, definition, on_all_servers, run};
 use crate::helpers::names;

@@ -1,4 +1,4 @@
-//! Specs of `fieldValidation=Strict`.
+//! Conformance specs for `fieldValidation=Strict`.
 
 use super::{APPLY_PATCH, any_fields, define, definition, run, thing, things};
 use crate::three_servers::{Reply, TestCluster};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments?fieldValidation=Strict";
 
-/// Creates a Deployment with other text in its JSON; returns the message.
+/// Tries to create a Deployment with `text` replaced by `replacement` in its JSON, and returns the error message.
 async fn deployment_error(cluster: &TestCluster, name: &str, text: &str, replacement: &str) -> String {
     let deployment = objects::deployment(name, 1).to_string();
     assert!(deployment.contains(text), "{deployment}");
@@ -45,13 +45,13 @@ fn schema() -> Value {
         "schedule": {"type": "string"}, "template": embedded}}}})
 }
 
-/// Applies the configuration of the object `a`, JSON or YAML.
+/// Applies `config`, which is JSON or YAML, to the object `a`.
 async fn apply(cluster: &TestCluster, group: &str, config: String) -> Reply {
     let path = format!("{}/a?fieldManager=test&fieldValidation=Strict", things(group, "v1"));
     cluster.request("PATCH", &path, APPLY_PATCH, config).await
 }
 
-/// Creates a definition, and returns the message for an object with these fields.
+/// Creates a CRD, applies an object with these fields, and returns the error message.
 async fn apply_error(cluster: &TestCluster, group: &str, fields: Value) -> String {
     define(cluster, &definition(group, &[("v1", schema())])).await;
     let response = apply(cluster, group, thing(group, "v1", "a", fields).to_string()).await;

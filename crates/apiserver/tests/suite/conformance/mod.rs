@@ -2,7 +2,7 @@
 //! devices. Each spec has one test, over TLS against three servers. Objects that one server stores are checked on the
 //! next one.
 //!
-//! The tests share a cluster, as they do in Kubernetes, so each has namespaces and groups of its own.
+//! The tests share a cluster, as they do in Kubernetes, so each test uses its own namespaces and groups.
 
 mod admission_policies;
 mod aggregation;
@@ -25,16 +25,16 @@ use tokio::runtime::{Builder, Runtime};
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
-/// Stack of the cluster's threads in bytes: code without optimisation needs more than usual.
+/// The stack size of the cluster's threads in bytes. Unoptimised code needs more than the default.
 const STACK_SIZE: usize = 16 << 20;
 
-/// A cluster and the threads that it runs on, which end before the members whose stores it uses.
+/// A cluster and its runtime. The runtime is dropped first, because its tasks use the stores of the cluster's members.
 struct SharedCluster {
     runtime: Runtime,
     cluster: TestCluster,
 }
 
-/// The cluster of the tests that run now. It ends with the last of them.
+/// The cluster that the running tests share. It is dropped when the last of them finishes.
 static SHARED: Mutex<Weak<SharedCluster>> = Mutex::new(Weak::new());
 
 impl SharedCluster {
@@ -51,7 +51,7 @@ impl SharedCluster {
     }
 }
 
-/// Runs a test with a client of its own.
+/// Runs a test on the shared cluster with a new client.
 fn run(test: impl AsyncFnOnce(&TestCluster)) {
     let shared = SharedCluster::get();
     let client = shared.cluster.new_client();
@@ -71,7 +71,8 @@ async fn create_namespace(cluster: &TestCluster, name: &str) -> String {
     format!("/api/v1/namespaces/{name}")
 }
 
-/// Repeats a check until it has passed on each of the servers. It sends one request, so that each server gets one.
+/// Repeats a check until it has passed on each server. The check must send exactly one request, because requests go to
+/// the servers in turn.
 async fn on_all_servers(description: &str, mut check: impl AsyncFnMut() -> Result<(), Value>) {
     let mut passed = 0;
     wait_until(description, async || {
@@ -93,14 +94,14 @@ async fn next_event(lines: &mut Lines) -> Value {
     event.expect("an event")
 }
 
-/// Returns type and object's name of an event.
+/// Returns the type of an event and the name of its object, such as `ADDED a`.
 fn type_and_name(event: &Value) -> String {
     let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();
     format!("{} {name}", event["type"].as_str().unwrap_or_default())
 }
 
-/// Returns the definition `test-things.GROUP` of the kind `Test-Thing`, with these schemas of its versions. The first
-/// version is stored.
+/// Returns the CRD `test-things.GROUP` for the kind `Test-Thing`, with the given versions and their schemas. The first
+/// version is the storage version.
 fn definition(group: &str, versions: &[(&str, Value)]) -> Value {
     let version = |(index, (name, schema)): (usize, &(&str, Value))| json!({"name": name, "served": true, "storage": index == 0, "schema": {"openAPIV3Schema": schema}});
     json!({
@@ -118,7 +119,7 @@ fn any_fields() -> Value {
     json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
-/// Returns the collection of [`definition`]'s objects in the namespace `default`.
+/// Returns the collection path for objects of a [`definition`] in the namespace `default`.
 fn things(group: &str, version: &str) -> String {
     format!("/apis/{group}/{version}/namespaces/default/test-things")
 }
@@ -149,7 +150,7 @@ async fn define(cluster: &TestCluster, definition: &Value) -> String {
     path
 }
 
-/// Lets a deleted definition go once its objects are deleted, as the leader's controller does.
+/// Removes the finalizers of a deleted CRD, as the leader's controller does once the CRD's objects are deleted.
 async fn finish_deletion(cluster: &TestCluster, definition: &str) {
     let response = cluster.merge(definition, &json!({"metadata": {"finalizers": null}})).await;
     assert_eq!(response.code, 200, "{}", response.json);

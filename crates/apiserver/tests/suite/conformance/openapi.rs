@@ -1,4 +1,4 @@
-//! Specs of the OpenAPI documents of custom resources, by which kubectl checks and explains objects.
+//! Conformance specs for the OpenAPI documents of custom resources, which kubectl uses to validate and explain objects.
 
 use super::{JSON_PATCH, any_fields, define, definition, run, thing, things};
 use crate::helpers::wait_until;
@@ -20,7 +20,8 @@ fn nested_schema() -> Value {
     })
 }
 
-/// Waits until the document of version 2 is as expected this many times in a row. Each request goes to the next server.
+/// Waits until the definitions in the OpenAPI v2 document are as expected `times` times in a row. Each request goes to
+/// the next server.
 async fn wait_for_definitions(cluster: &TestCluster, times: usize, is_expected: impl Fn(&Value) -> bool) {
     let mut passed = 0;
     wait_until("the definitions", async || {
@@ -38,14 +39,14 @@ async fn wait_for_definitions(cluster: &TestCluster, times: usize, is_expected: 
     .await;
 }
 
-/// Returns the name of the definition of [`thing`]s.
+/// Returns the name of the OpenAPI definition for [`thing`]s.
 fn model(group: &str, version: &str) -> String {
     let group: Vec<&str> = group.rsplit('.').collect();
     format!("{}.{version}.Test-Thing", group.join("."))
 }
 
-/// Returns what `kubectl explain` prints of a field, which it reads from the document of version 3; None if it does not
-/// exist.
+/// Returns a field's description from the OpenAPI v3 document, as `kubectl explain` prints it, or `None` if the field
+/// does not exist.
 async fn explain(cluster: &TestCluster, group: &str, version: &str, fields: &[&str]) -> Option<String> {
     let document = cluster.get(&format!("/openapi/v3/apis/{group}/{version}")).await.json;
     let mut schema = &document["components"]["schemas"][model(group, version)];
@@ -107,7 +108,7 @@ fn a_schema_is_published_and_checked() {
     });
 }
 
-/// Creates and applies an object with fields that no schema declares.
+/// Creates an object with fields that no schema declares, and checks that they are stored.
 async fn check_any_fields(cluster: &TestCluster, group: &str, fields: Value) {
     assert_eq!(create_strictly(cluster, group, &thing(group, "v1", "a", fields.clone())).await.0, 201);
     let stored = cluster.get(&format!("{}/a", things(group, "v1"))).await.json;

@@ -1,5 +1,5 @@
-//! Fuzzes credentials and related input: certificates, certificate requests, tokens, kubeconfigs, keys. Each
-//! input is accepted or refused, and no forged one authenticates as another user.
+//! Fuzzes credentials and related input: certificates, certificate requests, tokens, kubeconfigs and keys. Each input
+//! is accepted or rejected, and no forged input authenticates as another user.
 
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
@@ -42,7 +42,7 @@ fn check_request(fixture: &Fixture, parsed: kybern_authn::Result<CertificateRequ
     let (start, hour) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
     let usages = Usages::parse(&usages).expect("usages");
     if let Ok(signed) = request.sign(&fixture.keys.client_ca, &usages, start, hour) {
-        let chain: Vec<Vec<u8>> = certificates(&signed).expect("ours").iter().map(|c| c.to_vec()).collect();
+        let chain: Vec<Vec<u8>> = certificates(&signed).expect("a valid chain").iter().map(|c| c.to_vec()).collect();
         let outcome = authenticate_chain(fixture, &chain);
         // The signed data must be the data that was checked.
         if let AuthOutcome::Authenticated(user) = &outcome {
@@ -62,7 +62,7 @@ fn authenticate_chain(fixture: &Fixture, chain: &[Vec<u8>]) -> AuthOutcome {
 fn check_chain(fixture: &Fixture, chain: &[Vec<u8>]) -> String {
     match authenticate_chain(fixture, chain) {
         AuthOutcome::Authenticated(user) => {
-            assert_eq!(user.name, "kybern-admin", "nobody else was ever signed");
+            assert_eq!(user.name, "kybern-admin", "no other user has a certificate");
             "known".into()
         }
         other => format!("{other:?}"),
@@ -96,13 +96,13 @@ const JOIN: Reader = |_, bytes| result_text(String::from_utf8_lossy(bytes).parse
 const BUNDLE: Reader = |_, bytes| result_text(ClusterKeys::from_bundle(&String::from_utf8_lossy(bytes)));
 const SEALED: Reader = |fixture, bytes| match fixture.keys.sealing.open(bytes, b"here") {
     Ok(plain) => {
-        assert_eq!(plain, b"a secret", "what opens is what was sealed");
+        assert_eq!(plain, b"a secret", "only the original plaintext can be decrypted");
         "opened".into()
     }
     Err(e) => e.to_string(),
 };
 
-/// Returns a correctly signed certificate request in which `change_name` has changed the valid names.
+/// Returns a correctly signed certificate request. Each of its otherwise valid names is passed through `change_name`.
 fn signed_request(mut change_name: impl FnMut(&str) -> String) -> Vec<u8> {
     let names: Vec<String> =
         (0..2).map(|_| change_name("a.example")).filter(|n| n.is_ascii() && !n.is_empty()).collect();
@@ -135,7 +135,8 @@ fn forged(token: &[u8], random: &mut Random) -> Vec<u8> {
 async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
     let start: jiff::Timestamp = START.parse().expect("a time");
     let keys = ClusterKeys::create(start).expect("keys");
-    let authentication = Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an assembly");
+    let authentication =
+        Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator");
     let test_server = Builder::default().issuer(authentication.issuer.clone()).start().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     test_server.call("POST", accounts, &json!({"metadata": {"name": "web"}})).await;

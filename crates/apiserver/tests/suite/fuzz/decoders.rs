@@ -83,14 +83,14 @@ fn check_body(input: &Input, media: BodyType, bytes: &[u8]) -> String {
     drop(def.strategy.usage(def, &new));
     let encoded = codec::encode(def, &new);
     assert_eq!(def.strategy.cells(def, &new, &encoded.head).len(), def.columns.len());
-    let stored = codec::decode_stored(&codec::stamp(&encoded, 7), def).expect("what was written is read");
+    let stored = codec::decode_stored(&codec::stamp(&encoded, 7), def).expect("the stored object decodes");
     assert_eq!(
         stored.get("spec"),
         {
             def.strategy.set_defaults(&mut new);
             new.get("spec")
         },
-        "what is read is what was written"
+        "the spec survives a round trip"
     );
     check_protobuf_round_trip(input, &new);
     causes.first().map_or_else(|| format!("accepted {}", def.kind), |c| format!("{} {}", c.field, c.message))
@@ -103,7 +103,7 @@ fn check_protobuf_round_trip(input: &Input, tree: &Value) {
         let complete = codec::served_tree(def, version, tree).to_string();
         let Ok(Some(bytes)) = codec::to_protobuf(complete.as_bytes()) else { return None };
         let decoded = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict);
-        Some(decoded.expect("a message of ours is read").tree)
+        Some(decoded.expect("the encoded message decodes").tree)
     };
     if let Some(once) = round_trip(tree.clone()) {
         assert_eq!(round_trip(once.clone()), Some(once), "{}", def.kind);
@@ -121,7 +121,7 @@ fn check_apply_config(input: &Input) -> String {
     match codec::decode_config(text.as_bytes(), input.def, &input.def.served[0], FieldValidation::Strict) {
         Ok(decoded) => format!("apply {}", decoded.warnings.len()),
         Err(status) => {
-            // Kubernetes too answers 500 for fields and list items that apply cannot handle.
+            // Kubernetes also returns 500 for fields and list items that apply cannot handle.
             assert!(matches!(status.code, 400 | 500), "{status}");
             format!("apply {status}")
         }
@@ -152,12 +152,12 @@ fn check_text_parsers(input: &Input, random: &mut Random) -> String {
     let fields = FieldSelector::parse(input.def, &text);
     let quantity = text.parse::<Quantity>();
     if let Ok(quantity) = &quantity {
-        let reparsed: Quantity = quantity.to_string().parse().expect("its own form");
+        let reparsed: Quantity = quantity.to_string().parse().expect("the printed quantity parses");
         assert_eq!(reparsed, *quantity, "{text}");
         assert_eq!(reparsed.to_string(), quantity.to_string(), "{text}");
     }
     if let Ok(selector) = &labels {
-        let reparsed = Selector::parse(&selector.to_string()).expect("its own form");
+        let reparsed = Selector::parse(&selector.to_string()).expect("the printed selector parses");
         assert_eq!(reparsed.to_string(), selector.to_string(), "{text}");
     }
     let timestamp = time::parse(&text);

@@ -63,8 +63,8 @@ struct Fixture {
     now: i64,
 }
 
-/// The fields of an authoriser's response that count. Ignored fields may contain invalid Unicode, as for Go's
-/// decoder, which replaces it by U+FFFD (documentation of `encoding/json`, `Unmarshal`).
+/// The fields of an authoriser's response that affect the decision. Other fields may contain invalid Unicode, as in Go,
+/// whose decoder replaces it with U+FFFD (see `Unmarshal` in `encoding/json`).
 #[derive(serde::Deserialize)]
 struct Review {
     status: Verdict,
@@ -182,9 +182,9 @@ impl Fixture {
         assert_eq!(authorizer.authorize(&attributes, objects.as_ref()), Decision::Pending);
         authorizer.resolve_pending(&attributes, objects.as_ref()).await;
         let decision = authorizer.authorize(&attributes, objects.as_ref());
-        assert_ne!(decision, Decision::Pending, "there is a decision, whatever was said");
+        assert_ne!(decision, Decision::Pending, "every response leads to a decision");
         if matches!(decision, Decision::Allow(_)) {
-            let review: Review = serde_json::from_slice(bytes).expect("only JSON allows");
+            let review: Review = serde_json::from_slice(bytes).expect("only a valid review can allow a request");
             assert!(review.status.allowed && review.status.denied != Some(true));
         }
         format!("{decision:?}")
@@ -205,7 +205,7 @@ async fn external_responses_always_lead_to_a_decision() {
         }
         number += 1;
         let body = {
-            let _guard = ExecutionGuard::new("an answer from outside", &bytes);
+            let _guard = ExecutionGuard::new("an external response", &bytes);
             fixture.decide(response_kind, &tree, &bytes, number).await
         };
         let kind = char::from(b'a' + response_kind as u8);

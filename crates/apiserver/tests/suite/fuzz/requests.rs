@@ -149,7 +149,7 @@ fn payload(input: &Input, other: &Input, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Messages of client errors for which Kubernetes too answers 500.
+/// Messages of client errors for which Kubernetes also returns 500.
 const EXPECTED_500_MESSAGES: [&str; 7] = [
     "resourceVersion should not be set on objects to be created",
     "strconv.ParseUint: parsing",
@@ -216,7 +216,7 @@ async fn arbitrary_requests_get_a_valid_response() {
         run.learn(input, &outcome);
     }
     run.report("requests", 20);
-    assert_eq!(test_server.call("GET", MAPS, &no_body()).await.code, 200, "the server lives");
+    assert_eq!(test_server.call("GET", MAPS, &no_body()).await.code, 200, "the server still works");
 }
 
 #[tokio::test]
@@ -243,12 +243,12 @@ async fn malformed_http_ends_only_its_connection() {
         let mut response = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut response)).await;
         // A reset also ends the connection.
-        assert!(read.is_ok(), "the server holds the connection");
+        assert!(read.is_ok(), "the server did not close the connection");
         let status_line = String::from_utf8_lossy(&response).lines().next().unwrap_or("closed").to_owned();
         assert!(status_line == "closed" || status_line.starts_with("HTTP/1."), "{status_line}");
         run.learn(input, &status_line);
     }
     run.report("connections", 2);
-    assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200, "the server lives");
+    assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200, "the server still works");
     served.end().await;
 }

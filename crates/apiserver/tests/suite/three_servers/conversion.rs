@@ -1,4 +1,4 @@
-//! Conversion webhooks in a cluster: every server calls them, not only the leader.
+//! Tests conversion webhooks in a cluster: every server calls them, not only the leader.
 
 use super::TestCluster;
 use crate::conversion_webhooks::{DEFINITION, DEFINITIONS, V1, V2, Webhook, accepted, v1, v2};

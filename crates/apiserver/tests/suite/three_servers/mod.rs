@@ -2,7 +2,7 @@
 //! through another.
 
 mod conversion;
-/// The helpers with which the store's own tests start a replicated store.
+/// The helpers that the store's tests use to start a replicated store.
 #[path = "../../../../raftstore/tests/suite/common.rs"]
 #[expect(dead_code, reason = "the store's own suite uses all of it")]
 mod members;
@@ -56,11 +56,11 @@ pub struct Servers {
     pub worlds: Vec<TestServer>,
     served: Vec<Served>,
     pub certificates: Arc<ClusterCertificates>,
-    /// Dropped last, when nobody uses its stores any more.
+    /// Dropped last, because the servers use its stores.
     _members: Option<members::Cluster>,
 }
 
-/// A client of three servers, each of whose requests goes to the next server.
+/// A client for three servers that sends each request to the next server in turn.
 pub struct TestCluster {
     pub servers: Arc<Servers>,
     client: Client<Connector, Full<Bytes>>,
@@ -79,8 +79,8 @@ impl TestCluster {
         [Self::start().await, Self::replicated(false).await]
     }
 
-    /// Starts three servers on a replicated store with real TLS between them. With a front proxy, the servers show
-    /// extension API servers a certificate.
+    /// Starts three servers on a replicated store with real TLS between them. If `has_front_proxy` is true, the servers
+    /// present a client certificate to extension API servers.
     pub async fn replicated(has_front_proxy: bool) -> Self {
         let members = members::Cluster::new(3).await;
         members.leader().await;
@@ -110,7 +110,7 @@ impl TestCluster {
         Self { servers, client, next_server: AtomicUsize::new(0) }
     }
 
-    /// Returns another client of the same servers, whose first request goes to the first one.
+    /// Returns another client for the same servers. Its first request goes to the first server.
     pub fn new_client(&self) -> Self {
         Self { servers: self.servers.clone(), client: self.client.clone(), next_server: AtomicUsize::new(0) }
     }
@@ -143,17 +143,17 @@ impl TestCluster {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(body)).expect("a request");
-        self.client.request(request).await.expect("an answer")
+        self.client.request(request).await.expect("a response")
     }
 
     pub async fn get(&self, path: &str) -> Reply {
         self.request("GET", path, "application/json", "").await
     }
-    /// Reads a document in one of these forms.
+    /// Sends a GET request with this Accept header.
     pub async fn get_as(&self, path: &str, accept: &str) -> Reply {
         self.exchange("GET", path, &[("accept", accept)], Bytes::new()).await
     }
-    /// Creates an object and asks for the answer in one of these forms.
+    /// Sends a POST request with this Accept header.
     pub async fn post_as(&self, path: &str, accept: &str, body: &Value) -> Reply {
         let headers = [("accept", accept), ("content-type", "application/json")];
         self.exchange("POST", path, &headers, body.to_string().into()).await
@@ -192,7 +192,7 @@ impl TestCluster {
     /// Advances the clock, so that old revisions expire.
     pub async fn later(&self, time: Duration) {
         for server in &self.servers.worlds {
-            // A consistent list: the caches hold what was written before.
+            // A consistent list ensures that the caches contain all earlier writes.
             assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200);
             server.clock.advance(time);
         }

@@ -31,7 +31,7 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
     let cluster = TestCluster::start().await;
     let newest = cluster.maps(&["a"]).await;
     let future_revision = newest + 1_000;
-    // Three seconds each, on three servers at once.
+    // Each request waits three seconds, so they are sent concurrently, one to each server.
     let (get, list) =
         (format!("{MAPS}/a?resourceVersion={future_revision}"), format!("{MAPS}?resourceVersion={future_revision}"));
     let exact = format!("{list}&resourceVersionMatch=Exact");
@@ -60,7 +60,7 @@ async fn list_waits_for_a_future_revision() {
             }
         });
         assert_eq!(list.code, 200, "{}", list.json);
-        // The servers write as well, so this need not be the revision of a map.
+        // The servers write too, so this need not be the revision of a ConfigMap.
         assert!(list.revision() >= future_revision, "{}", list.json);
         cluster.end().await;
     }
@@ -73,7 +73,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
         let new = cluster.maps(&["b", "c"]).await;
         let page = cluster.get(&format!("{MAPS}?limit=1")).await;
         let next = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
-        // The servers write too, so the newest revision is at least that of the last map.
+        // The servers write too, so the newest revision may be higher than the last ConfigMap's.
         let latest = new..=new + 100;
         let page_revision = page.revision()..=page.revision();
         let ok = |names: &str, revisions: &RangeInclusive<u64>| (200, names.to_owned(), revisions.clone());
@@ -142,14 +142,14 @@ async fn pages_come_from_any_server_at_one_revision() {
             };
             assert_eq!(remaining.as_u64(), Some(remaining_count as u64));
             query = format!("limit=2&continue={next}");
-            // Changes between pages are visible in none of them.
+            // Changes made between requests do not appear in later pages.
             cluster.delete(&format!("{MAPS}/{}", all[all.len() - 1 - remaining_count % 2]), &super::no_body()).await;
             cluster.maps(&[&format!("aa{remaining_count}")]).await;
         }
         assert_eq!(listed_names, all);
         let selected = cluster.get(&format!("{MAPS}?limit=1&labelSelector=!none")).await;
         assert!(selected.json["metadata"]["continue"].is_string());
-        assert!(selected.json["metadata"]["remainingItemCount"].is_null(), "nobody counts what is selected");
+        assert!(selected.json["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
         let empty = cluster.get(&format!("{MAPS}?labelSelector=none")).await;
         assert_eq!(empty.json["items"], serde_json::json!([]), "never null");
         cluster.end().await;
@@ -172,12 +172,12 @@ async fn compacted_revision_is_expired_and_paging_continues_at_the_newest() {
     assert_eq!(exact.message(), "The resourceVersion for the provided list is too old.");
     let expired = cluster.get(&format!("{MAPS}?limit=2&continue={token}")).await;
     assert_eq!(expired.verdict(), "410 Expired");
-    let fresh = expired.json["metadata"]["continue"].as_str().expect("a way to go on").to_owned();
+    let fresh = expired.json["metadata"]["continue"].as_str().expect("a new continue token").to_owned();
     let second = cluster.get(&format!("{MAPS}?limit=2&continue={fresh}")).await;
     assert_eq!(names(&second.json), ["b", "c"]);
-    let next = second.json["metadata"]["continue"].as_str().expect("more");
+    let next = second.json["metadata"]["continue"].as_str().expect("a continue token");
     let third = cluster.get(&format!("{MAPS}?limit=9&continue={next}")).await;
     assert_eq!(names(&third.json), ["d", "e", "f"]);
-    assert_eq!(third.revision(), second.revision(), "the pages after it share the newer revision");
+    assert_eq!(third.revision(), second.revision(), "the later pages share the newer revision");
     cluster.end().await;
 }

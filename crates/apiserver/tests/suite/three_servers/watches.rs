@@ -22,8 +22,7 @@ async fn watch_starts_at_its_resource_version() {
         (format!("&resourceVersion={first}"), vec!["ADDED b"]),
         (format!("&resourceVersion={latest}"), vec![]),
     ];
-    // A watch from any state may begin earlier; a consistent read on every server makes this state the
-    // earliest.
+    // A watch with `resourceVersion=0` may start from an older state. A consistent read on every server rules that out.
     for _ in 0..3 {
         cluster.get(MAPS).await;
     }
@@ -39,7 +38,7 @@ async fn watch_starts_at_its_resource_version() {
         }
     }
     let response = cluster.get(&format!("{MAPS}?watch=1&resourceVersion=x")).await;
-    assert_eq!(response.verdict(), "422 Invalid", "a list says 400");
+    assert_eq!(response.verdict(), "422 Invalid", "unlike a list, which returns 400");
     cluster.end().await;
 }
 
@@ -50,11 +49,11 @@ async fn watch_from_a_future_revision_skips_earlier_events() {
     let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={}", revision_now + 5)).await;
     let mut first = None;
     for name in ["b", "c", "d", "e", "f", "g", "h"] {
-        // The servers write too, so the test cannot predict the first write after this one.
+        // The servers write too, so the test cannot predict which write is the first after the watch's revision.
         let revision = cluster.maps(&[name]).await;
         first = first.or((revision > revision_now + 5).then_some(name));
     }
-    let first = first.expect("seven come after five");
+    let first = first.expect("seven writes pass the watch's revision");
     assert_eq!(describe(&lines.next().await.expect("an event")), format!("ADDED {first}"));
     cluster.end().await;
 }
@@ -112,7 +111,7 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
         }
         let kinds: Vec<&str> = events.iter().filter_map(|e| e["type"].as_str()).collect();
         assert_eq!(kinds, ["ADDED", "MODIFIED", "DELETED", "ADDED", "DELETED"]);
-        assert_eq!(events[2]["object"]["metadata"]["labels"]["app"], "web", "as it was while it matched");
+        assert_eq!(events[2]["object"]["metadata"]["labels"]["app"], "web", "the last matching state");
         assert_eq!(events[2]["object"]["metadata"]["resourceVersion"], unmatched_revision.to_string());
         cluster.end().await;
     }
@@ -127,7 +126,7 @@ async fn initial_events_end_with_a_bookmark() {
             let mut lines = cluster.watch(&format!("{base}&allowWatchBookmarks=true{rv}")).await;
             assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED a", "{rv}");
             assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED b", "{rv}");
-            let bookmark = lines.next().await.expect("the end of them");
+            let bookmark = lines.next().await.expect("a bookmark");
             assert_eq!((&bookmark["type"], &bookmark["object"]["kind"]), (&json!("BOOKMARK"), &json!("ConfigMap")));
             let metadata = &bookmark["object"]["metadata"];
             assert_eq!(metadata["annotations"]["k8s.io/initial-events-end"], "true");
@@ -167,7 +166,7 @@ async fn watch_ends_at_its_timeout_with_a_bookmark() {
     let bookmark = with_bookmarks.next().await.expect("a bookmark");
     assert_eq!(bookmark["type"], "BOOKMARK");
     let metadata = bookmark["object"]["metadata"].as_object().expect("metadata");
-    assert_eq!(metadata.keys().collect::<Vec<_>>(), ["resourceVersion"], "and nothing else");
+    assert_eq!(metadata.keys().collect::<Vec<_>>(), ["resourceVersion"], "a bookmark has no other metadata");
     let event_revision: u64 = metadata["resourceVersion"].as_str().expect("text").parse().expect("a number");
     assert!(event_revision >= newer_revision, "{event_revision}");
     assert!(with_bookmarks.next().await.is_none() && without_bookmarks.next().await.is_none(), "a clean end");
@@ -187,7 +186,7 @@ async fn expired_revision_is_reported_as_an_error_event() {
     cluster.later(Duration::from_secs(600)).await;
     for _ in 0..3 {
         let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={old}")).await;
-        let error = lines.next().await.expect("the reason");
+        let error = lines.next().await.expect("an error event");
         let status = &error["object"];
         assert_eq!((&error["type"], &status["kind"]), (&json!("ERROR"), &json!("Status")));
         assert_eq!((&status["code"], &status["reason"]), (&json!(410), &json!("Expired")));
@@ -208,6 +207,6 @@ async fn one_object_is_watched_by_its_name() {
     cluster.merge(&format!("{MAPS}/b"), &json!({"data": {"key": "2"}})).await;
     assert_eq!(describe(&lines.next().await.expect("an event")), "MODIFIED b");
     let mut legacy_watch = cluster.watch("/api/v1/watch/namespaces/default/configmaps").await;
-    assert_eq!(describe(&legacy_watch.next().await.expect("an event")), "ADDED a", "the older path");
+    assert_eq!(describe(&legacy_watch.next().await.expect("an event")), "ADDED a", "the deprecated /watch path");
     cluster.end().await;
 }

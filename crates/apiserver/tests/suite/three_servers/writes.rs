@@ -28,13 +28,13 @@ async fn writes_without_changes_are_skipped() {
         assert_eq!(strategic.revision(), revision);
         let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {key: x}}";
         let applied = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY, apply).await.revision();
-        assert!(applied > revision, "who applies, owns");
+        assert!(applied > revision, "an apply adds a field manager");
         let again = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY, apply).await;
-        assert_eq!(again.revision(), applied, "and owns it already");
+        assert_eq!(again.revision(), applied, "the same apply again is a no-op");
         let changed = cluster.merge(&path, &json!({"data": {"key": "y"}})).await.revision();
         for expected in [applied, changed] {
             let event = lines.next().await.expect("an event");
-            assert_eq!(event["object"]["metadata"]["resourceVersion"], expected.to_string(), "nothing else happened");
+            assert_eq!(event["object"]["metadata"]["resourceVersion"], expected.to_string(), "no other events");
         }
         cluster.end().await;
     }
@@ -139,7 +139,7 @@ async fn dry_run_returns_the_result_and_stores_nothing() {
                 "422 Invalid"
             );
         }
-        // A dry run keeps neither addresses nor ports nor quota.
+        // A dry run does not reserve addresses, ports or quota.
         let mut service = objects::service("s");
         service["spec"]["clusterIP"] = "10.43.7.7".into();
         assert_eq!(cluster.post(&format!("{SERVICES}?dryRun=All"), &service).await.code, 201);
@@ -208,7 +208,7 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
         assert_eq!((lingering.code, &lingering.json["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(0)));
         let finalizer_added =
             cluster.merge(&path, &json!({"metadata": {"finalizers": ["example.com/hold", "example.com/more"]}})).await;
-        assert_eq!(finalizer_added.verdict(), "422 Invalid", "none is added any more");
+        assert_eq!(finalizer_added.verdict(), "422 Invalid", "no finalizer can be added now");
         assert_eq!(cluster.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.code, 200);
         assert_eq!(cluster.merge(&path, &json!({"metadata": {"finalizers": null}})).await.code, 200);
         assert_eq!(cluster.get(&path).await.code, 404);
@@ -222,7 +222,7 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
         let metadata = &first_delete.json["metadata"];
         assert_eq!((&metadata["deletionGracePeriodSeconds"], &metadata["generation"]), (&json!(20), &json!(2)));
         let longer = cluster.delete(&path, &json!({"gracePeriodSeconds": 60})).await;
-        assert_eq!(longer.json["metadata"]["deletionGracePeriodSeconds"], 20, "it only shortens");
+        assert_eq!(longer.json["metadata"]["deletionGracePeriodSeconds"], 20, "the period can only be shortened");
         let shorter = cluster.delete(&path, &json!({"gracePeriodSeconds": 5})).await;
         assert_eq!(shorter.json["metadata"]["deletionGracePeriodSeconds"], 5);
         assert_eq!(cluster.delete(&path, &json!({"gracePeriodSeconds": 0})).await.code, 200);

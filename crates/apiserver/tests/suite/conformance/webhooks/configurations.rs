@@ -1,4 +1,4 @@
-//! Webhook configurations as objects: what their changes do, and that webhooks never review them.
+//! Tests the effect of changes to webhook configurations, and that webhooks never review these objects.
 
 use super::super::{JSON_PATCH, create, create_namespace, on_all_servers, run};
 use super::{covering, register};
@@ -8,7 +8,7 @@ use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
 use serde_json::{Value, json};
 
-/// Starts webhooks that refuse requests or change objects, as the kind of their configuration has it.
+/// Starts a webhook server that denies requests if `kind` is `Validating`, and mutates objects otherwise.
 async fn start(kind: &'static str) -> Reviewer {
     Reviewer::start(move |_, _| match kind {
         "Validating" => Reply::Deny("all are refused"),
@@ -17,7 +17,7 @@ async fn start(kind: &'static str) -> Reviewer {
     .await
 }
 
-/// Waits until each server calls the webhooks for new config maps, or no longer.
+/// Waits until every server calls the webhooks for new ConfigMaps or, if `are_reviewed` is false, stops calling them.
 async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, are_reviewed: bool) {
     let maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
     on_all_servers(if are_reviewed { "reviews" } else { "no reviews" }, async || {

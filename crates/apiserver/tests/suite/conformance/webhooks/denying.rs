@@ -1,4 +1,4 @@
-//! Webhooks that refuse requests, or fail.
+//! Tests webhooks that deny requests or fail.
 
 use super::super::{DEFINITIONS, any_fields, create, create_namespace, define, definition, run, thing};
 use super::{covering, register};
@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// Returns a webhook without the CA of its server.
+/// Removes the `caBundle` from a webhook.
 fn without_ca(mut hook: Value) -> Value {
-    hook["clientConfig"].as_object_mut().expect("an address").remove("caBundle");
+    hook["clientConfig"].as_object_mut().expect("a client config").remove("caBundle");
     hook
 }
 
@@ -51,7 +51,7 @@ fn pods_and_config_maps_are_refused() {
             }
         });
         let reviewer = reviewer.await;
-        // The handshake with this one never ends.
+        // This listener never accepts, so the TLS handshake hangs.
         let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let settings = covering(NAME, "", &["pods", "configmaps"]);
         let mut hanging = settings.clone();

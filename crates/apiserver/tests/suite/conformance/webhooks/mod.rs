@@ -1,4 +1,4 @@
-//! Specs of admission webhooks. Those of a test only review the requests of its own namespace.
+//! Conformance specs for admission webhooks. Each test's webhooks review only requests in that test's namespace.
 
 mod configurations;
 mod denying;

@@ -7,7 +7,8 @@ use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
 use serde_json::{Value, json};
 
-/// Starts two webhooks that write to an object's data: the first after `start`, the second after the first.
+/// Starts two webhooks that add a key to an object's `data`. The first acts if the key `start` is set, and the second
+/// if the first has acted.
 async fn two_stages() -> Reviewer {
     let reviewer = Reviewer::start(|path, request| {
         let (before, after) = if path == "/first" { ("start", "stage-1") } else { ("stage-1", "stage-2") };
@@ -19,7 +20,7 @@ async fn two_stages() -> Reviewer {
     reviewer.await
 }
 
-/// Registers both for a resource of a namespace.
+/// Registers both webhooks for a resource in a namespace.
 async fn register_stages(cluster: &TestCluster, namespace: &str, group: &str, resource: &str) {
     let reviewer = two_stages().await;
     let hooks = ["first", "second"].map(|name| reviewer.hook(name, covering(namespace, group, &[resource])));

@@ -1,4 +1,5 @@
-//! Managed fields as JSON trees: the simple way to compute what [`kybern_apiserver::managed_fields`] computes on text.
+//! A reference implementation of managed fields on JSON trees. It is a simpler way to compute what
+//! [`kybern_apiserver::managed_fields`] computes on text.
 
 use kybern_api::codec;
 use kybern_api::kind::KindDef;
@@ -283,8 +284,8 @@ struct Walk {
 }
 
 impl Walk {
-    /// Compares the values of one element. `is_always_present` marks structs that Kubernetes' types always contain:
-    /// setting one owns its members, not the struct itself.
+    /// Compares the values of one element. `is_always_present` marks structs that Kubernetes' types always contain: a
+    /// manager that sets such a struct owns its members, not the struct itself.
     fn child(
         &mut self,
         element: String,
