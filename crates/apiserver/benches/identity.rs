@@ -76,7 +76,7 @@ fn signature() -> f64 {
 struct Fixture {
     keys: ClusterKeys,
     authentication: Authentication,
-    world: TestServer,
+    test_server: TestServer,
     objects: Arc<dyn Lister>,
     token: String,
     now: i64,
@@ -110,7 +110,7 @@ impl Fixture {
         }
         wait_for_caches(&test_server).await;
         let objects = test_server.server.lister();
-        Self { keys, authentication, world: test_server, objects, token, now: start.as_second() + 60 }
+        Self { keys, authentication, test_server, objects, token, now: start.as_second() + 60 }
     }
 
     /// Authenticates the credentials and checks that their user may list pods.
@@ -147,9 +147,9 @@ impl Fixture {
     async fn bindings(&self) {
         for i in 0..BINDINGS {
             let path = format!("{RBAC}/namespaces/default/rolebindings");
-            create(&self.world, &path, &binding(&format!("b{i}"), &format!("user-{i}"))).await;
+            create(&self.test_server, &path, &binding(&format!("b{i}"), &format!("user-{i}"))).await;
         }
-        wait_for_caches(&self.world).await;
+        wait_for_caches(&self.test_server).await;
         let authorizer = UnionAuthorizer::new();
         for (user, allowed) in [("user-7000", true), ("nobody", false)] {
             let attributes = list_pods_attributes(UserInfo {

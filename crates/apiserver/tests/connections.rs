@@ -53,7 +53,7 @@ impl Authenticator for AnyUser {
 }
 
 struct Served {
-    world: TestServer,
+    test_server: TestServer,
     address: SocketAddr,
     _stop: DropGuard,
 }
@@ -85,12 +85,12 @@ async fn serve() -> Served {
     let (server, stop) = (test_server.server.clone(), CancellationToken::new());
     let shutdown = stop.clone();
     tokio::spawn(async move { server.serve(listener, None, shutdown).await });
-    Served { world: test_server, address, _stop: stop.drop_guard() }
+    Served { test_server, address, _stop: stop.drop_guard() }
 }
 
 /// Connects a fake node to the real listener. Its commands echo their input in upper case and exit with code 3 at the
 /// end of the input. Its ports echo, and each log has one line.
-async fn node(served: &Served) {
+async fn connect_node(served: &Served) {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", served.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
     let (out, frames) = mpsc::unbounded_channel();
@@ -216,7 +216,7 @@ const EXEC: &str =
 #[tokio::test]
 async fn a_command_runs_over_spdy_and_websocket() {
     let served = serve().await;
-    node(&served).await;
+    connect_node(&served).await;
     let cases = [
         ("POST", spdy_request(REMOTE_COMMAND_V4), Framing::Spdy),
         ("GET", websocket("v5.channel.k8s.io"), Framing::Channels(Subprotocol::V5)),
@@ -245,7 +245,7 @@ async fn a_command_runs_over_spdy_and_websocket() {
 #[tokio::test]
 async fn ports_are_forwarded_over_spdy_and_websocket() {
     let served = serve().await;
-    node(&served).await;
+    connect_node(&served).await;
     let path = "/api/v1/namespaces/default/pods/web/portforward";
     let cases = [
         ("POST", spdy_request(PORT_FORWARD), Framing::Spdy),
@@ -274,7 +274,7 @@ async fn socket(served: &Served, path: &str, protocol: &str) -> WebSocketStream<
 #[tokio::test]
 async fn websocket_port_forward_reads_ports_from_the_query() {
     let served = serve().await;
-    node(&served).await;
+    connect_node(&served).await;
     let path = "/api/v1/namespaces/default/pods/web/portforward";
     let mut client = socket(&served, &format!("{path}?ports=80,8080"), "v5.channel.k8s.io, v4.channel.k8s.io").await;
     let expected: [&[u8]; 4] = [&[0, 80, 0], &[1, 80, 0], &[2, 0x90, 0x1f], &[3, 0x90, 0x1f]];
@@ -293,7 +293,7 @@ async fn websocket_port_forward_reads_ports_from_the_query() {
 #[tokio::test]
 async fn a_log_is_read_over_websocket() {
     let served = serve().await;
-    node(&served).await;
+    connect_node(&served).await;
     let path = "/api/v1/namespaces/default/pods/web/log?container=side";
     let cases = [
         ("binary.k8s.io", Message::binary(&b"side says hello\n"[..])),
@@ -315,7 +315,7 @@ async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
     let get = |path: String| request(&served, "GET", Box::leak(path.into_boxed_str()), http::HeaderMap::new());
     let unavailable = get(format!("{pod}/log?container=side")).await.err();
     assert!(matches!(&unavailable, Some((503, text)) if text.contains("n1")), "{unavailable:?}");
-    node(&served).await;
+    connect_node(&served).await;
     assert_eq!(get(format!("{pod}/log?container=side")).await.err(), Some((200, "side says hello\n".into())));
     let cases = [
         (format!("{pod}/log"), 400, "choose one of: [main side]"),
@@ -335,8 +335,8 @@ async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
 #[tokio::test]
 async fn pods_services_and_nodes_are_proxied() {
     let served = serve().await;
-    node(&served).await;
-    let api = admin(&served.world);
+    connect_node(&served).await;
+    let api = admin(&served.test_server);
     let status = Target { subresource: "status".into(), ..pod_target("web") };
     let address = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
     api.write(&status, Write::Patch(MERGE_PATCH, address.into())).await.expect("an address");
@@ -392,7 +392,7 @@ async fn pods_services_and_nodes_are_proxied() {
 #[tokio::test]
 async fn only_nodes_can_read_image_blobs_from_another_node() {
     let served = serve().await;
-    node(&served).await;
+    connect_node(&served).await;
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", served.address)).expect("endpoint");
     let client = NodeClient::new(channel.connect().await.expect("connected"));
     let read_blob = async |node: &str, digest: &str, offset, caller: Option<&str>| {
@@ -416,20 +416,21 @@ async fn only_nodes_can_read_image_blobs_from_another_node() {
     assert_eq!(read_blob("n1", "sha256:abc", 0, None).await, Err(tonic::Code::PermissionDenied), "not a node");
 }
 
+/// A server that has no stream to the node reaches it through the server that has one.
 #[tokio::test]
 async fn a_peer_relays_to_its_node() {
     let (with_node, without_node) = (serve().await, serve().await);
-    node(&with_node).await;
+    connect_node(&with_node).await;
     let peer = pb::Server { id: 1, address: with_node.address.to_string() };
     without_node
-        .world
+        .test_server
         .server
         .publish_servers(vec![peer, pb::Server { id: 2, address: without_node.address.to_string() }]);
     let connect: Connect = Arc::new(|address| {
         tonic::transport::Endpoint::from_shared(format!("http://{address}")).expect("endpoint").connect_lazy()
     });
-    let peers = GrpcPeers::new(2, without_node.world.server.servers(), connect);
-    without_node.world.server.nodes().set_peers(Arc::new(peers));
+    let peers = GrpcPeers::new(2, without_node.test_server.server.servers(), connect);
+    without_node.test_server.server.nodes().set_peers(Arc::new(peers));
     let headers = spdy_request(REMOTE_COMMAND_V4);
     let io = request(&without_node, "POST", EXEC, headers).await.expect("switched");
     let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
@@ -445,7 +446,7 @@ async fn a_peer_relays_to_its_node() {
     received.sort_by_key(|(channel, _)| channel.number());
     assert_eq!(received, [(Channel::Stdout, "FAR".into()), (Channel::Error, EXIT.into())]);
     session.close().await;
-    let unknown = without_node.world.server.nodes().open("n9", What::Dial(pb::Dial::default())).await;
+    let unknown = without_node.test_server.server.nodes().open("n9", What::Dial(pb::Dial::default())).await;
     assert_eq!(unknown.expect_err("no server is connected to n9").code, 503);
 }
 
@@ -478,7 +479,7 @@ async fn feed_lists_objects_then_streams_changes() {
     assert_eq!(kinds, [Type::Reset, Type::Added, Type::Synced]);
     let label = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
     let patch = Write::Patch(MERGE_PATCH, label.into());
-    admin(&served.world).write(&pod_target("web"), patch).await.expect("patched");
+    admin(&served.test_server).write(&pod_target("web"), patch).await.expect("patched");
     let event = events.message().await.expect("open").expect("an event");
     assert_eq!(event.r#type(), Type::Modified);
     assert!(String::from_utf8_lossy(&event.object).contains(r#""a":"b""#));
@@ -498,7 +499,7 @@ async fn feed_lists_objects_then_streams_changes() {
 #[ignore = "needs kubectl on the machine"]
 async fn kubectl_exec_works_over_websocket_and_spdy() {
     let served = serve().await;
-    node(&served).await;
+    connect_node(&served).await;
     let server = format!("--server=http://{}", served.address);
     for websockets in ["true", "false"] {
         let mut command = tokio::process::Command::new("kubectl");
@@ -525,17 +526,17 @@ async fn usage_is_requested_from_the_nodes() {
         let target =
             Target { resource: nodes.clone(), namespace: String::new(), name: String::new(), ..pod_target("") };
         let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } });
-        admin(&served.world).write(&target, Write::Create(node.to_string().into())).await.expect("a node");
+        admin(&served.test_server).write(&target, Write::Create(node.to_string().into())).await.expect("a node");
     }
-    node(&served).await;
+    connect_node(&served).await;
     let metrics = Resource::new("metrics.k8s.io", "v1beta1", "nodes");
     // The stream is registered when the server has read its first frame.
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(5);
-    while served.world.server.nodes().connected().is_empty() {
+    while served.test_server.server.nodes().connected().is_empty() {
         assert!(tokio::time::Instant::now() < deadline, "the node does not connect");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
-    let list = admin(&served.world).list(&metrics, &Default::default()).await.expect("usage");
+    let list = admin(&served.test_server).list(&metrics, &Default::default()).await.expect("usage");
     let names: Vec<&str> = list.items.iter().map(|o| o.metadata.name.as_str()).collect();
     assert_eq!(names, ["n1"], "nodes that do not respond are omitted");
     let node_metrics: serde_json::Value = list.items[0].tree().expect("JSON");
@@ -557,7 +558,7 @@ async fn usage_is_requested_from_the_nodes() {
     assert!(response.starts_with("HTTP/1.1 301 ") && response.contains("\r\nlocation: logs/\r\n"), "{response}");
     let response = send("POST /api/v1/nodes/n1/proxy/echo", "a body").await;
     assert!(response.starts_with("HTTP/1.1 200 ") && response.contains("a body"), "{response}");
-    let missing = admin(&served.world).get(&metrics, "", "n2").await.expect_err("n2 does not respond");
+    let missing = admin(&served.test_server).get(&metrics, "", "n2").await.expect_err("n2 does not respond");
     assert_eq!((missing.code, missing.message.as_str()), (404, "nodes.metrics.k8s.io \"n2\" not found"));
 }
 
@@ -581,8 +582,8 @@ async fn policies(served: &Served, node: &str) -> Result<tonic::Streaming<pb::Po
 #[tokio::test]
 async fn node_receives_only_the_policies_of_its_own_pods() {
     let served = serve().await;
-    let response = policies(&served, "").await.expect_err("only nodes may subscribe");
-    assert_eq!(response.code(), tonic::Code::PermissionDenied);
+    let error = policies(&served, "").await.expect_err("only nodes may subscribe");
+    assert_eq!(error.code(), tonic::Code::PermissionDenied);
     let (mut n1, mut n2) =
         (policies(&served, "n1").await.expect("a stream"), policies(&served, "n2").await.expect("a stream"));
     let first = n1.message().await.expect("a message").expect("an update");
@@ -591,7 +592,7 @@ async fn node_receives_only_the_policies_of_its_own_pods() {
     let other = n2.message().await.expect("a message").expect("an update");
     assert_eq!(other, pb::PolicyUpdate { whole: true, ..Default::default() }, "n2 has no pods, so its update is empty");
 
-    let admin = admin(&served.world);
+    let admin = admin(&served.test_server);
     let policy = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": { "name": "p", "namespace": "default" },
         "spec": { "podSelector": {}, "ingress": [{ "from": [{ "podSelector": { "matchLabels": { "role": "client" } } }] }] } });

@@ -98,8 +98,7 @@ mod tests {
         let (session, mut streams) = tokio::join!(Session::open(node_io, Framing::Spdy, options), accept);
         let (node, server) = pair();
         let (channel, mut client) = (node.register(1).expect("node"), server.register(1).expect("server"));
-        let relay_task =
-            tokio::spawn(remote_command(session.expect("session"), channel, |convert_status| convert_status));
+        let relay_task = tokio::spawn(remote_command(session.expect("session"), channel, |status| status));
 
         drop(streams.remove("stdin"));
         for _ in 0..10 {

@@ -158,8 +158,8 @@ async fn validating_policy_denies_using_variables_and_parameters() {
     .await;
     let map = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
     let response = server.call("POST", MAPS, &map("a", json!({"a": "", "b": "", "c": ""}))).await;
-    let message = "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'few' with binding 'few-here' denied request: \
-               has 3 entries";
+    let message = "configmaps \"a\" is forbidden: ValidatingAdmissionPolicy 'few' with binding 'few-here' denied \
+                   request: has 3 entries";
     assert_eq!(
         (response.code, &response.json()["message"], &response.json()["reason"]),
         (422, &json!(message), &json!("Invalid"))

@@ -58,9 +58,9 @@ async fn register(server: &TestServer, service: &Value) {
 /// Starts an extension API server and a listening API server, and waits until the APIService is available.
 async fn start() -> (ExtensionServer, Served) {
     let extension = ExtensionServer::start(PATH).await;
-    let served = serve(&extension.world).await;
-    register(&extension.world, &api_service(NAME, &extension.ca)).await;
-    assert_eq!(wait_for_reason(&extension.world, NAME, "Passed").await, "all checks passed");
+    let served = serve(&extension.test_server).await;
+    register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
+    assert_eq!(wait_for_reason(&extension.test_server, NAME, "Passed").await, "all checks passed");
     (extension, served)
 }
 
@@ -102,9 +102,9 @@ async fn requests_arrive_with_their_user_and_without_credentials() {
 async fn only_authorized_requests_are_proxied() {
     let builder = Builder::default().authorizer(Arc::new(UnionAuthorizer::new()));
     let extension = ExtensionServer::start_with(PATH, builder).await;
-    let served = serve(&extension.world).await;
-    register(&extension.world, &api_service(NAME, &extension.ca)).await;
-    wait_for_reason(&extension.world, NAME, "Passed").await;
+    let served = serve(&extension.test_server).await;
+    register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
+    wait_for_reason(&extension.test_server, NAME, "Passed").await;
     assert_eq!(send_request(&served, request("GET", THINGS), "").await.code, 403);
     assert!(extension.take_requests().is_empty());
     served.end().await;
@@ -151,9 +151,9 @@ async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
     let rules = json!([{"level": "Metadata", "resources": [{"group": "wardle.example.com"}]}]);
     let (builder, sink) = audited(rules, json!([]));
     let extension = ExtensionServer::start_with(PATH, builder).await;
-    let served = serve(&extension.world).await;
-    register(&extension.world, &api_service(NAME, &extension.ca)).await;
-    wait_for_reason(&extension.world, NAME, "Passed").await;
+    let served = serve(&extension.test_server).await;
+    register(&extension.test_server, &api_service(NAME, &extension.ca)).await;
+    wait_for_reason(&extension.test_server, NAME, "Passed").await;
     sink.take();
     let response = open(&served, &format!("{THINGS}/a/echo"), "echo").await;
     assert_eq!(response.status(), 101);
@@ -166,13 +166,13 @@ async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
 #[tokio::test]
 async fn only_discovered_resources_become_metric_labels() {
     let (extension, served) = start().await;
-    wait_for_resources(&extension.world).await;
+    wait_for_resources(&extension.test_server).await;
     extension.set_mode(Mode::Down);
     for resource in ["things", "ghosts"] {
         let path = format!("{PATH}/namespaces/default/{resource}");
         assert_eq!(send_request(&served, request("GET", &path), "").await.code, 503);
     }
-    let metrics = extension.world.call("GET", "/metrics", &no_body()).await.text();
+    let metrics = extension.test_server.call("GET", "/metrics", &no_body()).await.text();
     assert!(metrics.contains("resource=\"things\"") && !metrics.contains("ghosts"), "{metrics}");
     served.end().await;
 }
@@ -180,7 +180,7 @@ async fn only_discovered_resources_become_metric_labels() {
 #[tokio::test]
 async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
     let extension = ExtensionServer::start(PATH).await;
-    let server = &extension.world;
+    let server = &extension.test_server;
     let served = serve(server).await;
     let other_ca = crate::https_server::HttpsServer::start(|_, _| (200, String::new())).await.ca;
     register(server, &api_service(NAME, &other_ca)).await;
@@ -210,7 +210,7 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
         if is_shown { Ok(()) } else { Err(json!(metrics)) }
     })
     .await;
-    extension.set_mode(Mode::Well);
+    extension.set_mode(Mode::Healthy);
     wait_for_reason(server, NAME, "Passed").await;
     extension.set_mode(Mode::Hangs);
     trigger_refresh(server, "hangs").await;
@@ -277,7 +277,7 @@ async fn discovery_and_openapi_include_the_aggregated_api() {
 
     // The last valid document stays in use when the new one is invalid.
     extension.set_mode(Mode::Garbage);
-    trigger_refresh(&extension.world, "again").await;
+    trigger_refresh(&extension.test_server, "again").await;
     let stale = wait_for_freshness(&served, "Stale").await;
     assert_eq!(stale["resources"][0]["resource"], "things");
     served.end().await;
@@ -287,7 +287,7 @@ async fn discovery_and_openapi_include_the_aggregated_api() {
 async fn installed_metrics_api_replaces_the_built_in_one() {
     let (path, name) = ("/apis/metrics.k8s.io/v1beta1", "v1beta1.metrics.k8s.io");
     let extension = ExtensionServer::start(path).await;
-    let (server, served) = (&extension.world, serve(&extension.world).await);
+    let (server, served) = (&extension.test_server, serve(&extension.test_server).await);
     let things_path = format!("{path}/namespaces/default/things");
     assert_eq!(
         send_request(&served, request("GET", &things_path), "").await.code,
@@ -308,10 +308,10 @@ async fn installed_metrics_api_replaces_the_built_in_one() {
 async fn controllers_can_list_and_delete_aggregated_resources() {
     let (extension, served) = start().await;
     let resource = things();
-    let aggregated = wait_for_resources(&extension.world).await;
+    let aggregated = wait_for_resources(&extension.test_server).await;
     assert_eq!(aggregated.resources, std::slice::from_ref(&resource));
     assert!(aggregated.known_versions.iter().eq(["wardle.example.com/v1alpha1"]));
-    let client = extension.world.admin();
+    let client = extension.test_server.admin();
     let selection = Selection { namespace: "default".into(), labels: "a=b".into(), ..Selection::default() };
     let list = client.list(&resource, &selection).await.expect("a list");
     assert_eq!((list.revision, list.items[0].metadata.name.as_str()), (7, "a"));
@@ -344,7 +344,7 @@ async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
         query: Vec::new(),
         term: 0,
     };
-    extension.world.admin().write(&target, Write::Delete(Bytes::from_static(b"{}"))).await.expect("deleted");
+    extension.test_server.admin().write(&target, Write::Delete(Bytes::from_static(b"{}"))).await.expect("deleted");
     let received = extension.take_requests();
     for request in &received {
         assert_eq!(request.header("x-remote-group"), ["system:masters"]);
@@ -355,12 +355,12 @@ async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
 #[tokio::test]
 async fn objects_are_deleted_individually_without_deletecollection() {
     let (extension, served) = start().await;
-    wait_for_resources(&extension.world).await;
+    wait_for_resources(&extension.test_server).await;
     extension.set_mode(Mode::NoCollections);
     let requests = [format!("DELETE {THINGS}"), format!("GET {THINGS}"), format!("DELETE {THINGS}/a")];
     assert_eq!(delete_things(&extension).await, requests, "deletecollection is tried first");
 
-    trigger_refresh(&extension.world, "verbs").await;
+    trigger_refresh(&extension.test_server, "verbs").await;
     wait_until("the new list of verbs", async || {
         let verbs = discovered_version(&served).await["resources"][0]["verbs"].clone();
         if verbs.as_array().is_some_and(|verbs| verbs.len() == 5) { Ok(()) } else { Err(verbs) }
@@ -381,7 +381,7 @@ async fn trigger_refresh(server: &TestServer, label: &str) {
 async fn documents_are_requested_with_their_latest_etag() {
     let (extension, served) = start().await;
     for count in 1..=3 {
-        trigger_refresh(&extension.world, &count.to_string()).await;
+        trigger_refresh(&extension.test_server, &count.to_string()).await;
         wait_until("another request", async || {
             let etags = extension.offered_etags();
             if etags.len() >= count { Ok(()) } else { Err(json!(etags)) }
@@ -447,7 +447,7 @@ async fn local_apis_are_registered_as_api_services() {
 #[tokio::test]
 async fn extension_apiserver_authentication_config_map_is_maintained() {
     let extension = ExtensionServer::start(PATH).await;
-    let (server, served) = (&extension.world, serve(&extension.world).await);
+    let (server, served) = (&extension.test_server, serve(&extension.test_server).await);
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
     for _ in 0..2 {
         let data = wait_until("the ConfigMap", async || {

@@ -1,6 +1,6 @@
 //! Tests what audit events record, and what they must never record.
 
-use crate::helpers::{MAPS, maps, no_body};
+use crate::helpers::{MAPS, create_config_maps, no_body};
 use crate::reviewer::{CONFIGURATIONS, Reply, Reviewer, configure, configure_as};
 use crate::sockets::serve;
 use crate::streams::open;
@@ -247,7 +247,7 @@ async fn upgraded_connection_is_audited_as_complete_when_it_closes() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(!sink.take().iter().any(is_upgrade), "{path}");
         drop(socket);
-        maps(&server, &[if path.starts_with(MAPS) { "a" } else { "b" }]).await;
+        create_config_maps(&server, &[if path.starts_with(MAPS) { "a" } else { "b" }]).await;
         assert_eq!(next_stage().await, "ResponseComplete", "{path}");
     }
 }
@@ -404,7 +404,7 @@ async fn policy_violations_are_audited_up_to_a_limit() {
     // An annotation that cannot be evaluated is an error, regardless of the binding's `validationActions`.
     let (rejected, _) = create("b", json!({"other": "x"})).await;
     let expected_message = "ValidatingAdmissionPolicy 'strict' with binding 'here' denied request: expression \
-               'string(object.data.value)' resulted in error: no such key: value";
+                            'string(object.data.value)' resulted in error: no such key: value";
     assert_eq!((rejected.code, &rejected.json()["details"]["causes"]), (422, &json!([{"message": expected_message}])));
     let path = format!("{CONFIGURATIONS}/validatingadmissionpolicies/strict");
     let changed = server.call("PATCH", &path, &json!({"spec": {"failurePolicy": "Ignore"}})).await;

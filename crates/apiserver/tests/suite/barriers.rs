@@ -1,6 +1,6 @@
 //! Tests which requests cause a read barrier, and how the server responds while it cannot complete one.
 
-use crate::helpers::{MAPS, maps, no_body};
+use crate::helpers::{MAPS, create_config_maps, no_body};
 use crate::write_rules::{APPLY, JSON_PATCH, patch};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -143,7 +143,7 @@ async fn no_write_is_checked_against_stale_state() {
     let store = CountingStore::new(true);
     let other_server = Builder::default().store(store.store.clone()).start().await;
     let stale_server = Builder::default().store(store.clone()).empty().start().await;
-    maps(&other_server, &["a"]).await;
+    create_config_maps(&other_server, &["a"]).await;
     let path = format!("{MAPS}/a");
     let first = stale_server.call("GET", &path, &no_body()).await.json();
     let key = |value: &str| json!({"data": {"key": value}});
@@ -166,7 +166,7 @@ async fn patch_is_not_rejected_because_of_stale_state() {
     let store = CountingStore::new(true);
     let other_server = Builder::default().store(store.store.clone()).start().await;
     let stale_server = Builder::default().store(store.clone()).empty().start().await;
-    maps(&other_server, &["a"]).await;
+    create_config_maps(&other_server, &["a"]).await;
     let path = format!("{MAPS}/a");
 
     store.set_stale_view(Some(store.store.view()));

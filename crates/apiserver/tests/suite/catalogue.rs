@@ -1,7 +1,7 @@
 //! Malformed and forbidden requests over real sockets, in addition to the tables of `statuses` (requests),
 //! `hostile` (bodies), `limits` (connections) and `known_vulnerabilities` (names).
 
-use crate::helpers::{MAPS, code_and_reason, maps, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
 use crate::hostile::send;
 use crate::sockets::{Served, send_request, serve};
 use kybern_rbac::UnionAuthorizer;
@@ -183,7 +183,7 @@ async fn each_rejection_has_its_specific_message() {
     assert_eq!(server.call("POST", "/api/v1/namespaces", &strict).await.code, 201);
     assert_eq!(server.call("POST", "/api/v1/namespaces", &objects::namespace("ending")).await.code, 201);
     assert_eq!(server.call("DELETE", "/api/v1/namespaces/ending", &no_body()).await.code, 200);
-    maps(&server, &["here"]).await;
+    create_config_maps(&server, &["here"]).await;
     let apply_body =
         |value: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: here}}, data: {{key: {value}}}}}");
     let first_apply =
@@ -279,7 +279,7 @@ async fn each_rejection_has_its_specific_message() {
 #[tokio::test]
 async fn forbidden_requests_reveal_nothing() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::default())).start().await;
-    maps(&server, &["here"]).await;
+    create_config_maps(&server, &["here"]).await;
     let served = serve(&server).await;
     let get = |user: &str, path: &str, extra: &[(&str, &str)]| {
         let mut request = http::Request::get(path);
@@ -320,7 +320,7 @@ async fn forbidden_requests_reveal_nothing() {
 #[tokio::test]
 async fn patches_are_validated_like_other_writes() {
     let server = TestServer::start().await;
-    maps(&server, &["here"]).await;
+    create_config_maps(&server, &["here"]).await;
     assert_eq!(server.call("POST", PODS, &objects::pod("p")).await.code, 201);
     let served = serve(&server).await;
     let rows: [Row<'_>; 6] = [

@@ -74,7 +74,8 @@ impl Webhook {
 
     /// Returns a CRD with both versions, of which v2 is preferred.
     pub fn definition(&self, storage_version: &str) -> Value {
-        let client = json!({"url": format!("{}/convert", self.https_server.url), "caBundle": STANDARD.encode(&self.https_server.ca)});
+        let HttpsServer { url, ca } = &self.https_server;
+        let client = json!({"url": format!("{url}/convert"), "caBundle": STANDARD.encode(ca)});
         definition(&["v1", "v2"], storage_version, &client)
     }
 }

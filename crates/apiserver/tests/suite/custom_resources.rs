@@ -5,8 +5,8 @@ use kybern_testkit::{TestResponse, TestServer};
 use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// The collection of the custom resource of [`world_with_tabs`].
-pub const TABS: &str = "/apis/stable.example.com/v1/namespaces/default/crontabs";
+/// The collection of the custom resource of [`server_with_crontabs`].
+pub const CRONTABS: &str = "/apis/stable.example.com/v1/namespaces/default/crontabs";
 
 fn none() -> Value {
     Value::Null
@@ -53,7 +53,7 @@ pub async fn declare(server: &TestServer, definition: &Value) {
 }
 
 /// Starts a server with the custom resource `crontabs`.
-pub async fn world_with_tabs() -> TestServer {
+pub async fn server_with_crontabs() -> TestServer {
     let server = TestServer::start().await;
     declare(&server, &definition()).await;
     server
@@ -74,8 +74,8 @@ fn causes(response: &TestResponse) -> Vec<String> {
 
 #[tokio::test]
 async fn custom_resource_is_validated_defaulted_and_stored() {
-    let server = world_with_tabs().await;
-    let created = server.call("POST", TABS, &tab("a", json!({"cronSpec": "*", "unknown": 1}))).await;
+    let server = server_with_crontabs().await;
+    let created = server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*", "unknown": 1}))).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let object = created.json();
     assert_eq!(object["spec"], json!({"cronSpec": "*", "replicas": 1}));
@@ -89,19 +89,19 @@ async fn custom_resource_is_validated_defaulted_and_stored() {
         ),
         (json!({"cronSpec": "*", "replicas": 11}), "spec: Invalid value: too many replicas"),
     ] {
-        let rejected = server.call("POST", TABS, &tab("b", spec)).await;
+        let rejected = server.call("POST", CRONTABS, &tab("b", spec)).await;
         assert_eq!((rejected.code, causes(&rejected)[0].as_str()), (422, expected), "{}", rejected.text());
     }
-    let list = server.call("GET", TABS, &none()).await.json();
+    let list = server.call("GET", CRONTABS, &none()).await.json();
     assert_eq!((&list["kind"], &list["items"][0]["spec"]["cronSpec"]), (&json!("CronTabList"), &json!("*")));
 }
 
 #[tokio::test]
 async fn status_scale_columns_and_selectors_work() {
-    let server = world_with_tabs().await;
-    server.call("POST", TABS, &tab("a", json!({"cronSpec": "*", "image": "x"}))).await;
-    server.call("POST", TABS, &tab("b", json!({"cronSpec": "*", "image": "y"}))).await;
-    let item = format!("{TABS}/a");
+    let server = server_with_crontabs().await;
+    server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*", "image": "x"}))).await;
+    server.call("POST", CRONTABS, &tab("b", json!({"cronSpec": "*", "image": "y"}))).await;
+    let item = format!("{CRONTABS}/a");
     let status = json!({"spec": {"cronSpec": "no"}, "status": {"replicas": 3, "selector": "app=a"}});
     let patched = server.call("PATCH", &format!("{item}/status"), &status).await.json();
     assert_eq!(
@@ -114,17 +114,17 @@ async fn status_scale_columns_and_selectors_work() {
     let scaled = server.call("PATCH", &format!("{item}/scale"), &json!({"spec": {"replicas": 5}})).await;
     assert_eq!(scaled.json()["spec"]["replicas"], 5, "{}", scaled.text());
     assert_eq!(server.call("GET", &item, &none()).await.json()["spec"]["replicas"], 5);
-    let selected = server.call("GET", &format!("{TABS}?fieldSelector=spec.image%3Dy"), &none()).await.json();
+    let selected = server.call("GET", &format!("{CRONTABS}?fieldSelector=spec.image%3Dy"), &none()).await.json();
     assert_eq!(selected["items"].as_array().map(Vec::len), Some(1), "{selected}");
 }
 
 #[tokio::test]
 async fn a_write_of_the_status_changes_no_metadata() {
-    let server = world_with_tabs().await;
+    let server = server_with_crontabs().await;
     let mut object = tab("a", json!({"cronSpec": "*"}));
     object["metadata"]["finalizers"] = json!(["example.com/keep"]);
-    assert_eq!(server.call("POST", TABS, &object).await.code, 201);
-    let (path, metadata) = (format!("{TABS}/a/status"), json!({"labels": {"a": "b"}, "finalizers": null}));
+    assert_eq!(server.call("POST", CRONTABS, &object).await.code, 201);
+    let (path, metadata) = (format!("{CRONTABS}/a/status"), json!({"labels": {"a": "b"}, "finalizers": null}));
     let patched = server.call("PATCH", &path, &json!({"metadata": metadata, "status": {"replicas": 3}})).await;
     assert_eq!((patched.code, &patched.json()["status"]["replicas"]), (200, &json!(3)), "{}", patched.text());
     let config = json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab",
@@ -145,7 +145,7 @@ async fn a_write_of_the_status_changes_no_metadata() {
 
 #[tokio::test]
 async fn new_crd_appears_immediately_in_discovery_and_openapi() {
-    let server = world_with_tabs().await;
+    let server = server_with_crontabs().await;
     let resources = server.call("GET", "/apis/stable.example.com/v1", &none()).await.json();
     assert_eq!(resources["resources"][0]["shortNames"], json!(["ct"]), "{resources}");
     assert_eq!(resources["resources"].as_array().map(Vec::len), Some(3));
@@ -160,7 +160,7 @@ async fn new_crd_appears_immediately_in_discovery_and_openapi() {
 /// because a definition can be large.
 #[tokio::test]
 async fn replaced_definition_is_freed() {
-    let test_server = world_with_tabs().await;
+    let test_server = server_with_crontabs().await;
     let current_def =
         || test_server.server.kinds().resource("stable.example.com", "crontabs").expect("it is served").def.clone();
     let controller_kinds = test_server.server.custom_kinds().borrow().clone();
@@ -177,8 +177,8 @@ async fn replaced_definition_is_freed() {
 
 #[tokio::test]
 async fn patches_and_apply_use_the_schema() {
-    let server = world_with_tabs().await;
-    let item = format!("{TABS}/a");
+    let server = server_with_crontabs().await;
+    let item = format!("{CRONTABS}/a");
     let apply = async |manager: &str, body: &Value| {
         let request = http::Request::builder()
             .method("PATCH")
@@ -195,8 +195,9 @@ async fn patches_and_apply_use_the_schema() {
     let conflict = apply("two", &tab("a", json!({"cronSpec": "x"}))).await;
     assert_eq!(conflict.code, 409, "{}", conflict.text());
     let rejected = apply("one", &tab("a", json!({"cronSpec": ["*"], "replicas": "3"}))).await;
-    let message = "errors:\n  .spec.cronSpec: expected string, got &value.valueUnstructured{Value:[]interface {}{\"*\"}}\n  \
-               .spec.replicas: expected numeric (int or float), got string";
+    let message = "errors:\n  .spec.cronSpec: expected string, got \
+                   &value.valueUnstructured{Value:[]interface {}{\"*\"}}\n  \
+                   .spec.replicas: expected numeric (int or float), got string";
     assert!(
         rejected.code == 500 && rejected.json()["message"].as_str().is_some_and(|text| text.ends_with(message)),
         "{}",
@@ -213,40 +214,40 @@ async fn patches_and_apply_use_the_schema() {
 
 #[tokio::test]
 async fn crd_changes_and_deletion_take_effect_immediately() {
-    let server = world_with_tabs().await;
-    server.call("POST", TABS, &tab("a", json!({"cronSpec": "*"}))).await;
+    let server = server_with_crontabs().await;
+    server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
     let crd_path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     let mut changed = server.call("GET", &crd_path, &none()).await.json();
     let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
     *changed.pointer_mut(&format!("{spec}/image")).expect("a field") = json!({"type": "string", "default": "new"});
     let updated = server.call("PUT", &crd_path, &changed).await;
     assert_eq!(updated.code, 200, "{}", updated.text());
-    let created = server.call("POST", TABS, &tab("b", json!({"cronSpec": "*"}))).await.json();
+    let created = server.call("POST", CRONTABS, &tab("b", json!({"cronSpec": "*"}))).await.json();
     assert_eq!(created["spec"]["image"], "new", "{created}");
-    let old = server.call("GET", &format!("{TABS}/a"), &none()).await.json();
+    let old = server.call("GET", &format!("{CRONTABS}/a"), &none()).await.json();
     assert_eq!(old["spec"]["image"], "new", "old objects get new defaults when they are read");
     let deleted = server.call("DELETE", &crd_path, &none()).await.json();
     let conditions = deleted["status"]["conditions"].as_array().expect("conditions").clone();
     assert!(conditions.iter().any(|c| c["type"] == "Terminating" && c["status"] == "True"), "{deleted}");
-    let rejected = server.call("POST", TABS, &tab("c", json!({"cronSpec": "*"}))).await;
+    let rejected = server.call("POST", CRONTABS, &tab("c", json!({"cronSpec": "*"}))).await;
     let message = "create not allowed while custom resource definition is terminating";
     assert_eq!((rejected.code, &rejected.json()["message"]), (405, &json!(message)));
     let remove_finalizers = json!({"metadata": {"finalizers": null}});
     server.call("PATCH", &crd_path, &remove_finalizers).await;
-    assert_eq!(server.call("GET", TABS, &none()).await.code, 404);
+    assert_eq!(server.call("GET", CRONTABS, &none()).await.code, 404);
 }
 
 /// An operator is often removed together with its CRDs, and its webhook server is deleted first.
 #[tokio::test]
 async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
-    let server = world_with_tabs().await;
-    server.call("POST", TABS, &tab("a", json!({"cronSpec": "*"}))).await;
+    let server = server_with_crontabs().await;
+    server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
     let webhook = json!({"name": "gone.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"service": {"namespace": "default", "name": "gone"}},
         "rules": [{"operations": ["DELETE"], "apiGroups": ["stable.example.com"], "apiVersions": ["v1"], "resources": ["*"]}]});
     configure(&server, "Validating", vec![webhook]).await;
     let delete = async |user: &str| {
-        let request = http::Request::delete(format!("{TABS}/a")).header("authorization", format!("Bearer {user}"));
+        let request = http::Request::delete(format!("{CRONTABS}/a")).header("authorization", format!("Bearer {user}"));
         server.http(request.body("".into()).expect("a request")).await.code
     };
     let finalizer = "system:serviceaccount:kube-system:crd-finalizer";
@@ -259,11 +260,11 @@ async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
 
 #[tokio::test]
 async fn duplicate_fields_cause_an_error_or_a_warning() {
-    let server = world_with_tabs().await;
+    let server = server_with_crontabs().await;
     let create = async |name: &str, validation: &str| {
         let head = format!(r#""apiVersion":"stable.example.com/v1","kind":"CronTab","metadata":{{"name":"{name}"}}"#);
         let body = format!(r#"{{{head},"spec":{{"cronSpec":"*","image":"a","image":"b"}}}}"#);
-        let request = http::Request::post(format!("{TABS}?fieldValidation={validation}"))
+        let request = http::Request::post(format!("{CRONTABS}?fieldValidation={validation}"))
             .header("authorization", "Bearer admin")
             .header("content-type", "application/json")
             .body(body.into());
@@ -292,7 +293,7 @@ async fn quotas_count_objects_of_every_version() {
     let create = async |version: &str, name: &str| {
         let mut tab = tab(name, json!({"cronSpec": "*"}));
         tab["apiVersion"] = format!("stable.example.com/{version}").into();
-        server.call("POST", &TABS.replace("/v1/", &format!("/{version}/")), &tab).await.code
+        server.call("POST", &CRONTABS.replace("/v1/", &format!("/{version}/")), &tab).await.code
     };
     assert_eq!([create("v2", "a").await, create("v2", "b").await, create("v1", "c").await], [201, 403, 403]);
 }

@@ -72,7 +72,9 @@ async fn exhausted_budget_rejects_eviction_with_a_cause() {
 async fn budget_not_yet_observed_rejects_eviction_with_retry_after() {
     let server = TestServer::start().await;
     create_running_pod(&server, "a", true).await;
-    create_budget(&server, json!({"minAvailable": 2}), json!({"observedGeneration": 0, "disruptionsAllowed": 5, "currentHealthy": 7, "desiredHealthy": 2, "expectedPods": 7})).await;
+    let status = json!({"observedGeneration": 0, "disruptionsAllowed": 5, "currentHealthy": 7, "desiredHealthy": 2,
+        "expectedPods": 7});
+    create_budget(&server, json!({"minAvailable": 2}), status).await;
     let response = evict(&server, "a", Value::Null).await;
     assert_eq!((response.code, &response.json()["details"]["retryAfterSeconds"]), (429, &json!(10)));
     assert_eq!(

@@ -36,7 +36,7 @@ type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
     #[default]
-    Well,
+    Healthy,
     /// Every response is HTML instead of JSON.
     Garbage,
     /// Requests never get a response.
@@ -118,7 +118,7 @@ impl ClusterCertificates {
 
 /// An extension API server, and an API server that can reach it.
 pub struct ExtensionServer {
-    pub world: TestServer,
+    pub test_server: TestServer,
     /// The CA that signed the extension API server's certificate, in PEM.
     pub ca: String,
     state: Arc<State>,
@@ -158,7 +158,7 @@ impl ExtensionServer {
         }
         let test_server = servers[0].clone();
         create_service(&test_server).await;
-        Self { world: test_server, ca: certificates.server_ca(), state, _certificates: certificates }
+        Self { test_server, ca: certificates.server_ca(), state, _certificates: certificates }
     }
 
     pub fn set_mode(&self, mode: Mode) {
@@ -244,7 +244,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
     match mode {
         Mode::Hangs => return std::future::pending().await,
         Mode::Garbage => return text(200, "<html>"),
-        Mode::Well | Mode::Down | Mode::NoCollections => {}
+        Mode::Healthy | Mode::Down | Mode::NoCollections => {}
     }
     if let Some(upgrade) = upgrade {
         tokio::spawn(async move {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Creates config maps with these names.
-pub async fn maps(server: &TestServer, names: &[&str]) {
+pub async fn create_config_maps(server: &TestServer, names: &[&str]) {
     for name in names {
         let response = server.call("POST", MAPS, &kybern_testkit::objects::config_map(name, "x")).await;
         assert_eq!(response.code, 201, "{}", response.text());
@@ -51,7 +51,7 @@ pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Re
 /// Creates one ConfigMap per name and advances the clock after each, so far that the caches drop the earlier changes.
 pub async fn expire_changes(server: &TestServer, map_names: &[&str]) {
     for name in map_names {
-        maps(server, &[name]).await;
+        create_config_maps(server, &[name]).await;
         // A consistent list ensures that the caches hold the write before time advances.
         assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200);
         server.clock.advance(std::time::Duration::from_secs(600));

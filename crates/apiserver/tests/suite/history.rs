@@ -1,6 +1,6 @@
 //! Tests `?history=true`, which returns the past states of an object.
 
-use crate::helpers::{MAPS, code_and_reason, expire_changes, maps, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
 use kybern_testkit::rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestServer};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ fn states(history: &Value) -> Vec<String> {
 #[tokio::test]
 async fn past_states_are_returned_newest_first() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "ab"]).await;
+    create_config_maps(&server, &["a", "ab"]).await;
     set_value(&server, "a", "2").await;
     set_value(&server, "ab", "other").await;
     set_value(&server, "a", "3").await;
@@ -61,7 +61,7 @@ async fn the_state_before_the_first_known_change_has_no_type() {
 #[tokio::test]
 async fn long_history_is_paginated() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let values: Vec<String> = (1..=5).map(|n| n.to_string().repeat(900_000)).collect();
     for value in &values {
         set_value(&server, "a", value).await;
@@ -86,7 +86,7 @@ async fn long_history_is_paginated() {
 #[tokio::test]
 async fn get_permission_is_enough_to_read_the_history() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
-    maps(&server, &["a", "b"]).await;
+    create_config_maps(&server, &["a", "b"]).await;
     let api = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["a"], "verbs": ["get"]});
     let role = json!({"metadata": {"name": "reader"}, "rules": [rule]});

@@ -1,7 +1,7 @@
 //! Tests input that is crafted to exhaust a server. The server responds with a Status in bounded time and memory, and
 //! stores none of it.
 
-use crate::helpers::{MAPS, code_and_reason, maps, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
 use crate::sockets::{Served, send_request, serve};
 use bytes::Bytes;
 use kybern_testkit::{TestResponse, TestServer, objects};
@@ -90,7 +90,7 @@ fn copying_patch() -> String {
 #[tokio::test]
 async fn hostile_bodies_are_rejected() {
     let server = TestServer::start().await;
-    maps(&server, &["here"]).await;
+    create_config_maps(&server, &["here"]).await;
     let served = serve(&server).await;
     assert_eq!(send(&served, "POST", REVISIONS, JSON, revision("{}")).await.code, 201);
     assert_eq!(server.call("POST", DEPLOYMENTS, &objects::deployment("web", 1)).await.code, 201);
@@ -196,9 +196,9 @@ async fn hostile_bodies_are_rejected() {
 #[tokio::test]
 async fn requests_with_invalid_parameters_are_rejected() {
     let server = TestServer::start().await;
-    maps(&server, &["here"]).await;
+    create_config_maps(&server, &["here"]).await;
     let token = {
-        maps(&server, &["there"]).await;
+        create_config_maps(&server, &["there"]).await;
         server.call("GET", &format!("{MAPS}?limit=1"), &no_body()).await.json()["metadata"]["continue"].clone()
     };
     let token = token.as_str().expect("a second page").to_owned();

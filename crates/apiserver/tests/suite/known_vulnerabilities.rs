@@ -1,6 +1,6 @@
 //! Tests for classes of vulnerabilities that other API servers have had. Each test names its CVE, if there is one.
 
-use crate::helpers::{MAPS, maps, names, no_body};
+use crate::helpers::{MAPS, create_config_maps, names, no_body};
 use kybern_testkit::{Builder, TestServer, objects};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ async fn cluster_scoped_objects_are_not_reached_through_a_namespace() {
 #[tokio::test]
 async fn no_name_crosses_into_another_namespace_or_kind() {
     let server = TestServer::start().await;
-    maps(&server, &["ours"]).await;
+    create_config_maps(&server, &["ours"]).await;
     for namespace in ["def", "defaults"] {
         server.call("POST", "/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).await;
         let path = format!("/api/v1/namespaces/{namespace}/configmaps");
@@ -67,7 +67,7 @@ async fn permission_for_one_object_does_not_expose_others() {
     let verbs = json!(["get", "list", "watch"]);
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["ours"], "verbs": verbs});
     let server = server_with_rules_for_jane(json!([rule])).await;
-    maps(&server, &["ours", "theirs"]).await;
+    create_config_maps(&server, &["ours", "theirs"]).await;
     let watch = "/api/v1/watch/namespaces/default/configmaps/ours?timeoutSeconds=1";
     let get_as_jane = async |path: &str| server.call_as("jane", "GET", path, &no_body()).await;
     for path in [watch.to_owned(), format!("{MAPS}?fieldSelector=metadata.name%3Dours")] {

@@ -136,8 +136,8 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
     for i in 0..STALLED {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         // Nothing, an incomplete record, or a complete ClientHello without the rest of the handshake.
-        let received = [&[], &client_hello[..6], &client_hello[..]][i % 3];
-        stream.write_all(received).await.expect("sent");
+        let prefix = [&[], &client_hello[..6], &client_hello[..]][i % 3];
+        stream.write_all(prefix).await.expect("sent");
         stalled.push(stream);
     }
     let tcp = TcpStream::connect(address).await.expect("connected");

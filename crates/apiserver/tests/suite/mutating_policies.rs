@@ -1,6 +1,6 @@
 //! Tests mutations, reinvocation and failure policies of MutatingAdmissionPolicies.
 
-use crate::custom_resources::{TABS, tab, world_with_tabs};
+use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
 use crate::helpers::{MAPS, no_body};
 use crate::reviewer::{CONFIGURATIONS, Reply, Reviewer, configure};
 use kybern_rbac::UnionAuthorizer;
@@ -134,8 +134,8 @@ async fn atomic_values_are_not_replaced() {
     let policy = policy(("apps", "deployments"), json!([apply_configuration(selector)]), json!({}));
     bind(&server, "p", policy, json!({})).await;
     let response = server.call("POST", DEPLOYMENTS, &objects::deployment("d", 1)).await;
-    let message = "policy 'p' with binding 'p-binding' denied request: error applying patch: invalid ApplyConfiguration: may not \
-               mutate atomic arrays, maps or structs: .spec.selector";
+    let message = "policy 'p' with binding 'p-binding' denied request: error applying patch: invalid \
+                   ApplyConfiguration: may not mutate atomic arrays, maps or structs: .spec.selector";
     assert_eq!((response.code, &response.json()["message"]), (403, &json!(message)));
 }
 
@@ -169,8 +169,8 @@ async fn parameters_and_match_conditions_select_the_mutations() {
     bind(&server, "p", policy(("", "configmaps"), json!([apply_configuration(label)]), extra), binding).await;
     let labelled = |name: &str| json!({"metadata": {"name": name, "labels": {"mutate": "yes"}}});
     let rejected = server.call("POST", MAPS, &labelled("a")).await;
-    let message = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params found for policy \
-               binding with `Deny` parameterNotFoundAction";
+    let message = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params \
+                   found for policy binding with `Deny` parameterNotFoundAction";
     assert_eq!((rejected.code, &rejected.json()["message"]), (403, &json!(message)));
     for (name, except) in [("one", "b"), ("two", "")] {
         let parameter = json!({"metadata": {"name": name, "labels": {"parameter": "yes"}},
@@ -188,11 +188,11 @@ async fn parameters_and_match_conditions_select_the_mutations() {
 
 #[tokio::test]
 async fn custom_resources_are_changed_by_their_own_schema() {
-    let server = world_with_tabs().await;
+    let server = server_with_crontabs().await;
     let image = "Object{spec: Object.spec{image: 'set'}}";
     let policy = policy(("stable.example.com", "crontabs"), json!([apply_configuration(image)]), json!({}));
     bind(&server, "p", policy, json!({})).await;
-    let created = server.call("POST", TABS, &tab("a", json!({"cronSpec": "*"}))).await;
+    let created = server.call("POST", CRONTABS, &tab("a", json!({"cronSpec": "*"}))).await;
     assert_eq!(created.json()["spec"], json!({"cronSpec": "*", "image": "set", "replicas": 1}), "{}", created.text());
 }
 

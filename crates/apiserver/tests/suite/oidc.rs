@@ -72,7 +72,7 @@ impl Issuer {
     }
 
     /// Returns a configuration that trusts this issuer, if its certificate is signed by `ca`.
-    pub fn believed(&self, ca: &str) -> AuthenticationConfiguration {
+    pub fn authentication_config(&self, ca: &str) -> AuthenticationConfiguration {
         let config = json!({
             "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
             "jwt": [{"issuer": {"url": self.url, "certificateAuthority": ca, "audiences": ["kybern"]},
@@ -85,7 +85,7 @@ impl Issuer {
     }
 
     async fn api_server(&self, ca: &str) -> TestServer {
-        let oidc = OidcAuthenticator::new(self.believed(ca), client_for_ca).expect("an authenticator");
+        let oidc = OidcAuthenticator::new(self.authentication_config(ca), client_for_ca).expect("an authenticator");
         Builder::default()
             .authenticator(Arc::new(UnionAuthenticator::new(vec![Box::new(oidc)], Box::new(AnonymousAuthenticator))))
             .start()

@@ -1,6 +1,6 @@
 //! Request and response bodies in Kubernetes' protobuf encoding.
 
-use crate::helpers::{MAPS, code_and_reason, maps, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use kybern_api::attributes::UserInfo;
@@ -62,7 +62,7 @@ async fn protobuf_bodies_are_read_like_json() {
 #[tokio::test]
 async fn responses_are_protobuf_if_the_client_prefers_it() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "b"]).await;
+    create_config_maps(&server, &["a", "b"]).await;
     let get = async |path: &str, accept: &str| server.http(request("GET", path, ("accept", accept), Vec::new())).await;
     let path = format!("{MAPS}/a");
 
@@ -111,7 +111,7 @@ async fn long_list_is_one_message_with_and_without_compression() {
 #[tokio::test]
 async fn watch_events_are_length_prefixed_frames() {
     let test_server = TestServer::start().await;
-    maps(&test_server, &["a"]).await;
+    create_config_maps(&test_server, &["a"]).await;
     let watch = request("GET", &format!("{MAPS}?watch=true"), ("accept", codec::PROTOBUF), Vec::new());
     let response = test_server.server.handle(watch.map(Full::new)).await;
     assert_eq!(response.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");

@@ -1,6 +1,6 @@
 //! Tests lists and response formats.
 
-use crate::helpers::{MAPS, code_and_reason, expire_changes, maps, names, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, expire_changes, names, no_body};
 use bytes::Bytes;
 use kybern_testkit::{TestResponse, TestServer};
 use serde_json::json;
@@ -13,13 +13,13 @@ async fn get_accepting(server: &TestServer, path: &str, accept: &str) -> TestRes
 #[tokio::test]
 async fn pages_share_one_revision() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "b", "c", "d", "e"]).await;
+    create_config_maps(&server, &["a", "b", "c", "d", "e"]).await;
     let first = server.call("GET", &format!("{MAPS}?limit=2"), &no_body()).await.json();
     assert_eq!(names(&first), ["a", "b"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 3);
     // Changes between pages are not visible in them.
     server.call("DELETE", &format!("{MAPS}/d"), &no_body()).await;
-    maps(&server, &["bb"]).await;
+    create_config_maps(&server, &["bb"]).await;
     let token = first["metadata"]["continue"].as_str().expect("more to come");
     let rest = server.call("GET", &format!("{MAPS}?limit=9&continue={token}"), &no_body()).await.json();
     assert_eq!(names(&rest), ["c", "d", "e"]);
@@ -63,7 +63,7 @@ async fn reading_a_deprecated_kind_returns_a_warning() {
 #[tokio::test]
 async fn label_and_field_selectors_filter_lists() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "b", "c"]).await;
+    create_config_maps(&server, &["a", "b", "c"]).await;
     server.call("PATCH", &format!("{MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
     for (query, expected) in [
         ("labelSelector=app%3Dweb", vec!["b"]),
@@ -84,10 +84,10 @@ async fn label_and_field_selectors_filter_lists() {
 #[tokio::test]
 async fn lists_at_a_revision() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let old = server.call("GET", MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
     let old = old.as_str().expect("a revision");
-    maps(&server, &["b"]).await;
+    create_config_maps(&server, &["b"]).await;
     let exact = format!("{MAPS}?resourceVersion={old}&resourceVersionMatch=Exact");
     assert_eq!(names(&server.call("GET", &exact, &no_body()).await.json()), ["a"]);
     let latest =
@@ -109,7 +109,7 @@ async fn list_at_a_future_revision_times_out() {
 #[tokio::test]
 async fn items_carry_no_kind_and_single_objects_do() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let list = server.call("GET", MAPS, &no_body()).await.json();
     assert_eq!(list["kind"], "ConfigMapList");
     assert!(list["items"][0].get("kind").is_none());
@@ -120,7 +120,7 @@ async fn items_carry_no_kind_and_single_objects_do() {
 #[tokio::test]
 async fn objects_are_returned_as_table_partial_metadata_and_yaml() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let table =
         get_accepting(&server, MAPS, "application/json;as=Table;v=v1;g=meta.k8s.io,application/json").await.json();
     assert_eq!(table["kind"], "Table");
@@ -157,7 +157,7 @@ async fn objects_are_returned_as_table_partial_metadata_and_yaml() {
 #[tokio::test]
 async fn edge_case_requests_get_the_same_codes_as_in_kubernetes() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "b", "c"]).await;
+    create_config_maps(&server, &["a", "b", "c"]).await;
     let cases = [
         ("GET", format!("{MAPS}?timeout=invalid"), 400),
         ("GET", format!("{MAPS}?timeout=7"), 400),

@@ -2,7 +2,7 @@
 
 use crate::console::ByCertificate;
 use crate::extension_server::ClusterCertificates;
-use crate::helpers::{MAPS, expire_changes, maps};
+use crate::helpers::{MAPS, create_config_maps, expire_changes};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full};
 use hyper_util::client::legacy::Client;
@@ -75,7 +75,7 @@ pub fn get(served: &Served, path: &str) -> http::Request<Empty<Bytes>> {
 #[tokio::test]
 async fn lists_work_over_http1_and_http2() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "b"]).await;
+    create_config_maps(&server, &["a", "b"]).await;
     let served = serve(&server).await;
     for h2 in [false, true] {
         let response = client(h2).request(get(&served, MAPS)).await.expect("a response");
@@ -115,7 +115,7 @@ impl Lines {
 #[tokio::test]
 async fn a_watch_streams_and_ends_with_the_server() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let served = serve(&server).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let response = client(false).request(get(&served, &format!("{MAPS}?{query}"))).await.expect("a response");
@@ -125,7 +125,7 @@ async fn a_watch_streams_and_ends_with_the_server() {
     let bookmark = lines.next().await.expect("the end of the initial objects");
     assert_eq!(bookmark["type"], "BOOKMARK");
     assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
-    maps(&server, &["b"]).await;
+    create_config_maps(&server, &["b"]).await;
     assert_eq!(lines.next().await.expect("the new object")["object"]["metadata"]["name"], "b");
     served.shutdown.cancel();
     assert!(lines.next().await.is_none(), "a clean end of the body");
@@ -152,7 +152,7 @@ async fn watch_from_an_expired_revision_streams_an_error_event() {
 #[tokio::test]
 async fn health_version_and_metrics_endpoints_are_served() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let served = serve(&server).await;
     let text = async |path: &str| {
         let response = client(false).request(get(&served, path)).await.expect("a response");
@@ -282,7 +282,9 @@ async fn connection_of_an_unresponsive_client_is_closed() {
     let (mut client, connection) = handshake_result.expect("a client");
     tokio::spawn(connection);
     tokio::select! {
-        response = client.send_request(get(&served, "/version")) => assert_eq!(response.expect("a response").status(), 200),
+        response = client.send_request(get(&served, "/version")) => {
+            assert_eq!(response.expect("a response").status(), 200);
+        }
         _ = tokio::io::copy_bidirectional(&mut proxy_end, &mut wire) => panic!("the connection broke"),
     }
     // From here on, the client does not respond to anything that the server sends.

@@ -1,6 +1,6 @@
 //! Tests the code and reason of the responses to invalid requests.
 
-use crate::helpers::{MAPS, code_and_reason, maps};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps};
 use crate::hostile::send;
 use crate::sockets::serve;
 use bytes::Bytes;
@@ -82,7 +82,7 @@ const CASES: &[Case] = &[
 #[tokio::test]
 async fn invalid_requests_get_the_expected_code_and_reason() {
     let server = TestServer::start().await;
-    maps(&server, &["here"]).await;
+    create_config_maps(&server, &["here"]).await;
     let served = serve(&server).await;
     let mut failures = Vec::new();
     for (method, suffix, media, body, expected) in CASES {

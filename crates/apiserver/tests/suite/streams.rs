@@ -1,6 +1,6 @@
 //! Tests watches for browsers: over WebSocket, with the token in a subprotocol.
 
-use crate::helpers::{MAPS, maps};
+use crate::helpers::{MAPS, create_config_maps};
 use crate::sockets::{Served, serve};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -62,7 +62,7 @@ async fn event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String, Stri
 #[tokio::test]
 async fn a_watch_sends_each_event_as_a_message() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "b"]).await;
+    create_config_maps(&server, &["a", "b"]).await;
     let served = serve(&server).await;
     let protocol = format!("base64.binary.k8s.io, {}", token_protocol("admin"));
     let (code, selected_protocol, socket) =
@@ -73,7 +73,7 @@ async fn a_watch_sends_each_event_as_a_message() {
     assert_eq!(event(&mut socket).await, added("a"));
     assert_eq!(event(&mut socket).await, added("b"));
     socket.send(Message::text("ignored")).await.expect("sent");
-    maps(&server, &["c"]).await;
+    create_config_maps(&server, &["c"]).await;
     assert_eq!(event(&mut socket).await, added("c"));
     let shutdown = tokio::spawn(served.end());
     assert!(socket.next().await.expect("a close message").expect("a message").is_close());
@@ -84,7 +84,7 @@ async fn a_watch_sends_each_event_as_a_message() {
 #[tokio::test]
 async fn protobuf_events_are_binary_messages_without_a_length() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let served = serve(&server).await;
     let headers = [("authorization", "Bearer admin"), ("accept", "application/vnd.kubernetes.protobuf")];
     let (_, selected_protocol, socket) = open(&served, &format!("{MAPS}?watch=1"), &headers).await;

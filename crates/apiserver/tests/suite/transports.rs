@@ -1,6 +1,6 @@
 //! Tests that HTTP requests, the gRPC calls and watches of node agents, and in-process requests give the same results.
 
-use crate::custom_resources::{TABS, tab, world_with_tabs};
+use crate::custom_resources::{CRONTABS, server_with_crontabs, tab};
 use crate::helpers::MAPS;
 use crate::sockets::{Lines, Served, client, get, send_request, serve};
 use futures::StreamExt;
@@ -20,7 +20,7 @@ const EVENTS: &str = "/api/v1/namespaces/default/events";
 
 /// A server and its three kinds of clients.
 struct Clients {
-    world: TestServer,
+    test_server: TestServer,
     served: Served,
     node: NodeClient<Channel>,
     local: Arc<dyn Transport>,
@@ -73,11 +73,11 @@ fn json_of_event(event: &FeedEvent) -> Value {
 impl Clients {
     /// Starts a server with an object `a` of each stored kind.
     async fn start() -> Self {
-        let server = world_with_tabs().await;
+        let server = server_with_crontabs().await;
         let event = json!({"metadata": {"name": "a"}, "reason": "Test", "count": 1,
             "involvedObject": {"kind": "Pod", "namespace": "default", "name": "web"}});
         let initial_objects =
-            [(MAPS, objects::config_map("a", "x")), (TABS, tab("a", json!({"cronSpec": "*"}))), (EVENTS, event)];
+            [(MAPS, objects::config_map("a", "x")), (CRONTABS, tab("a", json!({"cronSpec": "*"}))), (EVENTS, event)];
         for (path, object) in initial_objects {
             let response = server.call("POST", path, &object).await;
             assert_eq!(response.code, 201, "{}", response.text());
@@ -86,7 +86,7 @@ impl Clients {
         let endpoint = Endpoint::from_shared(format!("http://{}", served.address)).expect("an endpoint");
         let node = NodeClient::new(endpoint.connect().await.expect("connected"));
         let local = server.admin();
-        Self { world: server, served, node, local }
+        Self { test_server: server, served, node, local }
     }
 
     /// Sends a GET request over HTTP and over gRPC, and returns the response, which must be the same.
@@ -186,7 +186,7 @@ async fn in_process_reads_fail_as_over_http_and_grpc() {
 #[tokio::test]
 async fn in_process_watches_match_http_and_grpc() {
     let clients = Clients::start().await;
-    for (resource, object) in [(config_maps(), MAPS), (crontabs(), TABS), (events(), EVENTS)] {
+    for (resource, object) in [(config_maps(), MAPS), (crontabs(), CRONTABS), (events(), EVENTS)] {
         let selection = in_namespace("default");
         let revision = clients.local.list(&resource, &selection).await.expect("a list").revision;
         let path = format!("{}?watch=true&resourceVersion={revision}", resource.path("default"));
@@ -196,7 +196,7 @@ async fn in_process_watches_match_http_and_grpc() {
         let mut feed = clients.subscribe(&resource, "default", revision).await;
 
         let labels = json!({"metadata": {"labels": {"a": "b"}}});
-        let patched = clients.world.call("PATCH", &format!("{object}/a"), &labels).await;
+        let patched = clients.test_server.call("PATCH", &format!("{object}/a"), &labels).await;
         assert_eq!(patched.code, 200, "{}", patched.text());
         let line = lines.next().await.expect("an event");
         let expected = without_type(line["object"].clone());

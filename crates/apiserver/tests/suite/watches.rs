@@ -1,6 +1,6 @@
 //! Tests watches through the in-process transport.
 
-use crate::helpers::{MAPS, code_and_reason, expire_changes, maps, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use kybern_api::error::{Reason, Status};
@@ -30,12 +30,12 @@ async fn next(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> Str
 #[tokio::test]
 async fn a_watch_continues_where_a_list_ended() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let client = server.admin();
     let selection = Selection { namespace: "default".into(), ..Selection::default() };
     let list = client.list(&config_maps(), &selection).await.expect("a list");
     assert_eq!(list.items.len(), 1);
-    maps(&server, &["b"]).await;
+    create_config_maps(&server, &["b"]).await;
     let mut watch = client.watch(&config_maps(), &selection, list.revision).await.expect("a watch");
     assert_eq!(next(&mut watch).await, "ADDED b");
     server.call("PATCH", &format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;
@@ -47,7 +47,7 @@ async fn a_watch_continues_where_a_list_ended() {
 #[tokio::test]
 async fn selectors_see_the_old_and_the_new_object() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let client = server.admin();
     let selection = Selection { labels: "on=yes".into(), ..Selection::default() };
     let list = client.list(&config_maps(), &selection).await.expect("a list");
@@ -72,7 +72,7 @@ async fn watch_from_a_compacted_revision_is_expired() {
     assert_eq!(next(&mut watch).await, format!("{:?}", Reason::Expired));
     assert_eq!(next(&mut watch).await, "end");
     let mut fresh = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
-    maps(&server, &["e"]).await;
+    create_config_maps(&server, &["e"]).await;
     assert_eq!(next(&mut fresh).await, "ADDED e");
 }
 
@@ -96,7 +96,7 @@ async fn bookmarks_report_the_revision_of_an_idle_watch() {
 #[tokio::test(start_paused = true)]
 async fn initial_events_for_a_future_revision_time_out() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
     let response = server.call("GET", &format!("{MAPS}?{query}&resourceVersion=1000000"), &no_body()).await;
     assert_eq!(code_and_reason(&response), "504 Timeout", "{}", response.text());
@@ -111,7 +111,7 @@ async fn every_event_comes_once_and_in_order() {
     let writer = server.clone();
     let writes = tokio::spawn(async move {
         for i in 0..600 {
-            maps(&writer, &[&format!("m{i:03}")]).await;
+            create_config_maps(&writer, &[&format!("m{i:03}")]).await;
         }
     });
     let mut last = list.revision;
@@ -132,7 +132,7 @@ async fn every_event_comes_once_and_in_order() {
 async fn a_second_server_sees_what_the_first_wrote() {
     let server = TestServer::start().await;
     let second = kybern_testkit::Builder::default().store(server.store.clone()).empty().start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     assert_eq!(second.call("GET", &format!("{MAPS}/a"), &no_body()).await.code, 200);
     let list = second.call("GET", MAPS, &no_body()).await.json();
     assert_eq!(crate::helpers::names(&list), ["a"]);

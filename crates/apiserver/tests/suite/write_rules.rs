@@ -1,6 +1,6 @@
 //! Tests Kubernetes' rules for writes: names in bodies, patches, apply and field ownership.
 
-use crate::helpers::{MAPS, code_and_reason, maps, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use serde_json::{Value, json};
@@ -120,7 +120,7 @@ async fn apply_rejects_unknown_fields_and_a_missing_name() {
 #[tokio::test]
 async fn a_body_has_to_name_the_object_that_it_changes() {
     let server = TestServer::start().await;
-    maps(&server, &["m"]).await;
+    create_config_maps(&server, &["m"]).await;
     server.call("POST", PODS, &objects::pod("p")).await;
     server.call("POST", DEPLOYMENTS, &objects::deployment("d", 3)).await;
     let unnamed = "was undeterminable: name must be provided";
@@ -224,7 +224,7 @@ async fn fields_set_by_the_server_have_no_owner() {
 #[tokio::test]
 async fn duplicate_fields_in_a_patch_cause_a_warning_or_an_error() {
     let server = TestServer::start().await;
-    maps(&server, &["m"]).await;
+    create_config_maps(&server, &["m"]).await;
     let body = r#"{"data":{"a":"1","a":"2"}}"#;
     let operations = r#"[{"op":"add","path":"/data/a","value":"1","value":"2"}]"#;
     let cases = [
@@ -334,7 +334,7 @@ async fn a_scale_is_checked_like_any_body() {
 #[tokio::test]
 async fn json_patch_replaces_missing_labels() {
     let server = TestServer::start().await;
-    maps(&server, &["m"]).await;
+    create_config_maps(&server, &["m"]).await;
     let operations = r#"[{"op":"replace","path":"/metadata/labels","value":{"x":"y"}}]"#;
     let patched = patch(&server, JSON_PATCH, &format!("{MAPS}/m"), operations).await;
     assert_eq!((patched.code, &patched.json()["metadata"]["labels"]), (200, &json!({"x": "y"})), "{}", patched.text());
@@ -359,7 +359,7 @@ async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
 #[tokio::test]
 async fn field_errors_of_a_patch_are_limited() {
     let server = TestServer::start().await;
-    maps(&server, &["m"]).await;
+    create_config_maps(&server, &["m"]).await;
     let unknown: Vec<String> = (0..500).map(|i| format!("\"x{i}\":1")).collect();
     let body = format!(r#"[{{"op":"add","path":"/data/a","value":"b",{}}}]"#, unknown.join(","));
     let response = patch(&server, JSON_PATCH, &format!("{MAPS}/m?fieldValidation=Strict"), body).await;
@@ -378,7 +378,7 @@ async fn an_empty_list_of_managed_fields_ends_tracking() {
     ];
     let path = format!("{MAPS}/a");
     for (media, body) in cases {
-        maps(&server, &["a"]).await;
+        create_config_maps(&server, &["a"]).await;
         let response = match media {
             "" => server.call("PUT", &path, &body).await,
             _ => patch(&server, media, &path, &body).await,

@@ -1,6 +1,6 @@
 //! Tests creating, updating and deleting objects.
 
-use crate::helpers::{MAPS, code_and_reason, maps, no_body};
+use crate::helpers::{MAPS, code_and_reason, create_config_maps, no_body};
 use kybern_testkit::{TestResponse, TestServer, objects};
 use serde_json::json;
 
@@ -70,13 +70,13 @@ async fn finalizers_hold_a_deletion_until_they_are_gone() {
 async fn propagation_policies_become_finalizers() {
     let server = TestServer::start().await;
     for (policy, finalizer) in [("Foreground", "foregroundDeletion"), ("Orphan", "orphan")] {
-        maps(&server, &["p"]).await;
+        create_config_maps(&server, &["p"]).await;
         let path = format!("{MAPS}/p");
         let terminating = server.call("DELETE", &format!("{path}?propagationPolicy={policy}"), &no_body()).await.json();
         assert_eq!(terminating["metadata"]["finalizers"], json!([finalizer]), "{policy}");
         server.call("PATCH", &path, &json!({"metadata": {"finalizers": null}})).await;
     }
-    maps(&server, &["p"]).await;
+    create_config_maps(&server, &["p"]).await;
     let body = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": "Background"});
     assert_eq!(server.call("DELETE", &format!("{MAPS}/p"), &body).await.json()["status"], "Success");
 }
@@ -87,7 +87,7 @@ async fn pending_deletion_returns_202_only_with_orphan_dependents_false() {
     let mut body = objects::config_map("held", "x");
     body["metadata"]["finalizers"] = json!(["example.org/hold"]);
     server.call("POST", MAPS, &body).await;
-    maps(&server, &["free"]).await;
+    create_config_maps(&server, &["free"]).await;
     for (request, code) in [("held", 200), ("held?orphanDependents=false", 202), ("free?orphanDependents=false", 200)] {
         assert_eq!(server.call("DELETE", &format!("{MAPS}/{request}"), &no_body()).await.code, code, "{request}");
     }
@@ -96,7 +96,7 @@ async fn pending_deletion_returns_202_only_with_orphan_dependents_false() {
 #[tokio::test]
 async fn update_must_match_the_name_and_namespace_in_the_url() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let cases = [
         (json!({"name": "b", "namespace": "c"}), "the name of the object (b) does not match the name on the URL (a)"),
         (
@@ -113,7 +113,7 @@ async fn update_must_match_the_name_and_namespace_in_the_url() {
 #[tokio::test]
 async fn preconditions_protect_a_deletion() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let path = format!("{MAPS}/a");
     for preconditions in [json!({"uid": "other"}), json!({"resourceVersion": "1"})] {
         let body = json!({"preconditions": preconditions});
@@ -132,7 +132,7 @@ async fn a_dry_run_changes_nothing() {
     assert!(created.json()["metadata"].get("resourceVersion").is_none());
     assert_eq!(code_and_reason(&server.call("GET", &format!("{MAPS}/dry"), &no_body()).await), "404 NotFound");
 
-    maps(&server, &["kept"]).await;
+    create_config_maps(&server, &["kept"]).await;
     let path = format!("{MAPS}/kept");
     let before = server.call("GET", &path, &no_body()).await.json();
     let patched = server.call("PATCH", &format!("{path}?dryRun=All"), &json!({"data": {"key": "9"}})).await.json();
@@ -191,7 +191,7 @@ async fn a_pod_is_bound_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
 async fn concurrent_patches_are_all_applied() {
     let server = TestServer::start().await;
-    maps(&server, &["shared"]).await;
+    create_config_maps(&server, &["shared"]).await;
     let path = format!("{MAPS}/shared");
     let patches = (0..16).map(|i| {
         let (server, path) = (server.clone(), path.clone());
@@ -210,7 +210,7 @@ async fn concurrent_patches_are_all_applied() {
 #[tokio::test]
 async fn patch_with_a_resource_version_is_conditional() {
     let server = TestServer::start().await;
-    maps(&server, &["a"]).await;
+    create_config_maps(&server, &["a"]).await;
     let path = format!("{MAPS}/a");
     let first = server.call("GET", &path, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
     let patch = |value: &str| json!({"metadata": {"resourceVersion": first}, "data": {"key": value}});
@@ -222,7 +222,7 @@ async fn patch_with_a_resource_version_is_conditional() {
 #[tokio::test]
 async fn collections_are_deleted_by_selector() {
     let server = TestServer::start().await;
-    maps(&server, &["a", "b"]).await;
+    create_config_maps(&server, &["a", "b"]).await;
     server.call("PATCH", &format!("{MAPS}/a"), &json!({"metadata": {"labels": {"go": "yes"}}})).await;
     let deleted = server.call("DELETE", &format!("{MAPS}?labelSelector=go%3Dyes"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());

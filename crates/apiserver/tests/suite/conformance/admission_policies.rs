@@ -40,7 +40,7 @@ async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected
         if reply.code == 201 {
             return Err(reply.json);
         }
-        assert_eq!(reply.verdict(), "422 Invalid", "{}", reply.json);
+        assert_eq!(reply.code_and_reason(), "422 Invalid", "{}", reply.json);
         assert!(reply.message().ends_with(expected), "{}", reply.message());
         Ok(())
     })

@@ -28,7 +28,7 @@ fn a_definition_is_created_and_deleted() {
             if reply.code == 404 { Ok(()) } else { Err(reply.json) }
         })
         .await;
-        assert_eq!(cluster.get(&path).await.verdict(), "404 NotFound");
+        assert_eq!(cluster.get(&path).await.code_and_reason(), "404 NotFound");
     });
 }
 

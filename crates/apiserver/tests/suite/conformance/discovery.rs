@@ -108,6 +108,6 @@ fn review_cannot_be_returned_as_a_table() {
         let review = json!({"spec": {"resourceAttributes": {"verb": "list", "resource": "pods"}}});
         create(cluster, path, &review).await;
         let response = cluster.post_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io", &review).await;
-        assert_eq!(response.verdict(), "406 NotAcceptable", "{}", response.json);
+        assert_eq!(response.code_and_reason(), "406 NotAcceptable", "{}", response.json);
     });
 }

@@ -13,7 +13,7 @@ async fn deployment_error(cluster: &TestCluster, name: &str, text: &str, replace
     assert!(deployment.contains(text), "{deployment}");
     let response =
         cluster.request("POST", DEPLOYMENTS, "application/json", deployment.replacen(text, replacement, 1)).await;
-    assert_eq!(response.verdict(), "400 BadRequest");
+    assert_eq!(response.code_and_reason(), "400 BadRequest");
     response.message().to_owned()
 }
 
@@ -112,7 +112,7 @@ fn duplicate_fields_of_a_custom_resource_are_refused_with_their_line() {
         let head = format!("apiVersion: {GROUP}/v1\nkind: Test-Thing\nmetadata:\n  name: a\n");
         let config = format!("{head}spec:\n  first: 1\n  foo: foo1\n  second: 2\n  foo: foo2\n");
         let response = apply(cluster, GROUP, config).await;
-        assert_eq!(response.verdict(), "400 BadRequest", "{}", response.json);
+        assert_eq!(response.code_and_reason(), "400 BadRequest", "{}", response.json);
         assert!(response.message().contains(r#"line 9: key "foo" already set in map"#), "{}", response.message());
     });
 }

@@ -57,7 +57,7 @@ enum ResponseKind {
 }
 
 struct Fixture {
-    world: TestServer,
+    test_server: TestServer,
     external_server: Arc<ExternalServer>,
     issuer: Issuer,
     now: i64,
@@ -89,7 +89,7 @@ impl Fixture {
         };
         let server = Builder::default().admission(enable_plugin).start().await;
         Self {
-            world: server,
+            test_server: server,
             external_server,
             issuer,
             now: START.parse::<jiff::Timestamp>().expect("a time").as_second(),
@@ -132,9 +132,9 @@ impl Fixture {
                 let mut pod = objects::pod("a");
                 pod["spec"]["containers"][0]["image"] = format!("i{number}").into();
                 let path = "/api/v1/namespaces/default/pods?dryRun=All";
-                let body = self.world.call("POST", path, &pod).await;
-                assert!(matches!(body.code, 201 | 403), "{}", body.text());
-                body.json()["message"].to_string().replace('"', "")
+                let response = self.test_server.call("POST", path, &pod).await;
+                assert!(matches!(response.code, 201 | 403), "{}", response.text());
+                response.json()["message"].to_string().replace('"', "")
             }
         }
     }
@@ -150,13 +150,13 @@ impl Fixture {
         }
         let claims = if response_kind == ResponseKind::Claims { tree.clone() } else { self.issuer.claims("jane") };
         let client_for = |_: &str| Ok::<_, String>(self.external_server.clone() as Arc<dyn HttpClient>);
-        let oidc = OidcAuthenticator::new(self.issuer.believed(""), client_for).expect("an authenticator");
+        let oidc = OidcAuthenticator::new(self.issuer.authentication_config(""), client_for).expect("an authenticator");
         self.authenticate(&oidc, &self.issuer.sign(&claims)).await
     }
 
     async fn authenticate(&self, authenticator: &dyn Authenticator, token: &str) -> String {
         let credentials = Credentials { bearer: Some(token), now: self.now, path: "/api", ..Credentials::default() };
-        let objects = self.world.server.lister();
+        let objects = self.test_server.server.lister();
         if authenticator.authenticate(&credentials, objects.as_ref()) == AuthOutcome::Pending {
             authenticator.resolve_pending(&credentials, objects.as_ref()).await;
         }
@@ -178,7 +178,7 @@ impl Fixture {
         let authorizer = UnionAuthorizer::with(vec![AuthorizerKind::Webhook(webhook)]);
         let user = UserInfo { name: "jane".into(), ..UserInfo::default() };
         let attributes = Attributes { user, verb: "get".into(), path: "/x".into(), ..Attributes::default() };
-        let objects = self.world.server.lister();
+        let objects = self.test_server.server.lister();
         assert_eq!(authorizer.authorize(&attributes, objects.as_ref()), Decision::Pending);
         authorizer.resolve_pending(&attributes, objects.as_ref()).await;
         let decision = authorizer.authorize(&attributes, objects.as_ref());
@@ -204,12 +204,12 @@ async fn external_responses_always_lead_to_a_decision() {
             mutate::bytes(&mut bytes, other.to_string().as_bytes(), &mut run.random);
         }
         number += 1;
-        let body = {
+        let outcome = {
             let _guard = ExecutionGuard::new("an external response", &bytes);
             fixture.decide(response_kind, &tree, &bytes, number).await
         };
         let kind = char::from(b'a' + response_kind as u8);
-        run.learn((response_kind, tree), &format!("{kind}: {body}"));
+        run.learn((response_kind, tree), &format!("{kind}: {outcome}"));
     }
     run.report("answers", 20);
 }

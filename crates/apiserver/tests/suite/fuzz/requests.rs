@@ -2,7 +2,7 @@
 //! responds in time, every error is a Status, and the server keeps running.
 
 use super::{Input, run};
-use crate::helpers::{MAPS, maps, no_body};
+use crate::helpers::{MAPS, create_config_maps, no_body};
 use crate::sockets::serve;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -185,7 +185,7 @@ fn check_response(code: u16, body: &[u8], method: &str, headers: &http::HeaderMa
 #[tokio::test(start_paused = true)]
 async fn arbitrary_requests_get_a_valid_response() {
     let test_server = TestServer::start().await;
-    maps(&test_server, &["here", "a"]).await;
+    create_config_maps(&test_server, &["here", "a"]).await;
     test_server.call("POST", "/api/v1/namespaces/default/pods", &objects::pod("a")).await;
     let mut run = run(SHORT_RUN_REQUESTS);
     while run.should_continue() {

@@ -36,7 +36,7 @@ pub struct Reply {
 
 impl Reply {
     /// Returns the status code and the reason, such as `404 NotFound`.
-    pub fn verdict(&self) -> String {
+    pub fn code_and_reason(&self) -> String {
         format!("{} {}", self.code, self.json["reason"].as_str().unwrap_or_default()).trim_end().to_owned()
     }
     pub fn revision(&self) -> u64 {
@@ -53,7 +53,7 @@ impl Reply {
 
 /// Three servers of one cluster.
 pub struct Servers {
-    pub worlds: Vec<TestServer>,
+    pub test_servers: Vec<TestServer>,
     served: Vec<Served>,
     pub certificates: Arc<ClusterCertificates>,
     /// Dropped last, because the servers use its stores.
@@ -94,19 +94,19 @@ impl TestCluster {
         has_front_proxy: bool,
     ) -> Self {
         let certificates = Arc::new(ClusterCertificates::create());
-        let mut worlds = Vec::new();
+        let mut test_servers = Vec::new();
         for store in stores {
             let front_proxy = has_front_proxy.then(|| certificates.front_proxy.clone());
             let builder = Builder::default().store(store).configure(|config| config.front_proxy = front_proxy);
-            worlds.push(if worlds.is_empty() { builder } else { builder.empty() }.start().await);
+            test_servers.push(if test_servers.is_empty() { builder } else { builder.empty() }.start().await);
         }
         let (mut served, tls) = (Vec::new(), certificates.api_server());
-        for server in &worlds {
+        for server in &test_servers {
             served.push(serve_with(server, Some(tls.clone())).await);
         }
         let tls = tls_config(certificates.server_ca().as_bytes(), None).expect("a CA");
         let client = Client::builder(TokioExecutor::new()).build(Connector::new(tls));
-        let servers = Arc::new(Servers { worlds, served, certificates, _members: members });
+        let servers = Arc::new(Servers { test_servers, served, certificates, _members: members });
         Self { servers, client, next_server: AtomicUsize::new(0) }
     }
 
@@ -179,7 +179,7 @@ impl TestCluster {
     }
 
     /// Creates config maps, and returns the revision of the last one.
-    pub async fn maps(&self, names: &[&str]) -> u64 {
+    pub async fn create_config_maps(&self, names: &[&str]) -> u64 {
         let mut revision = 0;
         for name in names {
             let reply = self.post(MAPS, &objects::config_map(name, "x")).await;
@@ -190,8 +190,8 @@ impl TestCluster {
     }
 
     /// Advances the clock, so that old revisions expire.
-    pub async fn later(&self, time: Duration) {
-        for server in &self.servers.worlds {
+    pub async fn advance_clock(&self, time: Duration) {
+        for server in &self.servers.test_servers {
             // A consistent list ensures that the caches contain all earlier writes.
             assert_eq!(server.call("GET", MAPS, &no_body()).await.code, 200);
             server.clock.advance(time);

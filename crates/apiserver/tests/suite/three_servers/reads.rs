@@ -12,7 +12,7 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
     for cluster in TestCluster::both().await {
         for round in 0..6 {
             let name = format!("m{round}");
-            let written = cluster.maps(&[&name]).await;
+            let written = cluster.create_config_maps(&[&name]).await;
             let path = format!("{MAPS}/{name}");
             let read = cluster.get(&path).await;
             assert_eq!((read.code, read.revision()), (200, written), "unset means latest");
@@ -21,7 +21,7 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
             assert!(any.code == 200 || any.code == 404, "{}", any.json);
             assert_eq!(cluster.get(&format!("{path}?resourceVersion=")).await.code, 200, "empty is unset");
         }
-        assert_eq!(cluster.get(&format!("{MAPS}/m0?resourceVersion=x")).await.verdict(), "400 BadRequest");
+        assert_eq!(cluster.get(&format!("{MAPS}/m0?resourceVersion=x")).await.code_and_reason(), "400 BadRequest");
         cluster.end().await;
     }
 }
@@ -29,7 +29,7 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
 #[tokio::test]
 async fn too_large_resource_version_is_reported_with_its_cause() {
     let cluster = TestCluster::start().await;
-    let newest = cluster.maps(&["a"]).await;
+    let newest = cluster.create_config_maps(&["a"]).await;
     let future_revision = newest + 1_000;
     // Each request waits three seconds, so they are sent concurrently, one to each server.
     let (get, list) =
@@ -37,7 +37,7 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
     let exact = format!("{list}&resourceVersionMatch=Exact");
     let replies = tokio::join!(cluster.get(&get), cluster.get(&list), cluster.get(&exact));
     for reply in [replies.0, replies.1, replies.2] {
-        assert_eq!(reply.verdict(), "504 Timeout", "{}", reply.json);
+        assert_eq!(reply.code_and_reason(), "504 Timeout", "{}", reply.json);
         let text = format!("Timeout: Too large resource version: {future_revision}, current: ");
         let current = reply.message().strip_prefix(&text).and_then(|n| n.parse::<u64>().ok());
         assert!(current.is_some_and(|n| (newest..future_revision).contains(&n)), "{}", reply.message());
@@ -51,12 +51,12 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
 #[tokio::test]
 async fn list_waits_for_a_future_revision() {
     for cluster in TestCluster::both().await {
-        let future_revision = cluster.maps(&["a"]).await + 5;
+        let future_revision = cluster.create_config_maps(&["a"]).await + 5;
         let path = format!("{MAPS}?resourceVersion={future_revision}");
         let (list, ()) = tokio::join!(cluster.get(&path), async {
             tokio::time::sleep(Duration::from_millis(50)).await;
             for round in 0..5 {
-                cluster.maps(&[&format!("b{round}")]).await;
+                cluster.create_config_maps(&[&format!("b{round}")]).await;
             }
         });
         assert_eq!(list.code, 200, "{}", list.json);
@@ -69,8 +69,8 @@ async fn list_waits_for_a_future_revision() {
 #[tokio::test]
 async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
     for cluster in TestCluster::both().await {
-        let old = cluster.maps(&["a"]).await;
-        let new = cluster.maps(&["b", "c"]).await;
+        let old = cluster.create_config_maps(&["a"]).await;
+        let new = cluster.create_config_maps(&["b", "c"]).await;
         let page = cluster.get(&format!("{MAPS}?limit=1")).await;
         let next = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
         // The servers write too, so the newest revision may be higher than the last ConfigMap's.
@@ -125,7 +125,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
 async fn pages_come_from_any_server_at_one_revision() {
     for cluster in TestCluster::both().await {
         let all = ["a", "b", "c", "d", "e", "f", "g"];
-        cluster.maps(&all).await;
+        cluster.create_config_maps(&all).await;
         let mut revision = None;
         let (mut query, mut listed_names, mut remaining_count) = ("limit=2".to_owned(), Vec::new(), all.len());
         loop {
@@ -144,7 +144,7 @@ async fn pages_come_from_any_server_at_one_revision() {
             query = format!("limit=2&continue={next}");
             // Changes made between requests do not appear in later pages.
             cluster.delete(&format!("{MAPS}/{}", all[all.len() - 1 - remaining_count % 2]), &super::no_body()).await;
-            cluster.maps(&[&format!("aa{remaining_count}")]).await;
+            cluster.create_config_maps(&[&format!("aa{remaining_count}")]).await;
         }
         assert_eq!(listed_names, all);
         let selected = cluster.get(&format!("{MAPS}?limit=1&labelSelector=!none")).await;
@@ -159,19 +159,19 @@ async fn pages_come_from_any_server_at_one_revision() {
 #[tokio::test]
 async fn compacted_revision_is_expired_and_paging_continues_at_the_newest() {
     let cluster = TestCluster::start().await;
-    let old = cluster.maps(&["a", "b", "c"]).await;
+    let old = cluster.create_config_maps(&["a", "b", "c"]).await;
     let page = cluster.get(&format!("{MAPS}?limit=1")).await;
     let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
     for name in ["d", "e", "f"] {
-        cluster.later(EXPIRY_TIME).await;
-        cluster.maps(&[name]).await;
+        cluster.advance_clock(EXPIRY_TIME).await;
+        cluster.create_config_maps(&[name]).await;
     }
-    cluster.later(EXPIRY_TIME).await;
+    cluster.advance_clock(EXPIRY_TIME).await;
     let exact = cluster.get(&format!("{MAPS}?resourceVersion={old}&resourceVersionMatch=Exact")).await;
-    assert_eq!(exact.verdict(), "410 Expired");
+    assert_eq!(exact.code_and_reason(), "410 Expired");
     assert_eq!(exact.message(), "The resourceVersion for the provided list is too old.");
     let expired = cluster.get(&format!("{MAPS}?limit=2&continue={token}")).await;
-    assert_eq!(expired.verdict(), "410 Expired");
+    assert_eq!(expired.code_and_reason(), "410 Expired");
     let fresh = expired.json["metadata"]["continue"].as_str().expect("a new continue token").to_owned();
     let second = cluster.get(&format!("{MAPS}?limit=2&continue={fresh}")).await;
     assert_eq!(names(&second.json), ["b", "c"]);

@@ -13,8 +13,8 @@ fn describe(event: &Value) -> String {
 #[tokio::test]
 async fn watch_starts_at_its_resource_version() {
     let cluster = TestCluster::start().await;
-    let first = cluster.maps(&["a"]).await;
-    cluster.maps(&["b"]).await;
+    let first = cluster.create_config_maps(&["a"]).await;
+    cluster.create_config_maps(&["b"]).await;
     let latest = cluster.get(MAPS).await.revision();
     let cases = [
         ("".to_owned(), vec!["ADDED a", "ADDED b"]),
@@ -30,7 +30,7 @@ async fn watch_starts_at_its_resource_version() {
     for (query, initial_events) in &cases {
         streams.push((cluster.watch(&format!("{MAPS}?watch=1{query}")).await, initial_events.clone()));
     }
-    cluster.maps(&["c"]).await;
+    cluster.create_config_maps(&["c"]).await;
     for (mut lines, mut expected_events) in streams {
         expected_events.push("ADDED c");
         for expected in expected_events {
@@ -38,19 +38,19 @@ async fn watch_starts_at_its_resource_version() {
         }
     }
     let response = cluster.get(&format!("{MAPS}?watch=1&resourceVersion=x")).await;
-    assert_eq!(response.verdict(), "422 Invalid", "unlike a list, which returns 400");
+    assert_eq!(response.code_and_reason(), "422 Invalid", "unlike a list, which returns 400");
     cluster.end().await;
 }
 
 #[tokio::test]
 async fn watch_from_a_future_revision_skips_earlier_events() {
     let cluster = TestCluster::start().await;
-    let revision_now = cluster.maps(&["a"]).await;
+    let revision_now = cluster.create_config_maps(&["a"]).await;
     let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={}", revision_now + 5)).await;
     let mut first = None;
     for name in ["b", "c", "d", "e", "f", "g", "h"] {
         // The servers write too, so the test cannot predict which write is the first after the watch's revision.
-        let revision = cluster.maps(&[name]).await;
+        let revision = cluster.create_config_maps(&[name]).await;
         first = first.or((revision > revision_now + 5).then_some(name));
     }
     let first = first.expect("seven writes pass the watch's revision");
@@ -69,7 +69,7 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
         let mut expected_events = Vec::new();
         for round in 0..20 {
             let name = format!("m{round}");
-            expected_events.push(("ADDED", cluster.maps(&[&name]).await));
+            expected_events.push(("ADDED", cluster.create_config_maps(&[&name]).await));
             let changed = cluster.merge(&format!("{MAPS}/{name}"), &json!({"data": {"key": round.to_string()}})).await;
             expected_events.push(("MODIFIED", changed.revision()));
             if round % 3 == 0 {
@@ -95,7 +95,7 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
 #[tokio::test]
 async fn selector_turns_label_changes_into_added_and_deleted_events() {
     for cluster in TestCluster::both().await {
-        let from = cluster.maps(&["a"]).await;
+        let from = cluster.create_config_maps(&["a"]).await;
         let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={from}&labelSelector=app%3Dweb")).await;
         let label = |value: &str| json!({"metadata": {"labels": {"app": value}}});
         let path = format!("{MAPS}/a");
@@ -120,7 +120,7 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
 #[tokio::test]
 async fn initial_events_end_with_a_bookmark() {
     for cluster in TestCluster::both().await {
-        let newest = cluster.maps(&["a", "b"]).await;
+        let newest = cluster.create_config_maps(&["a", "b"]).await;
         let base = format!("{MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
         for rv in [String::new(), "&resourceVersion=".into(), format!("&resourceVersion={newest}")] {
             let mut lines = cluster.watch(&format!("{base}&allowWatchBookmarks=true{rv}")).await;
@@ -136,7 +136,7 @@ async fn initial_events_end_with_a_bookmark() {
         // Receives only new events.
         let mut lines =
             cluster.watch(&format!("{MAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
-        cluster.maps(&["c"]).await;
+        cluster.create_config_maps(&["c"]).await;
         assert_eq!(describe(&lines.next().await.expect("an event")), "ADDED c");
         for invalid_query in [
             "sendInitialEvents=true",
@@ -145,7 +145,7 @@ async fn initial_events_end_with_a_bookmark() {
             "resourceVersionMatch=NotOlderThan&resourceVersion=1",
         ] {
             let response = cluster.get(&format!("{MAPS}?watch=1&{invalid_query}")).await;
-            assert_eq!(response.verdict(), "422 Invalid", "{invalid_query}");
+            assert_eq!(response.code_and_reason(), "422 Invalid", "{invalid_query}");
         }
         cluster.end().await;
     }
@@ -154,7 +154,7 @@ async fn initial_events_end_with_a_bookmark() {
 #[tokio::test]
 async fn watch_ends_at_its_timeout_with_a_bookmark() {
     let cluster = TestCluster::start().await;
-    let newest = cluster.maps(&["a"]).await;
+    let newest = cluster.create_config_maps(&["a"]).await;
     let query = format!("watch=1&resourceVersion={newest}&allowWatchBookmarks=true&timeoutSeconds=3");
     let start = tokio::time::Instant::now();
     let (mut with_bookmarks, mut without_bookmarks) = (
@@ -178,12 +178,12 @@ async fn watch_ends_at_its_timeout_with_a_bookmark() {
 #[tokio::test]
 async fn expired_revision_is_reported_as_an_error_event() {
     let cluster = TestCluster::start().await;
-    let old = cluster.maps(&["a"]).await;
+    let old = cluster.create_config_maps(&["a"]).await;
     for name in ["b", "c", "d"] {
-        cluster.later(Duration::from_secs(600)).await;
-        cluster.maps(&[name]).await;
+        cluster.advance_clock(Duration::from_secs(600)).await;
+        cluster.create_config_maps(&[name]).await;
     }
-    cluster.later(Duration::from_secs(600)).await;
+    cluster.advance_clock(Duration::from_secs(600)).await;
     for _ in 0..3 {
         let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={old}")).await;
         let error = lines.next().await.expect("an error event");
@@ -200,7 +200,7 @@ async fn expired_revision_is_reported_as_an_error_event() {
 #[tokio::test]
 async fn one_object_is_watched_by_its_name() {
     let cluster = TestCluster::start().await;
-    let from = cluster.maps(&["a", "b"]).await;
+    let from = cluster.create_config_maps(&["a", "b"]).await;
     let query = format!("watch=1&resourceVersion={from}&fieldSelector=metadata.name%3Db");
     let mut lines = cluster.watch(&format!("{MAPS}?{query}")).await;
     cluster.merge(&format!("{MAPS}/a"), &json!({"data": {"key": "2"}})).await;

@@ -12,7 +12,7 @@ const APPLY: &str = "application/apply-patch+yaml";
 async fn writes_without_changes_are_skipped() {
     for cluster in TestCluster::both().await {
         let path = format!("{MAPS}/a");
-        let revision = cluster.maps(&["a"]).await;
+        let revision = cluster.create_config_maps(&["a"]).await;
         let mut lines = cluster.watch(&format!("{MAPS}?watch=1&resourceVersion={revision}")).await;
         let stored = cluster.get(&path).await.json;
         assert_eq!(cluster.put(&path, &stored).await.revision(), revision);
@@ -44,12 +44,12 @@ async fn writes_without_changes_are_skipped() {
 async fn stale_update_conflicts_and_unconditional_update_does_not() {
     for cluster in TestCluster::both().await {
         let path = format!("{MAPS}/a");
-        let old = cluster.maps(&["a"]).await;
+        let old = cluster.create_config_maps(&["a"]).await;
         cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
         let mut stale = objects::config_map("a", "3");
         stale["metadata"]["resourceVersion"] = old.to_string().into();
         for response in [cluster.put(&path, &stale).await, cluster.merge(&path, &stale).await] {
-            assert_eq!(response.verdict(), "409 Conflict");
+            assert_eq!(response.code_and_reason(), "409 Conflict");
             let text = "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your changes to the latest version and try again";
             assert_eq!(response.message(), text);
         }
@@ -57,7 +57,7 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
         let mut other = objects::config_map("a", "5");
         other["metadata"]["uid"] = "other".into();
         let response = cluster.put(&path, &other).await;
-        assert_eq!(response.verdict(), "409 Conflict");
+        assert_eq!(response.code_and_reason(), "409 Conflict");
         assert!(response.message().contains("Precondition failed: UID in precondition: other, UID in object meta: "));
         let mut with_revision = objects::config_map("b", "1");
         with_revision["metadata"]["resourceVersion"] = "5".into();
@@ -70,7 +70,7 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
         let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
         assert_eq!(cluster.post(leases, &lease).await.code, 201);
         let unconditional = cluster.put(&format!("{leases}/l"), &lease).await;
-        assert_eq!(unconditional.verdict(), "422 Invalid");
+        assert_eq!(unconditional.code_and_reason(), "422 Invalid");
         assert!(
             unconditional.message().contains("metadata.resourceVersion: Invalid value"),
             "{}",
@@ -85,7 +85,7 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
 async fn delete_checks_its_preconditions() {
     for cluster in TestCluster::both().await {
         let path = format!("{MAPS}/a");
-        let old = cluster.maps(&["a"]).await;
+        let old = cluster.create_config_maps(&["a"]).await;
         let uid = cluster.get(&path).await.json["metadata"]["uid"].clone();
         cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
         for (preconditions, message_part) in [
@@ -93,15 +93,15 @@ async fn delete_checks_its_preconditions() {
             (json!({"resourceVersion": old.to_string()}), "ResourceVersion in precondition: "),
         ] {
             let response = cluster.delete(&path, &json!({"preconditions": preconditions})).await;
-            assert_eq!(response.verdict(), "409 Conflict");
+            assert_eq!(response.code_and_reason(), "409 Conflict");
             assert!(response.message().contains(message_part), "{}", response.message());
         }
         let revision = cluster.get(&path).await.revision().to_string();
         let deleted = cluster.delete(&path, &json!({"preconditions": {"uid": uid, "resourceVersion": revision}})).await;
         assert_eq!((deleted.code, &deleted.json["status"]), (200, &json!("Success")));
         assert_eq!(deleted.json["details"], json!({"name": "a", "kind": "configmaps", "uid": uid}));
-        assert_eq!(cluster.get(&path).await.verdict(), "404 NotFound");
-        assert_eq!(cluster.delete(&path, &no_body()).await.verdict(), "404 NotFound");
+        assert_eq!(cluster.get(&path).await.code_and_reason(), "404 NotFound");
+        assert_eq!(cluster.delete(&path, &no_body()).await.code_and_reason(), "404 NotFound");
         cluster.end().await;
     }
 }
@@ -115,9 +115,9 @@ async fn dry_run_returns_the_result_and_stores_nothing() {
         assert!(metadata["uid"].is_string() && metadata["creationTimestamp"].is_string(), "{metadata}");
         assert!(metadata["resourceVersion"].is_null());
         for _ in 0..3 {
-            assert_eq!(cluster.get(&format!("{MAPS}/dry")).await.verdict(), "404 NotFound");
+            assert_eq!(cluster.get(&format!("{MAPS}/dry")).await.code_and_reason(), "404 NotFound");
         }
-        let revision = cluster.maps(&["kept"]).await;
+        let revision = cluster.create_config_maps(&["kept"]).await;
         let path = format!("{MAPS}/kept");
         let dry = format!("{path}?dryRun=All");
         assert_eq!(cluster.put(&dry, &objects::config_map("kept", "2")).await.json["data"]["key"], "2");
@@ -135,7 +135,10 @@ async fn dry_run_returns_the_result_and_stores_nothing() {
         assert_eq!(list.json["items"][0]["metadata"]["resourceVersion"], revision.to_string());
         for invalid_query in ["dryRun=Some", "dryRun=All&dryRun=None"] {
             assert_eq!(
-                cluster.post(&format!("{MAPS}?{invalid_query}"), &objects::config_map("x", "1")).await.verdict(),
+                cluster
+                    .post(&format!("{MAPS}?{invalid_query}"), &objects::config_map("x", "1"))
+                    .await
+                    .code_and_reason(),
                 "422 Invalid"
             );
         }
@@ -171,16 +174,16 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
         assert_eq!(warnings, expected, "{query}");
     }
     let strict = cluster.request("POST", &format!("{MAPS}?fieldValidation=Strict"), json, body("strict")).await;
-    assert_eq!(strict.verdict(), "400 BadRequest");
+    assert_eq!(strict.code_and_reason(), "400 BadRequest");
     for part in [r#"strict decoding error: "#, r#"unknown field "dta""#, r#"duplicate field "data.a""#] {
         assert!(strict.message().contains(part), "{}", strict.message());
     }
     assert_eq!(cluster.get(&format!("{MAPS}/strict")).await.code, 404);
     let path = format!("{MAPS}/quiet?fieldValidation=Strict");
     let put = cluster.request("PUT", &path, json, body("quiet")).await;
-    assert_eq!(put.verdict(), "400 BadRequest");
+    assert_eq!(put.code_and_reason(), "400 BadRequest");
     let patch = cluster.merge(&path, &json!({"dta": {}})).await;
-    assert_eq!(patch.verdict(), "422 Invalid");
+    assert_eq!(patch.code_and_reason(), "422 Invalid");
     assert_eq!(patch.json["details"]["causes"][0]["field"], "patch");
     let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: quiet}, dta: {}}";
     let applied = cluster.request("PATCH", &format!("{path}&fieldManager=me"), APPLY, apply).await;
@@ -188,10 +191,10 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     assert!(applied.message().ends_with(".dta: field not declared in schema"), "{}", applied.message());
     let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: quiet}, data: {a: one, a: two}}";
     let applied = cluster.request("PATCH", &format!("{path}&fieldManager=me"), APPLY, apply).await;
-    assert_eq!(applied.verdict(), "400 BadRequest");
+    assert_eq!(applied.code_and_reason(), "400 BadRequest");
     assert!(applied.message().contains("error strict decoding"), "{}", applied.message());
     assert_eq!(
-        cluster.request("POST", &format!("{MAPS}?fieldValidation=Harsh"), json, body("x")).await.verdict(),
+        cluster.request("POST", &format!("{MAPS}?fieldValidation=Harsh"), json, body("x")).await.code_and_reason(),
         "422 Invalid"
     );
     cluster.end().await;
@@ -208,7 +211,7 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
         assert_eq!((lingering.code, &lingering.json["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(0)));
         let finalizer_added =
             cluster.merge(&path, &json!({"metadata": {"finalizers": ["example.com/hold", "example.com/more"]}})).await;
-        assert_eq!(finalizer_added.verdict(), "422 Invalid", "no finalizer can be added now");
+        assert_eq!(finalizer_added.code_and_reason(), "422 Invalid", "no finalizer can be added now");
         assert_eq!(cluster.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.code, 200);
         assert_eq!(cluster.merge(&path, &json!({"metadata": {"finalizers": null}})).await.code, 200);
         assert_eq!(cluster.get(&path).await.code, 404);
@@ -234,12 +237,12 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
 #[tokio::test]
 async fn collection_delete_applies_the_selector() {
     let cluster = TestCluster::start().await;
-    cluster.maps(&["a", "b", "c"]).await;
+    cluster.create_config_maps(&["a", "b", "c"]).await;
     cluster.merge(&format!("{MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
     let deleted = cluster.delete(&format!("{MAPS}?labelSelector=app%3Dweb"), &no_body()).await;
     assert_eq!((deleted.code, names(&deleted.json)), (200, vec!["b".to_owned()]));
     assert_eq!(names(&cluster.get(MAPS).await.json), ["a", "c"]);
-    assert_eq!(cluster.delete("/api/v1/namespaces", &no_body()).await.verdict(), "405 MethodNotAllowed");
+    assert_eq!(cluster.delete("/api/v1/namespaces", &no_body()).await.code_and_reason(), "405 MethodNotAllowed");
     cluster.end().await;
 }
 
@@ -258,7 +261,7 @@ async fn names_are_generated_and_put_creates_only_some_kinds() {
     }
     assert_eq!(seen.len(), 6);
     let duplicate = cluster.post(MAPS, &json!({"metadata": {"name": seen.first()}})).await;
-    assert_eq!(duplicate.verdict(), "409 AlreadyExists");
+    assert_eq!(duplicate.code_and_reason(), "409 AlreadyExists");
     assert!(duplicate.message().ends_with("already exists"), "{}", duplicate.message());
     assert_eq!(cluster.put(&format!("{MAPS}/new"), &objects::config_map("new", "1")).await.code, 404);
     let range = json!({"metadata": {"name": "l"}, "spec": {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]}});

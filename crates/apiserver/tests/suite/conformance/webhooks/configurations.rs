@@ -1,7 +1,7 @@
 //! Tests the effect of changes to webhook configurations, and that webhooks never review these objects.
 
 use super::super::{JSON_PATCH, create, create_namespace, on_all_servers, run};
-use super::{covering, register};
+use super::{hook_settings, register};
 use crate::helpers::{names, no_body};
 use crate::reviewer::{Reply, Reviewer, configuration};
 use crate::three_servers::TestCluster;
@@ -33,7 +33,7 @@ fn check_updated_rules(kind: &'static str) {
     run(async |cluster| {
         let name = format!("{}-rules", kind.to_lowercase());
         create_namespace(cluster, &name).await;
-        let hook = start(kind).await.hook("all", covering(&name, "", &["configmaps"]));
+        let hook = start(kind).await.hook("all", hook_settings(&name, "", &["configmaps"]));
         let (collection, body) = configuration(kind, &name, vec![hook]);
         create(cluster, &collection, &body).await;
         wait_for_reviews(cluster, &name, true).await;
@@ -67,7 +67,7 @@ fn check_collection(kind: &'static str) {
         create_namespace(cluster, &namespace).await;
         let (reviewer, mut collection) = (start(kind).await, String::new());
         for number in 0..10 {
-            let hook = reviewer.hook("all", covering(&namespace, "", &["configmaps"]));
+            let hook = reviewer.hook("all", hook_settings(&namespace, "", &["configmaps"]));
             let (path, mut body) = configuration(kind, &format!("{namespace}-{number}"), vec![hook]);
             body["metadata"]["labels"] = json!({"test": namespace});
             create(cluster, &path, &body).await;
@@ -95,7 +95,7 @@ fn mutating_webhooks_are_listed_and_deleted_together() {
 
 /// Returns a configuration with these match conditions, whose webhook reviews a namespace that does not exist.
 fn with_conditions(kind: &str, name: &str, conditions: &Value) -> (String, Value) {
-    let mut hook = covering(name, "", &["configmaps"]);
+    let mut hook = hook_settings(name, "", &["configmaps"]);
     hook["name"] = "conditions.example.com".into();
     hook["sideEffects"] = "None".into();
     hook["admissionReviewVersions"] = json!(["v1"]);
@@ -140,7 +140,7 @@ fn check_bad_condition(kind: &'static str) {
         let bad = json!([{"name": "bad", "expression": "... [] bad expression"}]);
         let (collection, body) = with_conditions(kind, "bad-conditions", &bad);
         let response = cluster.post(&collection, &body).await;
-        assert_eq!(response.verdict(), "422 Invalid");
+        assert_eq!(response.code_and_reason(), "422 Invalid");
         assert!(response.message().contains("compilation failed"), "{}", response.message());
     });
 }
@@ -166,7 +166,7 @@ fn webhook_configurations_are_never_reviewed() {
         });
         let mutating_webhook = mutating_webhook.await;
         let resources = ["validatingwebhookconfigurations", "mutatingwebhookconfigurations"];
-        let mut settings = covering(NAME, "admissionregistration.k8s.io", &resources);
+        let mut settings = hook_settings(NAME, "admissionregistration.k8s.io", &resources);
         settings["rules"][0]["operations"] = json!(["*"]);
         register(cluster, "Mutating", NAME, vec![mutating_webhook.hook("label", settings.clone())]).await;
         register(cluster, "Validating", NAME, vec![validating_webhook.hook("deny", settings)]).await;

@@ -1,7 +1,7 @@
 //! Tests webhooks that deny requests or fail.
 
 use super::super::{DEFINITIONS, any_fields, create, create_namespace, define, definition, run, thing};
-use super::{covering, register};
+use super::{hook_settings, register};
 use crate::helpers::no_body;
 use crate::reviewer::{Reply, Reviewer};
 use crate::three_servers::Reply as Response;
@@ -53,7 +53,7 @@ fn pods_and_config_maps_are_refused() {
         let reviewer = reviewer.await;
         // This listener never accepts, so the TLS handshake hangs.
         let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let settings = covering(NAME, "", &["pods", "configmaps"]);
+        let settings = hook_settings(NAME, "", &["pods", "configmaps"]);
         let mut hanging = settings.clone();
         hanging["objectSelector"] = json!({"matchLabels": {"hang": "yes"}});
         hanging["timeoutSeconds"] = 1.into();
@@ -102,7 +102,7 @@ fn attaching_is_refused() {
             Some("to-be-attached-pod") => Reply::Deny("attaching to pod 'to-be-attached-pod' is not allowed"),
             _ => Reply::Allow,
         });
-        let mut settings = covering(NAME, "", &["pods/attach"]);
+        let mut settings = hook_settings(NAME, "", &["pods/attach"]);
         settings["rules"][0]["operations"] = json!(["CONNECT"]);
         register(cluster, "Validating", NAME, vec![reviewer.await.hook("attach", settings)]).await;
         let response = cluster.get(&format!("{core}/pods/to-be-attached-pod/attach?stdin=true&stdout=true")).await;
@@ -127,7 +127,7 @@ fn writes_of_custom_resources_are_refused() {
                 Reply::Allow
             }
         });
-        let mut settings = covering(NAME, GROUP, &["test-things"]);
+        let mut settings = hook_settings(NAME, GROUP, &["test-things"]);
         settings["rules"][0]["operations"] = json!(["CREATE", "UPDATE", "DELETE"]);
         register(cluster, "Validating", NAME, vec![reviewer.await.hook("deny", settings)]).await;
 
@@ -149,10 +149,10 @@ fn a_webhook_that_cannot_be_trusted_fails_closed() {
         const NAME: &str = "webhook-closed";
         let core = create_namespace(cluster, NAME).await;
         let reviewer = Reviewer::start(|_, _| Reply::Allow).await;
-        let hook = without_ca(reviewer.hook("closed", covering(NAME, "", &["configmaps"])));
+        let hook = without_ca(reviewer.hook("closed", hook_settings(NAME, "", &["configmaps"])));
         register(cluster, "Validating", NAME, vec![hook]).await;
         let response = cluster.post(&format!("{core}/configmaps"), &objects::config_map("a", "x")).await;
-        assert_eq!(response.verdict(), "500 InternalError", "{}", response.json);
+        assert_eq!(response.code_and_reason(), "500 InternalError", "{}", response.json);
     });
 }
 
@@ -162,7 +162,7 @@ fn custom_resource_definitions_are_refused_by_their_labels() {
         const NAME: &str = "webhook-definitions";
         create_namespace(cluster, NAME).await;
         let reviewer = Reviewer::start(|_, _| Reply::Deny("the crd contains unwanted label")).await;
-        let mut settings = covering(NAME, "apiextensions.k8s.io", &["customresourcedefinitions"]);
+        let mut settings = hook_settings(NAME, "apiextensions.k8s.io", &["customresourcedefinitions"]);
         settings["objectSelector"] = json!({"matchLabels": {"webhook-test": "unwanted"}});
         register(cluster, "Validating", NAME, vec![reviewer.hook("deny", settings)]).await;
         let mut bad = definition("unwanted.example.com", &[("v1", any_fields())]);
@@ -183,7 +183,7 @@ fn slow_webhooks_are_given_their_configured_timeout() {
         let reviewer = reviewer.await;
         let case = async |name: &str, fields: Value| {
             let core = create_namespace(cluster, name).await;
-            let mut settings = covering(name, "", &["secrets"]);
+            let mut settings = hook_settings(name, "", &["secrets"]);
             settings.as_object_mut().expect("fields").extend(fields.as_object().expect("fields").clone());
             register(cluster, "Validating", name, vec![reviewer.hook("slow", settings)]).await;
             cluster.post(&format!("{core}/secrets"), &json!({"metadata": {"name": "a"}})).await
@@ -207,7 +207,7 @@ fn match_conditions_exempt_an_object() {
         const NAME: &str = "webhook-condition";
         let core = create_namespace(cluster, NAME).await;
         let reviewer = Reviewer::start(|_, _| Reply::Deny("all are refused")).await;
-        let mut settings = covering(NAME, "", &["configmaps"]);
+        let mut settings = hook_settings(NAME, "", &["configmaps"]);
         settings["matchConditions"] = json!([{"name": "skip", "expression": "object.metadata.name != 'skip-me'"}]);
         register(cluster, "Validating", NAME, vec![reviewer.hook("deny", settings)]).await;
         let maps = format!("{core}/configmaps");

@@ -10,7 +10,7 @@ use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
 
 /// Returns the fields of a webhook that reviews creations and updates of some resources in one namespace.
-fn covering(namespace: &str, group: &str, resources: &[&str]) -> Value {
+fn hook_settings(namespace: &str, group: &str, resources: &[&str]) -> Value {
     json!({
         "rules": [{"operations": ["CREATE", "UPDATE"], "apiGroups": [group], "apiVersions": ["*"], "resources": resources}],
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
@@ -20,7 +20,7 @@ fn covering(namespace: &str, group: &str, resources: &[&str]) -> Value {
 /// Creates a configuration of `kind` with the namespace's name, and waits until every server calls its webhooks.
 async fn register(cluster: &TestCluster, kind: &str, namespace: &str, mut hooks: Vec<Value>) {
     let marker = Reviewer::start(|_, _| Reply::Deny("marked")).await;
-    let mut settings = covering(namespace, "", &["configmaps"]);
+    let mut settings = hook_settings(namespace, "", &["configmaps"]);
     settings["matchConditions"] = json!([{"name": "marker", "expression": "object.metadata.name == 'marker'"}]);
     hooks.push(marker.hook("marker", settings));
     let (path, body) = configuration(kind, namespace, hooks);

@@ -1,7 +1,7 @@
 //! Webhooks that change objects.
 
 use super::super::{JSON_PATCH, any_fields, create, create_namespace, define, definition, run, thing};
-use super::{covering, register};
+use super::{hook_settings, register};
 use crate::reviewer::{Reply, Reviewer};
 use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
@@ -23,7 +23,7 @@ async fn two_stages() -> Reviewer {
 /// Registers both webhooks for a resource in a namespace.
 async fn register_stages(cluster: &TestCluster, namespace: &str, group: &str, resource: &str) {
     let reviewer = two_stages().await;
-    let hooks = ["first", "second"].map(|name| reviewer.hook(name, covering(namespace, group, &[resource])));
+    let hooks = ["first", "second"].map(|name| reviewer.hook(name, hook_settings(namespace, group, &[resource])));
     register(cluster, "Mutating", namespace, hooks.into()).await;
 }
 
@@ -53,7 +53,7 @@ fn changed_pods_get_defaults() {
         let reviewer = Reviewer::start(move |_, _| {
             Reply::Patch(json!([{"op": "add", "path": "/spec/initContainers", "value": [container]}]))
         });
-        let hook = reviewer.await.hook("add", covering(NAME, "", &["pods"]));
+        let hook = reviewer.await.hook("add", hook_settings(NAME, "", &["pods"]));
         register(cluster, "Mutating", NAME, vec![hook]).await;
         create(cluster, &format!("{core}/pods"), &objects::pod("a")).await;
         let stored = cluster.get(&format!("{core}/pods/a")).await.json;
