@@ -65,8 +65,8 @@ pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checke
         mixed_allowed: 0,
     };
     checker.check(&parsed.root);
-    for place in 0..checker.types.len() {
-        checker.types[place] = checker.bindings.resolve(&checker.types[place], true);
+    for index in 0..checker.types.len() {
+        checker.types[index] = checker.bindings.resolve(&checker.types[index], true);
     }
     if checker.issues.is_empty() {
         checker.check_literals();
@@ -79,18 +79,18 @@ pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checke
 }
 
 impl Checker<'_> {
-    fn issue(&mut self, at: ExprId, message: String) {
-        let offset = self.offsets.get(at as usize).copied().unwrap_or_default();
+    fn issue(&mut self, id: ExprId, message: String) {
+        let offset = self.offsets.get(id as usize).copied().unwrap_or_default();
         self.issues.push(Issue { offset, message });
     }
 
-    fn fresh(&mut self) -> Type {
+    fn fresh_variable(&mut self) -> Type {
         self.next_variable += 1;
         Type::Variable(self.next_variable - 1)
     }
 
-    fn ty(&self, of: ExprId) -> Type {
-        self.bindings.resolve(&self.types[of as usize], false)
+    fn ty(&self, id: ExprId) -> Type {
+        self.bindings.resolve(&self.types[id as usize], false)
     }
 
     /// Checks an expression and returns its type.
@@ -121,17 +121,17 @@ impl Checker<'_> {
         locals: [(Arc<str>, Type); N],
         check: impl FnOnce(&mut Self) -> Type,
     ) -> Type {
-        let before = self.locals.len();
+        let outer_count = self.locals.len();
         self.locals.extend(locals);
         let ty = check(self);
-        self.locals.truncate(before);
+        self.locals.truncate(outer_count);
         ty
     }
 
     fn ident(&mut self, id: ExprId, name: &str) -> Type {
-        if let Some(place) = self.locals.iter().rposition(|(local, _)| **local == *name) {
-            self.resolved.insert(id, Resolved::Local(place));
-            return self.locals[place].1.clone();
+        if let Some(index) = self.locals.iter().rposition(|(local, _)| **local == *name) {
+            self.resolved.insert(id, Resolved::Local(index));
+            return self.locals[index].1.clone();
         }
         self.global(id, name.trim_start_matches('.')).unwrap_or_else(|| {
             self.issue(id, format!("undeclared reference to '{name}' (in container '')"));
@@ -254,24 +254,27 @@ impl Checker<'_> {
         arguments: &[Expr],
         namespaced: bool,
     ) -> Type {
-        let rows = self.environment.overloads(function.trim_start_matches('.'));
-        if rows.is_empty() {
+        let candidates = self.environment.overloads(function.trim_start_matches('.'));
+        if candidates.is_empty() {
             self.issue(id, format!("undeclared reference to '{function}' (in container '')"));
             return Type::Error;
         }
-        let given: Vec<Type> = target.into_iter().chain(arguments).map(|argument| self.ty(argument.id)).collect();
-        let mut fitting: Vec<&'static Overload> = Vec::new();
+        let argument_types: Vec<Type> =
+            target.into_iter().chain(arguments).map(|argument| self.ty(argument.id)).collect();
+        let mut matching: Vec<&'static Overload> = Vec::new();
         let mut result: Option<Type> = None;
-        for overload in rows.iter().filter(|row| row.member == target.is_some() && row.parameters.len() == given.len())
-        {
+        for overload in candidates.iter().filter(|candidate| {
+            candidate.member == target.is_some() && candidate.parameters.len() == argument_types.len()
+        }) {
             let offset = self.next_variable;
             self.next_variable += FIRST_FRESH_VARIABLE;
-            let wanted: Vec<Type> = overload.parameters.iter().map(|parameter| parameter.instantiate(offset)).collect();
-            let pairs: Vec<(&Type, &Type)> = given.iter().zip(&wanted).collect();
+            let parameter_types: Vec<Type> =
+                overload.parameters.iter().map(|parameter| parameter.instantiate(offset)).collect();
+            let pairs: Vec<(&Type, &Type)> = argument_types.iter().zip(&parameter_types).collect();
             if !self.bindings.unify_all(&pairs) {
                 continue;
             }
-            fitting.push(overload);
+            matching.push(overload);
             let ty = self.bindings.resolve(&overload.result.instantiate(offset), false);
             result = Some(match result {
                 Some(first) if first != ty => Type::Dyn,
@@ -279,16 +282,17 @@ impl Checker<'_> {
             });
         }
         let Some(result) = result else {
-            self.no_overload(id, function, target.is_some(), &given);
+            self.report_no_overload(id, function, target.is_some(), &argument_types);
             return Type::Error;
         };
-        self.resolved.insert(id, Resolved::Call { overloads: fitting, namespaced });
+        self.resolved.insert(id, Resolved::Call { overloads: matching, namespaced });
         result
     }
 
-    fn no_overload(&mut self, id: ExprId, function: &str, member: bool, given: &[Type]) {
-        let shown: Vec<String> = given.iter().map(|ty| self.bindings.resolve(ty, true).to_string()).collect();
-        let signature = match &shown[..] {
+    fn report_no_overload(&mut self, id: ExprId, function: &str, member: bool, argument_types: &[Type]) {
+        let type_names: Vec<String> =
+            argument_types.iter().map(|ty| self.bindings.resolve(ty, true).to_string()).collect();
+        let signature = match &type_names[..] {
             [target, arguments @ ..] if member => format!("{target}.({})", arguments.join(", ")),
             arguments => format!("({})", arguments.join(", ")),
         };
@@ -317,7 +321,7 @@ impl Checker<'_> {
     }
 
     /// Records that expressions must have the same type.
-    fn demand_same_type(&mut self, ids: impl Iterator<Item = ExprId>) {
+    fn require_same_type(&mut self, ids: impl Iterator<Item = ExprId>) {
         if self.mixed_allowed == 0 {
             self.same_types.push(ids.collect());
         }
@@ -329,8 +333,8 @@ impl Checker<'_> {
             let ty = self.item_type(&item.value, item.optional);
             joined = Some(self.join(joined, ty));
         }
-        self.demand_same_type(items.iter().filter(|item| !item.optional).map(|item| item.value.id));
-        Type::list(joined.unwrap_or_else(|| self.fresh()))
+        self.require_same_type(items.iter().filter(|item| !item.optional).map(|item| item.value.id));
+        Type::list(joined.unwrap_or_else(|| self.fresh_variable()))
     }
 
     fn map(&mut self, entries: &[Entry]) -> Type {
@@ -341,16 +345,16 @@ impl Checker<'_> {
             let value = self.item_type(&entry.value, entry.optional);
             values = Some(self.join(values, value));
         }
-        self.demand_same_type(entries.iter().map(|entry| entry.key.id));
-        self.demand_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
-        let key = keys.unwrap_or_else(|| self.fresh());
+        self.require_same_type(entries.iter().map(|entry| entry.key.id));
+        self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
+        let key = keys.unwrap_or_else(|| self.fresh_variable());
         let key = match self.bindings.resolve(&key, false) {
             // These types cannot be keys of a map. As key types they would also double the size of each enclosing
             // map's type.
             Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
             scalar => scalar,
         };
-        Type::map(key, values.unwrap_or_else(|| self.fresh()))
+        Type::map(key, values.unwrap_or_else(|| self.fresh_variable()))
     }
 
     /// Reports literals whose items differ in type.
@@ -370,14 +374,15 @@ impl Checker<'_> {
             self.issue(id, format!("undeclared reference to '{name}' (in container '')"));
         }
         for field in fields {
-            let given = self.item_type(&field.value, field.optional);
+            let argument_types = self.item_type(&field.value, field.optional);
             let Some(object) = &object else { continue };
             match object.field(&field.name) {
                 None => self.issue(field.id, format!("undefined field '{}'", field.name)),
-                Some(declared) if !self.bindings.unify(&given, &declared.shape.ty) => {
-                    let (name, wanted) = (&field.name, &declared.shape.ty);
-                    let message =
-                        format!("expected type of field '{name}' is '{wanted}' but provided type is '{given}'");
+                Some(declared) if !self.bindings.unify(&argument_types, &declared.shape.ty) => {
+                    let (name, expected) = (&field.name, &declared.shape.ty);
+                    let message = format!(
+                        "expected type of field '{name}' is '{expected}' but provided type is '{argument_types}'"
+                    );
                     self.issue(field.id, message);
                 }
                 Some(_) => {}
@@ -387,7 +392,7 @@ impl Checker<'_> {
     }
 
     /// Returns the types of a loop's variables.
-    fn iterated(&mut self, inner: &Comprehension) -> (Type, Type) {
+    fn loop_variable_types(&mut self, inner: &Comprehension) -> (Type, Type) {
         let range = self.check(&inner.range);
         match self.bindings.resolve(&range, false) {
             Type::List(item) if inner.second.is_some() => (Type::Int, (*item).clone()),
@@ -406,7 +411,7 @@ impl Checker<'_> {
     }
 
     fn comprehension(&mut self, id: ExprId, inner: &Comprehension) -> Type {
-        let (first, second) = self.iterated(inner);
+        let (first, second) = self.loop_variable_types(inner);
         let item = first.clone();
         let second_name = inner.second.clone().unwrap_or_else(|| "#unused".into());
         let locals = [(Arc::clone(&inner.variable), first.clone()), (second_name, second)];
@@ -414,37 +419,37 @@ impl Checker<'_> {
             if let Some(condition) = &inner.condition {
                 checker.check(condition);
             }
-            let made = inner.transform.as_ref().map_or(item, |transform| checker.check(transform));
+            let transformed_type = inner.transform.as_ref().map_or(item, |transform| checker.check(transform));
             let result = match inner.kind {
                 ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => Type::Bool,
-                ComprehensionKind::List => Type::list(made),
-                ComprehensionKind::MapValues => Type::map(first, made),
-                ComprehensionKind::MapEntries => checker.entries_type(id, made),
+                ComprehensionKind::List => Type::list(transformed_type),
+                ComprehensionKind::MapValues => Type::map(first, transformed_type),
+                ComprehensionKind::MapEntries => checker.entries_type(id, transformed_type),
             };
             if let Some(condition) = &inner.condition {
-                checker.loop_condition(id, inner.kind, condition, &result);
+                checker.check_loop_condition(id, inner.kind, condition, &result);
             }
             result
         })
     }
 
-    fn entries_type(&mut self, id: ExprId, made: Type) -> Type {
-        let resolved = self.bindings.resolve(&made, false);
+    fn entries_type(&mut self, id: ExprId, transformed_type: Type) -> Type {
+        let resolved = self.bindings.resolve(&transformed_type, false);
         if !matches!(resolved, Type::Map(..)) && !resolved.is_unchecked() {
             let any = Type::map(Type::Dyn, Type::Dyn);
-            self.no_overload(id, "cel.@mapInsert", false, &[any, resolved]);
+            self.report_no_overload(id, "cel.@mapInsert", false, &[any, resolved]);
         }
-        made
+        transformed_type
     }
 
-    fn loop_condition(&mut self, id: ExprId, kind: ComprehensionKind, condition: &Expr, result: &Type) {
+    fn check_loop_condition(&mut self, id: ExprId, kind: ComprehensionKind, condition: &Expr, result: &Type) {
         if matches!(kind, ComprehensionKind::All | ComprehensionKind::Exists) {
             return self.expect_bool(condition);
         }
         let ty = self.ty(condition.id);
         if !self.bindings.unify(&ty, &Type::Bool) {
             let accumulated = if kind == ComprehensionKind::ExistsOne { Type::Int } else { result.clone() };
-            self.no_overload(id, "_?_:_", false, &[ty, accumulated.clone(), accumulated]);
+            self.report_no_overload(id, "_?_:_", false, &[ty, accumulated.clone(), accumulated]);
         }
     }
 
@@ -454,7 +459,7 @@ impl Checker<'_> {
             Type::Optional(value) => (*value).clone(),
             ty if ty.is_unchecked() => Type::Dyn,
             other => {
-                self.no_overload(id, "hasValue", true, &[other]);
+                self.report_no_overload(id, "hasValue", true, &[other]);
                 Type::Error
             }
         };
@@ -464,7 +469,7 @@ impl Checker<'_> {
         }
         let body = self.bindings.resolve(&body, false);
         if !matches!(body, Type::Optional(_)) && !body.is_unchecked() {
-            self.no_overload(id, "_?_:_", false, &[Type::Bool, body.clone(), Type::optional(Type::Dyn)]);
+            self.report_no_overload(id, "_?_:_", false, &[Type::Bool, body.clone(), Type::optional(Type::Dyn)]);
         }
         body
     }

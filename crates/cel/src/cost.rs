@@ -77,8 +77,8 @@ impl Cost {
 
 /// Returns the actual cost of a call.
 pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>) -> u64 {
-    let size = |place: usize| arguments.get(place).map_or(1, Value::cost_size);
-    let scan = |place| scaled(size(place), TRAVERSAL);
+    let size = |index: usize| arguments.get(index).map_or(1, Value::cost_size);
+    let scan = |index| scaled(size(index), TRAVERSAL);
     let build = |items: u64, factor: f64| scaled(items, factor).saturating_add(1 + LIST);
     match cost {
         Cost::Fixed(cost) => cost,
@@ -103,20 +103,20 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
                 if let Some(Value::Int(depth)) = arguments.get(1) { u64::try_from(*depth).unwrap_or(0) } else { 1 };
             size(0).saturating_mul(depth).saturating_add(1 + LIST)
         }
-        Cost::SelfCompare => self_compare(arguments.last()),
+        Cost::SelfCompare => self_compare_cost(arguments.last()),
         Cost::Sets(factor) => scaled(size(0).saturating_mul(size(1)), factor).saturating_add(1),
-        Cost::ContainsIp => scaled(2 * size(0), TRAVERSAL) + text_scan(arguments),
-        Cost::ContainsCidr => scaled(2 * size(0), TRAVERSAL) + scan(0) + 1 + text_scan(arguments),
+        Cost::ContainsIp => scaled(2 * size(0), TRAVERSAL) + parse_cost(arguments),
+        Cost::ContainsCidr => scaled(2 * size(0), TRAVERSAL) + scan(0) + 1 + parse_cost(arguments),
         Cost::Validate => {
             let pattern = if let Some(Value::Format(format)) = arguments.first() { format.pattern_length } else { 0 };
             scaled(size(1) + 1, TRAVERSAL).saturating_mul(scaled(pattern, PATTERN))
         }
-        Cost::Selector => selector(Bounds::exactly(size(1))).max,
+        Cost::Selector => selector_cost(Bounds::exactly(size(1))).max,
     }
 }
 
 /// Returns the cost of parsing a network that is given as a string.
-fn text_scan(arguments: &[Value<'_>]) -> u64 {
+fn parse_cost(arguments: &[Value<'_>]) -> u64 {
     match arguments.get(1) {
         Some(Value::String(text)) => scaled(text.chars().count() as u64, TRAVERSAL),
         _ => 0,
@@ -142,14 +142,14 @@ fn traversal(value: &Value<'_>) -> u64 {
     }
 }
 
-fn self_compare(list: Option<&Value<'_>>) -> u64 {
+fn self_compare_cost(list: Option<&Value<'_>>) -> u64 {
     let Some(Value::List(list)) = list else { return 1 };
     let size = list.len() as u64;
     let factor = match list.get(0) {
         Ok(Value::String(_) | Value::Bytes(_)) => 2.0 + TRAVERSAL,
         _ => 2.0,
     };
-    floor(size.saturating_mul(size), factor).saturating_add(1 + LIST)
+    scaled_floor(size.saturating_mul(size), factor).saturating_add(1 + LIST)
 }
 
 #[expect(
@@ -158,16 +158,16 @@ fn self_compare(list: Option<&Value<'_>>) -> u64 {
     clippy::cast_sign_loss,
     reason = "rounded down here, as Kubernetes does"
 )]
-fn floor(size: u64, factor: f64) -> u64 {
+fn scaled_floor(size: u64, factor: f64) -> u64 {
     (size as f64 * factor) as u64
 }
 
 /// Returns the cost of parsing a selector: one pass over its text and one object for every two characters.
-fn selector(length: Bounds) -> Bounds {
+fn selector_cost(length: Bounds) -> Bounds {
     let requirement = |size: u64| {
         #[expect(clippy::cast_precision_loss, reason = "the sum of two small constants")]
-        let each = (LIST + OBJECT) as f64;
-        scaled(scaled(size, 0.5), each)
+        let per_item = (LIST + OBJECT) as f64;
+        scaled(scaled(size, 0.5), per_item)
     };
     Bounds::exactly(LIST) + length.scaled(TRAVERSAL) + length.map(requirement)
 }
@@ -177,8 +177,8 @@ pub(crate) type Estimate = (Bounds, Option<Bounds>);
 
 /// Estimates a call. `arguments` are those of the signature, the receiver first.
 pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Estimate {
-    let size = |place: usize| argument_size(arguments, place);
-    let scan = |place| size(place).scaled(TRAVERSAL);
+    let size = |index: usize| argument_size(arguments, index);
+    let scan = |index| size(index).scaled(TRAVERSAL);
     match cost {
         Cost::Fixed(cost) => (Bounds::exactly(cost), None),
         Cost::Scan => (scan(0), None),
@@ -186,63 +186,66 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
         Cost::Change => (scan(0), Some(size(0))),
         Cost::Affix => (scan(1), None),
         Cost::Contains => (scan(0) * scan(1), None),
-        Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL), Some(replaced(size(0), size(1), size(2)))),
+        Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL), Some(replace_length(size(0), size(1), size(2)))),
         Cost::Split => {
-            let most = arguments.get(2).and_then(Argument::literal).unwrap_or(size(0).max);
-            (size(0).scaled(2.0 * TRAVERSAL), Some(Bounds { min: 0, max: most }))
+            let max_parts = arguments.get(2).and_then(Argument::literal).unwrap_or(size(0).max);
+            (size(0).scaled(2.0 * TRAVERSAL), Some(Bounds { min: 0, max: max_parts }))
         }
         Cost::Join => {
-            let length = joined(arguments);
+            let length = join_length(arguments);
             (length.scaled(TRAVERSAL), Some(length))
         }
         Cost::TextToBytes => (scan(0), Some(Bounds { max: size(0).max.saturating_mul(4), ..size(0) })),
         Cost::BytesToText => (scan(0), Some(Bounds { min: size(0).min / 4, ..size(0) })),
-        Cost::Quote => (scan(0), Some(quoted(size(0)))),
+        Cost::Quote => (scan(0), Some(quote_length(size(0)))),
         Cost::FormatText => (scan(0), None),
         Cost::Search => {
             let text = (size(0) + Bounds::exactly(1)).scaled(TRAVERSAL);
             (text * size(1).scaled(PATTERN), Some(Bounds { min: 0, max: size(0).max }))
         }
-        Cost::Traverse => (traversed(arguments), None),
-        Cost::Compare => (compared(arguments), None),
+        Cost::Traverse => (estimate_traversal(arguments), None),
+        Cost::Compare => (estimate_comparison(arguments), None),
         Cost::Membership => (size(1), None),
         Cost::AddText => ((size(0) + size(1)).scaled(TRAVERSAL), Some(size(0) + size(1))),
         Cost::AddList => (Bounds::exactly(1), Some(size(0) + size(1))),
-        Cost::Slice => built(sliced(arguments), 1.0),
-        Cost::Range => built(Bounds::exactly(arguments.first().and_then(Argument::literal).unwrap_or(u64::MAX)), 1.0),
-        Cost::Build => built(size(0), 1.0),
+        Cost::Slice => estimate_list_creation(slice_length(arguments), 1.0),
+        Cost::Range => estimate_list_creation(
+            Bounds::exactly(arguments.first().and_then(Argument::literal).unwrap_or(u64::MAX)),
+            1.0,
+        ),
+        Cost::Build => estimate_list_creation(size(0), 1.0),
         Cost::Flatten => {
             let depth = if arguments.len() > 1 { arguments[1].literal().unwrap_or(u64::MAX) } else { 1 };
             (size(0) * Bounds::exactly(depth) + Bounds::exactly(1 + LIST), Some(size(0)))
         }
-        Cost::SelfCompare => self_compared(arguments),
+        Cost::SelfCompare => estimate_self_compare(arguments),
         Cost::Sets(factor) => ((size(0) * size(1)).scaled(factor) + Bounds::exactly(1), None),
-        Cost::ContainsIp | Cost::ContainsCidr => (contained(cost, arguments), None),
+        Cost::ContainsIp | Cost::ContainsCidr => (estimate_cidr_contains(cost, arguments), None),
         Cost::Validate => (scan(1).scaled(FORMAT_PATTERN * PATTERN), None),
-        Cost::Selector => (selector(size(1)), None),
+        Cost::Selector => (selector_cost(size(1)), None),
         Cost::Logic | Cost::Conditional => (Bounds::exactly(0), None),
     }
 }
 
-fn argument_size(arguments: &[Argument<'_>], place: usize) -> Bounds {
-    arguments.get(place).map_or(Bounds::ANY, Argument::size)
+fn argument_size(arguments: &[Argument<'_>], index: usize) -> Bounds {
+    arguments.get(index).map_or(Bounds::ANY, Argument::size)
 }
 
 /// Estimates a call that creates a list of `items`, with the cost `factor` for each of them.
-fn built(items: Bounds, factor: f64) -> Estimate {
+fn estimate_list_creation(items: Bounds, factor: f64) -> Estimate {
     (items.scaled(factor) + Bounds::exactly(1 + LIST), Some(items))
 }
 
 /// Estimates a call that compares each item of the last argument with each other.
-fn self_compared(arguments: &[Argument<'_>]) -> Estimate {
+fn estimate_self_compare(arguments: &[Argument<'_>]) -> Estimate {
     let last = arguments.len().saturating_sub(1);
     let size = argument_size(arguments, last);
-    let texts = arguments.get(last).is_some_and(|list| matches!(list.element_type(), Type::String | Type::Bytes));
-    built(size * size, if texts { 2.0 + TRAVERSAL } else { 2.0 })
+    let has_strings = arguments.get(last).is_some_and(|list| matches!(list.element_type(), Type::String | Type::Bytes));
+    estimate_list_creation(size * size, if has_strings { 2.0 + TRAVERSAL } else { 2.0 })
 }
 
 /// Returns the possible lengths after `join`.
-fn joined(arguments: &[Argument<'_>]) -> Bounds {
+fn join_length(arguments: &[Argument<'_>]) -> Bounds {
     let items = argument_size(arguments, 0);
     let length = arguments.first().and_then(Argument::element).map_or(Bounds::exactly(0), |item| items * item);
     if arguments.len() > 1 {
@@ -253,18 +256,18 @@ fn joined(arguments: &[Argument<'_>]) -> Bounds {
 }
 
 /// Returns the possible lengths of a quoted text.
-fn quoted(text: Bounds) -> Bounds {
+fn quote_length(text: Bounds) -> Bounds {
     Bounds { min: text.min + 2, max: text.max.saturating_mul(2).saturating_add(2) }
 }
 
 /// Returns the possible lengths after `slice`.
-fn sliced(arguments: &[Argument<'_>]) -> Bounds {
-    let literal = |place: usize| arguments.get(place).and_then(Argument::literal);
+fn slice_length(arguments: &[Argument<'_>]) -> Bounds {
+    let literal = |index: usize| arguments.get(index).and_then(Argument::literal);
     let end = literal(2).unwrap_or(argument_size(arguments, 0).max);
     Bounds::exactly(end.saturating_sub(literal(1).unwrap_or(0)))
 }
 
-fn contained(cost: Cost, arguments: &[Argument<'_>]) -> Bounds {
+fn estimate_cidr_contains(cost: Cost, arguments: &[Argument<'_>]) -> Bounds {
     let address = Bounds { min: 4, max: 16 };
     let mut sum = (address + address).scaled(TRAVERSAL);
     if cost == Cost::ContainsCidr {
@@ -276,19 +279,19 @@ fn contained(cost: Cost, arguments: &[Argument<'_>]) -> Bounds {
     }
 }
 
-fn traversed(arguments: &[Argument<'_>]) -> Bounds {
+fn estimate_traversal(arguments: &[Argument<'_>]) -> Bounds {
     let Some(first) = arguments.first() else { return Bounds::exactly(0) };
     if !matches!(first.ty(), Type::List(_)) {
         return first.size().scaled(TRAVERSAL);
     }
-    let mut each = Bounds::exactly(1);
+    let mut per_item = Bounds::exactly(1);
     if matches!(first.element_type(), Type::String | Type::Bytes) {
-        each = each + first.element().unwrap_or(Bounds::ANY).scaled(TRAVERSAL);
+        per_item = per_item + first.element().unwrap_or(Bounds::ANY).scaled(TRAVERSAL);
     }
-    first.size() * each
+    first.size() * per_item
 }
 
-fn compared(arguments: &[Argument<'_>]) -> Bounds {
+fn estimate_comparison(arguments: &[Argument<'_>]) -> Bounds {
     let [a, b] = arguments else { return Bounds::exactly(1) };
     if a.ty() == b.ty() {
         match a.ty() {
@@ -305,23 +308,23 @@ fn compared(arguments: &[Argument<'_>]) -> Bounds {
 }
 
 /// Returns the possible lengths after `replace`.
-fn replaced(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
-    let (mut count, mut kept) = (Bounds::exactly(0), Bounds::exactly(0));
+fn replace_length(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
+    let (mut count, mut retained_length) = (Bounds::exactly(0), Bounds::exactly(0));
     if old.min == 0 {
         count.max = text.max.saturating_add(1);
-        kept.max = text.max;
+        retained_length.max = text.max;
     } else if new.max <= old.min {
-        kept.max = text.max;
+        retained_length.max = text.max;
     } else {
         count.max = text.max.div_ceil(old.min);
     }
     if old.max == 0 {
         count.min = text.min.saturating_add(1);
-        kept.min = text.min;
+        retained_length.min = text.min;
     } else if old.max <= new.min {
-        kept.min = text.min;
+        retained_length.min = text.min;
     } else {
         count.min = text.min.div_ceil(old.max);
     }
-    count * new + kept
+    count * new + retained_length
 }

@@ -52,19 +52,14 @@ impl DeclType {
     }
     /// Returns the shape of a list; without `max_items` as many items as fit a request.
     pub fn list(item: Arc<Self>, kind: ListKind, max_items: Option<u64>) -> Self {
-        let most = max_items.unwrap_or((MAX_REQUEST_BYTES - 2) / (item.min_serialized_size + 1));
-        Self {
-            ty: Type::list(item.ty.clone()),
-            max_elements: most,
-            min_serialized_size: 2,
-            inner: Inner::Items(item, kind),
-        }
+        let max_elements = max_items.unwrap_or((MAX_REQUEST_BYTES - 2) / (item.min_serialized_size + 1));
+        Self { ty: Type::list(item.ty.clone()), max_elements, min_serialized_size: 2, inner: Inner::Items(item, kind) }
     }
     /// Returns the shape of a map with string keys; without `max_properties` as many entries as fit a request.
     pub fn map(value: Arc<Self>, max_properties: Option<u64>) -> Self {
-        let most = max_properties.unwrap_or((MAX_REQUEST_BYTES - 2) / (value.min_serialized_size + 6));
+        let max_elements = max_properties.unwrap_or((MAX_REQUEST_BYTES - 2) / (value.min_serialized_size + 6));
         let ty = Type::map(Type::String, value.ty.clone());
-        Self { ty, max_elements: most, min_serialized_size: 2, inner: Inner::Values(value) }
+        Self { ty, max_elements, min_serialized_size: 2, inner: Inner::Values(value) }
     }
     /// Returns the shape of an object.
     pub fn object(object: ObjectType, min_size: u64) -> Self {
@@ -141,18 +136,18 @@ impl ObjectType {
     }
     /// Finds a field by its escaped name; reserved words are also found without escaping.
     pub fn field(&self, name: &str) -> Option<&DeclField> {
-        let find = |name: &str| self.place(name).map(|place| &self.fields[place].1);
+        let find = |name: &str| self.field_index(name).map(|index| &self.fields[index].1);
         let reserved = || RESERVED.contains(&name).then(|| find(&format!("__{name}__")))?;
         find(name).or_else(reserved).or(self.other_fields.as_ref())
     }
     /// Returns the index of a field, by which [`Self::field_at`] finds it without a search.
-    pub(crate) fn place(&self, name: &str) -> Option<usize> {
-        self.fields.binary_search_by(|(known, _)| (**known).cmp(name)).ok()
+    pub(crate) fn field_index(&self, name: &str) -> Option<usize> {
+        self.fields.binary_search_by(|(field_name, _)| (**field_name).cmp(name)).ok()
     }
     /// Finds a field like [`Self::field`], but tries its expected index first.
-    pub(crate) fn field_at(&self, place: usize, name: &str) -> Option<&DeclField> {
-        match self.fields.get(place) {
-            Some((known, field)) if **known == *name => Some(field),
+    pub(crate) fn field_at(&self, index: usize, name: &str) -> Option<&DeclField> {
+        match self.fields.get(index) {
+            Some((field_name, field)) if **field_name == *name => Some(field),
             _ => self.field(name),
         }
     }
@@ -242,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn reserved_words_are_found_both_ways() {
+    fn reserved_words_are_found_escaped_and_unescaped() {
         let text = Arc::new(DeclType::simple(Type::String, 10, 2));
         let object = ObjectType::new("t", [("namespace".to_owned(), text)]);
         assert!(object.field("namespace").is_some() && object.field("__namespace__").is_some());

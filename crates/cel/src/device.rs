@@ -19,21 +19,21 @@ pub const MAX_COST: u64 = 1_000_000;
 pub const MAX_LENGTH: usize = 10 * 1024;
 
 /// Maximum length of a driver's name, and of an attribute's domain.
-const DRIVER_LENGTH: u64 = 63;
+const MAX_DRIVER_LENGTH: u64 = 63;
 /// Maximum length of an attribute's string value.
-const ATTRIBUTE_LENGTH: u64 = 64;
+const MAX_ATTRIBUTE_LENGTH: u64 = 64;
 /// Maximum number of attributes and capacities of a device.
-const ENTRIES: u64 = 32;
+const MAX_ENTRIES: u64 = 32;
 
 static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     let grouped = |value: DeclType| {
-        let group = DeclType::map(Arc::new(value), Some(ENTRIES));
-        Arc::new(DeclType::map(Arc::new(group), Some(ENTRIES)))
+        let group = DeclType::map(Arc::new(value), Some(MAX_ENTRIES));
+        Arc::new(DeclType::map(Arc::new(group), Some(MAX_ENTRIES)))
     };
     let quantity = DeclType::simple(Type::Opaque("kubernetes.Quantity"), 8, 8);
     let fields = [
-        ("driver", Arc::new(DeclType::simple(Type::String, DRIVER_LENGTH, 2))),
-        ("attributes", grouped(DeclType::simple(Type::Dyn, ATTRIBUTE_LENGTH, 1))),
+        ("driver", Arc::new(DeclType::simple(Type::String, MAX_DRIVER_LENGTH, 2))),
+        ("attributes", grouped(DeclType::simple(Type::Dyn, MAX_ATTRIBUTE_LENGTH, 1))),
         ("capacity", grouped(quantity)),
         ("allowMultipleAllocations", Arc::new(DeclType::simple(Type::Bool, 0, 4))),
     ];
@@ -92,8 +92,8 @@ impl Device {
     /// # Errors
     /// If an attribute has no value, or a capacity is not a quantity.
     pub fn read(driver: &str, device: Json<'_>) -> Result<Self, String> {
-        let attributes = Arc::new(group(driver, device.get("attributes"), attribute)?);
-        let capacity = Arc::new(group(driver, device.get("capacity"), capacity)?);
+        let attributes = Arc::new(group_by_domain(driver, device.get("attributes"), attribute)?);
+        let capacity = Arc::new(group_by_domain(driver, device.get("capacity"), capacity)?);
         let is_shared = matches!(device.get("allowMultipleAllocations"), Some(Json::Bool(true)));
         let fields = [
             ("driver", Value::text(driver)),
@@ -125,7 +125,7 @@ fn key(text: &str) -> Key<'static> {
 }
 
 /// Groups entries by the domain of their names. The default domain is the driver.
-fn group(
+fn group_by_domain(
     driver: &str,
     entries: Option<Json<'_>>,
     read: fn(Json<'_>) -> Result<Value<'static>, String>,
@@ -196,25 +196,25 @@ mod tests {
             (r#"device.attributes["other.example.com"].model == "a""#, Err("no such key: model")),
             (r#"device.attributes["gpu.example.com"].speed > 1"#, Err("no such key: speed")),
         ];
-        for (source, want) in cases {
+        for (source, expected) in cases {
             let selector = DeviceSelector::compile(source).unwrap_or_else(|error| panic!("{source}: {error}"));
             assert!(selector.max_cost() <= MAX_COST, "{source}: {}", selector.max_cost());
-            let have = selector.matches(&device()).map_err(|error| error.to_string());
-            assert_eq!(have, want.map_err(str::to_owned), "{source}");
+            let actual = selector.matches(&device()).map_err(|error| error.to_string());
+            assert_eq!(actual, expected.map_err(str::to_owned), "{source}");
         }
     }
 
     #[test]
-    fn only_conditions_on_the_device_compile() {
+    fn invalid_selectors_do_not_compile() {
         let cases = [
             ("device.driver", "must evaluate to bool or the unknown type, not string"),
             ("device.name == ''", "undefined field 'name'"),
             ("object == 1", "undeclared reference to 'object'"),
             ("cel.bind(1, 2, true)", "variable names must be simple identifiers"),
         ];
-        for (source, want) in cases {
+        for (source, expected) in cases {
             let error = DeviceSelector::compile(source).expect_err(source);
-            assert!(error.contains(want), "{source}: {error}");
+            assert!(error.contains(expected), "{source}: {error}");
         }
     }
 

@@ -89,7 +89,7 @@ impl Environment {
         self.variables.get(index)
     }
     /// Returns the variables that an expression uses, once for each use.
-    fn used<'e>(&'e self, checked: &'e Checked) -> impl Iterator<Item = &'e Variable> {
+    fn used_variables<'e>(&'e self, checked: &'e Checked) -> impl Iterator<Item = &'e Variable> {
         checked.resolved.values().filter_map(|resolved| match resolved {
             Resolved::Variable(index) => self.variable(*index),
             _ => None,
@@ -97,14 +97,14 @@ impl Environment {
     }
     /// Returns the names of the variables that an expression uses.
     pub(crate) fn used_names(&self, checked: &Checked) -> Vec<Arc<str>> {
-        let mut names: Vec<_> = self.used(checked).map(|variable| Arc::clone(&variable.name)).collect();
+        let mut names: Vec<_> = self.used_variables(checked).map(|variable| Arc::clone(&variable.name)).collect();
         names.sort_unstable();
         names.dedup();
         names
     }
     /// Returns the maximum height of the variables that an expression uses.
     pub(crate) fn height(&self, checked: &Checked) -> u32 {
-        self.used(checked).map(|variable| variable.height).max().unwrap_or_default()
+        self.used_variables(checked).map(|variable| variable.height).max().unwrap_or_default()
     }
     pub(crate) fn object_type(&self, name: &str) -> Option<Arc<ObjectType>> {
         if self.has_patch_types { patch_types::object_type(name) } else { None }

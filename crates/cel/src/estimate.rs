@@ -70,19 +70,19 @@ impl<'s> Estimator<'s> {
         expr: &Expr,
         cost: Bounds,
         computed: Option<Bounds>,
-        place: SchemaPosition<'s>,
+        position: SchemaPosition<'s>,
     ) -> NodeEstimate<'s> {
-        let declared = match place {
+        let declared = match position {
             SchemaPosition::At(shape) => Some(Bounds { min: 0, max: shape.max_elements }),
             SchemaPosition::Computed | SchemaPosition::Unknown => None,
         };
         let scalar = || self.ty(expr).is_scalar().then(|| Bounds::exactly(1));
-        NodeEstimate { cost, size: computed.or(declared).or_else(scalar), entries: None, position: place }
+        NodeEstimate { cost, size: computed.or(declared).or_else(scalar), entries: None, position }
     }
 
     /// Returns the position of an item, value or key below a list or map.
-    fn below(&self, place: SchemaPosition<'s>, key: bool) -> SchemaPosition<'s> {
-        match place {
+    fn element_position(&self, position: SchemaPosition<'s>, key: bool) -> SchemaPosition<'s> {
+        match position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
             SchemaPosition::At(shape) if !key => {
                 shape.element().map_or(SchemaPosition::Unknown, |element| SchemaPosition::At(element))
@@ -121,9 +121,9 @@ impl<'s> Estimator<'s> {
             ExprKind::Bind { variable, value, body } => {
                 let value = self.estimate_node(value);
                 // The binding is implemented as a loop over an empty list, whose creation counts too.
-                let before = value.cost + Bounds::exactly(cost::LIST);
+                let binding_cost = value.cost + Bounds::exactly(cost::LIST);
                 let body = self.with_local(variable, value, |estimator| estimator.estimate_node(body));
-                NodeEstimate { cost: before + body.cost, position: SchemaPosition::Computed, ..body }
+                NodeEstimate { cost: binding_cost + body.cost, position: SchemaPosition::Computed, ..body }
             }
             ExprKind::OptionalMap(inner) => self.optional_map(expr, inner),
         }
@@ -138,70 +138,75 @@ impl<'s> Estimator<'s> {
 
     fn ident(&self, expr: &Expr, name: &str) -> NodeEstimate<'s> {
         let local = self.locals.iter().rfind(|(local, _)| **local == *name);
-        let place = local.map_or(SchemaPosition::At(self.root), |(_, value)| value.position);
-        let mut known = self.finish(expr, Bounds::exactly(1), None, place);
+        let position = local.map_or(SchemaPosition::At(self.root), |(_, value)| value.position);
+        let mut result = self.finish(expr, Bounds::exactly(1), None, position);
         if let Some((_, value)) = local {
-            known.size = known.size.or(value.size);
-            known.entries = value.entries;
+            result.size = result.size.or(value.size);
+            result.entries = value.entries;
         }
-        known
+        result
     }
 
     fn select(&mut self, expr: &Expr, operand: &Expr, field: &str) -> NodeEstimate<'s> {
-        let known = self.estimate_node(operand);
-        let place = match known.position {
+        let operand_estimate = self.estimate_node(operand);
+        let position = match operand_estimate.position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
             SchemaPosition::At(shape) => {
                 shape.field(field).map_or(SchemaPosition::Unknown, |field| SchemaPosition::At(field))
             }
             SchemaPosition::Unknown => SchemaPosition::Unknown,
         };
-        let paid = matches!(self.ty(operand), Type::Map(..) | Type::Object(_));
-        self.finish(expr, known.cost + Bounds::exactly(u64::from(paid)), None, place)
+        let is_charged = matches!(self.ty(operand), Type::Map(..) | Type::Object(_));
+        self.finish(expr, operand_estimate.cost + Bounds::exactly(u64::from(is_charged)), None, position)
     }
 
     fn call(&mut self, expr: &Expr, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> NodeEstimate<'s> {
-        let (rows, namespaced) = match self.checked.resolved.get(&expr.id) {
+        let (candidates, namespaced) = match self.checked.resolved.get(&expr.id) {
             Some(Resolved::Call { overloads, namespaced }) => (&overloads[..], *namespaced),
             _ => (&[][..], false),
         };
         let exprs: Vec<&Expr> = target.filter(|_| !namespaced).into_iter().chain(arguments).collect();
-        let known: Vec<NodeEstimate<'s>> = exprs.iter().map(|argument| self.estimate_node(argument)).collect();
-        let sum = known.iter().fold(Bounds::exactly(0), |sum, argument| sum + argument.cost);
+        let estimates: Vec<NodeEstimate<'s>> = exprs.iter().map(|argument| self.estimate_node(argument)).collect();
+        let sum = estimates.iter().fold(Bounds::exactly(0), |sum, argument| sum + argument.cost);
         match function {
             "dyn" => {
-                return NodeEstimate { cost: sum + Bounds::exactly(1), position: SchemaPosition::Computed, ..known[0] };
+                return NodeEstimate {
+                    cost: sum + Bounds::exactly(1),
+                    position: SchemaPosition::Computed,
+                    ..estimates[0]
+                };
             }
             "_&&_" | "_||_" => {
-                let cost = Bounds { min: known.first().map_or(0, |first| first.cost.min), max: sum.max };
+                let cost = Bounds { min: estimates.first().map_or(0, |first| first.cost.min), max: sum.max };
                 return self.finish(expr, cost, None, SchemaPosition::Computed);
             }
-            "_?_:_" => return self.conditional(expr, &known),
-            "_[_]" => return self.index(expr, &known, sum),
+            "_?_:_" => return self.conditional(expr, &estimates),
+            "_[_]" => return self.index(expr, &estimates, sum),
             "_?._" => return self.finish(expr, sum + Bounds::exactly(1), None, SchemaPosition::Computed),
             _ => {}
         }
-        let sized: Vec<Argument<'_>> = exprs.iter().zip(&known).map(|(expr, known)| self.sized(expr, known)).collect();
+        let sized: Vec<Argument<'_>> =
+            exprs.iter().zip(&estimates).map(|(expr, estimates)| self.sized_argument(expr, estimates)).collect();
         let mut cost: Option<Bounds> = None;
         let mut size: Option<Bounds> = None;
-        let mut joins = false;
-        for row in rows {
-            let (row_cost, row_size) = estimate_call_cost(row.cost, &sized);
-            cost = Some(cost.map_or(row_cost, |cost| cost.union(row_cost)));
-            size = match (size, row_size) {
+        let mut is_concatenation = false;
+        for overload in candidates {
+            let (overload_cost, overload_size) = estimate_call_cost(overload.cost, &sized);
+            cost = Some(cost.map_or(overload_cost, |cost| cost.union(overload_cost)));
+            size = match (size, overload_size) {
                 (Some(a), Some(b)) => Some(a.union(b)),
                 (a, b) => a.or(b),
             };
-            joins = joins || matches!(row.cost, Cost::AddList | Cost::AddText);
+            is_concatenation = is_concatenation || matches!(overload.cost, Cost::AddList | Cost::AddText);
         }
         let mut result = self.finish(expr, sum + cost.unwrap_or(Bounds::exactly(0)), size, SchemaPosition::Computed);
-        if joins {
-            result.entries = known[0].entries.zip(known[1].entries).map(|(a, b)| a.union(b));
+        if is_concatenation {
+            result.entries = estimates[0].entries.zip(estimates[1].entries).map(|(a, b)| a.union(b));
         }
         result
     }
 
-    fn sized<'e>(&self, expr: &'e Expr, known: &NodeEstimate<'s>) -> Argument<'e>
+    fn sized_argument<'e>(&self, expr: &'e Expr, node_estimate: &NodeEstimate<'s>) -> Argument<'e>
     where
         's: 'e,
     {
@@ -209,36 +214,39 @@ impl<'s> Estimator<'s> {
             ExprKind::Literal(Literal::Int(int)) => u64::try_from(*int).ok(),
             _ => None,
         };
-        let shape = if let SchemaPosition::At(shape) = known.position { Some(shape) } else { None };
-        Argument { ty: self.ty(expr), size: known.size, shape, literal }
+        let shape = if let SchemaPosition::At(shape) = node_estimate.position { Some(shape) } else { None };
+        Argument { ty: self.ty(expr), size: node_estimate.size, shape, literal }
     }
 
-    fn conditional(&self, expr: &Expr, known: &[NodeEstimate<'s>]) -> NodeEstimate<'s> {
-        let [condition, yes, no] = known else { return self.finish(expr, Bounds::ANY, None, SchemaPosition::Computed) };
+    fn conditional(&self, expr: &Expr, estimates: &[NodeEstimate<'s>]) -> NodeEstimate<'s> {
+        let [condition, yes, no] = estimates else {
+            return self.finish(expr, Bounds::ANY, None, SchemaPosition::Computed);
+        };
         let size = yes.size.unwrap_or(Bounds::ANY).union(no.size.unwrap_or(Bounds::ANY));
         let entries = yes.entries.zip(no.entries).map(|(a, b)| a.union(b));
         let cost = condition.cost + yes.cost.union(no.cost);
         NodeEstimate { cost, size: Some(size), entries, position: SchemaPosition::Computed }
     }
 
-    fn index(&self, expr: &Expr, known: &[NodeEstimate<'s>], sum: Bounds) -> NodeEstimate<'s> {
-        let Some(operand) = known.first() else { return self.finish(expr, sum, None, SchemaPosition::Computed) };
+    fn index(&self, expr: &Expr, estimates: &[NodeEstimate<'s>], sum: Bounds) -> NodeEstimate<'s> {
+        let Some(operand) = estimates.first() else { return self.finish(expr, sum, None, SchemaPosition::Computed) };
         let size = operand.entries.map(|entries| entries.value);
-        self.finish(expr, sum + Bounds::exactly(1), size, self.below(operand.position, false))
+        self.finish(expr, sum + Bounds::exactly(1), size, self.element_position(operand.position, false))
     }
 
     fn list(&mut self, expr: &Expr, items: &[Element]) -> NodeEstimate<'s> {
         let mut cost = Bounds::exactly(cost::LIST);
         let mut value: Option<Bounds> = None;
         for item in items {
-            let known = self.estimate_node(&item.value);
-            cost = cost + known.cost;
-            let size = known.size.unwrap_or(Bounds::ANY);
+            let node_estimate = self.estimate_node(&item.value);
+            cost = cost + node_estimate.cost;
+            let size = node_estimate.size.unwrap_or(Bounds::ANY);
             value = Some(value.map_or(size, |value| value.union(size)));
         }
         let entries = EntrySize { is_list: true, key: Bounds::exactly(1), value: value.unwrap_or(Bounds::exactly(0)) };
-        let known = self.finish(expr, cost, Some(Bounds::exactly(items.len() as u64)), SchemaPosition::Computed);
-        NodeEstimate { entries: Some(entries), ..known }
+        let node_estimate =
+            self.finish(expr, cost, Some(Bounds::exactly(items.len() as u64)), SchemaPosition::Computed);
+        NodeEstimate { entries: Some(entries), ..node_estimate }
     }
 
     fn map(&mut self, expr: &Expr, entries: &[Entry]) -> NodeEstimate<'s> {
@@ -251,12 +259,13 @@ impl<'s> Estimator<'s> {
             sizes = Some(sizes.map_or((key, value), |(k, v)| (k.union(key), v.union(value))));
         }
         let (key, value) = sizes.unwrap_or((Bounds::exactly(0), Bounds::exactly(0)));
-        let known = self.finish(expr, cost, Some(Bounds::exactly(entries.len() as u64)), SchemaPosition::Computed);
-        NodeEstimate { entries: Some(EntrySize { is_list: false, key, value }), ..known }
+        let node_estimate =
+            self.finish(expr, cost, Some(Bounds::exactly(entries.len() as u64)), SchemaPosition::Computed);
+        NodeEstimate { entries: Some(EntrySize { is_list: false, key, value }), ..node_estimate }
     }
 
     /// Returns the estimates of a loop's variables.
-    fn iterated(&self, inner: &Comprehension, range: &NodeEstimate<'s>) -> [NodeEstimate<'s>; 2] {
+    fn loop_variable_estimates(&self, inner: &Comprehension, range: &NodeEstimate<'s>) -> [NodeEstimate<'s>; 2] {
         let is_list = match range.entries {
             Some(entries) => entries.is_list,
             None => matches!(self.ty(&inner.range), Type::List(_)),
@@ -265,53 +274,53 @@ impl<'s> Estimator<'s> {
             cost: Bounds::exactly(1),
             size: range.entries.map(|entries| if key { entries.key } else { entries.value }),
             entries: None,
-            position: self.below(range.position, key),
+            position: self.element_position(range.position, key),
         };
         [variable(inner.second.is_some() || !is_list), variable(false)]
     }
 
     fn comprehension(&mut self, expr: &Expr, inner: &Comprehension) -> NodeEstimate<'s> {
         let range = self.estimate_node(&inner.range);
-        let [first, second] = self.iterated(inner, &range);
+        let [first, second] = self.loop_variable_estimates(inner, &range);
         let unused: Arc<str> = "#unused".into();
         let second_name = inner.second.as_ref().unwrap_or(&unused);
-        let (condition, made) = self.with_local(&inner.variable, first, |estimator| {
+        let (condition, transformed) = self.with_local(&inner.variable, first, |estimator| {
             estimator.with_local(second_name, second, |estimator| {
                 let condition = inner.condition.as_ref().map(|condition| estimator.estimate_node(condition).cost);
                 (condition, inner.transform.as_ref().map(|transform| estimator.estimate_node(transform)))
             })
         });
-        let made = made.unwrap_or(first);
+        let transformed = transformed.unwrap_or(first);
         let count = range.size.unwrap_or(Bounds::ANY);
-        let parts = loop_parts(inner.kind, condition, made.cost);
-        let cost = range.cost + parts.start + count * parts.step + parts.end;
-        let quantifier =
+        let costs = loop_costs(inner.kind, condition, transformed.cost);
+        let cost = range.cost + costs.start + count * costs.step + costs.end;
+        let is_quantifier =
             matches!(inner.kind, ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne);
-        let size = if quantifier { Bounds::exactly(1) } else { count };
-        let item = Bounds { min: 0, max: made.size.unwrap_or(Bounds::ANY).max };
+        let size = if is_quantifier { Bounds::exactly(1) } else { count };
+        let item = Bounds { min: 0, max: transformed.size.unwrap_or(Bounds::ANY).max };
         let entries = EntrySize { is_list: true, key: Bounds::exactly(1), value: item };
-        let known = self.finish(expr, cost, Some(size), SchemaPosition::Computed);
-        NodeEstimate { entries: (inner.kind == ComprehensionKind::List).then_some(entries), ..known }
+        let node_estimate = self.finish(expr, cost, Some(size), SchemaPosition::Computed);
+        NodeEstimate { entries: (inner.kind == ComprehensionKind::List).then_some(entries), ..node_estimate }
     }
 
     fn optional_map(&mut self, expr: &Expr, inner: &OptionalMap) -> NodeEstimate<'s> {
         let target = self.estimate_node(&inner.target);
         let value = NodeEstimate { size: None, entries: None, position: SchemaPosition::Computed, ..target };
         let body = self.with_local(&inner.variable, value, |estimator| estimator.estimate_node(&inner.body));
-        let bound = Bounds::exactly(cost::LIST + 1 + u64::from(!inner.flat)) + target.cost + body.cost;
-        let cost = target.cost + Bounds::exactly(1) + bound.union(Bounds::exactly(1));
+        let present_cost = Bounds::exactly(cost::LIST + 1 + u64::from(!inner.flat)) + target.cost + body.cost;
+        let cost = target.cost + Bounds::exactly(1) + present_cost.union(Bounds::exactly(1));
         self.finish(expr, cost, None, SchemaPosition::Computed)
     }
 }
 
 /// The costs of a loop: before the first item, per item, and for the result.
-struct LoopParts {
+struct LoopCosts {
     start: Bounds,
     step: Bounds,
     end: Bounds,
 }
 
-fn loop_parts(kind: ComprehensionKind, condition: Option<Bounds>, made: Bounds) -> LoopParts {
+fn loop_costs(kind: ComprehensionKind, condition: Option<Bounds>, transform_cost: Bounds) -> LoopCosts {
     let exactly = Bounds::exactly;
     let logic = |loop_condition_cost: u64| {
         let condition = condition.unwrap_or(exactly(0));
@@ -319,19 +328,19 @@ fn loop_parts(kind: ComprehensionKind, condition: Option<Bounds>, made: Bounds) 
     };
     // Without a condition the step always runs. With one, the step is one branch and the unchanged result the
     // other.
-    let step = |taken: Bounds| match condition {
-        Some(condition) => condition + taken.union(exactly(1)),
-        None => taken,
+    let step = |step_cost: Bounds| match condition {
+        Some(condition) => condition + step_cost.union(exactly(1)),
+        None => step_cost,
     };
     let (start, step, end) = match kind {
         ComprehensionKind::All => (0, logic(2), 1),
         ComprehensionKind::Exists => (0, logic(3), 1),
         ComprehensionKind::ExistsOne => (0, step(exactly(2)), 2),
-        ComprehensionKind::List => (cost::LIST, step(made + exactly(2 + cost::LIST)), 1),
-        ComprehensionKind::MapValues => (cost::MAP, step(made + exactly(3)), 1),
-        ComprehensionKind::MapEntries => (cost::MAP, step(made + exactly(2)), 1),
+        ComprehensionKind::List => (cost::LIST, step(transform_cost + exactly(2 + cost::LIST)), 1),
+        ComprehensionKind::MapValues => (cost::MAP, step(transform_cost + exactly(3)), 1),
+        ComprehensionKind::MapEntries => (cost::MAP, step(transform_cost + exactly(2)), 1),
     };
-    LoopParts { start: exactly(start), step, end: exactly(end) }
+    LoopCosts { start: exactly(start), step, end: exactly(end) }
 }
 
 fn literal_size(literal: &Literal) -> u64 {

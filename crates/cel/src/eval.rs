@@ -103,13 +103,13 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     fn attribute(&mut self, node: &'a Node) -> Result<Value<'a>> {
         match node {
             Node::Variable(index) => self.variables.value(*index),
-            Node::Local(place) => self.locals.get(*place).cloned().ok_or(EvalError::NoSuchOverload),
-            Node::Field { operand, name, place, optional } => {
+            Node::Local(field_index) => self.locals.get(*field_index).cloned().ok_or(EvalError::NoSuchOverload),
+            Node::Field { operand, name, field_index, optional } => {
                 let operand = self.attribute(operand)?;
                 // The most frequent case, without a search in the type.
                 if !optional
                     && let Value::Map(map) = &operand
-                    && let Some(value) = map.declared_field(*place, name)?
+                    && let Some(value) = map.declared_field(*field_index, name)?
                 {
                     self.charge(1)?;
                     return Ok(value);
@@ -152,7 +152,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             None if optional || was_optional => Ok(Value::Optional(None)),
             None => {
                 self.charge(1)?;
-                Err(EvalError::new(format!("no such key: {}", shown(&key))))
+                Err(EvalError::new(format!("no such key: {}", key_text(&key))))
             }
         }
     }
@@ -166,23 +166,23 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             },
             _ => return self.select(operand, Key::new(index)?, optional),
         };
-        let place = match &index {
-            Value::Int(place) => usize::try_from(*place).ok(),
-            Value::Uint(place) => usize::try_from(*place).ok(),
+        let position = match &index {
+            Value::Int(position) => usize::try_from(*position).ok(),
+            Value::Uint(position) => usize::try_from(*position).ok(),
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a whole number from 0")]
-            Value::Double(place) if place.fract() == 0.0 && *place >= 0.0 => Some(*place as usize),
+            Value::Double(position) if position.fract() == 0.0 && *position >= 0.0 => Some(*position as usize),
             _ => return Err(EvalError::NoSuchOverload),
         };
-        let place = place.filter(|place| *place < list.len());
-        if (optional || was_optional) && place.is_none() {
+        let position = position.filter(|position| *position < list.len());
+        if (optional || was_optional) && position.is_none() {
             return Ok(Value::Optional(None));
         }
         self.charge(1)?;
-        let Some(place) = place else {
-            let shown = if let Value::Int(place) = index { place.to_string() } else { "?".into() };
-            return Err(EvalError::new(format!("index out of bounds: {shown}")));
+        let Some(position) = position else {
+            let index_text = if let Value::Int(position) = index { position.to_string() } else { "?".into() };
+            return Err(EvalError::new(format!("index out of bounds: {index_text}")));
         };
-        let item = list.get(place)?;
+        let item = list.get(position)?;
         Ok(if optional || was_optional { Value::some(item) } else { item })
     }
 
@@ -204,18 +204,18 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     }
 
     /// Evaluates `&&` or `||`. A term that determines the result takes precedence over errors of others.
-    fn logic(&mut self, terms: &'a [Node], deciding: bool) -> Result<Value<'a>> {
+    fn logic(&mut self, terms: &'a [Node], deciding_value: bool) -> Result<Value<'a>> {
         let mut error = None;
         for term in terms {
             match self.run(term) {
-                Ok(Value::Bool(value)) if value == deciding => return Ok(Value::Bool(deciding)),
+                Ok(Value::Bool(value)) if value == deciding_value => return Ok(Value::Bool(deciding_value)),
                 Ok(Value::Bool(_)) => {}
                 Ok(_) => error = error.or(Some(EvalError::NoSuchOverload)),
                 Err(e) if e.is_final() => return Err(e),
                 Err(e) => error = error.or(Some(e)),
             }
         }
-        error.map_or(Ok(Value::Bool(!deciding)), Err)
+        error.map_or(Ok(Value::Bool(!deciding_value)), Err)
     }
 
     fn call(&mut self, overloads: &[&'static Overload], arguments: &'a [Node]) -> Result<Value<'a>> {
@@ -235,10 +235,10 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         values: &mut [Value<'a>],
     ) -> Result<Value<'a>> {
         let mut error = None;
-        for (argument, place) in arguments.iter().zip(&mut *values) {
+        for (argument, slot) in arguments.iter().zip(&mut *values) {
             // All arguments are evaluated even after an error, because all of them count.
             match self.run(argument) {
-                Ok(value) => *place = value,
+                Ok(value) => *slot = value,
                 Err(e) if e.is_final() => return Err(e),
                 Err(e) => error = error.or(Some(e)),
             }
@@ -246,7 +246,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         let values = &*values;
         let overload = match overloads {
             [only] => only,
-            several => match several.iter().find(|row| fits(row, values)) {
+            several => match several.iter().find(|candidate| fits(candidate, values)) {
                 Some(overload) => overload,
                 // An argument without a value matches no overload; its own error is more specific.
                 None => return Err(error.unwrap_or(EvalError::NoSuchOverload)),
@@ -271,48 +271,48 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         let mut values = Vec::with_capacity(items.len());
         for (node, optional) in items {
             let value = self.run(node)?;
-            values.extend(if *optional { present(value)? } else { Some(value) });
+            values.extend(if *optional { unwrap_optional(value)? } else { Some(value) });
         }
         self.charge(cost::LIST)?;
         Ok(Value::list(values))
     }
 
     fn map(&mut self, entries: &'a [(Node, Node, bool)]) -> Result<Value<'a>> {
-        let mut made = Vec::with_capacity(entries.len());
+        let mut evaluated_entries = Vec::with_capacity(entries.len());
         for (key, value, optional) in entries {
             let key = Key::new(self.run(key)?)?;
             let value = self.run(value)?;
-            let value = if *optional { present(value)? } else { Some(value) };
-            made.extend(value.map(|value| Ok((key, value))));
+            let value = if *optional { unwrap_optional(value)? } else { Some(value) };
+            evaluated_entries.extend(value.map(|value| Ok((key, value))));
         }
         self.charge(cost::MAP)?;
-        Value::map(made)
+        Value::map(evaluated_entries)
     }
 
     fn object(&mut self, type_name: &'a str, fields: &'a [(Arc<str>, Node, bool)]) -> Result<Value<'a>> {
-        let mut made = BTreeMap::new();
+        let mut evaluated_fields = BTreeMap::new();
         for (name, node, optional) in fields {
             let value = self.run(node)?;
-            let value = if *optional { present(value)? } else { Some(value) };
-            made.extend(value.map(|value| (Key::String(Text::Borrowed(name)), value)));
+            let value = if *optional { unwrap_optional(value)? } else { Some(value) };
+            evaluated_fields.extend(value.map(|value| (Key::String(Text::Borrowed(name)), value)));
         }
         self.charge(cost::OBJECT)?;
-        Ok(Value::Map(Map::Object(type_name, Arc::new(made))))
+        Ok(Value::Map(Map::Object(type_name, Arc::new(evaluated_fields))))
     }
 
     fn optional_map(&mut self, target: &'a Node, body: &'a Node, flat: bool) -> Result<Value<'a>> {
-        let before = self.cost;
+        let cost_before = self.cost;
         let value = match self.run(target)? {
             Value::Optional(value) => value,
             _ => return Err(EvalError::NoSuchOverload),
         };
-        let spent = self.cost - before;
+        let target_cost = self.cost - cost_before;
         let Some(value) = value else {
             self.charge(2)?;
             return Ok(Value::Optional(None));
         };
         // Kubernetes evaluates the target twice: for hasValue() and for value().
-        self.charge(spent.saturating_add(2))?;
+        self.charge(target_cost.saturating_add(2))?;
         let mapped = self.with_local((*value).clone(), |evaluation| evaluation.run(body))?;
         if flat {
             return Ok(mapped);
@@ -322,28 +322,28 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     }
 
     fn comprehension(&mut self, inner: &'a ComprehensionNode) -> Result<Value<'a>> {
-        let pairs = match self.run(&inner.range)? {
+        let range = match self.run(&inner.range)? {
             Value::List(list) => IterRange::List(list),
             Value::Map(map) => IterRange::Map(map.entries()?),
             _ => return Err(EvalError::NoSuchOverload),
         };
         let mut state = ComprehensionState { inner, error: None, count: 0, items: Vec::new(), entries: Vec::new() };
-        let mut decided = None;
-        for place in 0..pairs.len() {
-            if decided.is_some() {
+        let mut early_result = None;
+        for index in 0..range.len() {
+            if early_result.is_some() {
                 self.charge(condition_cost(inner.kind))?;
                 break;
             }
             self.check_interrupt()?;
-            let (first, second) = pairs.get(place, inner.pairs)?;
+            let (first, second) = range.get(index, inner.pairs)?;
             self.locals.push(first);
             self.locals.push(second);
             let step = state.step(self);
             self.locals.truncate(self.locals.len() - 2);
-            decided = step?;
+            early_result = step?;
         }
         self.charge(if inner.kind == ComprehensionKind::ExistsOne { 2 } else { 1 })?;
-        state.finish(decided)
+        state.finish(early_result)
     }
 
     fn check_interrupt(&mut self) -> Result<()> {
@@ -366,14 +366,14 @@ fn base_cost(operand: &Node) -> u64 {
     }
 }
 
-fn present(value: Value<'_>) -> Result<Option<Value<'_>>> {
+fn unwrap_optional(value: Value<'_>) -> Result<Option<Value<'_>>> {
     match value {
         Value::Optional(value) => Ok(value.map(|value| (*value).clone())),
         _ => Err(EvalError::NoSuchOverload),
     }
 }
 
-fn shown(key: &Key<'_>) -> String {
+fn key_text(key: &Key<'_>) -> String {
     match key {
         Key::String(text) => text.to_string(),
         Key::Int(int) => int.to_string(),
@@ -384,15 +384,15 @@ fn shown(key: &Key<'_>) -> String {
 
 /// Returns true if an overload accepts these values. Used if the types are not known before the evaluation.
 pub(crate) fn fits(overload: &Overload, values: &[Value<'_>]) -> bool {
-    let takes = |wanted: &Type, value: &Value<'_>| match (wanted, value) {
+    let accepts = |parameter: &Type, value: &Value<'_>| match (parameter, value) {
         (Type::Dyn | Type::Variable(_), _) => true,
         (Type::List(item), Value::List(list)) => {
             matches!(**item, Type::Dyn | Type::Variable(_) | Type::List(_) | Type::Optional(_))
                 || list.get(0).map_or(true, |first| has_type(&first, item))
         }
-        (wanted, value) => has_type(value, wanted),
+        (parameter, value) => has_type(value, parameter),
     };
-    overload.parameters.iter().zip(values).all(|(wanted, value)| takes(wanted, value))
+    overload.parameters.iter().zip(values).all(|(parameter, value)| accepts(parameter, value))
 }
 
 /// Returns true if a value has this type, whatever the type of its contents.
@@ -420,12 +420,12 @@ impl<'a> IterRange<'a> {
         }
     }
     /// Returns the values of a loop's variables: item, or index and item; key, or key and value.
-    fn get(&self, place: usize, pairs: bool) -> Result<(Value<'a>, Value<'a>)> {
+    fn get(&self, index: usize, pairs: bool) -> Result<(Value<'a>, Value<'a>)> {
         Ok(match self {
-            Self::List(list) if pairs => (Value::Int(i64::try_from(place).unwrap_or(i64::MAX)), list.get(place)?),
-            Self::List(list) => (list.get(place)?, Value::Null),
+            Self::List(list) if pairs => (Value::Int(i64::try_from(index).unwrap_or(i64::MAX)), list.get(index)?),
+            Self::List(list) => (list.get(index)?, Value::Null),
             Self::Map(entries) => {
-                let (key, value) = &entries[place];
+                let (key, value) = &entries[index];
                 (key.clone().into_value(), value.clone())
             }
         })
@@ -470,22 +470,22 @@ impl<'a> ComprehensionState<'a> {
             evaluation.charge(2)?;
             return Ok(None);
         }
-        let made = match &self.inner.transform {
+        let transformed = match &self.inner.transform {
             Some(transform) => evaluation.run(transform)?,
             None => {
                 evaluation.charge(1)?;
                 evaluation.locals[evaluation.locals.len() - 2].clone()
             }
         };
-        self.collect(evaluation, made)
+        self.collect(evaluation, transformed)
     }
 
     /// Evaluates one item of `all` or `exists`. These continue after an error, because another item may determine
     /// the result.
-    fn quantify(&mut self, evaluation: &mut Evaluation<'a, '_>, deciding: bool) -> Result<Option<bool>> {
+    fn quantify(&mut self, evaluation: &mut Evaluation<'a, '_>, deciding_value: bool) -> Result<Option<bool>> {
         let Some(condition) = &self.inner.condition else { return Ok(None) };
         match evaluation.run(condition) {
-            Ok(Value::Bool(value)) if value == deciding => return Ok(Some(deciding)),
+            Ok(Value::Bool(value)) if value == deciding_value => return Ok(Some(deciding_value)),
             Ok(Value::Bool(_)) => {}
             Ok(_) => self.error = self.error.take().or(Some(EvalError::NoSuchOverload)),
             Err(e) if e.is_final() => return Err(e),
@@ -494,29 +494,29 @@ impl<'a> ComprehensionState<'a> {
         Ok(None)
     }
 
-    fn collect(&mut self, evaluation: &mut Evaluation<'a, '_>, made: Value<'a>) -> Result<Option<bool>> {
+    fn collect(&mut self, evaluation: &mut Evaluation<'a, '_>, transformed: Value<'a>) -> Result<Option<bool>> {
         match self.inner.kind {
             ComprehensionKind::MapValues => {
                 evaluation.charge(3)?;
                 let key = evaluation.locals[evaluation.locals.len() - 2].clone();
-                self.entries.push(Ok((Key::new(key)?, made)));
+                self.entries.push(Ok((Key::new(key)?, transformed)));
             }
             ComprehensionKind::MapEntries => {
                 evaluation.charge(2)?;
-                let Value::Map(map) = made else { return Err(EvalError::NoSuchOverload) };
+                let Value::Map(map) = transformed else { return Err(EvalError::NoSuchOverload) };
                 self.entries.extend(map.entries()?.into_iter().map(Ok));
             }
             _ => {
                 evaluation.charge(2 + cost::LIST)?;
-                self.items.push(made);
+                self.items.push(transformed);
             }
         }
         Ok(None)
     }
 
-    fn finish(self, decided: Option<bool>) -> Result<Value<'a>> {
+    fn finish(self, early_result: Option<bool>) -> Result<Value<'a>> {
         match self.inner.kind {
-            ComprehensionKind::All | ComprehensionKind::Exists => match (decided, self.error) {
+            ComprehensionKind::All | ComprehensionKind::Exists => match (early_result, self.error) {
                 (Some(result), _) => Ok(Value::Bool(result)),
                 (None, Some(error)) => Err(error),
                 (None, None) => Ok(Value::Bool(self.inner.kind == ComprehensionKind::All)),

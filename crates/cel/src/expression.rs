@@ -98,14 +98,14 @@ mod tests {
 
     #[test]
     fn errors_name_the_expression() {
-        let known = Environment::new().with_type("a", Type::Dyn);
+        let environment = Environment::new().with_type("a", Type::Dyn);
         let evaluate = |source: &str, types: ResultTypes| {
-            let expression = Expression::compile(source, &known, types);
+            let expression = Expression::compile(source, &environment, types);
             expression.evaluate(&[Value::Int(1)]).map(drop)
         };
         assert_eq!(evaluate("a == 1", BOOL), Ok(()));
         assert_eq!(evaluate("a", BOOL), Err("must evaluate to bool but got dyn".into()));
-        assert!(evaluate("b", BOOL).is_err_and(|why| why.starts_with("compilation failed: ERROR: <input>:1:1")));
+        assert!(evaluate("b", BOOL).is_err_and(|error| error.starts_with("compilation failed: ERROR: <input>:1:1")));
         assert_eq!(
             evaluate("1 / (a - 1) == 1", BOOL),
             Err("expression '1 / (a - 1) == 1' resulted in error: division by zero".into())

@@ -3,11 +3,11 @@
 use std::fmt;
 
 /// Maximum number of errors that are shown; the others are only counted.
-const SHOWN: usize = 100;
+const MAX_SHOWN_ISSUES: usize = 100;
 /// Maximum size of the shown errors in bytes; the others are only counted.
-const SHOWN_TEXT: usize = 64 * 1024;
+const MAX_SHOWN_BYTES: usize = 64 * 1024;
 /// Maximum length of a source line that is shown.
-const LONGEST_LINE: usize = 16_384;
+const MAX_SHOWN_LINE_LENGTH: usize = 16_384;
 
 /// One error of an expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,27 +41,27 @@ impl std::error::Error for CompileError {}
 
 impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut shown, mut length) = (0, 0);
-        for issue in self.issues.iter().take(SHOWN) {
-            if length > SHOWN_TEXT {
+        let (mut shown_count, mut length) = (0, 0);
+        for issue in self.issues.iter().take(MAX_SHOWN_ISSUES) {
+            if length > MAX_SHOWN_BYTES {
                 break;
             }
-            let text = text(&self.source, issue);
-            write!(f, "{}{text}", if shown > 0 { "\n" } else { "" })?;
-            shown += 1;
+            let text = format_issue(&self.source, issue);
+            write!(f, "{}{text}", if shown_count > 0 { "\n" } else { "" })?;
+            shown_count += 1;
             length += text.len();
         }
-        match self.issues.len() - shown {
+        match self.issues.len() - shown_count {
             0 => Ok(()),
             more => write!(f, "\n{more} more errors were truncated"),
         }
     }
 }
 
-fn text(source: &str, issue: &Issue) -> String {
+fn format_issue(source: &str, issue: &Issue) -> String {
     let (line_number, column, line) = locate(source, issue.offset);
     let text = format!("ERROR: <input>:{line_number}:{}: {}", column + 1, issue.message);
-    if line.len() > LONGEST_LINE {
+    if line.len() > MAX_SHOWN_LINE_LENGTH {
         return text;
     }
     let line = line.replace('\t', " ");
@@ -73,15 +73,15 @@ fn text(source: &str, issue: &Issue) -> String {
 
 /// Returns the line's number from 1, the column from 0, and the line.
 fn locate(source: &str, offset: usize) -> (usize, usize, &str) {
-    let mut before = 0;
+    let mut line_start = 0;
     let mut number = 0;
     for line in source.split('\n') {
         number += 1;
         let length = line.chars().count() + 1;
-        if offset < before + length {
-            return (number, offset - before, line);
+        if offset < line_start + length {
+            return (number, offset - line_start, line);
         }
-        before += length;
+        line_start += length;
     }
     (number.max(1), 0, "")
 }
@@ -91,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mark_stands_under_the_place() {
+    fn caret_points_at_the_error_position() {
         let issue = Issue { offset: 7, message: "undeclared reference to 'b' (in container '')".into() };
         let text = CompileError::new("a ==\n  b", vec![issue]).to_string();
         assert_eq!(text, "ERROR: <input>:2:3: undeclared reference to 'b' (in container '')\n |   b\n | ..^");
     }
 
     #[test]
-    fn long_lines_are_not_shown_for_each_error() {
+    fn output_is_truncated_when_errors_repeat_a_long_line() {
         let issues = (0..50).map(|offset| Issue { offset, message: "wrong".into() }).collect();
         let text = CompileError::new(&"x".repeat(10_000), issues).to_string();
         assert!(text.len() < 80_000 && text.ends_with("^\n43 more errors were truncated"), "{}", text.len());

@@ -64,8 +64,8 @@ impl Lexer<'_> {
         taken
     }
 
-    fn take_while(&mut self, wanted: impl Fn(char) -> bool) -> &str {
-        let end = self.rest.find(|c| !wanted(c)).unwrap_or(self.rest.len());
+    fn take_while(&mut self, predicate: impl Fn(char) -> bool) -> &str {
+        let end = self.rest.find(|c| !predicate(c)).unwrap_or(self.rest.len());
         self.take(end)
     }
 
@@ -150,8 +150,8 @@ impl Lexer<'_> {
         let start = prefix.length;
         let body = &self.rest[start + prefix.quote.len()..];
         let Some(end) = closing_quote(body, prefix) else {
-            let shown: String = self.rest.chars().take(20).collect();
-            return Err(self.issue(format!("Syntax error: token recognition error at: '{}'", shown.escape_debug())));
+            let excerpt: String = self.rest.chars().take(20).collect();
+            return Err(self.issue(format!("Syntax error: token recognition error at: '{}'", excerpt.escape_debug())));
         };
         let text = body[..end].replace("\r\n", "\n").replace('\r', "\n");
         let bytes = if prefix.raw { Ok(text.into_bytes()) } else { unescape(&text, prefix.bytes) };
@@ -189,7 +189,7 @@ fn string_prefix(text: &str) -> Option<Prefix> {
 
 /// Finds the end of a string's content.
 fn closing_quote(body: &str, prefix: Prefix) -> Option<usize> {
-    let long = prefix.quote.len() == 3;
+    let is_triple_quoted = prefix.quote.len() == 3;
     let mut escaped = false;
     for (at, c) in body.char_indices() {
         if escaped {
@@ -198,7 +198,7 @@ fn closing_quote(body: &str, prefix: Prefix) -> Option<usize> {
             return Some(at);
         } else if c == '\\' && !prefix.raw {
             escaped = true;
-        } else if !long && matches!(c, '\n' | '\r') {
+        } else if !is_triple_quoted && matches!(c, '\n' | '\r') {
             return None;
         }
     }
@@ -252,27 +252,27 @@ fn digits(rest: &mut std::str::Chars<'_>, count: usize, radix: u32) -> Result<u3
 mod tests {
     use super::*;
 
-    fn one(source: &str) -> Token {
+    fn first_token(source: &str) -> Token {
         tokenize(source).expect("tokens")[0].token.clone()
     }
 
     #[test]
     fn strings_in_all_forms() {
         let text = |s: &str| Token::String(s.into());
-        assert_eq!(one(r#"'a\n\x41\u00e9\101'"#), text("a\nA\u{e9}A"));
-        assert_eq!(one(r"r'\d+'"), text(r"\d+"));
-        assert_eq!(one("'''a\n'b'''"), text("a\n'b"));
-        assert_eq!(one(r"b'\xff'"), Token::Bytes(Arc::from([0xff])));
+        assert_eq!(first_token(r#"'a\n\x41\u00e9\101'"#), text("a\nA\u{e9}A"));
+        assert_eq!(first_token(r"r'\d+'"), text(r"\d+"));
+        assert_eq!(first_token("'''a\n'b'''"), text("a\n'b"));
+        assert_eq!(first_token(r"b'\xff'"), Token::Bytes(Arc::from([0xff])));
         assert!(tokenize("'a").is_err() && tokenize("'a\nb'").is_err() && tokenize(r"'\z'").is_err());
     }
 
     #[test]
     fn numbers_and_names() {
-        assert_eq!(one("0x1Fu"), Token::Uint("0x1F".into()));
-        assert_eq!(one(".5e-3"), Token::Double(".5e-3".into()));
-        assert_eq!(one("12.a"), Token::Int("12".into()));
-        assert_eq!(one("b1"), Token::Ident("b1".into()));
-        assert_eq!(one("`a.b-c`"), Token::Quoted("a.b-c".into()));
+        assert_eq!(first_token("0x1Fu"), Token::Uint("0x1F".into()));
+        assert_eq!(first_token(".5e-3"), Token::Double(".5e-3".into()));
+        assert_eq!(first_token("12.a"), Token::Int("12".into()));
+        assert_eq!(first_token("b1"), Token::Ident("b1".into()));
+        assert_eq!(first_token("`a.b-c`"), Token::Quoted("a.b-c".into()));
         assert_eq!(tokenize("a // comment\n + b").expect("tokens").len(), 4);
     }
 }

@@ -51,15 +51,15 @@ fn issue(parser: &Parser, at: Option<ExprId>, message: &str) -> Issue {
 
 /// The meaning of a loop's arguments.
 #[derive(Clone, Copy)]
-struct Form {
+struct LoopForm {
     kind: ComprehensionKind,
     variables: usize,
     condition: bool,
     transform: bool,
 }
 
-fn loop_form(name: &str, arguments: usize) -> Option<Form> {
-    let form = |kind, variables, condition, transform| Some(Form { kind, variables, condition, transform });
+fn loop_form(name: &str, arguments: usize) -> Option<LoopForm> {
+    let form = |kind, variables, condition, transform| Some(LoopForm { kind, variables, condition, transform });
     match (name, arguments) {
         ("all", 2 | 3) => form(ComprehensionKind::All, arguments - 1, true, false),
         ("exists", 2 | 3) => form(ComprehensionKind::Exists, arguments - 1, true, false),
@@ -73,8 +73,14 @@ fn loop_form(name: &str, arguments: usize) -> Option<Form> {
     }
 }
 
-fn make_loop(parser: &mut Parser, offset: usize, form: Form, range: Expr, arguments: Vec<Expr>) -> Result<Expr, Issue> {
-    let simple = match form.kind {
+fn make_loop(
+    parser: &mut Parser,
+    offset: usize,
+    form: LoopForm,
+    range: Expr,
+    arguments: Vec<Expr>,
+) -> Result<Expr, Issue> {
+    let not_identifier_message = match form.kind {
         ComprehensionKind::List if form.variables == 1 => "argument is not an identifier",
         _ => "argument must be a simple name",
     };
@@ -86,7 +92,7 @@ fn make_loop(parser: &mut Parser, offset: usize, form: Form, range: Expr, argume
                 Err(issue(parser, Some(id), "iteration variable overwrites accumulator variable"))
             }
             Some(Expr { kind: ExprKind::Ident(name), id }) => Ok((name, id)),
-            other => Err(issue(parser, other.map(|e| e.id), simple)),
+            other => Err(issue(parser, other.map(|e| e.id), not_identifier_message)),
         }
     };
     let (first, _) = variable()?;
@@ -99,11 +105,11 @@ fn make_loop(parser: &mut Parser, offset: usize, form: Form, range: Expr, argume
     let condition = if form.condition { arguments.next() } else { None };
     let transform = if form.transform { arguments.next() } else { None };
     let second = second.map(|(name, _)| name);
-    let made = Comprehension { kind: form.kind, range, variable: first, second, condition, transform };
-    Ok(parser.new_expr(offset, ExprKind::Comprehension(Box::new(made))))
+    let comprehension = Comprehension { kind: form.kind, range, variable: first, second, condition, transform };
+    Ok(parser.new_expr(offset, ExprKind::Comprehension(Box::new(comprehension))))
 }
 
-fn member(parser: &mut Parser, offset: usize, function: &str, target: Expr, arguments: Vec<Expr>) -> Expr {
+fn member_call(parser: &mut Parser, offset: usize, function: &str, target: Expr, arguments: Vec<Expr>) -> Expr {
     parser.new_expr(offset, ExprKind::Call { function: function.into(), target: Some(Box::new(target)), arguments })
 }
 
@@ -120,8 +126,8 @@ fn opt_map(
         let message = format!("{function}() variable name must be a simple identifier");
         return Err(Issue { offset, message });
     };
-    let made = OptionalMap { target, variable, body, flat: function == "optFlatMap" };
-    Ok(parser.new_expr(offset, ExprKind::OptionalMap(Box::new(made))))
+    let optional_map = OptionalMap { target, variable, body, flat: function == "optFlatMap" };
+    Ok(parser.new_expr(offset, ExprKind::OptionalMap(Box::new(optional_map))))
 }
 
 /// `cel.bind(v, x, e)` computes `e` with `v` bound to `x`.
@@ -152,9 +158,9 @@ fn sort_by(parser: &mut Parser, offset: usize, target: Expr, arguments: Vec<Expr
     }
     let variable: Arc<str> = "@__sortBy_input__".into();
     let range = parser.new_expr(offset, ExprKind::Ident(Arc::clone(&variable)));
-    let form = Form { kind: ComprehensionKind::List, variables: 1, condition: false, transform: true };
+    let form = LoopForm { kind: ComprehensionKind::List, variables: 1, condition: false, transform: true };
     let keys = make_loop(parser, offset, form, range, arguments)?;
     let input = parser.new_expr(offset, ExprKind::Ident(Arc::clone(&variable)));
-    let sorted = member(parser, offset, "@sortByAssociatedKeys", input, vec![keys]);
+    let sorted = member_call(parser, offset, "@sortByAssociatedKeys", input, vec![keys]);
     Ok(parser.new_expr(offset, ExprKind::Bind { variable, value: Box::new(target), body: Box::new(sorted) }))
 }

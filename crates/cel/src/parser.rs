@@ -15,7 +15,7 @@ const MAX_DEPTH: usize = 250;
 /// the parser recurse once for each level, and their stack is limited.
 const MAX_HEIGHT: u32 = 500;
 
-const STARTS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
+const EXPRESSION_START_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
                       BYTES, IDENTIFIER}";
 
 /// A parsed expression, with the positions of its parts.
@@ -108,22 +108,22 @@ impl Parser {
         token
     }
     /// Consumes a symbol if it comes next, and returns its offset.
-    fn take_symbol(&mut self, wanted: &str) -> Option<usize> {
+    fn take_symbol(&mut self, expected: &str) -> Option<usize> {
         let PositionedToken { token: Token::Symbol(symbol), offset } = *self.peek() else { return None };
-        (symbol == wanted).then(|| {
+        (symbol == expected).then(|| {
             self.next += 1;
             offset
         })
     }
-    fn expect(&mut self, wanted: &str) -> Parse<usize> {
-        self.take_symbol(wanted).ok_or_else(|| self.unexpected(&format!("'{wanted}'")))
+    fn expect(&mut self, expected: &str) -> Parse<usize> {
+        self.take_symbol(expected).ok_or_else(|| self.unexpected(&format!("'{expected}'")))
     }
     fn end(&self) -> Parse<()> {
         if self.peek().token == Token::End { Ok(()) } else { Err(self.unexpected("<EOF>")) }
     }
     fn unexpected(&self, expecting: &str) -> Issue {
         let PositionedToken { token, offset } = self.peek();
-        let shown = match token {
+        let token_text = match token {
             Token::End => "<EOF>",
             Token::Ident(name) | Token::Quoted(name) => name,
             Token::Int(text) | Token::Uint(text) | Token::Double(text) => text,
@@ -131,7 +131,10 @@ impl Parser {
             Token::Bytes(_) => "b'...'",
             Token::Symbol(symbol) => symbol,
         };
-        Issue { offset: *offset, message: format!("Syntax error: mismatched input '{shown}' expecting {expecting}") }
+        Issue {
+            offset: *offset,
+            message: format!("Syntax error: mismatched input '{token_text}' expecting {expecting}"),
+        }
     }
     fn enter(&mut self, rule: Rule) -> Parse<()> {
         self.depth[rule as usize] += 1;
@@ -160,10 +163,11 @@ impl Parser {
     }
 
     /// Parses operators of at least the given precedence, from left to right.
-    fn binary(&mut self, least: usize) -> Parse<Expr> {
+    fn binary(&mut self, min_precedence: usize) -> Parse<Expr> {
         let mut left = self.unary()?;
         let depth = self.depth;
-        while let Some((precedence, function)) = self.operator().filter(|(precedence, _)| *precedence >= least) {
+        while let Some((precedence, function)) = self.operator().filter(|(precedence, _)| *precedence >= min_precedence)
+        {
             match precedence {
                 0 | 1 => {}
                 2 => self.enter(Rule::Relation)?,
@@ -173,13 +177,13 @@ impl Parser {
             let right = self.binary(precedence + 1)?;
             left = match left.kind {
                 // A chain of `&&` or `||` is a single call of any length.
-                ExprKind::Call { function: ref same, ref mut arguments, .. }
-                    if precedence < 2 && **same == *function =>
+                ExprKind::Call { function: ref left_function, ref mut arguments, .. }
+                    if precedence < 2 && **left_function == *function =>
                 {
                     let height = self.height(&right) + 1;
                     arguments.push(right);
-                    let known = &mut self.heights[left.id as usize];
-                    *known = height.max(*known);
+                    let chain_height = &mut self.heights[left.id as usize];
+                    *chain_height = height.max(*chain_height);
                     left
                 }
                 _ => self.call(offset, function, vec![left, right]),
@@ -264,11 +268,11 @@ impl Parser {
             let name = self.new_expr(offset, ExprKind::Literal(Literal::String(field)));
             return Ok(self.call(offset, "_?._", vec![operand, name]));
         }
-        let Some(open) = self.take_symbol("(") else {
+        let Some(paren_offset) = self.take_symbol("(") else {
             return Ok(self.new_expr(offset, ExprKind::Select { operand: Box::new(operand), field, test: false }));
         };
         let arguments = self.arguments()?;
-        macros::expand(self, open, &field, Some(operand), arguments)
+        macros::expand(self, paren_offset, &field, Some(operand), arguments)
     }
 
     fn field_name(&mut self) -> Parse<Arc<str>> {
@@ -315,7 +319,7 @@ impl Parser {
             }
             Token::Symbol("[") => return self.list(),
             Token::Symbol("{") => return self.map(),
-            _ => return Err(self.unexpected(STARTS)),
+            _ => return Err(self.unexpected(EXPRESSION_START_TOKENS)),
         };
         self.next += 1;
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
@@ -343,7 +347,7 @@ impl Parser {
                 }
                 Literal::Double(value)
             }
-            _ => return Err(self.unexpected(STARTS)),
+            _ => return Err(self.unexpected(EXPRESSION_START_TOKENS)),
         };
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
     }
@@ -362,9 +366,9 @@ impl Parser {
         let name: Arc<str> = if dot.is_empty() { name } else { format!(".{name}").into() };
         match self.take_symbol("(") {
             None => Ok(self.new_expr(name_offset, ExprKind::Ident(name))),
-            Some(open) => {
+            Some(paren_offset) => {
                 let arguments = self.arguments()?;
-                macros::expand(self, open, &name, None, arguments)
+                macros::expand(self, paren_offset, &name, None, arguments)
             }
         }
     }
@@ -383,7 +387,7 @@ impl Parser {
     }
 
     fn object(&mut self, dot: &str, end: usize) -> Parse<Expr> {
-        let parts = self.tokens[self.next..end].iter().filter_map(|placed| match &placed.token {
+        let parts = self.tokens[self.next..end].iter().filter_map(|positioned| match &positioned.token {
             Token::Ident(name) => Some(&**name),
             _ => None,
         });

@@ -74,25 +74,27 @@ mod tests {
         let outcome = program.evaluate(&variables, Limits { cost: 1000, interrupted: None });
         let value = outcome.result.map_err(|e| e.to_string())?;
         match value.misnamed_types().map_err(|e| e.to_string())?.first() {
-            Some(why) => Err(why.clone()),
+            Some(message) => Err(message.clone()),
             None => value.to_json().map_err(|e| e.to_string()),
         }
     }
 
     #[test]
-    fn objects_have_any_fields_and_names_that_repeat_their_path() {
+    fn object_literals_accept_any_field_and_are_named_after_their_path() {
         let source = "Object{metadata: Object.metadata{labels: {'a': 'b'}}, spec: Object.spec{replicas: 1 + 2, \
                       containers: [Object.spec.containers{name: 'a'}], ?none: optional.none()}}";
         let expected = json!({"metadata": {"labels": {"a": "b"}},
             "spec": {"replicas": 3, "containers": [{"name": "a"}]}});
         assert_eq!(evaluate(source), Ok(expected));
-        let why = "unexpected type name \"Object.wrong\", expected \"Object.spec\", which matches field name path from \
+        let message = "unexpected type name \"Object.wrong\", expected \"Object.spec\", which matches field name path from \
                    root Object type";
-        assert_eq!(evaluate("Object{spec: Object.wrong{}}"), Err(why.into()));
+        assert_eq!(evaluate("Object{spec: Object.wrong{}}"), Err(message.into()));
         assert!(evaluate("Object{spec: [Object.spec.a{}]}").is_err());
-        assert!(evaluate("Other{a: 1}").is_err_and(|why| why.contains("undeclared reference to 'Other'")));
+        assert!(evaluate("Other{a: 1}").is_err_and(|message| message.contains("undeclared reference to 'Other'")));
         assert_eq!(evaluate("Object{a: 1} == Object{a: 1} && Object{a: 1} != Object{a: 2}"), Ok(json!(true)));
-        assert!(evaluate("Object{a: 1} != Object.a{a: 1}").is_err_and(|why| why.contains("no matching overload")));
+        assert!(
+            evaluate("Object{a: 1} != Object.a{a: 1}").is_err_and(|message| message.contains("no matching overload"))
+        );
     }
 
     #[test]
@@ -100,15 +102,18 @@ mod tests {
         let source =
             "[JSONPatch{op: 'add', path: '/a/' + jsonpatch.escapeKey('b/c~'), value: Object.a{b: duration('90s')}}]";
         assert_eq!(evaluate(source), Ok(json!([{"op": "add", "path": "/a/b~1c~0", "value": {"b": "90s"}}])));
-        assert!(evaluate("JSONPatch{op: 1}").is_err_and(|why| why.contains("expected type of field 'op' is 'string'")));
-        assert!(evaluate("JSONPatch{other: 1}").is_err_and(|why| why.contains("undefined field 'other'")));
+        assert!(
+            evaluate("JSONPatch{op: 1}")
+                .is_err_and(|message| message.contains("expected type of field 'op' is 'string'"))
+        );
+        assert!(evaluate("JSONPatch{other: 1}").is_err_and(|message| message.contains("undefined field 'other'")));
     }
 
     #[test]
-    fn other_expressions_know_none_of_this() {
+    fn patch_types_are_undeclared_in_other_environments() {
         for source in ["Object{}", "JSONPatch{}", "jsonpatch.escapeKey('a')"] {
-            let why = Program::compile(source, &Environment::new()).expect_err(source).to_string();
-            assert!(why.contains("undeclared reference to"), "{why}");
+            let message = Program::compile(source, &Environment::new()).expect_err(source).to_string();
+            assert!(message.contains("undeclared reference to"), "{message}");
         }
     }
 }

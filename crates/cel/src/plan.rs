@@ -24,7 +24,7 @@ pub(crate) enum Node {
         operand: Box<Node>,
         name: Arc<str>,
         /// The index of the field in the operand's type, if that is known.
-        place: usize,
+        field_index: usize,
         optional: bool,
     },
     /// `has(operand.name)`
@@ -87,21 +87,26 @@ pub(crate) struct BadLiteral {
     pub message: String,
 }
 
-type Planned<T> = std::result::Result<T, BadLiteral>;
+type PlanResult<T> = std::result::Result<T, BadLiteral>;
 
 /// Plans an expression.
-pub(crate) fn plan(checked: &Checked, expr: &Expr) -> Planned<Node> {
+pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
     let boxed = |expr: &Expr| plan(checked, expr).map(Box::new);
     match &expr.kind {
         ExprKind::Literal(literal) => Ok(Node::Constant(constant(literal))),
         ExprKind::Ident(_) | ExprKind::Select { test: false, .. } if checked.resolved.contains_key(&expr.id) => {
-            Ok(named(&checked.resolved[&expr.id]))
+            Ok(plan_name(&checked.resolved[&expr.id]))
         }
         // The check has refused unknown names.
         ExprKind::Ident(_) => Ok(Node::Constant(Value::Null)),
         ExprKind::Select { operand, field, test } => {
-            let (place, operand, name) = (place(checked, operand, field), boxed(operand)?, Arc::clone(field));
-            Ok(if *test { Node::Has { operand, name } } else { Node::Field { operand, name, place, optional: false } })
+            let (field_index, operand, name) =
+                (field_index(checked, operand, field), boxed(operand)?, Arc::clone(field));
+            Ok(if *test {
+                Node::Has { operand, name }
+            } else {
+                Node::Field { operand, name, field_index, optional: false }
+            })
         }
         ExprKind::Call { function, target, arguments } => {
             call(checked, expr.id, function, target.as_deref(), arguments)
@@ -119,9 +124,9 @@ pub(crate) fn plan(checked: &Checked, expr: &Expr) -> Planned<Node> {
 }
 
 /// Returns the index of a field in the type of an expression.
-fn place(checked: &Checked, operand: &Expr, field: &str) -> usize {
+fn field_index(checked: &Checked, operand: &Expr, field: &str) -> usize {
     match checked.types.get(operand.id as usize) {
-        Some(Type::Object(object)) => object.place(field).unwrap_or_default(),
+        Some(Type::Object(object)) => object.field_index(field).unwrap_or_default(),
         _ => 0,
     }
 }
@@ -138,31 +143,31 @@ fn constant(literal: &Literal) -> Value<'static> {
     }
 }
 
-fn named(resolved: &Resolved) -> Node {
+fn plan_name(resolved: &Resolved) -> Node {
     match resolved {
         Resolved::Variable(index) => Node::Variable(*index),
-        Resolved::Local(place) => Node::Local(*place),
+        Resolved::Local(index) => Node::Local(*index),
         Resolved::Type(ty) => Node::Constant(Value::Type(ty.clone())),
         Resolved::Call { .. } => Node::Constant(Value::Null),
     }
 }
 
-fn all(checked: &Checked, exprs: &[Expr]) -> Planned<Vec<Node>> {
+fn plan_all(checked: &Checked, exprs: &[Expr]) -> PlanResult<Vec<Node>> {
     exprs.iter().map(|expr| plan(checked, expr)).collect()
 }
 
-fn call(checked: &Checked, id: ExprId, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> Planned<Node> {
+fn call(checked: &Checked, id: ExprId, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> PlanResult<Node> {
     if let ("_?._", [operand, Expr { kind: ExprKind::Literal(Literal::String(name)), .. }]) = (function, arguments) {
-        let (place, operand) = (place(checked, operand, name), Box::new(plan(checked, operand)?));
-        return Ok(Node::Field { operand, name: Arc::clone(name), place, optional: true });
+        let (field_index, operand) = (field_index(checked, operand, name), Box::new(plan(checked, operand)?));
+        return Ok(Node::Field { operand, name: Arc::clone(name), field_index, optional: true });
     }
-    let mut nodes = all(checked, arguments)?;
-    let fixed = match function {
+    let mut nodes = plan_all(checked, arguments)?;
+    let logical = match function {
         "_&&_" => Some(Node::And(std::mem::take(&mut nodes))),
         "_||_" => Some(Node::Or(std::mem::take(&mut nodes))),
         _ => None,
     };
-    if let Some(node) = fixed {
+    if let Some(node) = logical {
         return Ok(node);
     }
     let (overloads, namespaced) = match checked.resolved.get(&id) {
@@ -172,7 +177,7 @@ fn call(checked: &Checked, id: ExprId, function: &str, target: Option<&Expr>, ar
     if let Some(target) = target.filter(|_| !namespaced) {
         nodes.insert(0, plan(checked, target)?);
     }
-    let nodes = match special(function, nodes) {
+    let nodes = match plan_special_form(function, nodes) {
         Ok(node) => return Ok(node),
         Err(nodes) => nodes,
     };
@@ -182,7 +187,7 @@ fn call(checked: &Checked, id: ExprId, function: &str, target: Option<&Expr>, ar
 
 /// Plans functions that do not evaluate all of their arguments. Returns the arguments of other functions
 /// unchanged.
-fn special(function: &str, mut nodes: Vec<Node>) -> std::result::Result<Node, Vec<Node>> {
+fn plan_special_form(function: &str, mut nodes: Vec<Node>) -> std::result::Result<Node, Vec<Node>> {
     let boxes = |a: Node, b: Node| (Box::new(a), Box::new(b));
     match (function, nodes.len()) {
         ("_?:_" | "_?_:_", 3) => <[Node; 3]>::try_from(nodes).map(|nodes| Node::Conditional(Box::new(nodes))),
@@ -206,14 +211,14 @@ fn special(function: &str, mut nodes: Vec<Node>) -> std::result::Result<Node, Ve
 }
 
 /// Compiles a literal pattern, which is the call's last string argument.
-fn compile_pattern(function: &str, mut nodes: Vec<Node>, arguments: &[Expr]) -> Planned<Vec<Node>> {
+fn compile_pattern(function: &str, mut nodes: Vec<Node>, arguments: &[Expr]) -> PlanResult<Vec<Node>> {
     if PATTERN_FUNCTIONS.contains(&function)
         && let Some(node @ Node::Constant(Value::String(_))) = nodes.get_mut(1)
         && let Node::Constant(Value::String(text)) = node
     {
         let id = arguments.last().map_or(0, |argument| argument.id);
-        let refused = |_| BadLiteral { id, message: format!("invalid {function} argument") };
-        *node = Node::Constant(pattern(text).map_err(refused)?);
+        let invalid_argument = |_| BadLiteral { id, message: format!("invalid {function} argument") };
+        *node = Node::Constant(pattern(text).map_err(invalid_argument)?);
     }
     Ok(nodes)
 }
@@ -224,7 +229,7 @@ fn fold_constants(
     arguments: Vec<Node>,
     function: &str,
     exprs: &[Expr],
-) -> Planned<Node> {
+) -> PlanResult<Node> {
     let value = match &arguments[..] {
         [Node::Constant(value)] if FOLDED.contains(&function) => std::slice::from_ref(value),
         _ => return Ok(Node::Call { overloads, arguments }),
@@ -237,9 +242,9 @@ fn fold_constants(
     })
 }
 
-fn list(checked: &Checked, items: &[Element]) -> Planned<Node> {
+fn list(checked: &Checked, items: &[Element]) -> PlanResult<Node> {
     let plan_item = |item: &Element| Ok((plan(checked, &item.value)?, item.optional));
-    let items = items.iter().map(plan_item).collect::<Planned<Vec<_>>>()?;
+    let items = items.iter().map(plan_item).collect::<PlanResult<Vec<_>>>()?;
     let constants = items.iter().map(|(node, optional)| match node {
         Node::Constant(value) if !optional => Some(value.clone()),
         _ => None,
@@ -250,25 +255,25 @@ fn list(checked: &Checked, items: &[Element]) -> Planned<Node> {
     })
 }
 
-fn map(checked: &Checked, entries: &[Entry]) -> Planned<Node> {
+fn map(checked: &Checked, entries: &[Entry]) -> PlanResult<Node> {
     let plan_entry = |entry: &Entry| Ok((plan(checked, &entry.key)?, plan(checked, &entry.value)?, entry.optional));
-    let entries = entries.iter().map(plan_entry).collect::<Planned<Vec<_>>>()?;
+    let entries = entries.iter().map(plan_entry).collect::<PlanResult<Vec<_>>>()?;
     let constants = entries.iter().map(|entry| match entry {
         (Node::Constant(key), Node::Constant(value), false) => Some((key.clone(), value.clone())),
         _ => None,
     });
-    let made = constants
+    let constant_map = constants
         .collect::<Option<Vec<_>>>()
         .map(|constants| Value::map(constants.into_iter().map(|(key, value)| Ok((Key::new(key)?, value)))));
-    Ok(if let Some(Ok(value)) = made { Node::Constant(value) } else { Node::Map(entries) })
+    Ok(if let Some(Ok(value)) = constant_map { Node::Constant(value) } else { Node::Map(entries) })
 }
 
-fn object(checked: &Checked, name: &Arc<str>, fields: &[ObjectField]) -> Planned<Node> {
+fn object(checked: &Checked, name: &Arc<str>, fields: &[ObjectField]) -> PlanResult<Node> {
     let plan_field = |field: &ObjectField| Ok((Arc::clone(&field.name), plan(checked, &field.value)?, field.optional));
-    Ok(Node::Object(Arc::clone(name), fields.iter().map(plan_field).collect::<Planned<_>>()?))
+    Ok(Node::Object(Arc::clone(name), fields.iter().map(plan_field).collect::<PlanResult<_>>()?))
 }
 
-fn comprehension(checked: &Checked, inner: &Comprehension) -> Planned<Node> {
+fn comprehension(checked: &Checked, inner: &Comprehension) -> PlanResult<Node> {
     let optional = |expr: &Option<Expr>| expr.as_ref().map(|expr| plan(checked, expr)).transpose();
     Ok(Node::Comprehension(Box::new(ComprehensionNode {
         kind: inner.kind,

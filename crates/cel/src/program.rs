@@ -51,12 +51,12 @@ impl Program {
         // Variables that other programs compute are evaluated within this one.
         let height = parsed.height + environment.height(&checked);
         check_height(height, 0).map_err(|issue| CompileError::new(source, vec![issue]))?;
-        let root = plan(&checked, &parsed.root).map_err(|bad| {
-            let offset = parsed.offsets.get(bad.id as usize).copied().unwrap_or_default();
-            CompileError::new(source, vec![Issue { offset, message: bad.message }])
+        let root = plan(&checked, &parsed.root).map_err(|literal| {
+            let offset = parsed.offsets.get(literal.id as usize).copied().unwrap_or_default();
+            CompileError::new(source, vec![Issue { offset, message: literal.message }])
         })?;
-        let anything = DeclType::simple(Type::Dyn, u64::MAX, 1);
-        let shape = environment.variable(0).map_or(&anything, |variable| &variable.shape);
+        let dyn_type = DeclType::simple(Type::Dyn, u64::MAX, 1);
+        let shape = environment.variable(0).map_or(&dyn_type, |variable| &variable.shape);
         Ok(Self {
             root,
             output: checked.types[parsed.root.id as usize].clone(),

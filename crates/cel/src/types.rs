@@ -129,7 +129,7 @@ impl fmt::Display for Type {
             Self::Map(key, value) => return write!(f, "map({key}, {value})"),
             Self::Object(object) => return f.write_str(object.name()),
             Self::Optional(value) => return write!(f, "optional_type({value})"),
-            Self::Type(of) => return write!(f, "type({of})"),
+            Self::Type(inner) => return write!(f, "type({inner})"),
             Self::Variable(number) => return write!(f, "_var{}", number.saturating_sub(FIRST_FRESH_VARIABLE)),
         })
     }
@@ -145,40 +145,40 @@ pub(crate) struct Bindings {
 
 impl Bindings {
     /// Replaces bound variables by their types. With `free_to_dyn`, free ones become `dyn`.
-    pub fn resolve(&self, of: &Type, free_to_dyn: bool) -> Type {
-        match of {
+    pub fn resolve(&self, ty: &Type, free_to_dyn: bool) -> Type {
+        match ty {
             Type::Variable(number) => match self.bound.get(number) {
                 Some(bound) => self.resolve(bound, free_to_dyn),
                 None if free_to_dyn => Type::Dyn,
-                None => of.clone(),
+                None => ty.clone(),
             },
             other => other.with_parameters(|parameter| self.resolve(parameter, free_to_dyn)),
         }
     }
 
-    /// Returns true if `given` is assignable to `wanted`; binds variables only in that case.
-    pub fn unify(&mut self, given: &Type, wanted: &Type) -> bool {
-        self.unify_all(&[(given, wanted)])
+    /// Returns true if `actual` is assignable to `expected`; binds variables only in that case.
+    pub fn unify(&mut self, actual: &Type, expected: &Type) -> bool {
+        self.unify_all(&[(actual, expected)])
     }
 
     /// Like [`Bindings::unify`], for all arguments of a call together.
     pub fn unify_all(&mut self, pairs: &[(&Type, &Type)]) -> bool {
         self.changed.clear();
-        let fits = pairs.iter().all(|(given, wanted)| self.assignable(given, wanted));
-        if !fits {
-            for (variable, before) in self.changed.drain(..).rev() {
-                match before {
+        let is_assignable = pairs.iter().all(|(actual, expected)| self.assignable(actual, expected));
+        if !is_assignable {
+            for (variable, previous) in self.changed.drain(..).rev() {
+                match previous {
                     Some(ty) => self.bound.insert(variable, ty),
                     None => self.bound.remove(&variable),
                 };
             }
         }
-        fits
+        is_assignable
     }
 
     fn bind(&mut self, variable: u32, ty: Type) {
-        let before = self.bound.insert(variable, ty);
-        self.changed.push((variable, before));
+        let previous = self.bound.insert(variable, ty);
+        self.changed.push((variable, previous));
     }
 
     fn assignable(&mut self, left: &Type, right: &Type) -> bool {
@@ -206,32 +206,32 @@ impl Bindings {
         }
     }
 
-    fn substitute(&mut self, by: &Type, variable: u32) -> Substitution {
-        if *by == Type::Variable(variable) {
+    fn substitute(&mut self, replacement: &Type, variable: u32) -> Substitution {
+        if *replacement == Type::Variable(variable) {
             return Substitution::Fits;
         }
         let Some(bound) = self.bound.get(&variable).cloned() else {
-            if self.mentions(by, variable) {
+            if self.mentions(replacement, variable) {
                 return Substitution::Circular;
             }
-            self.bind(variable, by.clone());
+            self.bind(variable, replacement.clone());
             return Substitution::Fits;
         };
-        if *by == bound {
+        if *replacement == bound {
             return Substitution::Fits;
         }
-        if !self.assignable(by, &bound) {
+        if !self.assignable(replacement, &bound) {
             return Substitution::Contradicts;
         }
-        let general = more_general(by, &bound).clone();
+        let general = more_general(replacement, &bound).clone();
         if !self.mentions(&general, variable) {
             self.bind(variable, general);
         }
         Substitution::Fits
     }
 
-    fn mentions(&self, within: &Type, variable: u32) -> bool {
-        match within {
+    fn mentions(&self, ty: &Type, variable: u32) -> bool {
+        match ty {
             Type::Variable(number) if *number == variable => true,
             Type::Variable(number) => self.bound.get(number).is_some_and(|bound| self.mentions(bound, variable)),
             other => other.parameters().into_iter().flatten().any(|parameter| self.mentions(parameter, variable)),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn null_fits_objects_and_optionals_only() {
+    fn null_is_assignable_only_to_nullable_types() {
         let mut bindings = Bindings::default();
         assert!(bindings.unify(&Type::Null, &Type::Duration));
         assert!(!bindings.unify(&Type::Null, &Type::Int));

@@ -241,13 +241,13 @@ impl<'a> Value<'a> {
     fn compare_numbers(&self, other: &Self) -> Option<Option<Ordering>> {
         Some(match (self, other) {
             (Self::Double(a), Self::Double(b)) => a.partial_cmp(b),
-            (Self::Double(a), b) => compare_double(*a, b.as_whole()?),
-            (a, Self::Double(b)) => compare_double(*b, a.as_whole()?).map(Ordering::reverse),
-            (a, b) => Some(a.as_whole()?.cmp(&b.as_whole()?)),
+            (Self::Double(a), b) => compare_double(*a, b.as_integer()?),
+            (a, Self::Double(b)) => compare_double(*b, a.as_integer()?).map(Ordering::reverse),
+            (a, b) => Some(a.as_integer()?.cmp(&b.as_integer()?)),
         })
     }
 
-    fn as_whole(&self) -> Option<i128> {
+    fn as_integer(&self) -> Option<i128> {
         match self {
             Self::Int(int) => Some(i128::from(*int)),
             Self::Uint(uint) => Some(i128::from(*uint)),
@@ -274,7 +274,7 @@ impl<'a> Value<'a> {
     }
 
     /// Writes bytes that are equal for equal values, so that sets can be compared in one pass.
-    fn canonical(&self, out: &mut Vec<u8>) -> Result<()> {
+    fn write_canonical(&self, out: &mut Vec<u8>) -> Result<()> {
         let mut tagged = |tag: u8, bytes: &[u8]| {
             out.push(tag);
             out.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
@@ -288,22 +288,22 @@ impl<'a> Value<'a> {
             }
             #[expect(clippy::cast_possible_truncation, reason = "whole and small, as the arm above leaves it")]
             Self::Double(double) => tagged(2, &(*double as i128).to_le_bytes()),
-            Self::Int(_) | Self::Uint(_) => tagged(2, &self.as_whole().unwrap_or_default().to_le_bytes()),
+            Self::Int(_) | Self::Uint(_) => tagged(2, &self.as_integer().unwrap_or_default().to_le_bytes()),
             Self::String(text) => tagged(4, text.as_bytes()),
             Self::Bytes(bytes) => tagged(5, bytes),
             Self::Duration(nanoseconds) => tagged(6, &nanoseconds.to_le_bytes()),
             Self::Timestamp(at, _) => tagged(7, &at.as_nanosecond().to_le_bytes()),
             Self::List(list) => {
                 tagged(8, &(list.len() as u64).to_le_bytes());
-                list.iter().try_for_each(|item| item?.canonical(out))?;
+                list.iter().try_for_each(|item| item?.write_canonical(out))?;
             }
             Self::Map(map) => {
                 tagged(9, &[]);
                 let mut entries = map.entries()?;
                 entries.sort_by(|a, b| a.0.cmp(&b.0));
                 for (key, value) in entries {
-                    key.into_value().canonical(out)?;
-                    value.canonical(out)?;
+                    key.into_value().write_canonical(out)?;
+                    value.write_canonical(out)?;
                 }
             }
             _ => return Err(EvalError::NoSuchOverload),
@@ -312,7 +312,7 @@ impl<'a> Value<'a> {
     }
 }
 
-fn compare_double(double: f64, whole: i128) -> Option<Ordering> {
+fn compare_double(double: f64, integer: i128) -> Option<Ordering> {
     // Doubles beyond the range of 64-bit numbers are larger or smaller than all of them.
     if double.is_nan() {
         return None;
@@ -322,7 +322,7 @@ fn compare_double(double: f64, whole: i128) -> Option<Ordering> {
     }
     #[expect(clippy::cast_possible_truncation, reason = "within the range, as checked above")]
     let floor = double.floor() as i128;
-    Some(floor.cmp(&whole).then(if double.fract() == 0.0 { Ordering::Equal } else { Ordering::Greater }))
+    Some(floor.cmp(&integer).then(if double.fract() == 0.0 { Ordering::Equal } else { Ordering::Greater }))
 }
 
 /// Compares two results of `type()`, without the types' parameters.

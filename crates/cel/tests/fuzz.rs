@@ -9,9 +9,9 @@ use serde_json::json;
 use std::sync::Arc;
 
 /// Number of expressions in a short run.
-const SHORT: u64 = 3_000;
+const SHORT_RUN_LENGTH: u64 = 3_000;
 /// Cost limit of an evaluation.
-const COST: u64 = 100_000;
+const COST_LIMIT: u64 = 100_000;
 
 const SEEDS: &[&str] = &[
     "self.a == 1 && self.b in ['x', 'y']",
@@ -31,44 +31,48 @@ const SEEDS: &[&str] = &[
 ];
 
 #[test]
-fn any_expression_is_refused_or_ends() {
+fn any_expression_is_rejected_or_terminates() {
     let document = json!({"a": 1, "b": "x", "c": [1, 2], "list": ["aa", "b"], "map": {"k": "v"}});
-    let anything = Arc::new(DeclType::simple(Type::Dyn, 0, 1));
-    let environment = Environment::new().with_variable("self", anything);
-    let mut run = Run::new(SHORT, SEEDS.iter().map(|&seed| seed.to_owned()).collect());
+    let dyn_type = Arc::new(DeclType::simple(Type::Dyn, 0, 1));
+    let environment = Environment::new().with_variable("self", dyn_type);
+    let mut run = Run::new(SHORT_RUN_LENGTH, SEEDS.iter().map(|&seed| seed.to_owned()).collect());
     while run.should_continue() {
-        let from = run.pick();
-        let text = if run.random.one_in(2) { mutate::text(&from, &mut run.random) } else { mixed(&from, &run.pick()) };
-        let answer = {
-            let _watched = ExecutionGuard::new("expression", text.as_bytes());
-            answer(&text, &environment, Json::from(&document))
+        let original = run.pick();
+        let text = if run.random.one_in(2) {
+            mutate::text(&original, &mut run.random)
+        } else {
+            splice(&original, &run.pick())
         };
-        run.learn(text, &answer);
+        let outcome = {
+            let _guard = ExecutionGuard::new("expression", text.as_bytes());
+            describe_outcome(&text, &environment, Json::from(&document))
+        };
+        run.learn(text, &outcome);
     }
     run.report("expressions", 30);
 }
 
 /// Joins the first half of one expression and the second half of another.
-fn mixed(first: &str, second: &str) -> String {
+fn splice(first: &str, second: &str) -> String {
     let half = |text: &str| text.char_indices().nth(text.chars().count() / 2).map_or(0, |(at, _)| at);
     format!("{}{}", &first[..half(first)], &second[half(second)..])
 }
 
-fn answer(text: &str, environment: &Environment, document: Json<'_>) -> String {
+fn describe_outcome(text: &str, environment: &Environment, document: Json<'_>) -> String {
     let program = match Program::compile(text, environment) {
         Ok(program) => program,
-        Err(why) => return why.to_string(),
+        Err(error) => return error.to_string(),
     };
     let variables = [Value::read(document, None).expect("a document")];
-    let outcome = program.evaluate(&variables, Limits { cost: COST, interrupted: None });
+    let outcome = program.evaluate(&variables, Limits { cost: COST_LIMIT, interrupted: None });
     match outcome.result {
         Ok(value) => format!("{:?} of {:?}", value.type_of(), program.output()),
-        Err(why) => why.to_string(),
+        Err(error) => error.to_string(),
     }
 }
 
 #[test]
-fn deep_and_long_expressions_are_refused() {
+fn deep_and_long_expressions_are_rejected() {
     let environment = Environment::new();
     for text in ["(".repeat(100_000), "[".repeat(100_000), "!".repeat(100_000)] {
         assert!(Program::compile(&text, &environment).is_err(), "{}", &text[..10]);
@@ -78,13 +82,13 @@ fn deep_and_long_expressions_are_refused() {
     let sum = vec!["1"; 20_000].join(" + ");
     let compiled = Program::compile(&sum, &environment);
     if let Ok(program) = compiled {
-        let none: [Value<'_>; 0] = [];
-        assert!(program.evaluate(&none, Limits { cost: COST, interrupted: None }).result.is_ok());
+        let no_variables: [Value<'_>; 0] = [];
+        assert!(program.evaluate(&no_variables, Limits { cost: COST_LIMIT, interrupted: None }).result.is_ok());
     }
 }
 
 #[test]
-fn results_beyond_all_measure_are_not_made() {
+fn oversized_results_exceed_the_cost_limit() {
     let environment = Environment::new().with_type("self", Type::Dyn);
     let text = "x".repeat(100_000);
     let document = json!({"text": text, "items": vec![1; 100_000]});

@@ -134,22 +134,22 @@ mod tests {
     const MAX_FIRST_PAGE: usize = 150 << 10;
 
     fn text(name: &str) -> &'static str {
-        let (_, content) = SOURCES.iter().find(|(known, _)| *known == name).expect(name);
+        let (_, content) = SOURCES.iter().find(|(file_name, _)| *file_name == name).expect(name);
         std::str::from_utf8(content).expect("UTF-8")
     }
 
     /// Returns the part of each line between `before` and `after`.
-    fn parts(name: &str, before: &str, after: &str) -> Vec<&'static str> {
+    fn text_between(name: &str, before: &str, after: &str) -> Vec<&'static str> {
         let rest = text(name).lines().filter_map(|line| line.split_once(before).map(|(_, rest)| rest));
         rest.filter_map(|rest| rest.strip_suffix(after)).collect()
     }
 
     /// Returns the modules that the browser needs before it shows something.
     fn first_modules() -> BTreeSet<&'static str> {
-        let (mut found, mut open) = (BTreeSet::new(), vec!["main.js"]);
-        while let Some(name) = open.pop() {
+        let (mut found, mut pending) = (BTreeSet::new(), vec!["main.js"]);
+        while let Some(name) = pending.pop() {
             if found.insert(name) {
-                open.extend(parts(name, " from './", "';"));
+                pending.extend(text_between(name, " from './", "';"));
             }
         }
         found
@@ -164,9 +164,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_page_is_small_and_loads_in_one_round() {
+    fn first_page_is_small_and_preloads_all_its_modules() {
         let modules = first_modules();
-        let preloaded = parts(INDEX, "\"modulepreload\" href=\"/console/", "\">");
+        let preloaded = text_between(INDEX, "\"modulepreload\" href=\"/console/", "\">");
         let loaded: BTreeSet<&str> = preloaded.into_iter().chain(["main.js"]).collect();
         assert_eq!(loaded, modules);
         let others = [INDEX, "style.css", "icon.svg"];
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_loaded_from_elsewhere_or_inserted_as_markup() {
+    fn no_external_resources_and_no_markup_injection() {
         let markup = ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "DOMParser"];
         let loads = ["src=", "href=", "url(", "import"];
         for (name, _) in SOURCES {
@@ -194,22 +194,22 @@ mod tests {
     }
 
     #[test]
-    fn files_are_compressed_for_those_who_accept_it() {
-        let packed = request("accept-encoding", "br, gzip;q=0.8");
-        assert_eq!(packed.headers()["content-encoding"], "gzip");
-        assert_eq!(packed.headers()["content-type"], "text/javascript; charset=utf-8");
-        let mut unpacked = String::new();
-        GzDecoder::new(&packed.body()[..]).read_to_string(&mut unpacked).expect("gzip");
-        assert_eq!(unpacked, text("main.js"));
-        for refusal in ["gzip;q=0", "identity", "br"] {
-            let plain = request("accept-encoding", refusal);
-            assert!(!plain.headers().contains_key("content-encoding"), "{refusal}");
-            assert_eq!(plain.body(), unpacked.as_bytes());
+    fn files_are_compressed_if_the_client_accepts_gzip() {
+        let compressed = request("accept-encoding", "br, gzip;q=0.8");
+        assert_eq!(compressed.headers()["content-encoding"], "gzip");
+        assert_eq!(compressed.headers()["content-type"], "text/javascript; charset=utf-8");
+        let mut decompressed = String::new();
+        GzDecoder::new(&compressed.body()[..]).read_to_string(&mut decompressed).expect("gzip");
+        assert_eq!(decompressed, text("main.js"));
+        for accept_encoding in ["gzip;q=0", "identity", "br"] {
+            let plain = request("accept-encoding", accept_encoding);
+            assert!(!plain.headers().contains_key("content-encoding"), "{accept_encoding}");
+            assert_eq!(plain.body(), decompressed.as_bytes());
         }
     }
 
     #[test]
-    fn files_that_the_browser_has_are_not_sent_again() {
+    fn matching_etag_returns_not_modified() {
         let first = request("accept-encoding", "gzip");
         let etag = first.headers()["etag"].to_str().expect("text");
         let second = request("if-none-match", &format!("\"other\", {etag}"));

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_response_has_the_policy() {
+    fn every_response_has_the_content_security_policy() {
         let console = Console::new(None);
         for path in ["/console", "/console/main.js", "/console/settings.json", "/console/none"] {
             let response = send(&console, "GET", path).expect("a response");

@@ -23,6 +23,6 @@ fn the_modules_pass_their_tests() {
     let files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     assert!(!files.is_empty(), "there are no tests");
     let output = Command::new("node").arg("--test").args(files).output().expect("node");
-    let (said, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{said}{errors}");
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stdout}{stderr}");
 }

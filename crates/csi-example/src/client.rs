@@ -19,6 +19,6 @@ pub async fn create_volume(socket: &Path, name: &str, size: i64, block: bool) ->
         volume_capabilities: vec![driver::capability(block, Mode::SingleNodeWriter)],
         ..Default::default()
     };
-    let answer = client.create_volume(request).await?.into_inner();
-    Ok(answer.volume.unwrap_or_default().volume_id)
+    let response = client.create_volume(request).await?.into_inner();
+    Ok(response.volume.unwrap_or_default().volume_id)
 }

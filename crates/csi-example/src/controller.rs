@@ -116,8 +116,8 @@ impl Controller for ControllerService {
     ) -> Answer<pb::ControllerGetCapabilitiesResponse> {
         let rpc = |capability: Capability| Some(Type::Rpc(Rpc { r#type: capability.into() }));
         let capabilities = CAPABILITIES.map(|c| pb::ControllerServiceCapability { r#type: rpc(c) });
-        let answer = pb::ControllerGetCapabilitiesResponse { capabilities: capabilities.into() };
-        self.0.answer("ControllerGetCapabilities", |_| Ok(answer)).await
+        let response = pb::ControllerGetCapabilitiesResponse { capabilities: capabilities.into() };
+        self.0.answer("ControllerGetCapabilities", |_| Ok(response)).await
     }
 
     async fn create_snapshot(&self, request: Request<pb::CreateSnapshotRequest>) -> Answer<pb::CreateSnapshotResponse> {
@@ -200,14 +200,14 @@ fn create_volume(driver: &Driver, request: pb::CreateVolumeRequest) -> Result<pb
         ContentSource::Volume(volume) => Source::Volume(volume.volume_id),
     });
     let range = request.capacity_range.as_ref();
-    let wanted = Volume {
+    let desired = Volume {
         capacity: size(range)?,
         block,
         source,
         nodes: BTreeMap::new(),
         parameters: request.mutable_parameters.into_iter().collect(),
     };
-    let (id, volume) = driver.store.create_volume(&request.name, wanted)?;
+    let (id, volume) = driver.store.create_volume(&request.name, desired)?;
     if range.is_some_and(|range| range.limit_bytes > 0 && volume.capacity > range.limit_bytes) {
         return Err(Status::already_exists("the volume exists and is larger than the limit"));
     }
@@ -219,8 +219,8 @@ fn size(range: Option<&pb::CapacityRange>) -> Result<i64, Status> {
     let (required, limit) = range.map_or((0, 0), |range| (range.required_bytes, range.limit_bytes));
     let bytes = required.max(MIN_SIZE);
     if limit > 0 && bytes > limit {
-        let why = format!("the volume would have {bytes} bytes, and the limit is {limit}");
-        return Err(Status::out_of_range(why));
+        let message = format!("the volume would have {bytes} bytes, and the limit is {limit}");
+        return Err(Status::out_of_range(message));
     }
     Ok(bytes)
 }
@@ -270,8 +270,8 @@ fn validate(
 
 fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result<pb::ListSnapshotsResponse, Status> {
     let mut snapshots = driver.store.snapshots()?;
-    let fits = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
-    snapshots.retain(|id, s| fits(&request.snapshot_id, id) && fits(&request.source_volume_id, &s.volume));
+    let passes = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
+    snapshots.retain(|id, s| passes(&request.snapshot_id, id) && passes(&request.source_volume_id, &s.volume));
     let (snapshots, next_token) = page(snapshots, &request.starting_token, request.max_entries);
     let entry = |(id, snapshot): (String, Snapshot)| {
         let snapshot = Some(describe_snapshot(driver, id, snapshot)?);
@@ -285,9 +285,9 @@ fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result
 pub fn page<T>(all: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String, T)>, String) {
     let limit = usize::try_from(max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
     // The token is the last id that the caller knows.
-    let mut later = all.into_iter().filter(|(id, _)| id.as_str() > token);
-    let page: Vec<(String, T)> = later.by_ref().take(limit).collect();
-    let next = later.next().and_then(|_| page.last()).map(|(id, _)| id.clone());
+    let mut remaining = all.into_iter().filter(|(id, _)| id.as_str() > token);
+    let page: Vec<(String, T)> = remaining.by_ref().take(limit).collect();
+    let next = remaining.next().and_then(|_| page.last()).map(|(id, _)| id.clone());
     (page, next.unwrap_or_default())
 }
 

@@ -49,7 +49,7 @@ impl Driver {
     pub async fn answer<T: Send + 'static>(
         self: &Arc<Self>,
         method: &'static str,
-        step: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
+        handler: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Answer<T> {
         let fault = self.faults.take(method);
         match fault {
@@ -57,12 +57,12 @@ impl Driver {
             Some(Fault::Fail) => return Err(Status::unavailable("this failure was requested")),
             Some(Fault::Crash | Fault::Late) | None => {}
         }
-        let (driver, begun) = (self.clone(), Instant::now());
-        let answer = tokio::task::spawn_blocking(move || step(&driver)).await;
-        let answer = answer.unwrap_or_else(|e| Err(Status::internal(e.to_string())));
-        match &answer {
+        let (driver, start) = (self.clone(), Instant::now());
+        let result = tokio::task::spawn_blocking(move || handler(&driver)).await;
+        let result = result.unwrap_or_else(|e| Err(Status::internal(e.to_string())));
+        match &result {
             // `cargo xtask bench node` reads the time.
-            Ok(_) => tracing::info!(method, microseconds = begun.elapsed().as_micros(), "done"),
+            Ok(_) => tracing::info!(method, microseconds = start.elapsed().as_micros(), "done"),
             Err(status) => tracing::warn!(method, %status, "failed"),
         }
         match fault {
@@ -70,7 +70,7 @@ impl Driver {
             Some(Fault::Late) => self.faults.delay(method).await,
             _ => {}
         }
-        answer.map(Response::new)
+        result.map(Response::new)
     }
 }
 

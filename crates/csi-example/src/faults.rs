@@ -57,8 +57,8 @@ impl Faults {
     /// `faults/METHOD.delayed`, which has a line for each.
     pub async fn delay(&self, method: &str) {
         let (file, list) = (self.dir.join(method), self.dir.join(format!("{method}.delayed")));
-        let listed = File::options().create(true).append(true).open(&list).and_then(|mut list| list.write_all(b"x\n"));
-        if let Err(error) = listed {
+        let result = File::options().create(true).append(true).open(&list).and_then(|mut list| list.write_all(b"x\n"));
+        if let Err(error) = result {
             tracing::warn!(file = %list.display(), %error, "cannot list a delayed call");
         }
         while file.exists() {
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_happens_once_but_a_hanging_method_stays() {
+    fn fail_and_crash_happen_once_but_hang_and_late_persist() {
         let dir = tempfile::tempdir().unwrap();
         let faults = Faults::new(dir.path());
         assert_eq!(faults.take("CreateVolume"), None);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn late_answers_follow_when_their_file_is_removed() {
+    async fn delayed_calls_return_when_the_fault_file_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let (faults, file) = (Faults::new(dir.path()), dir.path().join("faults/CreateVolume"));
         std::fs::create_dir(dir.path().join("faults")).unwrap();

@@ -15,11 +15,11 @@ pub struct IdentityService(pub Arc<Driver>);
 #[tonic::async_trait]
 impl Identity for IdentityService {
     async fn get_plugin_info(&self, _: Request<pb::GetPluginInfoRequest>) -> Answer<pb::GetPluginInfoResponse> {
-        let answer = |driver: &Driver| {
+        let handler = |driver: &Driver| {
             let vendor_version = env!("CARGO_PKG_VERSION").to_owned();
             Ok(pb::GetPluginInfoResponse { name: driver.name.clone(), vendor_version, ..Default::default() })
         };
-        self.0.answer("GetPluginInfo", answer).await
+        self.0.answer("GetPluginInfo", handler).await
     }
 
     async fn get_plugin_capabilities(
@@ -27,7 +27,7 @@ impl Identity for IdentityService {
         _: Request<pb::GetPluginCapabilitiesRequest>,
     ) -> Answer<pb::GetPluginCapabilitiesResponse> {
         let service = |kind: Service| Type::Service(plugin_capability::Service { r#type: kind.into() });
-        let answer = move |driver: &Driver| {
+        let handler = move |driver: &Driver| {
             let expansion = Type::VolumeExpansion(VolumeExpansion { r#type: Expansion::Online.into() });
             let mut types = vec![service(Service::ControllerService), expansion];
             if driver.topology().is_some() {
@@ -36,7 +36,7 @@ impl Identity for IdentityService {
             let capabilities = types.into_iter().map(|kind| pb::PluginCapability { r#type: Some(kind) }).collect();
             Ok(pb::GetPluginCapabilitiesResponse { capabilities })
         };
-        self.0.answer("GetPluginCapabilities", answer).await
+        self.0.answer("GetPluginCapabilities", handler).await
     }
 
     async fn probe(&self, _: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {

@@ -10,25 +10,25 @@ const ATTEMPTS: usize = 5;
 /// Returns the device of a volume's file. The kernel shows the file's path as seen by the process that attached it, so
 /// only its end is certain: the volume's directory and the file's name.
 fn device_of(file: &Path) -> Option<PathBuf> {
-    let end: PathBuf = [file.parent()?.file_name()?, file.file_name()?].iter().collect();
+    let suffix: PathBuf = [file.parent()?.file_name()?, file.file_name()?].iter().collect();
     let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    let is_of_file = |device: &PathBuf| {
+    let is_backed_by_file = |device: &PathBuf| {
         let path = std::fs::read_to_string(device.join("loop/backing_file"));
-        path.is_ok_and(|path| Path::new(path.trim_end()).ends_with(&end))
+        path.is_ok_and(|path| Path::new(path.trim_end()).ends_with(&suffix))
     };
-    let device = devices.map(|entry| entry.path()).find(is_of_file)?;
+    let device = devices.map(|entry| entry.path()).find(is_backed_by_file)?;
     Some(Path::new("/dev").join(device.file_name()?))
 }
 
 /// Runs losetup, and returns its output.
 fn losetup(arguments: &[&Path]) -> Result<String, Status> {
-    let run = Command::new("losetup").args(arguments).output();
-    let why = match run {
+    let result = Command::new("losetup").args(arguments).output();
+    let reason = match result {
         Ok(output) if output.status.success() => return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(e) => format!("cannot run losetup: {e}"),
     };
-    Err(Status::failed_precondition(format!("this node has no loop devices for raw block volumes: {why}")))
+    Err(Status::failed_precondition(format!("this node has no loop devices for raw block volumes: {reason}")))
 }
 
 /// Returns the device that shows a volume's file. Idempotent.

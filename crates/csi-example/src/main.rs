@@ -115,9 +115,9 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     // Without this socket, the node no longer uses the driver.
     let Some(dir) = &arguments.registration_dir else { return Ok(()) };
     let socket = registration::socket(dir, &arguments.name);
-    let failed = || format!("cannot remove {}", socket.display());
+    let context = || format!("cannot remove {}", socket.display());
     match std::fs::remove_file(&socket) {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(e).with_context(failed),
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(e).with_context(context),
         _ => Ok(()),
     }
 }

@@ -106,8 +106,8 @@ impl Node for NodeService {
     ) -> Answer<pb::NodeGetCapabilitiesResponse> {
         let rpc = |capability: Capability| Some(Type::Rpc(Rpc { r#type: capability.into() }));
         let capabilities = CAPABILITIES.map(|c| pb::NodeServiceCapability { r#type: rpc(c) });
-        let answer = pb::NodeGetCapabilitiesResponse { capabilities: capabilities.into() };
-        self.0.answer("NodeGetCapabilities", |_| Ok(answer)).await
+        let response = pb::NodeGetCapabilitiesResponse { capabilities: capabilities.into() };
+        self.0.answer("NodeGetCapabilities", |_| Ok(response)).await
     }
 
     async fn node_get_info(&self, _: Request<pb::NodeGetInfoRequest>) -> Answer<pb::NodeGetInfoResponse> {
@@ -177,11 +177,11 @@ fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb:
     }
     let usage = if path.is_dir() {
         let disk = statvfs(path).map_err(|e| failed("measure", path)(e.into()))?;
-        let whole = |n: u128| i64::try_from(n).unwrap_or(i64::MAX);
-        let bytes = |blocks: u64| whole(u128::from(blocks) * u128::from(disk.fragment_size()));
+        let to_i64 = |n: u128| i64::try_from(n).unwrap_or(i64::MAX);
+        let bytes = |blocks: u64| to_i64(u128::from(blocks) * u128::from(disk.fragment_size()));
         vec![
             usage(Unit::Bytes, bytes(disk.blocks()), bytes(disk.blocks_available())),
-            usage(Unit::Inodes, whole(disk.files().into()), whole(disk.files_available().into())),
+            usage(Unit::Inodes, to_i64(disk.files().into()), to_i64(disk.files_available().into())),
         ]
     } else {
         let volume = driver.store.volume(&request.volume_id)?;

@@ -96,9 +96,9 @@ impl Store {
     /// # Errors
     /// When the id does not have this driver's format. This prevents path traversal.
     fn item_dir(&self, kind: &str, id: &str) -> Result<PathBuf, Status> {
-        let is_own = id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let unknown = || Status::not_found(format!("{id:?} was not found in {kind}"));
-        is_own.then(|| self.dir.join(kind).join(id)).ok_or_else(unknown)
+        let is_valid = id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let not_found = || Status::not_found(format!("{id:?} was not found in {kind}"));
+        is_valid.then(|| self.dir.join(kind).join(id)).ok_or_else(not_found)
     }
 
     fn read<T: DeserializeOwned>(&self, kind: &str, id: &str) -> Result<T, Status> {
@@ -168,31 +168,31 @@ impl Store {
     ///
     /// # Errors
     /// When the existing volume has different properties, or the source is too large or of another volume mode.
-    pub fn create_volume(&self, name: &str, wanted: Volume) -> Result<(String, Volume), Status> {
+    pub fn create_volume(&self, name: &str, desired: Volume) -> Result<(String, Volume), Status> {
         let (id, _guard) = (id_of(name), self.changes.lock());
-        if let Ok(known) = self.volume(&id) {
-            let is_same = known.block == wanted.block && known.source == wanted.source;
-            if is_same && known.capacity >= wanted.capacity {
-                return Ok((id, known));
+        if let Ok(existing) = self.volume(&id) {
+            let is_same = existing.block == desired.block && existing.source == desired.source;
+            if is_same && existing.capacity >= desired.capacity {
+                return Ok((id, existing));
             }
             return Err(Status::already_exists(format!("the volume {name:?} exists with other properties")));
         }
-        let source = self.source(&wanted)?;
-        self.create("volumes", &id, &wanted, |content| {
+        let source = self.source(&desired)?;
+        self.create("volumes", &id, &desired, |content| {
             if let Some(source) = source {
                 copy(&source, content)?;
-            } else if !wanted.block {
+            } else if !desired.block {
                 create_dir_all(content)?;
                 return set_permissions(content, Permissions::from_mode(0o777));
             }
-            if wanted.block { resize(content, wanted.capacity) } else { Ok(()) }
+            if desired.block { resize(content, desired.capacity) } else { Ok(()) }
         })?;
-        Ok((id, wanted))
+        Ok((id, desired))
     }
 
     /// Returns the path of the data to copy into a new volume, if it has a source.
-    fn source(&self, wanted: &Volume) -> Result<Option<PathBuf>, Status> {
-        let (kind, id, capacity, block) = match &wanted.source {
+    fn source(&self, desired: &Volume) -> Result<Option<PathBuf>, Status> {
+        let (kind, id, capacity, block) = match &desired.source {
             None => return Ok(None),
             Some(Source::Volume(id)) => {
                 let volume = self.volume(id)?;
@@ -203,9 +203,9 @@ impl Store {
                 ("snapshots", id, snapshot.capacity, snapshot.block)
             }
         };
-        if block != wanted.block || capacity > wanted.capacity {
-            let why = "the volume is smaller than its source, or only one of them is a raw block device";
-            return Err(Status::invalid_argument(why));
+        if block != desired.block || capacity > desired.capacity {
+            let message = "the volume is smaller than its source, or only one of them is a raw block device";
+            return Err(Status::invalid_argument(message));
         }
         Ok(Some(self.item_dir(kind, id)?.join(CONTENT)))
     }
@@ -268,7 +268,7 @@ impl Store {
     pub fn create_snapshot(&self, name: &str, volume: &str) -> Result<(String, Snapshot), Status> {
         let (id, _guard) = (id_of(name), self.changes.lock());
         match self.snapshot(&id) {
-            Ok(known) if known.volume == volume => return Ok((id, known)),
+            Ok(existing) if existing.volume == volume => return Ok((id, existing)),
             Ok(_) => return Err(Status::already_exists(format!("the snapshot {name:?} belongs to another volume"))),
             Err(_) => {}
         }

@@ -39,8 +39,8 @@ impl Fixture {
             volume_content_source: source.map(|source| pb::VolumeContentSource { r#type: Some(source) }),
             ..Default::default()
         };
-        let answer = self.controller.create_volume(Request::new(request)).await?;
-        Ok(answer.into_inner().volume.unwrap().volume_id)
+        let response = self.controller.create_volume(Request::new(request)).await?;
+        Ok(response.into_inner().volume.unwrap().volume_id)
     }
 
     /// Stages a volume, and publishes it at a path.
@@ -101,7 +101,7 @@ async fn a_volume_keeps_its_files_until_it_is_deleted() {
 }
 
 #[tokio::test]
-async fn snapshots_and_clones_have_the_content_of_their_time() {
+async fn snapshots_and_clones_have_the_content_at_their_creation() {
     let driver = Fixture::new();
     let (id, target) = (driver.create("v", None).await.unwrap(), driver.path("target"));
     driver.publish(&id, &target).await.unwrap();
@@ -139,17 +139,17 @@ async fn a_volume_is_attached_to_one_node_unless_its_mode_allows_more() {
     assert_eq!(attach("n1", Mode::SingleNodeWriter).await, Ok(()));
     assert_eq!(attach("n2", Mode::SingleNodeWriter).await, Err(Code::FailedPrecondition));
     assert_eq!(attach("n2", Mode::MultiNodeMultiWriter).await, Ok(()));
-    for (node, rest) in [("n1", vec!["n2"]), ("", vec![])] {
+    for (node, remaining_nodes) in [("n1", vec!["n2"]), ("", vec![])] {
         let request =
             pb::ControllerUnpublishVolumeRequest { volume_id: id.clone(), node_id: node.into(), ..Default::default() };
         driver.controller.controller_unpublish_volume(Request::new(request)).await.unwrap();
         let list = driver.controller.list_volumes(Request::new(pb::ListVolumesRequest::default())).await.unwrap();
-        assert_eq!(list.into_inner().entries[0].status.as_ref().unwrap().published_node_ids, rest);
+        assert_eq!(list.into_inner().entries[0].status.as_ref().unwrap().published_node_ids, remaining_nodes);
     }
 }
 
 #[test]
-fn long_lists_have_pages() {
+fn long_lists_are_paginated() {
     let all = || BTreeMap::from(["a", "b", "c"].map(|id| (id.to_owned(), ())));
     let ids = |token: &str, max: i32| {
         let (page, next) = page(all(), token, max);

@@ -77,7 +77,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn lists_maps_and_undeclared_fields_are_told_apart() {
+    fn list_types_and_undeclared_fields_are_converted() {
         let schema = Schema::parse(&json!({"type": "object", "properties": {"spec": {"type": "object",
             "x-kubernetes-preserve-unknown-fields": true, "properties": {
                 "ports": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["port"],
@@ -91,7 +91,7 @@ mod tests {
         let port = ports.element().and_then(|item| item.member("port")).expect("a port");
         assert_eq!(port.rules().default.as_deref(), Some("http"));
         assert!(spec.member("tags").expect("tags").is_atomic_at(&json!(["a"])));
-        let free = spec.member("anything").expect("an undeclared field");
-        assert!(!free.is_atomic_at(&json!({"a": 1})) && free.is_atomic_at(&json!([1])));
+        let undeclared = spec.member("anything").expect("an undeclared field");
+        assert!(!undeclared.is_atomic_at(&json!({"a": 1})) && undeclared.is_atomic_at(&json!([1])));
     }
 }

@@ -35,12 +35,12 @@ pub fn columns(version: &Value) -> Vec<Column> {
 }
 
 fn column(declared: &Value) -> Column {
-    let place = text(declared, "jsonPath");
+    let json_path = text(declared, "jsonPath");
     let description = match text(declared, "description") {
-        "" => format!("Custom resource definition column (in JSONPath format): {place}"),
-        given => given.to_owned(),
+        "" => format!("Custom resource definition column (in JSONPath format): {json_path}"),
+        description => description.to_owned(),
     };
-    let (path, kind) = (JsonPath::parse(place), text(declared, "type").to_owned());
+    let (path, kind) = (JsonPath::parse(json_path), text(declared, "type").to_owned());
     Column {
         name: text(declared, "name").into(),
         kind: kind.as_str().into(),
@@ -56,7 +56,7 @@ fn cell(path: Option<&JsonPath>, kind: &str, object: &Value) -> CellValue {
     let Some(value) = path.and_then(|path| path.first(object)).filter(|value| !value.is_null()) else {
         return CellValue::Fixed(Value::Null);
     };
-    let shown = match (kind, value) {
+    let cell_value = match (kind, value) {
         ("string", Value::String(text)) => text.as_str().into(),
         ("string", other) => other.to_string().into(),
         ("integer", Value::Number(number)) => truncate(number),
@@ -67,7 +67,7 @@ fn cell(path: Option<&JsonPath>, kind: &str, object: &Value) -> CellValue {
         },
         _ => Value::Null,
     };
-    CellValue::Fixed(shown)
+    CellValue::Fixed(cell_value)
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "an integer column cuts fractions off")]
@@ -83,9 +83,9 @@ mod tests {
     #[test]
     fn cells_show_values_of_their_type() {
         let object = json!({"spec": {"n": 2.7, "list": ["a"], "since": "1970-01-01T00:01:00Z", "bad": "x"}});
-        let show = |place: &str, kind: &str| {
+        let show = |json_path: &str, kind: &str| {
             let now = jiff::Timestamp::from_second(120).expect("a time");
-            cell(JsonPath::parse(place).as_ref(), kind, &object).value_at(now)
+            cell(JsonPath::parse(json_path).as_ref(), kind, &object).value_at(now)
         };
         assert_eq!(show(".spec.n", "integer"), json!(2));
         assert_eq!(show(".spec.list", "string"), json!("[\"a\"]"));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_age_is_shown_where_no_column_is_declared() {
+    fn age_is_shown_if_no_columns_are_declared() {
         let names = |version: Value| columns(&version).into_iter().map(|c| c.name.to_string()).collect::<Vec<_>>();
         assert_eq!(names(json!({})), ["Name", "Age"]);
         let declared = json!([{"name": "Phase", "type": "string", "jsonPath": ".status.phase"}]);

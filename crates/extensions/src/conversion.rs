@@ -65,7 +65,7 @@ impl ConversionWebhook {
 
     /// Returns the JSON of a review that requests the conversion of objects to another version.
     pub fn write_review(&self, uid: &str, api_version: &str, objects: &[Value]) -> Vec<u8> {
-        let texts: Vec<String> = objects.iter().map(Value::to_string).collect();
+        let serialized: Vec<String> = objects.iter().map(Value::to_string).collect();
         let (uid, desired) = (Value::from(uid), Value::from(api_version));
         // Kubernetes sends an empty response too.
         format!(
@@ -73,7 +73,7 @@ impl ConversionWebhook {
              \"desiredAPIVersion\":{desired},\"objects\":[{}]}},\"response\":{{\"uid\":\"\",\"convertedObjects\":null,\
              \"result\":{{\"metadata\":{{}}}}}}}}",
             self.review_version,
-            texts.join(",")
+            serialized.join(",")
         )
         .into_bytes()
     }
@@ -89,26 +89,26 @@ impl ConversionWebhook {
         api_version: &str,
         objects: &[Value],
     ) -> Result<Vec<Value>, String> {
-        let converted = self.converted_objects(body, uid).map_err(|why| self.failure(objects, &why))?;
+        let converted = self.converted_objects(body, uid).map_err(|reason| self.failure(objects, &reason))?;
         if converted.len() != objects.len() {
             let counts = format!("returned {} objects, expected {}", converted.len(), objects.len());
             return Err(self.error(objects, &counts));
         }
         let checked = objects.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
-            let place = (objects.len() > 1).then_some(index);
-            self.check(original, converted, api_version, place).map_err(|why| self.error(objects, &why))
+            let list_index = (objects.len() > 1).then_some(index);
+            self.check(original, converted, api_version, list_index).map_err(|reason| self.error(objects, &reason))
         });
         checked.collect()
     }
 
     /// Returns the message of a call that failed.
-    pub fn failure(&self, objects: &[Value], why: &str) -> String {
-        self.error(objects, &format!("failed: {why}"))
+    pub fn failure(&self, objects: &[Value], reason: &str) -> String {
+        self.error(objects, &format!("failed: {reason}"))
     }
 
-    fn error(&self, objects: &[Value], why: &str) -> String {
+    fn error(&self, objects: &[Value], reason: &str) -> String {
         let from = objects.first().and_then(|object| object["apiVersion"].as_str()).unwrap_or_default();
-        format!("conversion webhook for {from}, Kind={} {why}", self.kind)
+        format!("conversion webhook for {from}, Kind={} {reason}", self.kind)
     }
 
     /// Reads the objects of a response. Version v1beta1 does not require a matching uid and kind.
@@ -117,20 +117,20 @@ impl ConversionWebhook {
             .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
         let is_strict = self.review_version == "v1";
         let expected = "apiextensions.k8s.io/v1, Kind=ConversionReview";
-        let given = format!("{}, Kind={}", group_version(text(&review, "apiVersion")), text(&review, "kind"));
-        if is_strict && given != expected {
-            return Err(format!("expected webhook response of {expected}, got {given}"));
+        let actual = format!("{}, Kind={}", group_version(text(&review, "apiVersion")), text(&review, "kind"));
+        if is_strict && actual != expected {
+            return Err(format!("expected webhook response of {expected}, got {actual}"));
         }
         let response = review.get_mut("response").filter(|response| response.is_object());
         let response = response.ok_or("no response provided")?;
-        let given = text(response, "uid");
-        if is_strict && given != uid {
-            return Err(format!("expected response.uid={uid:?}, got {given:?}"));
+        let actual = text(response, "uid");
+        if is_strict && actual != uid {
+            return Err(format!("expected response.uid={uid:?}, got {actual:?}"));
         }
         let (status, message) = (text(response, "result.status"), text(response, "result.message"));
         if status != "Success" {
-            let unnamed = || format!("response.result.status was '{status}', not 'Success'");
-            return Err(if message.is_empty() { unnamed() } else { message.to_owned() });
+            let default_message = || format!("response.result.status was '{status}', not 'Success'");
+            return Err(if message.is_empty() { default_message() } else { message.to_owned() });
         }
         match response["convertedObjects"].take() {
             Value::Array(objects) => Ok(objects),
@@ -138,42 +138,42 @@ impl ConversionWebhook {
         }
     }
 
-    /// Validates one converted object, and restores the metadata of the original. `place` is its index in a list.
+    /// Validates one converted object, and restores the metadata of the original. `index` is its index in a list.
     fn check(
         &self,
         original: &Value,
         mut converted: Value,
         api_version: &str,
-        place: Option<usize>,
+        index: Option<usize>,
     ) -> Result<Value, String> {
-        let at = format!("at index {}", place.unwrap_or_default());
-        let object = if place.is_some() { "converted object" } else { "object" };
-        let given = text(&converted, "apiVersion");
-        if given != api_version {
-            let given = group_version(given);
-            let why = format!("invalid groupVersion (expected {api_version}, received {given})");
-            return Err(format!("returned invalid {object} {at}: {why}"));
+        let at_index = format!("at index {}", index.unwrap_or_default());
+        let object = if index.is_some() { "converted object" } else { "object" };
+        let actual = text(&converted, "apiVersion");
+        if actual != api_version {
+            let actual = group_version(actual);
+            let reason = format!("invalid groupVersion (expected {api_version}, received {actual})");
+            return Err(format!("returned invalid {object} {at_index}: {reason}"));
         }
-        let given = text(&converted, "kind");
-        if given != self.kind {
-            let why = format!("invalid kind (expected {}, received {given})", self.kind);
-            return Err(format!("returned invalid {object} {at}: {why}"));
+        let actual = text(&converted, "kind");
+        if actual != self.kind {
+            let reason = format!("invalid kind (expected {}, received {actual})", self.kind);
+            return Err(format!("returned invalid {object} {at_index}: {reason}"));
         }
         for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
-            let place_of_field = format!("metadata.{field}");
-            let (expected, given) = (text(original, &place_of_field), text(&converted, &place_of_field));
-            if expected != given {
-                let invalid = if place.is_some() { format!("{object} {at}") } else { object.to_owned() };
-                return Err(format!("returned invalid {invalid}: must have the same {name}: {expected} != {given}"));
+            let field_path = format!("metadata.{field}");
+            let (expected, actual) = (text(original, &field_path), text(&converted, &field_path));
+            if expected != actual {
+                let invalid = if index.is_some() { format!("{object} {at_index}") } else { object.to_owned() };
+                return Err(format!("returned invalid {invalid}: must have the same {name}: {expected} != {actual}"));
             }
         }
         // Stored objects must remain readable.
         if codec::depth(&converted) > codec::MAX_DEPTH {
-            return Err(format!("returned invalid {object} {at}: it has more than {} levels", codec::MAX_DEPTH));
+            return Err(format!("returned invalid {object} {at_index}: it has more than {} levels", codec::MAX_DEPTH));
         }
-        restore_metadata(original, &mut converted).map_err(|why| match place {
-            Some(_) => format!("returned invalid metadata in object {at}: {why}"),
-            None => format!("returned invalid metadata: {why}"),
+        restore_metadata(original, &mut converted).map_err(|reason| match index {
+            Some(_) => format!("returned invalid metadata in object {at_index}: {reason}"),
+            None => format!("returned invalid metadata: {reason}"),
         })?;
         if let Some(version) = self.version(api_version) {
             version.refresh(&mut converted);
@@ -189,18 +189,18 @@ fn group_version(api_version: &str) -> String {
 
 /// Replaces the metadata of a converted object by that of the original, except for labels and annotations.
 fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), String> {
-    let given = match converted.get_mut("metadata").map(Value::take) {
+    let actual = match converted.get_mut("metadata").map(Value::take) {
         None => return Err("missing metadata in converted object".to_owned()),
-        Some(Value::Object(given)) => given,
+        Some(Value::Object(actual)) => actual,
         Some(other) => return Err(format!("invalid metadata of type {} in converted object", go_type(&other))),
     };
     let mut metadata = original["metadata"].as_object().cloned().unwrap_or_default();
     for field in CONVERTED_METADATA {
-        match given.get(field) {
+        match actual.get(field) {
             None | Some(Value::Null) => drop(metadata.remove(field)),
-            Some(Value::Object(texts)) => {
-                check_texts(field, texts)?;
-                metadata.insert(field.to_owned(), texts.clone().into());
+            Some(Value::Object(entries)) => {
+                check_string_values(field, entries)?;
+                metadata.insert(field.to_owned(), entries.clone().into());
             }
             Some(other) => {
                 return Err(format!("invalid metadata.{field} of type {} in converted object", go_type(other)));
@@ -211,11 +211,11 @@ fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), Strin
     if converted["metadata"] == original["metadata"] { Ok(()) } else { validate_metadata(converted) }
 }
 
-fn check_texts(field: &str, texts: &Map<String, Value>) -> Result<(), String> {
-    match texts.iter().find(|(_, value)| !value.is_string()) {
+fn check_string_values(field: &str, entries: &Map<String, Value>) -> Result<(), String> {
+    match entries.iter().find(|(_, value)| !value.is_string()) {
         Some((key, value)) => {
-            let given = go_type(value);
-            Err(format!("metadata.{field}[{key}] must be a string, but is {given} in converted object"))
+            let actual = go_type(value);
+            Err(format!("metadata.{field}[{key}] must be a string, but is {actual} in converted object"))
         }
         None => Ok(()),
     }
@@ -226,8 +226,8 @@ fn validate_metadata(object: &Value) -> Result<(), String> {
     let metadata = root.field("metadata");
     meta::labels(&metadata.field("labels"), &mut causes);
     meta::annotations(&metadata.field("annotations"), &mut causes);
-    let texts: Vec<String> = causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
-    match texts.as_slice() {
+    let messages: Vec<String> = causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
+    match messages.as_slice() {
         [] => Ok(()),
         [only] => Err(only.clone()),
         several => Err(format!("[{}]", several.join(", "))),
@@ -276,11 +276,13 @@ mod tests {
 
     #[test]
     fn the_first_known_review_version_is_sent() {
-        for (given, sent) in [(json!(["v2", "v1beta1", "v1"]), "v1beta1"), (json!(["v1", "v1beta1"]), "v1")] {
-            let webhook = webhook(given);
+        for (actual, expected_version) in
+            [(json!(["v2", "v1beta1", "v1"]), "v1beta1"), (json!(["v1", "v1beta1"]), "v1")]
+        {
+            let webhook = webhook(actual);
             let review = webhook.write_review("1", "example.com/v2", &[object("v1", "a")]);
             let review: Value = serde_json::from_slice(&review).expect("JSON");
-            assert_eq!(review["apiVersion"], format!("apiextensions.k8s.io/{sent}"));
+            assert_eq!(review["apiVersion"], format!("apiextensions.k8s.io/{expected_version}"));
             let expected = json!({"uid": "1", "desiredAPIVersion": "example.com/v2", "objects": [object("v1", "a")]});
             assert_eq!(review["request"], expected);
             assert_eq!(webhook.endpoint.url(), "https://s.n.svc:443/convert?timeout=30s");
@@ -288,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn only_labels_and_annotations_come_from_the_answer() {
+    fn only_labels_and_annotations_are_taken_from_converted_metadata() {
         let mut converted = object("v2", "a");
         converted["metadata"]["generation"] = 9.into();
         converted["metadata"]["labels"] = json!({"a": "b"});
@@ -296,15 +298,15 @@ mod tests {
         let body =
             response("v1", &json!({"uid": "1", "result": {"status": "Success"}, "convertedObjects": [converted]}));
         let webhook = webhook(json!(["v1"]));
-        let read = webhook.read_response(&body, "1", "example.com/v2", &[object("v1", "a")]).expect("an object");
+        let objects = webhook.read_response(&body, "1", "example.com/v2", &[object("v1", "a")]).expect("an object");
         let mut expected = object("v2", "a");
         expected["metadata"]["labels"] = json!({"a": "b"});
         expected["size"] = 1.into();
-        assert_eq!(read, [expected], "unknown fields go, defaults come");
+        assert_eq!(objects, [expected], "unknown fields go, defaults come");
     }
 
     #[test]
-    fn each_fault_of_an_answer_is_named() {
+    fn invalid_responses_have_specific_errors() {
         let success =
             |objects: Value| json!({"uid": "1", "result": {"status": "Success"}, "convertedObjects": objects});
         let changed = |pointer: &str, value: Value| {
@@ -338,10 +340,10 @@ mod tests {
             ),
         ];
         let webhook = webhook(json!(["v1"]));
-        for (given, expected) in table {
-            let read = webhook.read_response(&response("v1", &given), "1", "example.com/v2", &[object("v1", "a")]);
+        for (actual, expected) in table {
+            let result = webhook.read_response(&response("v1", &actual), "1", "example.com/v2", &[object("v1", "a")]);
             let expected = format!("conversion webhook for example.com/v1, Kind=Foo {expected}");
-            assert_eq!(read.expect_err(&expected), expected);
+            assert_eq!(result.expect_err(&expected), expected);
         }
         let two = success(json!([object("v2", "a"), object("v2", "a")]));
         let objects = [object("v1", "a"), object("v1", "b")];

@@ -24,7 +24,7 @@ struct SelectorStrategy {
 
 impl SelectorStrategy {
     fn base(&self) -> &'static dyn Strategy {
-        kinds::find(GROUP, self.plural).map_or(&DefaultStrategy, |row| &*row.strategy)
+        kinds::find(GROUP, self.plural).map_or(&DefaultStrategy, |def| &*def.strategy)
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn refused(plural: &str, spec: Value, old: Option<&Value>) -> Vec<String> {
+    fn error_messages(plural: &str, spec: Value, old: Option<&Value>) -> Vec<String> {
         let (_, _, strategy) = SELECTOR_STRATEGIES.iter().find(|(_, kind, _)| *kind == plural).expect("a kind");
         let def = kinds::find(GROUP, plural).expect("a row");
         let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
@@ -114,33 +114,37 @@ mod tests {
             json!({"devices": {"requests": [{"name": "a", "exactly": exactly}]}})
         };
         let bad = "device.driver";
-        assert_eq!(refused("deviceclasses", json!({"selectors": selectors("true")}), None), Vec::<String>::new());
         assert_eq!(
-            refused("deviceclasses", json!({"selectors": selectors(bad)}), None),
+            error_messages("deviceclasses", json!({"selectors": selectors("true")}), None),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            error_messages("deviceclasses", json!({"selectors": selectors(bad)}), None),
             [
                 r#"spec.selectors[0].cel.expression: Invalid value: "device.driver": must evaluate to bool or the unknown type, not string"#
             ]
         );
-        assert_eq!(refused("resourceclaims", request("device.driver == 'a'"), None), Vec::<String>::new());
-        let [cause] = &refused("resourceclaims", request(bad), None)[..] else { panic!("one cause") };
+        assert_eq!(error_messages("resourceclaims", request("device.driver == 'a'"), None), Vec::<String>::new());
+        let [cause] = &error_messages("resourceclaims", request(bad), None)[..] else { panic!("one cause") };
         assert!(cause.starts_with("spec.devices.requests[0].exactly.selectors[0].cel.expression: Invalid"), "{cause}");
-        let [cause] = &refused("resourceclaimtemplates", json!({"spec": request(bad)}), None)[..] else {
+        let [cause] = &error_messages("resourceclaimtemplates", json!({"spec": request(bad)}), None)[..] else {
             panic!("one cause")
         };
         assert!(cause.starts_with("spec.spec.devices.requests[0].exactly"), "{cause}");
         let stored = json!({"spec": {"selectors": selectors(bad)}});
-        assert_eq!(refused("deviceclasses", stored["spec"].clone(), Some(&stored)), Vec::<String>::new());
+        assert_eq!(error_messages("deviceclasses", stored["spec"].clone(), Some(&stored)), Vec::<String>::new());
     }
 
     #[test]
     fn a_selector_must_be_short_and_cheap() {
-        let class =
-            |source: String| refused("deviceclasses", json!({"selectors": [{"cel": {"expression": source}}]}), None);
+        let class = |source: String| {
+            error_messages("deviceclasses", json!({"selectors": [{"cel": {"expression": source}}]}), None)
+        };
         let long = format!("true || '{}' == ''", "a".repeat(MAX_LENGTH));
         assert_eq!(class(long), ["spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"]);
-        let all = "device.attributes.all(a, device.attributes.all(b, device.attributes.all(c, device.attributes.all(d, true))))";
+        let nested_loops = "device.attributes.all(a, device.attributes.all(b, device.attributes.all(c, device.attributes.all(d, true))))";
         assert_eq!(
-            class(all.to_owned()),
+            class(nested_loops.to_owned()),
             ["spec.selectors[0].cel.expression: Forbidden: too complex, exceeds cost limit"]
         );
     }

@@ -43,13 +43,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_embedded_resource_says_what_it_is() {
+    fn embedded_resource_requires_api_version_and_kind() {
         let schema = Schema::parse(&json!({"type": "object", "properties": {"list": {"type": "array", "items": {
             "type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}}}));
         let object = json!({"list": [{"apiVersion": "v1", "kind": "Pod"}, {"apiVersion": "v1"}]});
-        let mut findings = ValidationErrors::default();
-        check(&schema, Json::from(&object), &Path::ROOT, &mut findings);
-        let found: Vec<_> = findings.causes.iter().map(|cause| (&*cause.field, &*cause.message)).collect();
+        let mut errors = ValidationErrors::default();
+        check(&schema, Json::from(&object), &Path::ROOT, &mut errors);
+        let found: Vec<_> = errors.causes.iter().map(|cause| (&*cause.field, &*cause.message)).collect();
         assert_eq!(found, [("list[1].kind", "Required value: must not be empty")]);
     }
 }

@@ -65,15 +65,15 @@ fn has_groups(text: &str, lengths: &[usize], allowed: fn(char) -> bool) -> bool 
 fn is_uuid(text: &str, version: Option<char>) -> bool {
     let hex = |c: char| c.is_ascii_hexdigit();
     let digits: String = text.chars().filter(|c| *c != '-').collect();
-    let formed = has_groups(text, &[8, 4, 4, 4, 12], hex) || (text.len() == 32 && is_hex(text));
-    formed && version.is_none_or(|version| digits.chars().nth(12) == Some(version))
+    let is_well_formed = has_groups(text, &[8, 4, 4, 4, 12], hex) || (text.len() == 32 && is_hex(text));
+    is_well_formed && version.is_none_or(|version| digits.chars().nth(12) == Some(version))
 }
 
 fn is_uri(text: &str) -> bool {
     let scheme = text.split_once(':').map_or("", |(scheme, _)| scheme);
-    let named = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+    let has_scheme = scheme.starts_with(|c: char| c.is_ascii_alphabetic())
         && scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
-    (named || text.starts_with('/')) && !text.contains(|c: char| c.is_ascii_control() || c == ' ')
+    (has_scheme || text.starts_with('/')) && !text.contains(|c: char| c.is_ascii_control() || c == ' ')
 }
 
 fn is_email(text: &str) -> bool {
@@ -123,20 +123,21 @@ fn isbn_digits(text: &str) -> Vec<u32> {
 
 fn is_isbn10(text: &str) -> bool {
     let digits = isbn_digits(text);
-    let sum: u32 = digits.iter().zip(1..).map(|(digit, place)| digit * place).sum();
+    let sum: u32 = digits.iter().zip(1..).map(|(digit, position)| digit * position).sum();
     digits.len() == 10 && digits[..9].iter().all(|digit| *digit < 10) && digits[9] <= 10 && sum.is_multiple_of(11)
 }
 
 fn is_isbn13(text: &str) -> bool {
     let digits = isbn_digits(text);
-    let sum: u32 = digits.iter().enumerate().map(|(place, digit)| digit * if place % 2 == 0 { 1 } else { 3 }).sum();
+    let sum: u32 =
+        digits.iter().enumerate().map(|(position, digit)| digit * if position % 2 == 0 { 1 } else { 3 }).sum();
     digits.len() == 13 && digits.iter().all(|digit| *digit < 10) && sum.is_multiple_of(10)
 }
 
 fn is_credit_card(text: &str) -> bool {
     let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(10)).collect();
-    let doubled = |(place, digit): (usize, &u32)| {
-        let value = if place % 2 == 1 { digit * 2 } else { *digit };
+    let doubled = |(position, digit): (usize, &u32)| {
+        let value = if position % 2 == 1 { digit * 2 } else { *digit };
         if value > 9 { value - 9 } else { value }
     };
     let sum: u32 = digits.iter().rev().enumerate().map(doubled).sum();
@@ -155,8 +156,8 @@ fn is_duration(text: &str) -> bool {
     let words = || {
         let (number, unit) = text.trim().split_once(' ')?;
         let unit = unit.trim().trim_end_matches('s');
-        let known = matches!(unit, "second" | "sec" | "minute" | "min" | "hour" | "hr" | "day" | "week");
-        (known && number.parse::<i64>().is_ok()).then_some(())
+        let is_known_unit = matches!(unit, "second" | "sec" | "minute" | "min" | "hour" | "hr" | "day" | "week");
+        (is_known_unit && number.parse::<i64>().is_ok()).then_some(())
     };
     go_duration(text).is_some() || words().is_some()
 }
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_accept_and_refuse() {
+    fn formats_accept_valid_and_reject_invalid_strings() {
         let cases = [
             ("ipv4", "010.0.0.1", true),
             ("ipv4", "1.2.3", false),

@@ -70,7 +70,7 @@ impl JsonPath {
 
 /// Returns the position of the closing bracket, ignoring quoted text.
 fn closing_bracket(text: &str) -> Option<usize> {
-    let (mut quote, mut open) = (None, 0usize);
+    let (mut quote, mut depth) = (None, 0usize);
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
         match (quote, c) {
@@ -78,9 +78,9 @@ fn closing_bracket(text: &str) -> Option<usize> {
             (Some(end), c) if c == end => quote = None,
             (Some(_), _) => {}
             (None, '\'' | '"') => quote = Some(c),
-            (None, '[') => open += 1,
-            (None, ']') if open == 0 => return Some(at),
-            (None, ']') => open -= 1,
+            (None, '[') => depth += 1,
+            (None, ']') if depth == 0 => return Some(at),
+            (None, ']') => depth -= 1,
             _ => {}
         }
     }
@@ -136,13 +136,13 @@ impl Segment {
     fn condition(text: &str) -> Option<Self> {
         let text = text.strip_prefix('@')?;
         let found = text.char_indices().find_map(|(at, _)| {
-            let (sign, compare) = COMPARISONS.iter().find(|(sign, _)| text[at..].starts_with(sign))?;
-            Some((at, sign.len(), *compare))
+            let (symbol, operator) = COMPARISONS.iter().find(|(symbol, _)| text[at..].starts_with(symbol))?;
+            Some((at, symbol.len(), *operator))
         });
-        let Some((at, length, compare)) = found else { return Some(Self::Filter(JsonPath::parse(text)?, None)) };
-        let wanted = text[at + length..].trim();
-        let wanted = unquote(wanted).map(Value::from).or_else(|| serde_json::from_str(wanted).ok())?;
-        Some(Self::Filter(JsonPath::parse(&text[..at])?, Some((compare, wanted))))
+        let Some((at, length, operator)) = found else { return Some(Self::Filter(JsonPath::parse(text)?, None)) };
+        let literal = text[at + length..].trim();
+        let literal = unquote(literal).map(Value::from).or_else(|| serde_json::from_str(literal).ok())?;
+        Some(Self::Filter(JsonPath::parse(&text[..at])?, Some((operator, literal))))
     }
 }
 
@@ -157,23 +157,23 @@ fn first<'v>(steps: &[Segment], value: &'v Value) -> Option<&'v Value> {
         }
         (Segment::Wildcard, Value::Array(items)) => items.iter().find_map(|item| first(rest, item)),
         (Segment::Wildcard, Value::Object(fields)) => fields.values().find_map(|field| first(rest, field)),
-        (Segment::Filter(place, condition), Value::Array(items)) => items
+        (Segment::Filter(path, condition), Value::Array(items)) => items
             .iter()
-            .filter(|item| matches_filter(place.first(item), condition.as_ref()))
+            .filter(|item| matches_filter(path.first(item), condition.as_ref()))
             .find_map(|item| first(rest, item)),
         _ => None,
     }
 }
 
 fn matches_filter(found: Option<&Value>, condition: Option<&(ComparisonOp, Value)>) -> bool {
-    let (Some(found), Some((compare, wanted))) = (found, condition) else { return found.is_some() };
-    let order = match (found, wanted) {
+    let (Some(found), Some((operator, literal))) = (found, condition) else { return found.is_some() };
+    let order = match (found, literal) {
         (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
         (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
         (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
         _ => None,
     };
-    match compare {
+    match operator {
         ComparisonOp::Equal => order.is_some_and(|order| order.is_eq()),
         ComparisonOp::NotEqual => order.is_some_and(|order| order.is_ne()),
         ComparisonOp::LessOrEqual => order.is_some_and(|order| order.is_le()),
@@ -189,7 +189,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn places_of_real_columns_are_found() {
+    fn paths_of_real_printer_columns_are_found() {
         let object = json!({
             "metadata": {"labels": {"strimzi.io/cluster": "c", "a.b/c": "d"}},
             "spec": {"ports": [{"port": 80}, {"port": 81}], "dnsNames": ["x", "y"]},

@@ -36,8 +36,8 @@ const STRATEGIES: [(&str, &str, &dyn Strategy); 10] = [
 
 /// Sets the strategy of a built-in kind if it is defined in this crate.
 pub fn with_strategy(def: Arc<KindDef>) -> Arc<KindDef> {
-    let own = STRATEGIES.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
-    match own {
+    let found = STRATEGIES.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
+    match found {
         Some((_, _, strategy)) => {
             Arc::new(KindDef { strategy: StrategyRef::Builtin(*strategy), ..KindDef::clone(&def) })
         }
@@ -85,31 +85,36 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Erro
         return Ok(None);
     }
     let has_webhook = has_conversion_webhook(&definition);
-    let all = if has_webhook { Version::all_versions(bytes, &definition) } else { Vec::new() };
+    let all_versions = if has_webhook { Version::all_versions(bytes, &definition) } else { Vec::new() };
     let mut versions = if has_webhook {
         let declared = list(&definition, "spec.versions").iter();
-        all.iter().zip(declared).filter(|(_, declared)| declared["served"] == true).map(|(v, _)| v.clone()).collect()
+        all_versions
+            .iter()
+            .zip(declared)
+            .filter(|(_, declared)| declared["served"] == true)
+            .map(|(v, _)| v.clone())
+            .collect()
     } else {
         Version::served_versions(bytes, &definition)
     };
     versions.sort_by_cached_key(|version| version_priority(version.name()));
     let names: Vec<SmolStr> = versions.iter().map(|version| version.name().clone()).collect();
-    let source = KindDefBuilder { definition: &definition, versions: &names, has_webhook };
-    let defs: Vec<Arc<KindDef>> = versions.iter().map(|version| Arc::new(source.def(version))).collect();
+    let builder = KindDefBuilder { definition: &definition, versions: &names, has_webhook };
+    let defs: Vec<Arc<KindDef>> = versions.iter().map(|version| Arc::new(builder.def(version))).collect();
     let (Some(first), Some(preferred)) = (versions.first(), defs.first()) else { return Ok(None) };
     let group = text(&definition, "spec.group");
     let def_of = |version: &Arc<Version>| {
         let served = versions.iter().zip(&defs).find(|(served, _)| served.name() == version.name());
-        served.map_or_else(|| Arc::new(source.def(version)), |(_, def)| def.clone())
+        served.map_or_else(|| Arc::new(builder.def(version)), |(_, def)| def.clone())
     };
-    let stored = all.iter().find(|version| version.name() == version.stored_version());
+    let stored = all_versions.iter().find(|version| version.name() == version.stored_version());
     let storage = StorageFormat {
         def: stored.map_or_else(|| preferred.clone(), def_of),
         api_version: format!("{group}/{}", first.stored_version()),
         first_api_version: format!("{group}/{}", first_storage_version(&definition)),
         has_webhook,
     };
-    let conversion = has_webhook.then(|| ConversionWebhook::parse(&definition, source.name("kind"), all));
+    let conversion = has_webhook.then(|| ConversionWebhook::parse(&definition, builder.name("kind"), all_versions));
     Ok(Some(CustomKind { defs, storage, conversion }))
 }
 
@@ -131,7 +136,7 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
         Some((level, major.parse().ok()?, minor.parse().ok()?))
     };
     match parsed() {
-        Some(known) => (Reverse(known), String::new()),
+        Some(priority) => (Reverse(priority), String::new()),
         None => (Reverse((0, 0, 0)), version.to_owned()),
     }
 }
@@ -141,7 +146,7 @@ fn selectable_fields(versions: &[Value]) -> Vec<SelectableField> {
     let mut fields: Vec<SelectableField> = Vec::new();
     for declared in versions.iter().flat_map(|version| list(version, "selectableFields")) {
         let path = SmolStr::new(text(declared, "jsonPath").trim_start_matches('.'));
-        if !fields.iter().any(|known| known.path == path) {
+        if !fields.iter().any(|field| field.path == path) {
             fields.push(SelectableField {
                 source: path.clone(),
                 path,
@@ -185,7 +190,7 @@ impl KindDefBuilder<'_> {
     fn def(&self, version: &Arc<Version>) -> KindDef {
         let versions = list(self.definition, "spec.versions");
         let declared = versions.iter().find(|declared| declared["name"] == version.name().as_str());
-        let same_form = declared.map(std::slice::from_ref).filter(|_| self.has_webhook).unwrap_or(versions);
+        let compatible_versions = declared.map(std::slice::from_ref).filter(|_| self.has_webhook).unwrap_or(versions);
         let declared = declared.unwrap_or(&Value::Null);
         let is_main = self.main_version(version.stored_version()) == Some(version.name());
         let (group, kind) = (text(self.definition, "spec.group"), self.name("kind"));
@@ -219,7 +224,7 @@ impl KindDefBuilder<'_> {
             }],
             storage_version: 0,
             storage_resource: (!is_main).then(|| (group.into(), self.name("plural").into())),
-            selectable_fields: selectable_fields(same_form),
+            selectable_fields: selectable_fields(compatible_versions),
             indexed_field: None,
             columns: columns(declared),
             name_rule: NameRule::Subdomain,
@@ -229,7 +234,7 @@ impl KindDefBuilder<'_> {
             create_on_update: false,
             requires_resource_version: true,
             pod_template: None,
-            deprecated: self.deprecated(declared, &api_version, kind),
+            deprecated: self.deprecation_warning(declared, &api_version, kind),
             terminating: !text(self.definition, "metadata.deletionTimestamp").is_empty(),
             scale: scale(declared),
             strategy: StrategyRef::Custom(Arc::new(strategy)),
@@ -237,22 +242,22 @@ impl KindDefBuilder<'_> {
     }
 
     /// Returns the warning for requests to a deprecated version.
-    fn deprecated(&self, declared: &Value, api_version: &str, kind: &str) -> Option<SmolStr> {
+    fn deprecation_warning(&self, declared: &Value, api_version: &str, kind: &str) -> Option<SmolStr> {
         if declared["deprecated"] != true {
             return None;
         }
-        if let Some(given) = declared["deprecationWarning"].as_str() {
-            return Some(given.into());
+        if let Some(warning) = declared["deprecationWarning"].as_str() {
+            return Some(warning.into());
         }
-        let own = text(declared, "name");
+        let version_name = text(declared, "name");
         let versions = list(self.definition, "spec.versions");
-        let is_good = |name: &&SmolStr| {
+        let is_not_deprecated = |name: &&SmolStr| {
             versions.iter().any(|version| version["name"] == name.as_str() && version["deprecated"] != true)
         };
-        let better = self.versions.iter().take_while(|name| *name != own).find(is_good);
+        let replacement = self.versions.iter().take_while(|name| *name != version_name).find(is_not_deprecated);
         let group = text(self.definition, "spec.group");
-        let instead = better.map(|name| format!("; use {group}/{name} {kind}")).unwrap_or_default();
-        Some(format_smolstr!("{api_version} {kind} is deprecated{instead}"))
+        let hint = replacement.map(|name| format!("; use {group}/{name} {kind}")).unwrap_or_default();
+        Some(format_smolstr!("{api_version} {kind} is deprecated{hint}"))
     }
 }
 
@@ -278,11 +283,11 @@ fn subresources(declared: &Value, group: &str, version: &str, kind: &str) -> Vec
 
 fn scale(declared: &Value) -> Option<ScalePaths> {
     let scale = declared.pointer("/subresources/scale").filter(|scale| scale.is_object())?;
-    let place = |name: &str| SmolStr::new(text(scale, name).trim_start_matches('.'));
+    let path = |name: &str| SmolStr::new(text(scale, name).trim_start_matches('.'));
     Some(ScalePaths {
-        spec: place("specReplicasPath"),
-        status: place("statusReplicasPath"),
-        selector: place("labelSelectorPath"),
+        spec: path("specReplicasPath"),
+        status: path("statusReplicasPath"),
+        selector: path("labelSelectorPath"),
     })
 }
 

@@ -12,7 +12,7 @@ pub(crate) const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata
 
 /// Removes undeclared fields below `value` and reports the path of each, up to a limit on their size.
 pub fn prune(schema: &Schema, value: &mut Value, is_resource: bool, report: &mut dyn FnMut(&str)) {
-    let node = PruneContext { schema: Some(schema), is_resource, keep: false };
+    let node = PruneContext { schema: Some(schema), is_resource, preserve_unknown: false };
     let mut length = 0;
     prune_value(&node, value, &Path::ROOT, &mut |path| {
         if length <= MAX_ERROR_TEXT {
@@ -29,24 +29,24 @@ struct PruneContext<'s> {
     schema: Option<&'s Schema>,
     is_resource: bool,
     /// True for an item of a list that keeps undeclared fields.
-    keep: bool,
+    preserve_unknown: bool,
 }
 
 impl<'s> PruneContext<'s> {
     fn new(schema: Option<&'s Schema>) -> Self {
-        Self { schema, is_resource: schema.is_some_and(|schema| schema.embedded_resource), keep: false }
+        Self { schema, is_resource: schema.is_some_and(|schema| schema.embedded_resource), preserve_unknown: false }
     }
 }
 
 fn prune_value(node: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, report: &mut dyn FnMut(&Path<'_>)) {
-    let keep = node.keep || node.schema.is_some_and(|schema| schema.preserve_unknown_fields);
+    let preserve_unknown = node.preserve_unknown || node.schema.is_some_and(|schema| schema.preserve_unknown_fields);
     match value {
         Value::Array(items) => {
             let schema = node.schema.and_then(|schema| schema.items.as_deref());
-            if keep && schema.is_none() {
+            if preserve_unknown && schema.is_none() {
                 return;
             }
-            let node = PruneContext { keep, ..PruneContext::new(schema) };
+            let node = PruneContext { preserve_unknown: preserve_unknown, ..PruneContext::new(schema) };
             for (index, item) in items.iter_mut().enumerate() {
                 prune_value(&node, item, &path.index(index), report);
             }
@@ -64,19 +64,20 @@ fn prune_value(node: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, repo
                     }
                     continue;
                 }
-                let below = match node.schema.map(|schema| (schema.property(name), &schema.additional_properties)) {
-                    Some((Some(schema), _)) => Some(schema),
-                    Some((None, AdditionalProperties::Schema(schema))) => Some(&**schema),
-                    // `additionalProperties: true` declares the fields, but not their content.
-                    Some((None, AdditionalProperties::Any)) => None,
-                    Some((None, AdditionalProperties::None)) | None => {
-                        if !keep {
-                            unknown.push(name.clone());
+                let field_schema =
+                    match node.schema.map(|schema| (schema.property(name), &schema.additional_properties)) {
+                        Some((Some(schema), _)) => Some(schema),
+                        Some((None, AdditionalProperties::Schema(schema))) => Some(&**schema),
+                        // `additionalProperties: true` declares the fields, but not their content.
+                        Some((None, AdditionalProperties::Any)) => None,
+                        Some((None, AdditionalProperties::None)) | None => {
+                            if !preserve_unknown {
+                                unknown.push(name.clone());
+                            }
+                            continue;
                         }
-                        continue;
-                    }
-                };
-                prune_value(&PruneContext::new(below), field, &path.field(name), report);
+                    };
+                prune_value(&PruneContext::new(field_schema), field, &path.field(name), report);
             }
             for name in unknown {
                 fields.remove(&name);
@@ -99,12 +100,12 @@ fn prune_metadata(node: &SchemaNode, value: &mut Value, path: &Path<'_>, report:
         Value::Object(fields) => {
             let Some(definition) = node.definition().filter(|definition| !definition.free_form) else { return };
             fields.retain(|name, field| {
-                let (known, path) = (definition.field(name), path.field(name));
-                match known {
-                    Some(known) => prune_metadata(&known.node, field, &path, report),
+                let (declared, path) = (definition.field(name), path.field(name));
+                match declared {
+                    Some(declared) => prune_metadata(&declared.node, field, &path, report),
                     None => report(&path),
                 }
-                known.is_some()
+                declared.is_some()
             });
         }
         _ => {}
@@ -173,20 +174,20 @@ mod tests {
     }
 
     #[test]
-    fn undeclared_fields_go_and_are_reported() {
+    fn undeclared_fields_are_pruned_and_reported() {
         let mut object = json!({"metadata": {"any": 1}, "spec": {"size": 1, "sice": 2,
             "free": {"x": 1, "known": {"a": "b", "c": 1}}, "map": {"k": {"off": 1}}}, "extra": {}});
         let mut unknown = Vec::new();
         prune(&schema(), &mut object, true, &mut |path| unknown.push(path.to_owned()));
         unknown.sort();
         assert_eq!(unknown, ["extra", "spec.free.known.c", "spec.map.k.off", "spec.sice"]);
-        let kept = json!({"metadata": {"any": 1}, "spec": {"size": 1, "free": {"x": 1, "known": {"a": "b"}},
+        let expected = json!({"metadata": {"any": 1}, "spec": {"size": 1, "free": {"x": 1, "known": {"a": "b"}},
             "map": {"k": {}}}});
-        assert_eq!(object, kept);
+        assert_eq!(object, expected);
     }
 
     #[test]
-    fn lists_hand_the_right_to_unknown_fields_to_their_items() {
+    fn list_items_inherit_preserve_unknown_fields() {
         let schema = Schema::parse(&json!({"type": "object", "properties": {
             "free": {"type": "array", "x-kubernetes-preserve-unknown-fields": true, "items": {"type": "object",
                      "properties": {"known": {"type": "object", "properties": {"a": {"type": "string"}}}}}},
@@ -199,24 +200,24 @@ mod tests {
         prune(&schema, &mut object, true, &mut |path| unknown.push(path.to_owned()));
         unknown.sort();
         assert_eq!(unknown, ["free[0].known.c", "open.y.z", "strict[0].x"]);
-        let kept = json!({"free": [{"x": {"y": 1}, "known": {"a": "b"}}], "any": [{"x": 1}], "strict": [{}],
+        let expected = json!({"free": [{"x": {"y": 1}, "known": {"a": "b"}}], "any": [{"x": 1}], "strict": [{}],
             "open": {"x": 1, "y": {}}});
-        assert_eq!(object, kept);
+        assert_eq!(object, expected);
     }
 
     #[test]
-    fn embedded_resources_have_the_metadata_of_any_object() {
+    fn metadata_of_embedded_resources_is_pruned() {
         let schema = Schema::parse(&json!({"type": "object", "properties": {"template": {"type": "object",
             "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}}));
-        let owner = |extra: Value| json!({"name": "a", "labels": {"a": "b"}, "ownerReferences": [extra]});
-        let mut metadata = owner(json!({"name": "o", "other": 1}));
+        let with_owner = |extra: Value| json!({"name": "a", "labels": {"a": "b"}, "ownerReferences": [extra]});
+        let mut metadata = with_owner(json!({"name": "o", "other": 1}));
         metadata["unknown"] = json!({"a": 1});
         let mut object = json!({"template": {"metadata": metadata, "kept": 1}});
         let mut unknown = Vec::new();
         prune(&schema, &mut object, true, &mut |path| unknown.push(path.to_owned()));
         unknown.sort();
         assert_eq!(unknown, ["template.metadata.ownerReferences[0].other", "template.metadata.unknown"]);
-        assert_eq!(object, json!({"template": {"metadata": owner(json!({"name": "o"})), "kept": 1}}));
+        assert_eq!(object, json!({"template": {"metadata": with_owner(json!({"name": "o"})), "kept": 1}}));
     }
 
     #[test]

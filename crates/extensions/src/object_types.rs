@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct ObjectTypes {
     /// The finished types, by definition name.
-    known: HashMap<SmolStr, Type>,
+    cache: HashMap<SmolStr, Type>,
 }
 
 impl ObjectTypes {
@@ -56,17 +56,17 @@ impl ObjectTypes {
         if definition.free_form && definition.fields.is_empty() {
             return Type::Dyn;
         }
-        if let Some(known) = self.known.get(&definition.name) {
-            return known.clone();
+        if let Some(cached) = self.cache.get(&definition.name) {
+            return cached.clone();
         }
         // Inside a recursive definition its own type is not known yet.
-        self.known.insert(definition.name.clone(), Type::Dyn);
+        self.cache.insert(definition.name.clone(), Type::Dyn);
         let fields = definition.fields.iter();
         let fields: Vec<_> = fields
             .map(|field| (field.name.to_string(), Arc::new(DeclType::simple(self.node(&field.node), 0, 1))))
             .collect();
         let ty = Type::Object(Arc::new(ObjectType::new(definition.short_name(), fields)));
-        self.known.insert(definition.name.clone(), ty.clone());
+        self.cache.insert(definition.name.clone(), ty.clone());
         ty
     }
 }

@@ -52,7 +52,7 @@ fn add_metadata(schema: &mut Map<String, Value>, v3: bool, is_embedded: bool) {
     if is_embedded {
         let mut required = schema.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
         for (name, _) in META {
-            if !required.iter().any(|given| given == name) {
+            if !required.iter().any(|entry| entry == name) {
                 required.push(name.into());
             }
         }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_documents_say_what_they_can() {
+    fn v2_omits_the_keywords_that_only_v3_supports() {
         let version = json!({"schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": {
             "type": "object", "required": ["a", "n"], "properties": {
                 "a": {"type": "string", "default": "x", "enum": ["x"]},
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_schema_there_is_just_an_object() {
+    fn missing_schema_is_published_as_a_plain_object() {
         assert_eq!(published_schema(&json!({}), true), json!({"type": "object"}));
         let open =
             json!({"schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});

@@ -68,12 +68,12 @@ impl Path<'_> {
         self.error("FieldValueNotSupported", message)
     }
     /// `Too long: may not be more than N bytes`
-    pub fn too_long(&self, most: u64) -> Cause {
-        self.error("FieldValueTooLong", format!("Too long: may not be more than {most} bytes"))
+    pub fn too_long(&self, max: u64) -> Cause {
+        self.error("FieldValueTooLong", format!("Too long: may not be more than {max} bytes"))
     }
     /// `Too many: N: must have at most M items`
-    pub fn too_many(&self, count: usize, most: u64) -> Cause {
-        self.error("FieldValueTooMany", format!("Too many: {count}: must have at most {most} items"))
+    pub fn too_many(&self, count: usize, max: u64) -> Cause {
+        self.error("FieldValueTooMany", format!("Too many: {count}: must have at most {max} items"))
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_written_as_kubernetes_writes_them() {
+    fn paths_are_formatted_like_in_kubernetes() {
         let spec = Path::ROOT.field("spec");
         let (list, map) = (spec.field("list"), spec.field("map"));
         assert_eq!(list.index(2).field("a").to_string(), "spec.list[2].a");

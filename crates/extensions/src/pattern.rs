@@ -43,8 +43,8 @@ pub(crate) struct Patterns(RefCell<HashMap<SmolStr, Pattern>>);
 impl Patterns {
     /// Returns the pattern with this text.
     pub fn get(&self, source: &str) -> Pattern {
-        if let Some(known) = self.0.borrow().get(source) {
-            return known.clone();
+        if let Some(existing) = self.0.borrow().get(source) {
+            return existing.clone();
         }
         let source = SmolStr::new(source);
         let pattern = Pattern(Arc::new(Shared { source: source.clone(), compiled: OnceLock::new() }));

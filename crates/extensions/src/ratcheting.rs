@@ -12,9 +12,10 @@ pub(crate) fn new_causes(new: &Value, old: Option<&Value>, check: impl Fn(&Value
     }
     let mut causes = check(new);
     if let Some(old) = old.filter(|_| !causes.is_empty()) {
-        let before = check(old);
-        let before: HashSet<(&str, &str)> = before.iter().map(|cause| (&*cause.field, &*cause.message)).collect();
-        causes.retain(|cause| !before.contains(&(&*cause.field, &*cause.message)));
+        let old_causes = check(old);
+        let old_causes: HashSet<(&str, &str)> =
+            old_causes.iter().map(|cause| (&*cause.field, &*cause.message)).collect();
+        causes.retain(|cause| !old_causes.contains(&(&*cause.field, &*cause.message)));
     }
     causes
 }

@@ -45,8 +45,10 @@ impl JsonObject for ObjectWithTypeMeta<'_> {
         }
     }
     fn fields(&self) -> Box<dyn Iterator<Item = (&str, Json<'_>)> + '_> {
-        let ours = [("apiVersion", Json::String(self.api_version)), ("kind", Json::String(self.kind))];
-        Box::new(ours.into_iter().chain(self.fields.iter().map(|(name, value)| (name.as_str(), Json::from(value)))))
+        let type_meta = [("apiVersion", Json::String(self.api_version)), ("kind", Json::String(self.kind))];
+        Box::new(
+            type_meta.into_iter().chain(self.fields.iter().map(|(name, value)| (name.as_str(), Json::from(value)))),
+        )
     }
 }
 
@@ -56,10 +58,10 @@ impl CustomResource {
     }
 
     fn check_replicas(&self, obj: &Value, causes: &mut Causes) {
-        for place in &self.replicas_paths {
-            let pointer = place.replace('.', "/");
+        for json_path in &self.replicas_paths {
+            let pointer = json_path.replace('.', "/");
             let Some(replicas) = obj.pointer(&pointer).and_then(Value::as_i64) else { continue };
-            let path = Path::ROOT.field(place.trim_start_matches('.'));
+            let path = Path::ROOT.field(json_path.trim_start_matches('.'));
             if replicas < 0 {
                 causes.push(path.invalid(replicas, "should be a non-negative integer"));
             } else if replicas > i64::from(i32::MAX) {
@@ -94,13 +96,13 @@ impl Strategy for CustomResource {
         };
         let (new, old) = (Json::Object(&new), old.as_ref().map(|old| Json::Object(old)));
         let compiled = self.version.compiled();
-        let mut findings = validation::ValidationErrors::default();
-        validation::validate(&compiled.schema, new, old, &Path::ROOT, &mut findings);
-        self.check_replicas(obj, &mut findings.causes);
-        embedded::check(&compiled.schema, new, &Path::ROOT, &mut findings);
-        validation::check_unique(&compiled.schema, new, old, &mut findings);
-        let blocks_rules = findings.blocks_rules;
-        causes.extend(findings.causes);
+        let mut errors = validation::ValidationErrors::default();
+        validation::validate(&compiled.schema, new, old, &Path::ROOT, &mut errors);
+        self.check_replicas(obj, &mut errors.causes);
+        embedded::check(&compiled.schema, new, &Path::ROOT, &mut errors);
+        validation::check_unique(&compiled.schema, new, old, &mut errors);
+        let blocks_rules = errors.blocks_rules;
+        causes.extend(errors.causes);
         let Some(rules) = &compiled.rules else { return Vec::new() };
         if blocks_rules {
             causes.push(Path::ROOT.invalid("null", RULES_SKIPPED_MESSAGE));
@@ -113,9 +115,9 @@ impl Strategy for CustomResource {
 
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
         let finalizers = |obj| list(obj, "metadata.finalizers").iter().filter_map(Value::as_str);
-        let known: Vec<&str> = old.into_iter().flat_map(finalizers).collect();
-        let is_plain = |name: &&str| !name.contains('/') && !["orphan", "foregroundDeletion"].contains(name);
-        let new = finalizers(obj).filter(|name| is_plain(name) && !known.contains(name));
+        let old_finalizers: Vec<&str> = old.into_iter().flat_map(finalizers).collect();
+        let is_unqualified = |name: &&str| !name.contains('/') && !["orphan", "foregroundDeletion"].contains(name);
+        let new = finalizers(obj).filter(|name| is_unqualified(name) && !old_finalizers.contains(name));
         new.map(|name| {
             format!(
                 "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name including a path (/) to avoid \
@@ -129,8 +131,9 @@ impl Strategy for CustomResource {
         // Without a status subresource the status is an ordinary field. With one, it has been copied from the
         // stored object.
         let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new != old };
-        let desired = |map: &Map<String, Value>| map.keys().filter(|key| *key != "metadata").count();
-        desired(new) != desired(old) || new.iter().any(|(key, value)| key != "metadata" && old.get(key) != Some(value))
+        let field_count = |map: &Map<String, Value>| map.keys().filter(|key| *key != "metadata").count();
+        field_count(new) != field_count(old)
+            || new.iter().any(|(key, value)| key != "metadata" && old.get(key) != Some(value))
     }
 
     fn tracks_generation(&self, _def: &KindDef) -> bool {

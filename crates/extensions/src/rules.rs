@@ -53,17 +53,17 @@ impl CompiledRule {
             Arc::clone(shape)
         };
         let environment = Environment::new().with_variable("self", Arc::clone(shape)).with_variable("oldSelf", old);
-        let compile = |source: &str, wanted: &CelType, before: &str, refused: &str| {
+        let compile = |source: &str, result_type: &CelType, error_prefix: &str, type_error: &str| {
             let program =
-                Program::compile(source, &environment).map_err(|e| format!("{before}compilation failed: {e}"))?;
-            if program.output() == wanted { Ok(program) } else { Err(refused.to_owned()) }
+                Program::compile(source, &environment).map_err(|e| format!("{error_prefix}compilation failed: {e}"))?;
+            if program.output() == result_type { Ok(program) } else { Err(type_error.to_owned()) }
         };
         let message = (!rule.message_expression.is_empty()).then(|| {
-            let refused = "messageExpression must evaluate to a string";
-            compile(&rule.message_expression, &CelType::String, "messageExpression ", refused)
+            let type_error = "messageExpression must evaluate to a string";
+            compile(&rule.message_expression, &CelType::String, "messageExpression ", type_error)
         });
-        let refused = "cel expression must evaluate to a bool";
-        Self { rule: rule.clone(), program: compile(&rule.rule, &CelType::Bool, "", refused), message }
+        let type_error = "cel expression must evaluate to a bool";
+        Self { rule: rule.clone(), program: compile(&rule.rule, &CelType::Bool, "", type_error), message }
     }
     /// Returns true if the rule uses the old value.
     pub fn uses_old_self(&self) -> bool {
@@ -109,18 +109,18 @@ impl Rules {
             };
             Some((name.clone(), rules?))
         };
-        let below = |schema: &Schema| Self::compile_node(schema, shape.element()).map(Box::new);
+        let compile_element = |schema: &Schema| Self::compile_node(schema, shape.element()).map(Box::new);
         Some(Self {
             ty: schema.ty,
             shape: Arc::clone(shape),
             own: schema.rules.iter().map(|rule| CompiledRule::new(rule, shape)).collect(),
             properties: schema.properties.iter().filter_map(property).collect(),
             values: if let AdditionalProperties::Schema(values) = &schema.additional_properties {
-                below(values)
+                compile_element(values)
             } else {
                 None
             },
-            items: schema.items.as_deref().and_then(below),
+            items: schema.items.as_deref().and_then(compile_element),
             keys: match schema.list_type.as_deref() {
                 Some(ListType::Map(keys)) => Some(keys.clone()),
                 _ => None,
@@ -130,8 +130,8 @@ impl Rules {
 
     /// Returns the rules of a declared field.
     pub fn property(&self, name: &str) -> Option<&Self> {
-        let place = self.properties.binary_search_by(|(known, _)| known.as_str().cmp(name)).ok()?;
-        Some(&self.properties[place].1)
+        let index = self.properties.binary_search_by(|(key, _)| key.as_str().cmp(name)).ok()?;
+        Some(&self.properties[index].1)
     }
 
     /// Returns the rules of a list's items or a map's values.
@@ -141,8 +141,8 @@ impl Rules {
 
     /// Evaluates all rules on an object. `old` is the object that it replaces.
     pub fn evaluate(&self, object: Json<'_>, old: Option<Json<'_>>) -> RulesOutcome {
-        let mut left = OBJECT_COST_BUDGET;
-        self.run_within(object, old, &Path::ROOT, &mut left)
+        let mut budget = OBJECT_COST_BUDGET;
+        self.run_within(object, old, &Path::ROOT, &mut budget)
     }
 
     /// Like [`Rules::evaluate`], for an object at `path`; subtracts the cost from a budget.
@@ -151,12 +151,16 @@ impl Rules {
         object: Json<'_>,
         old: Option<Json<'_>>,
         path: &Path<'_>,
-        left: &mut u64,
+        budget: &mut u64,
     ) -> RulesOutcome {
-        let mut run =
-            RulesEvaluation { remaining_cost: left, error_text: 0, warning_text: 0, outcome: RulesOutcome::default() };
+        let mut run = RulesEvaluation {
+            remaining_cost: budget,
+            error_bytes: 0,
+            warning_bytes: 0,
+            outcome: RulesOutcome::default(),
+        };
         // The exhausted budget has been reported.
-        _ = run.node(self, object, old, false, path);
+        _ = run.evaluate_tree(self, object, old, false, path);
         run.outcome
     }
 }
@@ -167,16 +171,16 @@ struct CostExhausted;
 struct RulesEvaluation<'l> {
     remaining_cost: &'l mut u64,
     /// Total size of the errors in bytes.
-    error_text: usize,
+    error_bytes: usize,
     /// Total size of the warnings in bytes.
-    warning_text: usize,
+    warning_bytes: usize,
     outcome: RulesOutcome,
 }
 
 impl RulesEvaluation<'_> {
     /// Evaluates the rules of a node and of those below it. `parent_unchanged` refers to the nearest node above
     /// that has an old value.
-    fn node(
+    fn evaluate_tree(
         &mut self,
         rules: &Rules,
         value: Json<'_>,
@@ -194,14 +198,14 @@ impl RulesEvaluation<'_> {
                 if let Some(values) = &rules.values {
                     for (name, field) in object.fields() {
                         let old = old.and_then(|old| old.get(name));
-                        self.node(values, field, old, unchanged, &path.key(name))?;
+                        self.evaluate_tree(values, field, old, unchanged, &path.key(name))?;
                     }
                 }
                 // Most fields have no rules, so these are looked up, not the fields.
                 for (name, property) in &rules.properties {
                     let Some(field) = object.field(name) else { continue };
                     let old = old.and_then(|old| old.get(name));
-                    self.node(property, field, old, unchanged, &path.field(name))?;
+                    self.evaluate_tree(property, field, old, unchanged, &path.field(name))?;
                 }
             }
             Json::List(list) => {
@@ -210,7 +214,7 @@ impl RulesEvaluation<'_> {
                 for index in 0..list.len() {
                     let Some(item) = list.item(index) else { continue };
                     let old = old.as_ref().and_then(|old| old.find(index, item));
-                    self.node(items, item, old, unchanged, &path.index(index))?;
+                    self.evaluate_tree(items, item, old, unchanged, &path.index(index))?;
                 }
             }
             _ => {}
@@ -234,7 +238,7 @@ impl RulesEvaluation<'_> {
                 continue;
             }
             let variables = [read(value), self.old_self(old.filter(|_| uses_old), compiled, &read)];
-            let Some(variables) = self.values(variables, rules, compiled, path)? else { continue };
+            let Some(variables) = self.unwrap_variables(variables, rules, compiled, path)? else { continue };
             let passed = self.evaluate(program, &variables, rules, compiled, path)?;
             if passed != Some(false) {
                 continue;
@@ -243,7 +247,7 @@ impl RulesEvaluation<'_> {
             if unchanged && !uses_old {
                 self.warn(&cause);
             } else {
-                self.refuse(cause)?;
+                self.add_cause(cause)?;
             }
         }
         Ok(())
@@ -263,7 +267,7 @@ impl RulesEvaluation<'_> {
         }
     }
 
-    fn values<'a>(
+    fn unwrap_variables<'a>(
         &mut self,
         values: [Result<Value<'a>, EvalError>; 2],
         rules: &Rules,
@@ -281,28 +285,28 @@ impl RulesEvaluation<'_> {
 
     fn error(&mut self, rules: &Rules, path: &Path<'_>, text: String) -> Result<(), CostExhausted> {
         let ty = rules.ty.map_or("", Type::name);
-        self.refuse(path.invalid(format_args!("{ty:?}"), text))
+        self.add_cause(path.invalid(format_args!("{ty:?}"), text))
     }
 
     /// Records an error, and ends the run when there are enough, since each item of a list can have one.
-    fn refuse(&mut self, cause: Cause) -> Result<(), CostExhausted> {
-        self.error_text += cause.field.len() + cause.message.len();
+    fn add_cause(&mut self, cause: Cause) -> Result<(), CostExhausted> {
+        self.error_bytes += cause.field.len() + cause.message.len();
         self.outcome.causes.push(cause);
-        if self.error_text > MAX_ERROR_TEXT { Err(CostExhausted) } else { Ok(()) }
+        if self.error_bytes > MAX_ERROR_TEXT { Err(CostExhausted) } else { Ok(()) }
     }
 
     /// Records a warning, unless there are enough.
     fn warn(&mut self, cause: &Cause) {
-        if self.warning_text <= MAX_ERROR_TEXT {
+        if self.warning_bytes <= MAX_ERROR_TEXT {
             let warning = format!("{}: {}", cause.field, cause.message);
-            self.warning_text += warning.len();
+            self.warning_bytes += warning.len();
             self.outcome.warnings.push(warning);
         }
     }
 
-    fn pay(&mut self, cost: u64, rules: &Rules, path: &Path<'_>) -> Result<(), CostExhausted> {
-        if let Some(left) = self.remaining_cost.checked_sub(cost) {
-            *self.remaining_cost = left;
+    fn charge(&mut self, cost: u64, rules: &Rules, path: &Path<'_>) -> Result<(), CostExhausted> {
+        if let Some(budget) = self.remaining_cost.checked_sub(cost) {
+            *self.remaining_cost = budget;
             return Ok(());
         }
         *self.remaining_cost = 0;
@@ -321,7 +325,7 @@ impl RulesEvaluation<'_> {
         path: &Path<'_>,
     ) -> Result<Option<bool>, CostExhausted> {
         let outcome = program.evaluate(variables, Limits { cost: EXPRESSION_COST_LIMIT, interrupted: None });
-        self.pay(outcome.cost, rules, path)?;
+        self.charge(outcome.cost, rules, path)?;
         let text = compiled.text();
         let error = match outcome.result {
             Ok(Value::Bool(passed)) => return Ok(Some(passed)),
@@ -330,12 +334,12 @@ impl RulesEvaluation<'_> {
         };
         let message = match error {
             EvalError::NoSuchOverload => {
-                let why = "call arguments did not match a supported operator, function or macro signature for rule";
-                format!("'{error}': {why}: {text}")
+                let detail = "call arguments did not match a supported operator, function or macro signature for rule";
+                format!("'{error}': {detail}: {text}")
             }
             EvalError::CostLimit => {
-                let why = "no further validation rules will be run due to call cost exceeds limit for rule";
-                self.error(rules, path, format!("'{error}': {why}: {text}"))?;
+                let detail = "no further validation rules will be run due to call cost exceeds limit for rule";
+                self.error(rules, path, format!("'{error}': {detail}: {text}"))?;
                 return Err(CostExhausted);
             }
             other => format!("{other} evaluating rule: {text}"),
@@ -355,7 +359,7 @@ impl RulesEvaluation<'_> {
         let mut message = None;
         if let Some(Ok(program)) = &compiled.message {
             let outcome = program.evaluate(variables, Limits { cost: EXPRESSION_COST_LIMIT, interrupted: None });
-            self.pay(outcome.cost, rules, path)?;
+            self.charge(outcome.cost, rules, path)?;
             if let Ok(Value::String(text)) = outcome.result {
                 message = usable_message(&text).map(str::to_owned);
             }
@@ -364,10 +368,10 @@ impl RulesEvaluation<'_> {
             "" => format!("failed rule: {}", compiled.text()),
             message => message.to_owned(),
         });
-        let place = compiled.rule.field_path.trim().trim_start_matches('.');
-        let inner = path.field(place);
-        let path = if place.is_empty() { path } else { &inner };
-        let shown = match value {
+        let index = compiled.rule.field_path.trim().trim_start_matches('.');
+        let inner = path.field(index);
+        let path = if index.is_empty() { path } else { &inner };
+        let value_text = match value {
             Json::String(text) => Some(format!("{text:?}")),
             Json::Int(int) => Some(int.to_string()),
             Json::Uint(uint) => Some(uint.to_string()),
@@ -375,11 +379,11 @@ impl RulesEvaluation<'_> {
             Json::Bool(flag) => Some(flag.to_string()),
             Json::Null | Json::List(_) | Json::Object(_) => None,
         };
-        Ok(match (&*compiled.rule.reason, shown) {
+        Ok(match (&*compiled.rule.reason, value_text) {
             ("FieldValueForbidden", _) => path.forbidden(message),
             ("FieldValueRequired", _) => path.required(&message),
-            ("FieldValueDuplicate", shown) => path.duplicate(shown.unwrap_or_default()),
-            (_, Some(shown)) => path.invalid(shown, message),
+            ("FieldValueDuplicate", value_text) => path.duplicate(value_text.unwrap_or_default()),
+            (_, Some(value_text)) => path.invalid(value_text, message),
             (_, None) => path.invalid_only(message),
         })
     }
@@ -403,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_rule_names_its_place_and_message() {
+    fn failed_rule_reports_its_path_and_message() {
         let object = json!({"spec": {"min": 3, "max": 2}});
         let rule = json!({"rule": "self.min <= self.max", "message": "min above max"});
         assert_eq!(run(spec(rule), object.clone(), None).0, ["spec: Invalid value: min above max"]);
@@ -418,14 +422,14 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_cel_cannot_name_have_rules_of_their_own() {
+    fn rules_run_on_fields_that_cel_cannot_name() {
         let schema = json!({"type": "object", "properties": {"$ref": {"type": "string",
             "x-kubernetes-validations": [{"rule": "self != 'a'"}]}}});
         assert_eq!(run(schema, json!({"$ref": "a"}), None).0, ["$ref: Invalid value: \"a\": failed rule: self != 'a'"]);
     }
 
     #[test]
-    fn many_failures_are_not_all_told() {
+    fn number_of_reported_failures_is_limited() {
         let rule = json!({"rule": "self > 1", "message": "x".repeat(1000)});
         let items = json!({"type": "integer", "x-kubernetes-validations": [rule]});
         let schema = json!({"type": "object", "properties": {"l": {"type": "array", "items": items}}});
@@ -434,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn old_values_decide_what_runs() {
+    fn transition_rules_need_an_old_value_and_unchanged_values_only_warn() {
         let rule = json!({"rule": "self.min == oldSelf.min", "message": "immutable"});
         let object = json!({"spec": {"min": 3}});
         assert_eq!(run(spec(rule.clone()), object.clone(), None).0.len(), 0, "not at creation");

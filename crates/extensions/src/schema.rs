@@ -38,7 +38,7 @@ impl Type {
     ];
     /// Returns the type of this name.
     pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, ty)| *ty)
+        Self::ALL.iter().find(|(key, _)| *key == name).map(|(_, ty)| *ty)
     }
     /// Returns the type's name.
     pub fn name(self) -> &'static str {
@@ -158,7 +158,7 @@ impl Schema {
 
     /// Like [`Schema::parse`], reusing known patterns.
     pub(crate) fn parse_with(json: &Value, patterns: &Patterns) -> Self {
-        let below = |json: &Value| Box::new(Self::parse_with(json, patterns));
+        let parse_child = |json: &Value| Box::new(Self::parse_with(json, patterns));
         let fields = json.get("properties").and_then(Value::as_object).into_iter().flatten();
         let mut properties: Vec<(SmolStr, Self)> =
             fields.map(|(name, field)| (name.into(), Self::parse_with(field, patterns))).collect();
@@ -166,9 +166,9 @@ impl Schema {
         let additional = match json.get("additionalProperties") {
             None | Some(Value::Null | Value::Bool(false)) => AdditionalProperties::None,
             Some(Value::Bool(true)) => AdditionalProperties::Any,
-            Some(schema) => AdditionalProperties::Schema(below(schema)),
+            Some(schema) => AdditionalProperties::Schema(parse_child(schema)),
         };
-        let items = json.get("items").filter(|items| items.is_object()).map(below);
+        let items = json.get("items").filter(|items| items.is_object()).map(parse_child);
         let rules: Box<[Rule]> = list(json, "x-kubernetes-validations").iter().map(Rule::parse).collect();
         let has_rules = !rules.is_empty()
             || matches!(&additional, AdditionalProperties::Schema(values) if values.has_rules)
@@ -194,8 +194,8 @@ impl Schema {
 
     /// Returns the schema of a declared field.
     pub fn property(&self, name: &str) -> Option<&Self> {
-        let place = self.properties.binary_search_by(|(known, _)| known.as_str().cmp(name)).ok()?;
-        Some(&self.properties[place].1)
+        let index = self.properties.binary_search_by(|(key, _)| key.as_str().cmp(name)).ok()?;
+        Some(&self.properties[index].1)
     }
     /// Returns the schema of a field, declared or not; None if there is none.
     pub fn field(&self, name: &str) -> Option<&Self> {
@@ -254,18 +254,18 @@ impl ValueValidation {
     }
 
     fn is_empty(&self) -> bool {
-        let bounds =
+        let no_bounds =
             self.length == Bounds::default() && self.items == Bounds::default() && self.properties == Bounds::default();
-        let single = self.format.is_none()
+        let no_options = self.format.is_none()
             && self.enum_values.is_none()
             && self.pattern.is_none()
             && self.minimum.is_none()
             && self.maximum.is_none()
             && self.multiple_of.is_none()
             && self.not.is_none();
-        let lists =
+        let no_lists =
             self.required.is_empty() && self.all_of.is_empty() && self.any_of.is_empty() && self.one_of.is_empty();
-        bounds && single && lists
+        no_bounds && no_options && no_lists
     }
 }
 

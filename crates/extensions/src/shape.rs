@@ -38,9 +38,9 @@ pub fn shape(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclT
 
 fn text(schema: &Schema, max_length: Option<u64>) -> DeclType {
     let checks = schema.value_validation();
-    let any = MAX_REQUEST_BYTES - 2;
+    let default_max = MAX_REQUEST_BYTES - 2;
     match checks.and_then(|checks| checks.format.as_deref()) {
-        Some("byte") => return DeclType::simple(Type::Bytes, max_length.unwrap_or(any), 2),
+        Some("byte") => return DeclType::simple(Type::Bytes, max_length.unwrap_or(default_max), 2),
         Some("duration") => return DeclType::simple(Type::Duration, 32, 3),
         Some("date") => return DeclType::simple(Type::Timestamp, 12, 12),
         Some("datetime") => return DeclType::simple(Type::Timestamp, 32, 21),
@@ -49,7 +49,7 @@ fn text(schema: &Schema, max_length: Option<u64>) -> DeclType {
     let longest_value = checks.and_then(|checks| checks.enum_values.as_deref()).map(|values| {
         values.iter().filter_map(serde_json::Value::as_str).map(str::len).max().unwrap_or_default() as u64
     });
-    let most = max_length.map(|most| most.saturating_mul(4)).or(longest_value).unwrap_or(any);
+    let most = max_length.map(|most| most.saturating_mul(4)).or(longest_value).unwrap_or(default_max);
     DeclType::simple(Type::String, most, 2)
 }
 

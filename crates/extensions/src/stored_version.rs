@@ -45,10 +45,10 @@ pub fn without_api_version(json: &Bytes) -> Bytes {
 
 /// Returns the first storage version of a definition.
 pub(crate) fn first_storage_version(definition: &Value) -> &str {
-    let kept = definition.pointer("/metadata/annotations").and_then(|all| all.get(FIRST_VERSION_ANNOTATION));
+    let annotated = definition.pointer("/metadata/annotations").and_then(|all| all.get(FIRST_VERSION_ANNOTATION));
     let stored = || list(definition, "status.storedVersions").first();
-    let present = || list(definition, "spec.versions").iter().find(|version| version["storage"] == true)?.get("name");
-    kept.or_else(stored).or_else(present).and_then(Value::as_str).unwrap_or_default()
+    let current = || list(definition, "spec.versions").iter().find(|version| version["storage"] == true)?.get("name");
+    annotated.or_else(stored).or_else(current).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Keeps a record of a definition's first storage version. `old` is the stored definition, or `None` for a new
@@ -81,11 +81,11 @@ mod tests {
         let plain = Bytes::from_static(br#"{"metadata":{"name":"a"},"text":",\"apiVersion\":\"x"}"#);
         assert_eq!(api_version(&plain), None, "a text that looks like the version is none");
         assert_eq!(api_version(br#"{"metadata":{},"template":{"kind":"A","apiVersion":"v1"}}"#), None);
-        let named = with_api_version(&plain, "example.com/v2");
-        assert_eq!(api_version(&named), Some("example.com/v2"));
-        let tree: Value = serde_json::from_slice(&named).expect("JSON");
+        let versioned = with_api_version(&plain, "example.com/v2");
+        assert_eq!(api_version(&versioned), Some("example.com/v2"));
+        let tree: Value = serde_json::from_slice(&versioned).expect("JSON");
         assert_eq!((&tree["apiVersion"], &tree["metadata"]["name"]), (&json!("example.com/v2"), &json!("a")));
-        assert_eq!((without_api_version(&named), without_api_version(&plain)), (plain.clone(), plain));
+        assert_eq!((without_api_version(&versioned), without_api_version(&plain)), (plain.clone(), plain));
     }
 
     #[test]

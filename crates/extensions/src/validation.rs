@@ -26,28 +26,28 @@ pub struct ValidationErrors {
     /// True after an error that prevents the evaluation of CEL rules, such as a wrong type.
     pub blocks_rules: bool,
     /// Remaining bytes for further errors.
-    left: usize,
+    remaining_bytes: usize,
 }
 
 impl Default for ValidationErrors {
     fn default() -> Self {
-        Self::with_text(MAX_ERROR_TEXT)
+        Self::with_size_limit(MAX_ERROR_TEXT)
     }
 }
 
 impl ValidationErrors {
     /// Creates a collection that is full when its errors exceed this size; 0 keeps only the first error.
-    fn with_text(left: usize) -> Self {
-        Self { causes: Vec::new(), blocks_rules: false, left }
+    fn with_size_limit(remaining_bytes: usize) -> Self {
+        Self { causes: Vec::new(), blocks_rules: false, remaining_bytes: remaining_bytes }
     }
     pub(crate) fn add(&mut self, cause: Cause, blocks: bool) {
-        self.left = self.left.saturating_sub(cause.field.len() + cause.message.len());
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(cause.field.len() + cause.message.len());
         self.causes.push(cause);
         self.blocks_rules |= blocks;
     }
     /// Returns true if validation can stop.
     pub(crate) fn is_full(&self) -> bool {
-        self.left == 0 && !self.causes.is_empty()
+        self.remaining_bytes == 0 && !self.causes.is_empty()
     }
 }
 
@@ -93,12 +93,12 @@ pub fn validate(schema: &Schema, value: Json<'_>, old: Option<Json<'_>>, path: &
 /// Returns false if the value has another type than the schema requires.
 fn check_type(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) -> bool {
     let found = value.type_name();
-    let (fits, wanted) = match schema.ty {
+    let (is_valid, expected) = match schema.ty {
         _ if schema.int_or_string => (matches!(found, "integer" | "string"), "integer,string"),
         None => return true,
         Some(Type::Integer) => {
-            let whole = matches!(value, Json::Float(float) if float.fract() == 0.0);
-            (whole || found == "integer", "integer")
+            let is_whole = matches!(value, Json::Float(float) if float.fract() == 0.0);
+            (is_whole || found == "integer", "integer")
         }
         Some(Type::Number) => (matches!(found, "integer" | "number"), "number"),
         // Kubernetes accepts an array for a string with a format that it validates.
@@ -107,13 +107,16 @@ fn check_type(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut Valid
         }
         Some(ty) => (found == ty.name(), ty.name()),
     };
-    if !fits {
+    if !is_valid {
         out.add(
-            path.invalid(format_args!("{found:?}"), format_args!("{path} in body must be of type {wanted}: {found:?}")),
+            path.invalid(
+                format_args!("{found:?}"),
+                format_args!("{path} in body must be of type {expected}: {found:?}"),
+            ),
             true,
         );
     }
-    fits
+    is_valid
 }
 
 /// Returns a number for comparison with those of the schema, which are doubles.
@@ -154,11 +157,11 @@ fn invalid_in_body(path: &Path<'_>, value: Json<'_>, text: impl fmt::Display) ->
 fn check_text(checks: &ValueValidation, text: &str, path: &Path<'_>, out: &mut ValidationErrors) {
     let value = Json::String(text);
     let length = text.chars().count() as u64;
-    if let Some(most) = checks.length.max.filter(|most| length > *most) {
-        out.add(path.too_long(most), true);
+    if let Some(max) = checks.length.max.filter(|max| length > *max) {
+        out.add(path.too_long(max), true);
     }
-    if let Some(least) = checks.length.min.filter(|least| length < *least) {
-        out.add(invalid_in_body(path, value, format_args!("should be at least {least} chars long")), false);
+    if let Some(min) = checks.length.min.filter(|min| length < *min) {
+        out.add(invalid_in_body(path, value, format_args!("should be at least {min} chars long")), false);
     }
     if let Some(pattern) = checks.pattern.as_ref().filter(|pattern| !pattern.matches(text)) {
         out.add(invalid_in_body(path, value, format_args!("should match '{}'", pattern.source())), false);
@@ -172,16 +175,16 @@ fn check_text(checks: &ValueValidation, text: &str, path: &Path<'_>, out: &mut V
 fn check_count(
     count: usize,
     bounds: crate::schema::Bounds,
-    what: &str,
+    noun: &str,
     value: Json<'_>,
     path: &Path<'_>,
     out: &mut ValidationErrors,
 ) {
-    if let Some(most) = bounds.max.filter(|most| count as u64 > *most) {
-        out.add(path.too_many(count, most), true);
+    if let Some(max) = bounds.max.filter(|max| count as u64 > *max) {
+        out.add(path.too_many(count, max), true);
     }
-    if let Some(least) = bounds.min.filter(|least| (count as u64) < *least) {
-        out.add(invalid_in_body(path, value, format_args!("should have at least {least} {what}")), false);
+    if let Some(min) = bounds.min.filter(|min| (count as u64) < *min) {
+        out.add(invalid_in_body(path, value, format_args!("should have at least {min} {noun}")), false);
     }
 }
 
@@ -193,29 +196,29 @@ fn check_number(
     path: &Path<'_>,
     out: &mut ValidationErrors,
 ) {
-    if let Some((least, excluded)) = checks.minimum
-        && (number < least || excluded && number <= least)
+    if let Some((min, is_exclusive)) = checks.minimum
+        && (number < min || is_exclusive && number <= min)
     {
-        let or_equal = if excluded { "" } else { " or equal to" };
-        out.add(invalid_in_body(path, value, format_args!("should be greater than{or_equal} {least}")), false);
+        let or_equal = if is_exclusive { "" } else { " or equal to" };
+        out.add(invalid_in_body(path, value, format_args!("should be greater than{or_equal} {min}")), false);
     }
-    if let Some((most, excluded)) = checks.maximum
-        && (number > most || excluded && number >= most)
+    if let Some((max, is_exclusive)) = checks.maximum
+        && (number > max || is_exclusive && number >= max)
     {
-        let or_equal = if excluded { "" } else { " or equal to" };
-        out.add(invalid_in_body(path, value, format_args!("should be less than{or_equal} {most}")), false);
+        let or_equal = if is_exclusive { "" } else { " or equal to" };
+        out.add(invalid_in_body(path, value, format_args!("should be less than{or_equal} {max}")), false);
     }
     if let Some(factor) = checks.multiple_of
         && (number / factor).fract().abs() > 1e-9
     {
         out.add(invalid_in_body(path, value, format_args!("should be a multiple of {factor}")), false);
     }
-    let (least, most) = match checks.format.as_deref() {
+    let (min, max) = match checks.format.as_deref() {
         Some("int32") => (f64::from(i32::MIN), f64::from(i32::MAX)),
         Some("float") => (f64::from(f32::MIN), f64::from(f32::MAX)),
         _ => return,
     };
-    if number < least || number > most {
+    if number < min || number > max {
         let (ty, format) = (schema.ty.map_or("", Type::name), checks.format.as_deref().unwrap_or_default());
         let text = format!("Checked value must be of type {ty} with format {format} in {path}");
         out.add(path.invalid(DisplayValue(value), text), false);
@@ -224,17 +227,17 @@ fn check_number(
 
 fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
     let passes = |schema: &Schema| {
-        let mut findings = ValidationErrors::with_text(0);
-        validate(schema, value, None, path, &mut findings);
-        findings.causes.is_empty()
+        let mut errors = ValidationErrors::with_size_limit(0);
+        validate(schema, value, None, path, &mut errors);
+        errors.causes.is_empty()
     };
-    let failed = |text: &str| path.invalid_only(format_args!("{:?} {text}", path.to_string()));
+    let error = |text: &str| path.invalid_only(format_args!("{:?} {text}", path.to_string()));
     check_all_of(&checks.all_of, value, path, out);
     // As in Kubernetes, the errors of one alternative follow.
     if let [first, ..] = &checks.any_of[..]
         && !checks.any_of.iter().any(passes)
     {
-        out.add(failed("must validate at least one schema (anyOf)"), false);
+        out.add(error("must validate at least one schema (anyOf)"), false);
         validate(first, value, None, path, out);
     }
     if let [first, ..] = &checks.one_of[..] {
@@ -245,27 +248,27 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
             _ => Some(format!("Found {valid} valid alternatives")),
         };
         if let Some(found) = found {
-            out.add(failed(&format!("must validate one and only one schema (oneOf). {found}")), false);
+            out.add(error(&format!("must validate one and only one schema (oneOf). {found}")), false);
         }
         if valid == 0 {
             validate(first, value, None, path, out);
         }
     }
     if checks.not.as_deref().is_some_and(passes) {
-        out.add(failed("must not validate the schema (not)"), false);
+        out.add(error("must not validate the schema (not)"), false);
     }
 }
 
 fn check_all_of(schemas: &[Schema], value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
     let mut valid = 0;
     for schema in schemas {
-        let before = out.causes.len();
+        let previous_count = out.causes.len();
         validate(schema, value, None, path, out);
-        valid += usize::from(out.causes.len() == before);
+        valid += usize::from(out.causes.len() == previous_count);
     }
     if valid < schemas.len() {
-        let none = if valid == 0 { ". None validated" } else { "" };
-        let text = format!("{:?} must validate all the schemas (allOf){none}", path.to_string());
+        let suffix = if valid == 0 { ". None validated" } else { "" };
+        let text = format!("{:?} must validate all the schemas (allOf){suffix}", path.to_string());
         out.add(path.invalid_only(text), false);
     }
 }
@@ -314,48 +317,48 @@ pub(crate) struct KeyedItems<'a, 'k> {
     list: &'a dyn JsonList,
     keys: &'k [SmolStr],
     /// The items' indexes by key, computed only when an item has moved.
-    places: OnceCell<HashMap<String, usize>>,
+    indexes: OnceCell<HashMap<String, usize>>,
 }
 
 impl<'a, 'k> KeyedItems<'a, 'k> {
     /// Returns the items of an old value; None for a value that is not a list, and for lists without keys.
     pub fn new(old: Option<Json<'a>>, keys: Option<&'k [SmolStr]>) -> Option<Self> {
         match (old, keys) {
-            (Some(Json::List(list)), Some(keys)) => Some(Self { list, keys, places: OnceCell::new() }),
+            (Some(Json::List(list)), Some(keys)) => Some(Self { list, keys, indexes: OnceCell::new() }),
             _ => None,
         }
     }
 
     /// Returns the old item with the same keys as the one that is now at `index`.
-    pub fn find(&self, index: usize, like: Json<'_>) -> Option<Json<'a>> {
-        let same = |key: &SmolStr, item: Json<'a>| match (item.get(key), like.get(key)) {
+    pub fn find(&self, index: usize, new_item: Json<'_>) -> Option<Json<'a>> {
+        let same = |key: &SmolStr, item: Json<'a>| match (item.get(key), new_item.get(key)) {
             (Some(a), Some(b)) => a.equals(b),
             (a, b) => a.is_none() && b.is_none(),
         };
         if let Some(item) = self.list.item(index).filter(|item| self.keys.iter().all(|key| same(key, *item))) {
             return Some(item);
         }
-        let places = self.places.get_or_init(|| {
-            let items = (0..self.list.len()).rev().filter_map(|place| Some((place, self.list.item(place)?)));
-            items.map(|(place, item)| (identity(item, self.keys), place)).collect()
+        let indexes = self.indexes.get_or_init(|| {
+            let items = (0..self.list.len()).rev().filter_map(|position| Some((position, self.list.item(position)?)));
+            items.map(|(position, item)| (identity(item, self.keys), position)).collect()
         });
-        self.list.item(*places.get(&identity(like, self.keys))?)
+        self.list.item(*indexes.get(&identity(new_item, self.keys))?)
     }
 }
 
 /// Reports duplicate items in sets and in lists with keys, unless the old object has duplicates too.
 pub fn check_unique(schema: &Schema, object: Json<'_>, old: Option<Json<'_>>, out: &mut ValidationErrors) {
-    let has_repeated = |object: Json<'_>| {
-        let mut first = ValidationErrors::with_text(0);
-        find_repeated(schema, object, &Path::ROOT, &mut first);
+    let has_duplicates = |object: Json<'_>| {
+        let mut first = ValidationErrors::with_size_limit(0);
+        find_duplicates(schema, object, &Path::ROOT, &mut first);
         !first.causes.is_empty()
     };
-    if has_repeated(object) && !old.is_some_and(has_repeated) {
-        find_repeated(schema, object, &Path::ROOT, out);
+    if has_duplicates(object) && !old.is_some_and(has_duplicates) {
+        find_duplicates(schema, object, &Path::ROOT, out);
     }
 }
 
-fn find_repeated(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
+fn find_duplicates(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
     if out.is_full() {
         return;
     }
@@ -363,24 +366,26 @@ fn find_repeated(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut Va
         Json::Object(object) => {
             for (name, field) in object.fields() {
                 match (schema.property(name), &schema.additional_properties) {
-                    (Some(schema), _) => find_repeated(schema, field, &path.field(name), out),
-                    (None, AdditionalProperties::Schema(schema)) => find_repeated(schema, field, &path.key(name), out),
+                    (Some(schema), _) => find_duplicates(schema, field, &path.field(name), out),
+                    (None, AdditionalProperties::Schema(schema)) => {
+                        find_duplicates(schema, field, &path.key(name), out)
+                    }
                     _ => {}
                 }
             }
         }
         Json::List(list) => {
-            find_repeated_items(schema.list_type.as_deref(), list, path, out);
+            find_duplicate_items(schema.list_type.as_deref(), list, path, out);
             let Some(items) = &schema.items else { return };
             for (index, item) in (0..list.len()).filter_map(|index| Some((index, list.item(index)?))) {
-                find_repeated(items, item, &path.index(index), out);
+                find_duplicates(items, item, &path.index(index), out);
             }
         }
         _ => {}
     }
 }
 
-fn find_repeated_items(kind: Option<&ListType>, list: &dyn JsonList, path: &Path<'_>, out: &mut ValidationErrors) {
+fn find_duplicate_items(kind: Option<&ListType>, list: &dyn JsonList, path: &Path<'_>, out: &mut ValidationErrors) {
     let identity = |item: Json<'_>| match kind {
         Some(ListType::Set) => Some(to_json_text(item)),
         Some(ListType::Map(keys)) => Some(identity(item, keys)),
@@ -423,7 +428,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn texts(schema: &Value, value: &Value, old: Option<&Value>) -> Vec<String> {
+    fn error_messages(schema: &Value, value: &Value, old: Option<&Value>) -> Vec<String> {
         let (schema, mut out) = (Schema::parse(schema), ValidationErrors::default());
         let (value, old) = (Json::from(value), old.map(Json::from));
         validate(&schema, value, old, &Path::ROOT, &mut out);
@@ -508,11 +513,11 @@ mod tests {
     ];
 
     #[test]
-    fn errors_have_the_texts_of_kubernetes() {
+    fn error_messages_match_kubernetes() {
         for (schema, value, expected) in CASES {
             let parse = |text: &str| serde_json::from_str::<Value>(text).expect(text);
             let schema = json!({"type": "object", "properties": {"a": parse(schema)}});
-            let found = texts(&schema, &json!({"a": parse(value)}), None);
+            let found = error_messages(&schema, &json!({"a": parse(value)}), None);
             assert_eq!(found.join("; "), *expected, "{schema}");
         }
     }
@@ -525,18 +530,18 @@ mod tests {
                 "k": {"type": "string"}, "v": {"type": "integer", "maximum": 1}}}}}});
         let old = json!({"a": "long", "b": [{"k": "x", "v": 5}]});
         let new = json!({"a": "long", "b": [{"k": "y", "v": 5}, {"k": "x", "v": 5}]});
-        assert_eq!(texts(&schema, &new, Some(&old)).len(), 1, "only the new item is checked");
-        assert_eq!(texts(&schema, &new, None).len(), 3);
-        let twice = json!({"b": [{"k": "x"}, {"k": "x"}]});
-        assert_eq!(texts(&schema, &twice, None), ["b[1]: Duplicate value: {\"k\":\"x\"}"]);
+        assert_eq!(error_messages(&schema, &new, Some(&old)).len(), 1, "only the new item is checked");
+        assert_eq!(error_messages(&schema, &new, None).len(), 3);
+        let duplicates = json!({"b": [{"k": "x"}, {"k": "x"}]});
+        assert_eq!(error_messages(&schema, &duplicates, None), ["b[1]: Duplicate value: {\"k\":\"x\"}"]);
         assert_eq!(
-            texts(&schema, &json!({"a": "", "b": [{"k": "x"}, {"k": "x"}]}), Some(&twice)),
+            error_messages(&schema, &json!({"a": "", "b": [{"k": "x"}, {"k": "x"}]}), Some(&duplicates)),
             Vec::<String>::new()
         );
     }
 
     #[test]
-    fn items_of_long_lists_find_their_old_values() {
+    fn moved_items_of_long_lists_are_correlated_with_their_old_values() {
         let list = |range: std::ops::Range<i64>| Value::from(range.map(|key| json!({"k": key})).collect::<Vec<_>>());
         let (old, keys) = (list(0..20_000), [SmolStr::new("k")]);
         let items = KeyedItems::new(Some(Json::from(&old)), Some(&keys)).expect("a list with keys");
@@ -547,9 +552,9 @@ mod tests {
     }
 
     #[test]
-    fn many_errors_are_not_all_told() {
+    fn number_of_reported_errors_is_limited() {
         let schema = json!({"type": "object", "additionalProperties": {"type": "array", "items": {"type": "string"}}});
         let object = json!({"x".repeat(10_000): vec![0; 10_000]});
-        assert!((10..1_000).contains(&texts(&schema, &object, None).len()));
+        assert!((10..1_000).contains(&error_messages(&schema, &object, None).len()));
     }
 }

@@ -115,8 +115,8 @@ impl Version {
     fn version_spec(&self) -> Value {
         let mut definition: Value = serde_json::from_slice(&self.definition).unwrap_or_default();
         let versions = definition.pointer_mut("/spec/versions").and_then(Value::as_array_mut);
-        let own = versions.into_iter().flatten().find(|version| version["name"] == self.name.as_str());
-        own.map(Value::take).unwrap_or_default()
+        let entry = versions.into_iter().flatten().find(|version| version["name"] == self.name.as_str());
+        entry.map(Value::take).unwrap_or_default()
     }
 }
 

@@ -10,9 +10,9 @@ use kybern_extensions::shape::shape;
 const TABLE: &str = include_str!("data/costs.tsv");
 
 #[test]
-fn costs_are_those_of_kubernetes() {
+fn costs_match_kubernetes() {
     let (mut schema, mut object) = (serde_json::Value::Null, serde_json::Value::Null);
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     let mut checked = 0;
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('\t').collect();
@@ -22,26 +22,26 @@ fn costs_are_those_of_kubernetes() {
             [expression, actual, estimated] => {
                 checked += 1;
                 let found = costs(&schema, &object, expression);
-                let wanted = (actual.parse().ok(), estimated.parse().ok());
-                wrong.extend(compare(expression, &found, wanted));
+                let expected = (actual.parse().ok(), estimated.parse().ok());
+                failures.extend(compare(expression, &found, expected));
             }
             _ => panic!("{line}"),
         }
     }
-    assert!(wrong.is_empty(), "{} of {checked}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{} of {checked}:\n{}", failures.len(), failures.join("\n"));
 }
 
 type Costs = (Result<u64, String>, u64);
 
-fn compare(expression: &str, found: &Result<Costs, String>, wanted: (Option<u64>, Option<u64>)) -> Option<String> {
+fn compare(expression: &str, found: &Result<Costs, String>, expected: (Option<u64>, Option<u64>)) -> Option<String> {
     match found {
-        Err(why) => Some(format!("{expression}: {why}")),
-        Ok((Err(why), _)) if wanted.0.is_some() => Some(format!("{expression}: {why}")),
-        Ok((Ok(actual), _)) if wanted.0.is_some_and(|wanted| wanted != *actual) => {
-            Some(format!("{expression}: costs {actual}, not {:?}", wanted.0))
+        Err(error) => Some(format!("{expression}: {error}")),
+        Ok((Err(error), _)) if expected.0.is_some() => Some(format!("{expression}: {error}")),
+        Ok((Ok(actual), _)) if expected.0.is_some_and(|expected| expected != *actual) => {
+            Some(format!("{expression}: costs {actual}, not {:?}", expected.0))
         }
-        Ok((_, estimated)) if wanted.1.is_some_and(|wanted| wanted != *estimated) => {
-            Some(format!("{expression}: estimated {estimated}, not {:?}", wanted.1))
+        Ok((_, estimated)) if expected.1.is_some_and(|expected| expected != *estimated) => {
+            Some(format!("{expression}: estimated {estimated}, not {:?}", expected.1))
         }
         Ok(_) => None,
     }

@@ -9,8 +9,8 @@ use kybern_extensions::policy::{PolicyDecision, ValidatingPolicy};
 use kybern_extensions::webhook::CONFIGURATION_STRATEGIES;
 use serde_json::{Value, json};
 
-struct Nobody;
-impl Authorizer for Nobody {
+struct DenyAll;
+impl Authorizer for DenyAll {
     fn check(&self, _: &AccessAttributes, _: &str) -> Decision {
         Decision::default()
     }
@@ -18,11 +18,11 @@ impl Authorizer for Nobody {
 
 fn evaluate(spec: &Value) -> Result<PolicyDecision, String> {
     let policy = ValidatingPolicy::parse(&json!({"metadata": {"name": "p"}, "spec": spec}));
-    let (object, none, question) = (json!({"spec": {"replicas": 1}}), Value::Null, AccessAttributes::default());
-    policy.evaluate(Facts::new([&object, &none, &none, &none, &none], &Nobody, &question))
+    let (object, null, attributes) = (json!({"spec": {"replicas": 1}}), Value::Null, AccessAttributes::default());
+    policy.evaluate(Facts::new([&object, &null, &null, &null, &null], &DenyAll, &attributes))
 }
 
-fn refusals((group, plural, strategy): (&str, &str, &dyn Strategy), object: &Value) -> Vec<String> {
+fn validation_errors((group, plural, strategy): (&str, &str, &dyn Strategy), object: &Value) -> Vec<String> {
     let def = kybern_api::kinds::find(group, plural).expect("a row");
     let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
     let mut causes = Vec::new();
@@ -37,7 +37,7 @@ fn on_a_small_stack<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static)
 }
 
 #[test]
-fn variables_cost_as_much_as_other_expressions() {
+fn variables_count_towards_the_cost_budget() {
     let names: Vec<String> = (0..12).map(|number| format!("v{number}")).collect();
     let variables: Vec<Value> =
         names.iter().map(|name| json!({"name": name, "expression": "lists.range(900000).size() > 0"})).collect();
@@ -64,16 +64,16 @@ fn long_chains_of_variables_do_not_overflow_the_stack() {
 }
 
 #[test]
-fn rules_inside_combinations_are_refused() {
+fn rules_inside_combinations_are_rejected() {
     for combination in ["allOf", "anyOf", "oneOf"] {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object",
             combination: [{"x-kubernetes-validations": [{"rule": "true"}]}]}}});
         let definition = json!({"metadata": {"name": "foos.example.com"}, "spec": {"group": "example.com",
             "scope": "Cluster", "names": {"plural": "foos", "singular": "foo", "kind": "Foo", "listKind": "FooList"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]}});
-        let place = format!("spec.validation.openAPIV3Schema.properties[spec].{combination}[0]");
-        let expected = format!("{place}.x-kubernetes-validations: Forbidden: must be empty to be structural");
-        assert_eq!(refusals(DEFINITION_STRATEGY, &definition), [expected]);
+        let path = format!("spec.validation.openAPIV3Schema.properties[spec].{combination}[0]");
+        let expected = format!("{path}.x-kubernetes-validations: Forbidden: must be empty to be structural");
+        assert_eq!(validation_errors(DEFINITION_STRATEGY, &definition), [expected]);
     }
 }
 
@@ -82,7 +82,7 @@ fn the_path_of_a_webhook_is_checked() {
     let service = json!({"name": "s", "namespace": "n", "port": 443, "path": "/a//B"});
     let configuration = json!({"webhooks": [{"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"service": service}}]});
-    let found = refusals(CONFIGURATION_STRATEGIES[0], &configuration);
+    let found = validation_errors(CONFIGURATION_STRATEGIES[0], &configuration);
     assert_eq!(found.len(), 2, "{found:?}");
     assert!(found[0].ends_with("segment[1] may not be empty"), "{found:?}");
 }

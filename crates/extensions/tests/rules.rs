@@ -48,13 +48,13 @@ impl TestedRule {
     /// Returns what is wrong with the definition and the estimated cost.
     fn check(&self, estimated: &str) -> Vec<String> {
         let causes = validate(&definition(&self.schema), None);
-        let mut wrong: Vec<String> =
+        let mut failures: Vec<String> =
             causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
         let found = self.compiled().program.as_ref().map_or(0, |program| program.max_cost());
         if estimated != "-" && estimated != found.to_string() {
-            wrong.push(format!("estimated {found}, not {estimated}"));
+            failures.push(format!("estimated {found}, not {estimated}"));
         }
-        wrong
+        failures
     }
 
     /// Evaluates the rule on a value and the one that it replaces. Returns the result and the cost.
@@ -78,9 +78,9 @@ impl TestedRule {
 }
 
 #[test]
-fn rules_of_real_definitions_are_accepted_and_decide() {
+fn rules_of_real_definitions_match_kubernetes() {
     let (mut schema, mut rule, mut text) = (Value::Null, None, "");
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     let parse = |text: &str| serde_json::from_str::<Value>(text).expect(text);
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('\t').collect();
@@ -88,7 +88,7 @@ fn rules_of_real_definitions_are_accepted_and_decide() {
             ["schema", json] => schema = parse(json),
             [kind @ ("rule" | "optional"), estimated, source] => {
                 let tested = TestedRule::new(&schema, source, kind == "optional");
-                wrong.extend(tested.check(estimated).into_iter().map(|why| format!("{source}: {why}")));
+                failures.extend(tested.check(estimated).into_iter().map(|failure| format!("{source}: {failure}")));
                 (rule, text) = (Some(tested), source);
             }
             [expected @ ("true" | "false"), cost, new, ref old @ ..] => {
@@ -98,11 +98,11 @@ fn rules_of_real_definitions_are_accepted_and_decide() {
                     passed.to_string() == expected && (cost == "-" || cost == found.to_string())
                 });
                 if !is_right {
-                    wrong.push(format!("{text}: {new}: {found:?}, not {expected} for {cost}"));
+                    failures.push(format!("{text}: {new}: {found:?}, not {expected} for {cost}"));
                 }
             }
             _ => panic!("{line}"),
         }
     }
-    assert!(wrong.is_empty(), "{}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{}:\n{}", failures.len(), failures.join("\n"));
 }

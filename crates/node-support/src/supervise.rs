@@ -147,13 +147,13 @@ mod tests {
     /// The first run is dropped before the next one, which may need its resources.
     #[tokio::test(start_paused = true)]
     async fn a_panicked_run_is_dropped_and_cancellation_ends_the_task() {
-        let (cancel, held) = (CancellationToken::new(), Arc::new(AtomicU32::new(0)));
+        let (cancel, counter) = (CancellationToken::new(), Arc::new(AtomicU32::new(0)));
         let (sender, mut runs) = mpsc::unbounded_channel();
         let task = spawn(&cancel, "test-spawn", move || {
-            let (sender, held) = (sender.clone(), Arc::clone(&held));
+            let (sender, counter) = (sender.clone(), Arc::clone(&counter));
             async move {
-                sender.send(Arc::strong_count(&held)).unwrap();
-                assert!(held.fetch_add(1, Ordering::Relaxed) > 0, "injected");
+                sender.send(Arc::strong_count(&counter)).unwrap();
+                assert!(counter.fetch_add(1, Ordering::Relaxed) > 0, "injected");
                 std::future::pending().await
             }
         });

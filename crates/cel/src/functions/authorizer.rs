@@ -91,19 +91,19 @@ pub(super) const TABLE: &[Row] = &[
     (".serviceAccount(Authorizer, string, string) -> Authorizer", Cost::Fixed(1), service_account),
     (".resource(GroupCheck, string) -> ResourceCheck", Cost::Fixed(1), resource),
     (".subresource(ResourceCheck, string) -> ResourceCheck", Cost::Fixed(1), |a| {
-        narrow(a, |question, text| question.subresource = text)
+        set_attribute(a, |question, text| question.subresource = text)
     }),
     (".namespace(ResourceCheck, string) -> ResourceCheck", Cost::Fixed(1), |a| {
-        narrow(a, |question, text| question.namespace = text)
+        set_attribute(a, |question, text| question.namespace = text)
     }),
     (".name(ResourceCheck, string) -> ResourceCheck", Cost::Fixed(1), |a| {
-        narrow(a, |question, text| question.name = text)
+        set_attribute(a, |question, text| question.name = text)
     }),
     (".fieldSelector(ResourceCheck, string) -> ResourceCheck", Cost::Selector, |a| {
-        narrow(a, |question, text| question.field_selector = text)
+        set_attribute(a, |question, text| question.field_selector = text)
     }),
     (".labelSelector(ResourceCheck, string) -> ResourceCheck", Cost::Selector, |a| {
-        narrow(a, |question, text| question.label_selector = text)
+        set_attribute(a, |question, text| question.label_selector = text)
     }),
     (".check(PathCheck, string) -> Decision", Cost::Fixed(CHECK_COST), check),
     (".check(ResourceCheck, string) -> Decision", Cost::Fixed(CHECK_COST), check),
@@ -130,8 +130,8 @@ fn unpack<'v, 'a>(value: &'v Value<'a>) -> Result<&'v AuthorizerValue<'a>> {
 
 fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(path) => match unpack(check)? {
-        AuthorizerValue::Start(authorizer, question) if !path.is_empty() => {
-            value(AuthorizerValue::Path(*authorizer, AccessAttributes { path: Some(path.to_string()), ..question.clone() }))
+        AuthorizerValue::Start(authorizer, attributes) if !path.is_empty() => {
+            value(AuthorizerValue::Path(*authorizer, AccessAttributes { path: Some(path.to_string()), ..attributes.clone() }))
         }
         AuthorizerValue::Start(..) => Err(EvalError::new("path must not be empty")),
         _ => Err(EvalError::NoSuchOverload),
@@ -140,8 +140,8 @@ fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 
 fn group<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(group) => match unpack(check)? {
-        AuthorizerValue::Start(authorizer, question) => {
-            value(AuthorizerValue::Group(*authorizer, AccessAttributes { group: group.to_string(), ..question.clone() }))
+        AuthorizerValue::Start(authorizer, attributes) => {
+            value(AuthorizerValue::Group(*authorizer, AccessAttributes { group: group.to_string(), ..attributes.clone() }))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
@@ -151,31 +151,31 @@ fn service_account<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let [check, Value::String(namespace), Value::String(name)] = arguments else {
         return Err(EvalError::NoSuchOverload);
     };
-    let AuthorizerValue::Start(authorizer, question) = unpack(check)? else { return Err(EvalError::NoSuchOverload) };
-    for (what, text) in [("namespace", namespace), ("name", name)] {
+    let AuthorizerValue::Start(authorizer, attributes) = unpack(check)? else { return Err(EvalError::NoSuchOverload) };
+    for (field, text) in [("namespace", namespace), ("name", name)] {
         if !kybern_api::meta::names::subdomain(text).is_empty() {
-            return Err(EvalError::new(format!("Invalid service account {what}")));
+            return Err(EvalError::new(format!("Invalid service account {field}")));
         }
     }
     let service_account = Some((namespace.to_string(), name.to_string()));
-    value(AuthorizerValue::Start(*authorizer, AccessAttributes { service_account, ..question.clone() }))
+    value(AuthorizerValue::Start(*authorizer, AccessAttributes { service_account, ..attributes.clone() }))
 }
 
 fn resource<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(resource) => match unpack(check)? {
-        AuthorizerValue::Group(authorizer, question) => {
-            value(AuthorizerValue::Resource(*authorizer, AccessAttributes { resource: resource.to_string(), ..question.clone() }))
+        AuthorizerValue::Group(authorizer, attributes) => {
+            value(AuthorizerValue::Resource(*authorizer, AccessAttributes { resource: resource.to_string(), ..attributes.clone() }))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
 }
 
-fn narrow<'a>(arguments: &[Value<'a>], set: fn(&mut AccessAttributes, String)) -> Result<Value<'a>> {
+fn set_attribute<'a>(arguments: &[Value<'a>], set: fn(&mut AccessAttributes, String)) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(text) => match unpack(check)? {
-        AuthorizerValue::Resource(authorizer, question) => {
-            let mut question = question.clone();
-            set(&mut question, text.to_string());
-            value(AuthorizerValue::Resource(*authorizer, question))
+        AuthorizerValue::Resource(authorizer, attributes) => {
+            let mut attributes = attributes.clone();
+            set(&mut attributes, text.to_string());
+            value(AuthorizerValue::Resource(*authorizer, attributes))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
@@ -183,8 +183,8 @@ fn narrow<'a>(arguments: &[Value<'a>], set: fn(&mut AccessAttributes, String)) -
 
 fn check<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(verb) => match unpack(check)? {
-        AuthorizerValue::Path(authorizer, question) | AuthorizerValue::Resource(authorizer, question) => {
-            value(AuthorizerValue::Decision(authorizer.check(question, verb)))
+        AuthorizerValue::Path(authorizer, attributes) | AuthorizerValue::Resource(authorizer, attributes) => {
+            value(AuthorizerValue::Decision(authorizer.check(attributes, verb)))
         }
         _ => Err(EvalError::NoSuchOverload),
     })

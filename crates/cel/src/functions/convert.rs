@@ -68,8 +68,8 @@ fn size<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Int(i64::try_from(size).unwrap_or(i64::MAX)))
 }
 
-fn out_of_range<T>(kind: &'static str) -> Result<T> {
-    Err(EvalError::new(kind))
+fn out_of_range<T>(message: &'static str) -> Result<T> {
+    Err(EvalError::new(message))
 }
 
 fn to_bool<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

@@ -19,18 +19,18 @@ pub struct Format {
 }
 
 /// Validates a prefix that may be extended, as in generateName.
-fn prefix(text: &str, check: fn(&str) -> Vec<String>) -> Vec<String> {
+fn validate_prefix(text: &str, check: fn(&str) -> Vec<String>) -> Vec<String> {
     check(text.strip_suffix('-').filter(|rest| !rest.is_empty()).unwrap_or(text))
 }
 
-fn problem(fits: bool, text: &str) -> Vec<String> {
-    if fits { Vec::new() } else { vec![text.to_owned()] }
+fn error_unless(is_valid: bool, message: &str) -> Vec<String> {
+    if is_valid { Vec::new() } else { vec![message.to_owned()] }
 }
 
 fn is_uuid(text: &str) -> bool {
     let lengths = text.split('-').map(str::len).collect::<Vec<_>>();
-    let shaped = matches!(lengths[..], [8, 4, 4, 4, 12] | [32]);
-    shaped && text.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit())
+    let has_valid_lengths = matches!(lengths[..], [8, 4, 4, 4, 12] | [32]);
+    has_valid_lengths && text.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit())
 }
 
 static FORMATS: [Format; 13] = [
@@ -38,30 +38,38 @@ static FORMATS: [Format; 13] = [
     Format { name: "dns1123Subdomain", pattern_length: 60, validate: names::subdomain },
     Format { name: "dns1035Label", pattern_length: 30, validate: names::label_1035 },
     Format { name: "qualifiedName", pattern_length: 60, validate: names::qualified_name },
-    Format { name: "dns1123LabelPrefix", pattern_length: 30, validate: |text| prefix(text, names::label) },
-    Format { name: "dns1123SubdomainPrefix", pattern_length: 60, validate: |text| prefix(text, names::subdomain) },
-    Format { name: "dns1035LabelPrefix", pattern_length: 30, validate: |text| prefix(text, names::label_1035) },
+    Format { name: "dns1123LabelPrefix", pattern_length: 30, validate: |text| validate_prefix(text, names::label) },
+    Format {
+        name: "dns1123SubdomainPrefix",
+        pattern_length: 60,
+        validate: |text| validate_prefix(text, names::subdomain),
+    },
+    Format {
+        name: "dns1035LabelPrefix",
+        pattern_length: 30,
+        validate: |text| validate_prefix(text, names::label_1035),
+    },
     Format { name: "labelValue", pattern_length: 40, validate: names::label_value },
     Format { name: "uri", pattern_length: 1103, validate: |text| Url::parse(text).err().into_iter().collect() },
     Format {
         name: "uuid",
         pattern_length: 72,
-        validate: |text| problem(is_uuid(text), "does not match the UUID format"),
+        validate: |text| error_unless(is_uuid(text), "does not match the UUID format"),
     },
     Format {
         name: "byte",
         pattern_length: 84,
-        validate: |text| problem(base64::engine::general_purpose::STANDARD.decode(text).is_ok(), "invalid base64"),
+        validate: |text| error_unless(base64::engine::general_purpose::STANDARD.decode(text).is_ok(), "invalid base64"),
     },
     Format {
         name: "date",
         pattern_length: 120,
-        validate: |text| problem(text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(), "invalid date"),
+        validate: |text| error_unless(text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(), "invalid date"),
     },
     Format {
         name: "datetime",
         pattern_length: 120,
-        validate: |text| problem(text.len() > 10 && text.parse::<jiff::Timestamp>().is_ok(), "invalid datetime"),
+        validate: |text| error_unless(text.len() > 10 && text.parse::<jiff::Timestamp>().is_ok(), "invalid datetime"),
     },
 ];
 

@@ -58,19 +58,19 @@ pub(super) const TABLE: &[Row] = &[
     (".min(list(timestamp)) -> timestamp", Cost::Traverse, min),
     (".min(list(string)) -> string", Cost::Traverse, min),
     (".min(list(bytes)) -> bytes", Cost::Traverse, min),
-    (".indexOf(list(A), A) -> int", Cost::Traverse, |a| place(a, false)),
-    (".lastIndexOf(list(A), A) -> int", Cost::Traverse, |a| place(a, true)),
+    (".indexOf(list(A), A) -> int", Cost::Traverse, |a| index_of(a, false)),
+    (".lastIndexOf(list(A), A) -> int", Cost::Traverse, |a| index_of(a, true)),
     (".slice(list(T), int, int) -> list(T)", Cost::Slice, slice),
     (".flatten(list(list(T))) -> list(T)", Cost::Flatten, flatten),
     (".flatten(list(dyn), int) -> list(dyn)", Cost::Flatten, flatten),
     (".distinct(list(T)) -> list(T)", Cost::SelfCompare, distinct),
     (".reverse(list(T)) -> list(T)", Cost::Build, reverse),
     ("lists.range(int) -> list(int)", Cost::Range, range),
-    (".first(list(T)) -> optional(T)", Cost::Fixed(1), |a| arguments!(a, Value::List(list) => end(list, 0))),
+    (".first(list(T)) -> optional(T)", Cost::Fixed(1), |a| arguments!(a, Value::List(list) => optional_item(list, 0))),
     (
         ".last(list(T)) -> optional(T)",
         Cost::Fixed(1),
-        |a| arguments!(a, Value::List(list) => end(list, list.len().saturating_sub(1))),
+        |a| arguments!(a, Value::List(list) => optional_item(list, list.len().saturating_sub(1))),
     ),
     (
         "sets.contains(list(T), list(T)) -> bool",
@@ -124,16 +124,16 @@ fn extreme<'a>(arguments: &[Value<'a>], name: &str, replaced_if: Ordering) -> Re
     Ok(best)
 }
 
-fn index<'a>(place: usize) -> Value<'a> {
-    Value::Int(i64::try_from(place).unwrap_or(i64::MAX))
+fn index_value<'a>(index: usize) -> Value<'a> {
+    Value::Int(i64::try_from(index).unwrap_or(i64::MAX))
 }
 
-fn place<'a>(arguments: &[Value<'a>], last: bool) -> Result<Value<'a>> {
-    let [Value::List(list), wanted] = arguments else { return Err(EvalError::NoSuchOverload) };
+fn index_of<'a>(arguments: &[Value<'a>], last: bool) -> Result<Value<'a>> {
+    let [Value::List(list), target] = arguments else { return Err(EvalError::NoSuchOverload) };
     let mut found = Value::Int(-1);
-    for (place, item) in list.iter().enumerate() {
-        if item?.equals(wanted)? {
-            found = index(place);
+    for (index, item) in list.iter().enumerate() {
+        if item?.equals(target)? {
+            found = index_value(index);
             if !last {
                 break;
             }
@@ -146,17 +146,17 @@ fn slice<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let [Value::List(list), Value::Int(start), Value::Int(end)] = arguments else {
         return Err(EvalError::NoSuchOverload);
     };
-    let refused = |why: String| Err(EvalError::new(format!("cannot slice({start}, {end}), {why}")));
+    let error = |reason: String| Err(EvalError::new(format!("cannot slice({start}, {end}), {reason}")));
     let (Ok(from), Ok(to)) = (usize::try_from(*start), usize::try_from(*end)) else {
-        return refused("negative indexes not supported".into());
+        return error("negative indexes not supported".into());
     };
     if from > to {
-        return refused("start index must be less than or equal to end index".into());
+        return error("start index must be less than or equal to end index".into());
     }
     if to > list.len() {
-        return refused(format!("list is length {}", list.len()));
+        return error(format!("list is length {}", list.len()));
     }
-    Ok(Value::list((from..to).map(|place| list.get(place)).collect::<Result<_>>()?))
+    Ok(Value::list((from..to).map(|index| list.get(index)).collect::<Result<_>>()?))
 }
 
 fn flatten<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -171,13 +171,13 @@ fn flatten<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::list(flat))
 }
 
-fn flatten_into<'a>(list: &List<'a>, depth: u64, into: &mut Vec<Value<'a>>) -> Result<()> {
+fn flatten_into<'a>(list: &List<'a>, depth: u64, out: &mut Vec<Value<'a>>) -> Result<()> {
     for item in list.iter() {
         match item? {
-            Value::List(inner) if depth > 0 => flatten_into(&inner, depth - 1, into)?,
-            other => into.push(other),
+            Value::List(inner) if depth > 0 => flatten_into(&inner, depth - 1, out)?,
+            other => out.push(other),
         }
-        check_items(into.len())?;
+        check_items(out.len())?;
     }
     Ok(())
 }
@@ -237,12 +237,12 @@ fn range<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     }
 }
 
-fn end<'a>(list: &List<'a>, place: usize) -> Result<Value<'a>> {
-    if list.is_empty() { Ok(Value::Optional(None)) } else { list.get(place).map(Value::some) }
+fn optional_item<'a>(list: &List<'a>, index: usize) -> Result<Value<'a>> {
+    if list.is_empty() { Ok(Value::Optional(None)) } else { list.get(index).map(Value::some) }
 }
 
-fn contains_all<'a>(list: &List<'a>, wanted: &List<'a>) -> Result<bool> {
-    for item in wanted.iter() {
+fn contains_all<'a>(list: &List<'a>, sublist: &List<'a>) -> Result<bool> {
+    for item in sublist.iter() {
         if !list.contains(&item?)? {
             return Ok(false);
         }

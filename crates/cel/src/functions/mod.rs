@@ -205,12 +205,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signatures_are_read() {
+    fn signatures_are_parsed() {
         let sort = overloads("@sortByAssociatedKeys");
         assert!(sort.iter().all(|overload| overload.member && overload.parameters.len() == 2));
-        let of = &overloads("optional.of")[0];
-        assert!(!of.member);
-        assert_eq!(of.result, Type::optional(Type::Variable(0)));
+        let optional_of = &overloads("optional.of")[0];
+        assert!(!optional_of.member);
+        assert_eq!(optional_of.result, Type::optional(Type::Variable(0)));
         assert_eq!(overloads(".").len(), 0);
     }
 

@@ -9,32 +9,32 @@ use std::fmt;
 use std::net::IpAddr;
 
 pub(super) const TABLE: &[Row] = &[
-    ("ip(string) -> IP", Cost::Scan, |a| arguments!(a, Value::String(text) => address(text).map(Value::Ip))),
+    ("ip(string) -> IP", Cost::Scan, |a| arguments!(a, Value::String(text) => parse_address(text).map(Value::Ip))),
     (
         "isIP(string) -> bool",
         Cost::Scan,
-        |a| arguments!(a, Value::String(text) => Ok(Value::Bool(address(text).is_ok()))),
+        |a| arguments!(a, Value::String(text) => Ok(Value::Bool(parse_address(text).is_ok()))),
     ),
     (
         "ip.isCanonical(string) -> bool",
         Cost::ScanTwice,
-        |a| arguments!(a, Value::String(text) => Ok(Value::Bool(address(text)?.to_string() == **text))),
+        |a| arguments!(a, Value::String(text) => Ok(Value::Bool(parse_address(text)?.to_string() == **text))),
     ),
     (
         ".family(IP) -> int",
         Cost::Fixed(1),
         |a| arguments!(a, Value::Ip(ip) => Ok(Value::Int(if ip.is_ipv4() { 4 } else { 6 }))),
     ),
-    (".isUnspecified(IP) -> bool", Cost::Fixed(1), |a| test(a, IpAddr::is_unspecified)),
-    (".isLoopback(IP) -> bool", Cost::Fixed(1), |a| test(a, IpAddr::is_loopback)),
-    (".isLinkLocalMulticast(IP) -> bool", Cost::Fixed(1), |a| test(a, is_link_local_multicast)),
-    (".isLinkLocalUnicast(IP) -> bool", Cost::Fixed(1), |a| test(a, is_link_local_unicast)),
-    (".isGlobalUnicast(IP) -> bool", Cost::Fixed(1), |a| test(a, is_global_unicast)),
-    ("cidr(string) -> CIDR", Cost::Scan, |a| arguments!(a, Value::String(text) => network(text).map(Value::Cidr))),
+    (".isUnspecified(IP) -> bool", Cost::Fixed(1), |a| test_address(a, IpAddr::is_unspecified)),
+    (".isLoopback(IP) -> bool", Cost::Fixed(1), |a| test_address(a, IpAddr::is_loopback)),
+    (".isLinkLocalMulticast(IP) -> bool", Cost::Fixed(1), |a| test_address(a, is_link_local_multicast)),
+    (".isLinkLocalUnicast(IP) -> bool", Cost::Fixed(1), |a| test_address(a, is_link_local_unicast)),
+    (".isGlobalUnicast(IP) -> bool", Cost::Fixed(1), |a| test_address(a, is_global_unicast)),
+    ("cidr(string) -> CIDR", Cost::Scan, |a| arguments!(a, Value::String(text) => parse_cidr(text).map(Value::Cidr))),
     (
         "isCIDR(string) -> bool",
         Cost::Scan,
-        |a| arguments!(a, Value::String(text) => Ok(Value::Bool(network(text).is_ok()))),
+        |a| arguments!(a, Value::String(text) => Ok(Value::Bool(parse_cidr(text).is_ok()))),
     ),
     (".containsIP(CIDR, string) -> bool", Cost::ContainsIp, contains_ip),
     (".containsIP(CIDR, IP) -> bool", Cost::ContainsIp, contains_ip),
@@ -70,8 +70,8 @@ impl fmt::Display for Cidr {
     }
 }
 
-fn test<'a>(arguments: &[Value<'a>], test: fn(&IpAddr) -> bool) -> Result<Value<'a>> {
-    arguments!(arguments, Value::Ip(ip) => Ok(Value::Bool(test(ip))))
+fn test_address<'a>(arguments: &[Value<'a>], predicate: fn(&IpAddr) -> bool) -> Result<Value<'a>> {
+    arguments!(arguments, Value::Ip(ip) => Ok(Value::Bool(predicate(ip))))
 }
 
 fn is_link_local_multicast(ip: &IpAddr) -> bool {
@@ -93,7 +93,7 @@ fn is_global_unicast(ip: &IpAddr) -> bool {
     !(broadcast || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local_unicast(ip))
 }
 
-fn address(text: &str) -> Result<IpAddr> {
+fn parse_address(text: &str) -> Result<IpAddr> {
     match text.parse::<IpAddr>() {
         Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => {
             Err(EvalError::new(format!("IPv4-mapped IPv6 address {text:?} is not allowed")))
@@ -103,27 +103,27 @@ fn address(text: &str) -> Result<IpAddr> {
             Err(EvalError::new(format!("IP address {text:?} with zone value is not allowed")))
         }
         Err(_) => {
-            let why = format!("ParseAddr({text:?}): unable to parse IP");
-            Err(EvalError::new(format!("IP Address {text:?} parse error during conversion from string: {why}")))
+            let reason = format!("ParseAddr({text:?}): unable to parse IP");
+            Err(EvalError::new(format!("IP Address {text:?} parse error during conversion from string: {reason}")))
         }
     }
 }
 
-fn network(text: &str) -> Result<Cidr> {
-    let before = "network address parse error during conversion from string";
+fn parse_cidr(text: &str) -> Result<Cidr> {
+    let context = "network address parse error during conversion from string";
     match text.parse::<IpNet>() {
         Ok(IpNet::V6(network)) if network.addr().to_ipv4_mapped().is_some() => {
-            Err(EvalError::new(format!("{before}: IPv4-mapped IPv6 address {text:?} is not allowed")))
+            Err(EvalError::new(format!("{context}: IPv4-mapped IPv6 address {text:?} is not allowed")))
         }
         Ok(network) => Ok(Cidr(network)),
-        Err(_) => Err(EvalError::new(format!("{before}: {before}: netip.ParsePrefix({text:?}): no valid prefix"))),
+        Err(_) => Err(EvalError::new(format!("{context}: {context}: netip.ParsePrefix({text:?}): no valid prefix"))),
     }
 }
 
 fn contains_ip<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Bool(match arguments {
         [Value::Cidr(cidr), Value::Ip(ip)] => cidr.0.contains(ip),
-        [Value::Cidr(cidr), Value::String(text)] => cidr.0.contains(&address(text)?),
+        [Value::Cidr(cidr), Value::String(text)] => cidr.0.contains(&parse_address(text)?),
         _ => return Err(EvalError::NoSuchOverload),
     }))
 }
@@ -131,7 +131,7 @@ fn contains_ip<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 fn contains_cidr<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Bool(match arguments {
         [Value::Cidr(cidr), Value::Cidr(other)] => cidr.0.trunc().contains(&other.0.trunc()),
-        [Value::Cidr(cidr), Value::String(text)] => cidr.0.trunc().contains(&network(text)?.0.trunc()),
+        [Value::Cidr(cidr), Value::String(text)] => cidr.0.trunc().contains(&parse_cidr(text)?.0.trunc()),
         _ => return Err(EvalError::NoSuchOverload),
     }))
 }

@@ -57,20 +57,20 @@ pub(super) const TABLE: &[Row] = &[
 macro_rules! comparison {
     ($operator:literal, $wanted:expr) => {
         &[
-            (concat!($operator, "(bool, bool) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(int, int) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(int, uint) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(int, double) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(uint, uint) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(uint, int) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(uint, double) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(double, double) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(double, int) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(double, uint) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(string, string) -> bool"), Cost::Compare, |a| ordered(a, $wanted)),
-            (concat!($operator, "(bytes, bytes) -> bool"), Cost::Compare, |a| ordered(a, $wanted)),
-            (concat!($operator, "(timestamp, timestamp) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
-            (concat!($operator, "(duration, duration) -> bool"), Cost::Fixed(1), |a| ordered(a, $wanted)),
+            (concat!($operator, "(bool, bool) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(int, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(int, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(int, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(uint, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(uint, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(uint, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(double, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(double, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(double, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(string, string) -> bool"), Cost::Compare, |a| compare_with(a, $wanted)),
+            (concat!($operator, "(bytes, bytes) -> bool"), Cost::Compare, |a| compare_with(a, $wanted)),
+            (concat!($operator, "(timestamp, timestamp) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(duration, duration) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
         ]
     };
 }
@@ -88,8 +88,8 @@ fn overflow(kind: &str) -> EvalError {
     EvalError::new(format!("{kind} overflow"))
 }
 
-fn ordered<'a>(arguments: &[Value<'a>], wanted: fn(Ordering) -> bool) -> Result<Value<'a>> {
-    arguments!(arguments, a, b => Ok(Value::Bool(a.compare(b)?.is_some_and(wanted))))
+fn compare_with<'a>(arguments: &[Value<'a>], test: fn(Ordering) -> bool) -> Result<Value<'a>> {
+    arguments!(arguments, a, b => Ok(Value::Bool(a.compare(b)?.is_some_and(test))))
 }
 
 fn is_in<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -119,15 +119,19 @@ pub(super) fn add<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Duration(a), Value::Duration(b)] => {
             Value::Duration(a.checked_add(*b).ok_or_else(|| overflow("duration"))?)
         }
-        [Value::Timestamp(at, offset), Value::Duration(by)] | [Value::Duration(by), Value::Timestamp(at, offset)] => {
-            moved(*at, *offset, SignedDuration::from_nanos(*by))?
+        [Value::Timestamp(timestamp, offset), Value::Duration(duration)]
+        | [Value::Duration(duration), Value::Timestamp(timestamp, offset)] => {
+            add_duration(*timestamp, *offset, SignedDuration::from_nanos(*duration))?
         }
         _ => return Err(EvalError::NoSuchOverload),
     })
 }
 
-fn moved<'a>(at: jiff::Timestamp, offset: Offset, by: SignedDuration) -> Result<Value<'a>> {
-    at.checked_add(by).map(|at| Value::Timestamp(at, offset)).map_err(|_| overflow("timestamp"))
+fn add_duration<'a>(timestamp: jiff::Timestamp, offset: Offset, duration: SignedDuration) -> Result<Value<'a>> {
+    timestamp
+        .checked_add(duration)
+        .map(|timestamp| Value::Timestamp(timestamp, offset))
+        .map_err(|_| overflow("timestamp"))
 }
 
 fn subtract<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -138,7 +142,9 @@ fn subtract<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Duration(a), Value::Duration(b)] => {
             Value::Duration(a.checked_sub(*b).ok_or_else(|| overflow("duration"))?)
         }
-        [Value::Timestamp(at, offset), Value::Duration(by)] => moved(*at, *offset, -SignedDuration::from_nanos(*by))?,
+        [Value::Timestamp(timestamp, offset), Value::Duration(duration)] => {
+            add_duration(*timestamp, *offset, -SignedDuration::from_nanos(*duration))?
+        }
         [Value::Timestamp(a, _), Value::Timestamp(b, _)] => {
             let nanoseconds = a.as_nanosecond() - b.as_nanosecond();
             Value::Duration(i64::try_from(nanoseconds).map_err(|_| overflow("duration"))?)

@@ -124,9 +124,9 @@ fn open_class<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
 /// Returns true if a brace begins a repetition such as `{2,5}`.
 fn is_repetition(after: &str) -> bool {
     let Some((inside, _)) = after.split_once('}') else { return false };
-    let (least, most) = inside.split_once(',').unwrap_or((inside, ""));
+    let (min, max) = inside.split_once(',').unwrap_or((inside, ""));
     let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    !least.is_empty() && digits(least) && digits(most)
+    !min.is_empty() && digits(min) && digits(max)
 }
 
 fn escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s str {
@@ -197,13 +197,13 @@ fn find<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn find_all<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let most = match arguments.get(2) {
-        Some(Value::Int(most)) => usize::try_from(*most).unwrap_or(usize::MAX),
+    let limit = match arguments.get(2) {
+        Some(Value::Int(limit)) => usize::try_from(*limit).unwrap_or(usize::MAX),
         Some(_) => return Err(EvalError::NoSuchOverload),
         None => usize::MAX,
     };
     with_regex(arguments, |text, regex| {
-        Value::list(regex.find_iter(text).take(most).map(|found| Value::text(found.as_str())).collect())
+        Value::list(regex.find_iter(text).take(limit).map(|found| Value::text(found.as_str())).collect())
     })
 }
 
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_mean_what_they_mean_in_re2() {
+    fn patterns_have_re2_semantics() {
         let cases = [
             (r"^\d+$", "12", true),
             (r"^\d+$", "\u{663}", false),

@@ -56,20 +56,23 @@ impl Eq for Version {}
 impl Version {
     /// Parses `1.2.3-rc.1+build`; with `lenient` also `v1.2`.
     pub(crate) fn parse(text: &str, lenient: bool) -> std::result::Result<Self, String> {
-        let normal = if lenient { normalize(text)? } else { text.to_owned() };
-        if normal.is_empty() {
+        let normalized = if lenient { normalize(text)? } else { text.to_owned() };
+        if normalized.is_empty() {
             return Err("Version string empty".into());
         }
-        let (rest, build) = normal.split_once('+').map_or((&*normal, None), |(rest, build)| (rest, Some(build)));
-        let (core, before) = rest.split_once('-').map_or((rest, None), |(core, before)| (core, Some(before)));
+        let (rest, build) =
+            normalized.split_once('+').map_or((&*normalized, None), |(rest, build)| (rest, Some(build)));
+        let (core, prerelease) =
+            rest.split_once('-').map_or((rest, None), |(core, prerelease)| (core, Some(prerelease)));
         let parts: Vec<_> = core.split('.').collect();
         let [major, minor, patch] = parts[..] else { return Err("No Major.Minor.Patch elements found".into()) };
-        let numbers = [digits(major)?, digits(minor)?, digits(patch)?];
+        let numbers = [parse_number(major)?, parse_number(minor)?, parse_number(patch)?];
         if build.is_some_and(|build| build.split('.').any(|part| !is_identifier(part))) {
             return Err("Invalid character(s) found in build meta data".into());
         }
-        let before = before.map_or(Ok(Vec::new()), |before| before.split('.').map(identifier).collect())?;
-        Ok(Self { numbers, prerelease: before })
+        let prerelease =
+            prerelease.map_or(Ok(Vec::new()), |prerelease| prerelease.split('.').map(identifier).collect())?;
+        Ok(Self { numbers, prerelease })
     }
 }
 
@@ -77,7 +80,7 @@ fn is_identifier(part: &str) -> bool {
     !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-fn digits(text: &str) -> std::result::Result<u64, String> {
+fn parse_number(text: &str) -> std::result::Result<u64, String> {
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
         return Err(format!("Invalid character(s) found in version number {text:?}"));
     }
@@ -92,14 +95,14 @@ fn identifier(part: &str) -> std::result::Result<Identifier, String> {
         return Err(format!("Invalid character(s) found in prerelease {part:?}"));
     }
     if part.bytes().all(|b| b.is_ascii_digit()) {
-        return digits(part).map(Identifier::Number);
+        return parse_number(part).map(Identifier::Number);
     }
     Ok(Identifier::Word(part.to_owned()))
 }
 
 fn normalize(text: &str) -> std::result::Result<String, String> {
     let text = text.strip_prefix('v').unwrap_or(text);
-    let mut parts: Vec<String> = text.splitn(3, '.').map(without_zeros).collect();
+    let mut parts: Vec<String> = text.splitn(3, '.').map(strip_leading_zeros).collect();
     if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
         return Err("short version cannot contain PreRelease/Build meta data".into());
     }
@@ -107,7 +110,7 @@ fn normalize(text: &str) -> std::result::Result<String, String> {
     Ok(parts.join("."))
 }
 
-fn without_zeros(part: &str) -> String {
+fn strip_leading_zeros(part: &str) -> String {
     let trimmed = part.trim_start_matches('0');
     match trimmed.chars().next() {
         Some(first) if first.is_ascii_digit() => trimmed.to_owned(),
@@ -132,9 +135,9 @@ fn is_semver<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Bool(parse(arguments)?.is_ok()))
 }
 
-fn number<'a>(arguments: &[Value<'a>], place: usize) -> Result<Value<'a>> {
+fn number<'a>(arguments: &[Value<'a>], index: usize) -> Result<Value<'a>> {
     arguments!(arguments, Value::Semver(version) => {
-        Ok(Value::Int(i64::try_from(version.numbers[place]).unwrap_or(i64::MAX)))
+        Ok(Value::Int(i64::try_from(version.numbers[index]).unwrap_or(i64::MAX)))
     })
 }
 
@@ -147,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_have_an_order() {
+    fn versions_are_ordered_by_precedence() {
         let order = ["1.0.0-1", "1.0.0-alpha", "1.0.0-alpha.1", "1.0.0-beta", "1.0.0", "1.2.0", "2.0.0"];
         let versions = order.map(|text| Version::parse(text, false).expect(text));
         assert!(versions.windows(2).all(|pair| pair[0] < pair[1]));

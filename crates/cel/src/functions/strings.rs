@@ -7,17 +7,17 @@ use crate::error::{EvalError, Result};
 use crate::value::Value;
 
 pub(super) const TABLE: &[Row] = &[
-    (".contains(string, string) -> bool", Cost::Contains, |a| both(a, |text, part| text.contains(part))),
-    (".startsWith(string, string) -> bool", Cost::Affix, |a| both(a, |text, part| text.starts_with(part))),
-    (".endsWith(string, string) -> bool", Cost::Affix, |a| both(a, |text, part| text.ends_with(part))),
+    (".contains(string, string) -> bool", Cost::Contains, |a| binary_predicate(a, |text, part| text.contains(part))),
+    (".startsWith(string, string) -> bool", Cost::Affix, |a| binary_predicate(a, |text, part| text.starts_with(part))),
+    (".endsWith(string, string) -> bool", Cost::Affix, |a| binary_predicate(a, |text, part| text.ends_with(part))),
     (".charAt(string, int) -> string", Cost::Fixed(1), char_at),
     (".indexOf(string, string) -> int", Cost::Traverse, index_of),
     (".indexOf(string, string, int) -> int", Cost::Traverse, index_of),
     (".lastIndexOf(string, string) -> int", Cost::Traverse, last_index_of),
     (".lastIndexOf(string, string, int) -> int", Cost::Traverse, last_index_of),
-    (".lowerAscii(string) -> string", Cost::Change, |a| one(a, |text| Value::text(text.to_ascii_lowercase()))),
-    (".upperAscii(string) -> string", Cost::Change, |a| one(a, |text| Value::text(text.to_ascii_uppercase()))),
-    (".trim(string) -> string", Cost::Change, |a| one(a, |text| Value::text(text.trim()))),
+    (".lowerAscii(string) -> string", Cost::Change, |a| unary(a, |text| Value::text(text.to_ascii_lowercase()))),
+    (".upperAscii(string) -> string", Cost::Change, |a| unary(a, |text| Value::text(text.to_ascii_uppercase()))),
+    (".trim(string) -> string", Cost::Change, |a| unary(a, |text| Value::text(text.trim()))),
     (".substring(string, int) -> string", Cost::Change, substring),
     (".substring(string, int, int) -> string", Cost::Change, substring),
     (".replace(string, string, string) -> string", Cost::Replace, replace),
@@ -27,17 +27,17 @@ pub(super) const TABLE: &[Row] = &[
     (".join(list(string)) -> string", Cost::Join, join),
     (".join(list(string), string) -> string", Cost::Join, join),
     (".format(string, list(dyn)) -> string", Cost::FormatText, format),
-    ("strings.quote(string) -> string", Cost::Quote, |a| one(a, |text| Value::text(quote(text)))),
+    ("strings.quote(string) -> string", Cost::Quote, |a| unary(a, |text| Value::text(quote(text)))),
     ("jsonpatch.escapeKey(string) -> string", Cost::Change, |a| {
-        one(a, |text| Value::text(text.replace('~', "~0").replace('/', "~1")))
+        unary(a, |text| Value::text(text.replace('~', "~0").replace('/', "~1")))
     }),
 ];
 
-fn one<'a>(arguments: &[Value<'a>], run: fn(&str) -> Value<'a>) -> Result<Value<'a>> {
+fn unary<'a>(arguments: &[Value<'a>], run: fn(&str) -> Value<'a>) -> Result<Value<'a>> {
     super::arguments!(arguments, Value::String(text) => Ok(run(text)))
 }
 
-fn both<'a>(arguments: &[Value<'a>], run: fn(&str, &str) -> bool) -> Result<Value<'a>> {
+fn binary_predicate<'a>(arguments: &[Value<'a>], run: fn(&str, &str) -> bool) -> Result<Value<'a>> {
     super::arguments!(arguments, Value::String(text), Value::String(part) => Ok(Value::Bool(run(text, part))))
 }
 
@@ -47,10 +47,10 @@ fn out_of_range(index: i64) -> EvalError {
 
 /// Returns the byte offset of the character with this index; the end is a valid position too.
 fn byte_at(text: &str, index: i64) -> Result<usize> {
-    let place = usize::try_from(index)
+    let offset = usize::try_from(index)
         .ok()
         .and_then(|index| text.char_indices().map(|(byte, _)| byte).chain([text.len()]).nth(index));
-    place.ok_or_else(|| out_of_range(index))
+    offset.ok_or_else(|| out_of_range(index))
 }
 
 fn index<'a>(characters: usize) -> Value<'a> {
@@ -124,16 +124,16 @@ fn limit(count: i64) -> usize {
 }
 
 fn replace<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let (text, old, new, most) = match arguments {
+    let (text, old, new, max_count) = match arguments {
         [Value::String(text), Value::String(old), Value::String(new)] => (text, old, new, usize::MAX),
         [Value::String(text), Value::String(old), Value::String(new), Value::Int(count)] => {
             (text, old, new, limit(*count))
         }
         _ => return Err(EvalError::NoSuchOverload),
     };
-    let count = text.matches(&**old).take(most).count();
+    let count = text.matches(&**old).take(max_count).count();
     check_text(count.saturating_mul(new.len()).saturating_add(text.len()))?;
-    Ok(Value::text(text.replacen(&**old, new, most)))
+    Ok(Value::text(text.replacen(&**old, new, max_count)))
 }
 
 fn split<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -170,9 +170,9 @@ fn join<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         _ => return Err(EvalError::NoSuchOverload),
     };
     let mut joined = String::new();
-    for (place, item) in list.iter().enumerate() {
+    for (position, item) in list.iter().enumerate() {
         let Value::String(text) = item? else { return Err(EvalError::new("join: invalid input")) };
-        if place > 0 {
+        if position > 0 {
             joined.push_str(separator);
         }
         joined.push_str(&text);

@@ -14,7 +14,7 @@ const MAX_PRECISION: usize = 1000;
 pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let [Value::String(text), Value::List(values)] = arguments else { return Err(EvalError::NoSuchOverload) };
     let mut out = String::with_capacity(text.len());
-    let mut next = 0;
+    let mut next_index = 0;
     let mut rest = &**text;
     while let Some(percent) = rest.find('%') {
         out.push_str(&rest[..percent]);
@@ -26,8 +26,8 @@ pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
             out.push('%');
             continue;
         }
-        let value = values.get(next).map_err(|_| EvalError::new(format!("index {next} out of range")))?;
-        next += 1;
+        let value = values.get(next_index).map_err(|_| EvalError::new(format!("index {next_index} out of range")))?;
+        next_index += 1;
         write(&mut out, clause, precision, &value)?;
         check_text(out.len())?;
     }
@@ -45,8 +45,8 @@ fn precision(text: &str) -> Result<(usize, &str)> {
 }
 
 fn write(out: &mut String, clause: char, precision: usize, value: &Value<'_>) -> Result<()> {
-    let wrong = || {
-        let wanted = match clause {
+    let clause_error = || {
+        let requirement = match clause {
             'd' => "decimal clause can only be used on integers",
             'f' => "fixed-point clause can only be used on doubles",
             'e' => "scientific clause can only be used on doubles",
@@ -55,13 +55,13 @@ fn write(out: &mut String, clause: char, precision: usize, value: &Value<'_>) ->
             'x' | 'X' => "only integers, byte buffers, and strings can be formatted as hex",
             _ => return EvalError::new(format!("unrecognized formatting clause \"{clause}\"")),
         };
-        EvalError::new(format!("error during formatting: {wanted}, was given {}", value.type_of()))
+        EvalError::new(format!("error during formatting: {requirement}, was given {}", value.type_of()))
     };
     let text = match (clause, value) {
-        ('s', value) => plain(value)?,
+        ('s', value) => format_as_string(value)?,
         ('d', Value::Int(int)) => int.to_string(),
         ('d', Value::Uint(uint)) => uint.to_string(),
-        ('f', Value::Double(double)) if double.is_finite() => grouped(&format!("{double:.precision$}")),
+        ('f', Value::Double(double)) if double.is_finite() => group_thousands(&format!("{double:.precision$}")),
         ('e', Value::Double(double)) if double.is_finite() => scientific(*double, precision),
         ('f' | 'e', Value::Double(double)) => double_text(*double),
         ('b', Value::Int(int)) => signed(*int, |n| format!("{n:b}")),
@@ -73,7 +73,7 @@ fn write(out: &mut String, clause: char, precision: usize, value: &Value<'_>) ->
         ('x' | 'X', Value::Uint(uint)) => format!("{uint:x}"),
         ('x' | 'X', Value::String(text)) => hexadecimal(text.as_bytes()),
         ('x' | 'X', Value::Bytes(bytes)) => hexadecimal(bytes),
-        _ => return Err(wrong()),
+        _ => return Err(clause_error()),
     };
     if clause == 'X' {
         out.push_str(&text.to_uppercase());
@@ -83,8 +83,8 @@ fn write(out: &mut String, clause: char, precision: usize, value: &Value<'_>) ->
     Ok(())
 }
 
-fn signed(int: i64, show: fn(u64) -> String) -> String {
-    format!("{}{}", if int < 0 { "-" } else { "" }, show(int.unsigned_abs()))
+fn signed(int: i64, format_digits: fn(u64) -> String) -> String {
+    format!("{}{}", if int < 0 { "-" } else { "" }, format_digits(int.unsigned_abs()))
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {
@@ -92,12 +92,12 @@ fn hexadecimal(bytes: &[u8]) -> String {
 }
 
 /// Inserts a comma after every three digits before the decimal point.
-fn grouped(number: &str) -> String {
+fn group_thousands(number: &str) -> String {
     let (sign, number) = number.strip_prefix('-').map_or(("", number), |number| ("-", number));
     let (whole, fraction) = number.split_once('.').map_or((number, None), |(whole, part)| (whole, Some(part)));
     let mut out = sign.to_owned();
-    for (place, digit) in whole.chars().enumerate() {
-        if place > 0 && (whole.len() - place) % 3 == 0 {
+    for (index, digit) in whole.chars().enumerate() {
+        if index > 0 && (whole.len() - index) % 3 == 0 {
             out.push(',');
         }
         out.push(digit);
@@ -114,15 +114,15 @@ fn scientific(double: f64, precision: usize) -> String {
     let text = format!("{double:.precision$e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let (sign, exponent) = exponent.strip_prefix('-').map_or(("", exponent), |exponent| ("⁻", exponent));
-    let raised = format!("{exponent:0>2}")
+    let superscript = format!("{exponent:0>2}")
         .chars()
         .filter_map(|c| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(c.to_digit(10)? as usize))
         .collect::<String>();
-    format!("{digits}×10{sign}{raised}")
+    format!("{digits}×10{sign}{superscript}")
 }
 
 /// Formats a value like `%s`.
-fn plain(value: &Value<'_>) -> Result<String> {
+fn format_as_string(value: &Value<'_>) -> Result<String> {
     Ok(match value {
         Value::Null => "null".into(),
         Value::Double(double) => double_text(*double),
@@ -130,7 +130,7 @@ fn plain(value: &Value<'_>) -> Result<String> {
         Value::Duration(nanoseconds) => seconds_text(*nanoseconds),
         Value::Type(ty) => ty.to_string().split('(').next().unwrap_or_default().to_owned(),
         Value::List(list) => {
-            let items = collect(list.iter().map(|item| nested(&item?)))?;
+            let items = collect(list.iter().map(|item| format_nested(&item?)))?;
             format!("[{}]", items.join(", "))
         }
         Value::Map(map) => {
@@ -169,11 +169,11 @@ fn scalar(value: &Value<'_>) -> Result<String> {
 }
 
 fn entry((key, value): (Key<'_>, Value<'_>)) -> Result<String> {
-    Ok(format!("{}:{}", nested(&key.into_value())?, nested(&value)?))
+    Ok(format!("{}:{}", format_nested(&key.into_value())?, format_nested(&value)?))
 }
 
 /// Formats a value inside a list or map: strings are quoted, doubles have six digits.
-fn nested(value: &Value<'_>) -> Result<String> {
+fn format_nested(value: &Value<'_>) -> Result<String> {
     Ok(match value {
         Value::String(text) => format!("{:?}", &**text),
         Value::Bytes(bytes) => format!("b{:?}", String::from_utf8_lossy(bytes)),
@@ -181,6 +181,6 @@ fn nested(value: &Value<'_>) -> Result<String> {
         Value::Double(double) => format!("{:?}", double_text(*double)),
         Value::Timestamp(at, offset) => format!("timestamp({:?})", timestamp_text(*at, *offset)),
         Value::Duration(nanoseconds) => format!("duration({:?})", seconds_text(*nanoseconds)),
-        other => plain(other)?,
+        other => format_as_string(other)?,
     })
 }

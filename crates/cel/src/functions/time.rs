@@ -23,16 +23,16 @@ pub(super) const TABLE: &[Row] = &[
     (".getDayOfWeek(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, day_of_week)),
     (".getHours(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.hour().into())),
     (".getHours(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.hour().into())),
-    (".getHours(duration) -> int", Cost::Fixed(1), |a| whole(a, 3_600_000_000_000)),
+    (".getHours(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 3_600_000_000_000)),
     (".getMinutes(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.minute().into())),
     (".getMinutes(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.minute().into())),
-    (".getMinutes(duration) -> int", Cost::Fixed(1), |a| whole(a, 60_000_000_000)),
+    (".getMinutes(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 60_000_000_000)),
     (".getSeconds(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.second().into())),
     (".getSeconds(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.second().into())),
-    (".getSeconds(duration) -> int", Cost::Fixed(1), |a| whole(a, 1_000_000_000)),
+    (".getSeconds(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 1_000_000_000)),
     (".getMilliseconds(timestamp) -> int", Cost::Fixed(1), |a| part(a, |t| t.millisecond().into())),
     (".getMilliseconds(timestamp, string) -> int", Cost::Fixed(1), |a| part(a, |t| t.millisecond().into())),
-    (".getMilliseconds(duration) -> int", Cost::Fixed(1), |a| whole(a, 1_000_000)),
+    (".getMilliseconds(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 1_000_000)),
 ];
 
 fn day_of_week(at: &Zoned) -> i64 {
@@ -62,7 +62,7 @@ fn fixed_offset(text: &str) -> Option<Offset> {
     Offset::from_seconds(if hours.starts_with('-') { -seconds } else { seconds }).ok()
 }
 
-fn whole<'a>(arguments: &[Value<'a>], unit: i64) -> Result<Value<'a>> {
+fn whole_units<'a>(arguments: &[Value<'a>], unit: i64) -> Result<Value<'a>> {
     super::arguments!(arguments, Value::Duration(nanoseconds) => Ok(Value::Int(nanoseconds / unit)))
 }
 
@@ -111,8 +111,8 @@ pub(super) fn timestamp_text(at: Timestamp, offset: Offset) -> String {
 
 /// Parses a field of format `date` or `date-time`.
 pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
-    let whole = if text.len() == 10 { rfc3339(&format!("{text}T00:00:00Z")) } else { rfc3339(text) };
-    whole
+    let parsed = if text.len() == 10 { rfc3339(&format!("{text}T00:00:00Z")) } else { rfc3339(text) };
+    parsed
         .map(|(at, offset)| Value::Timestamp(at, offset))
         .ok_or_else(|| EvalError::new(format!("Invalid date-time formatted string {text}: unable to parse")))
 }

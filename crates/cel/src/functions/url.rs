@@ -48,21 +48,21 @@ impl Url {
     /// # Errors
     /// Go's message.
     pub fn parse(text: &str) -> std::result::Result<Self, String> {
-        let refused = |why: &str| Err(format!("parse {text:?}: {why}"));
+        let error = |reason: &str| Err(format!("parse {text:?}: {reason}"));
         if text.is_empty() {
-            return refused("empty url");
+            return error("empty url");
         }
         if text.chars().any(|c| c.is_ascii_control()) {
-            return refused("net/url: invalid control character in URL");
+            return error("net/url: invalid control character in URL");
         }
         let (scheme, rest) = match scheme(text) {
             Ok(split) => split,
-            Err(why) => return refused(why),
+            Err(reason) => return error(reason),
         };
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         if !rest.starts_with('/') {
             if scheme.is_empty() {
-                return refused("invalid URI for request");
+                return error("invalid URI for request");
             }
             // The part after the scheme is opaque when it has no slash, as in `mailto:a@b`.
             return Ok(Self { scheme, query: query.into(), ..Self::default() });
@@ -77,11 +77,11 @@ impl Url {
             url.user = user.into();
             url.host = match host_and_port(host) {
                 Ok(host) => host,
-                Err(why) => return refused(&why),
+                Err(reason) => return error(&reason),
             };
         }
-        if let Some(bad) = bad_escape(path) {
-            return refused(&format!("invalid URL escape {bad:?}"));
+        if let Some(sequence) = bad_escape(path) {
+            return error(&format!("invalid URL escape {sequence:?}"));
         }
         url.path = escape_path(path);
         Ok(url)
@@ -123,8 +123,10 @@ fn host_and_port(host: &str) -> std::result::Result<String, String> {
     if !port.is_empty() && !port.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit())) {
         return Err(format!("invalid port {port:?} after host"));
     }
-    if let Some(bad) = host.chars().find(|c| matches!(c, ' ' | '"' | '<' | '>' | '\\' | '^' | '`' | '{' | '}' | '|')) {
-        return Err(format!("invalid character {:?} in host name", bad.to_string()));
+    if let Some(invalid_char) =
+        host.chars().find(|c| matches!(c, ' ' | '"' | '<' | '>' | '\\' | '^' | '`' | '{' | '}' | '|'))
+    {
+        return Err(format!("invalid character {:?} in host name", invalid_char.to_string()));
     }
     Ok(host.to_owned())
 }
@@ -192,8 +194,8 @@ mod tests {
         let url = Url::parse("https://user@example.com:8080/a b?x=1").expect("URL");
         let parts = [&*url.scheme, &url.host, url.hostname(), url.port(), &url.path, &url.query];
         assert_eq!(parts, ["https", "example.com:8080", "example.com", "8080", "/a%20b", "x=1"]);
-        let six = Url::parse("http://[::1]:80/").expect("URL");
-        assert_eq!((six.hostname(), six.port()), ("::1", "80"));
+        let ipv6 = Url::parse("http://[::1]:80/").expect("URL");
+        assert_eq!((ipv6.hostname(), ipv6.port()), ("::1", "80"));
         assert!(Url::parse("/only/a/path").is_ok() && Url::parse("mailto:a@b").is_ok());
         for bad in ["", "example.com", "../up", "http://a:b/", ":x", "/%zz", "a b", "https://a b/"] {
             assert!(Url::parse(bad).is_err(), "{bad}");

@@ -77,16 +77,16 @@ impl<'a> List<'a> {
     ///
     /// # Errors
     /// If an item does not have its declared type.
-    pub fn contains(&self, wanted: &Value<'a>) -> Result<bool> {
+    pub fn contains(&self, value: &Value<'a>) -> Result<bool> {
         for item in self.iter() {
-            if item?.equals(wanted)? {
+            if item?.equals(value)? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
     /// Returns the fields that identify items of this list: `None` for an atomic list, no fields for a set.
-    fn identity(&self) -> Option<&'a [String]> {
+    fn key_fields(&self) -> Option<&'a [String]> {
         match self {
             Self::Json(_, Some(DeclType { inner: Inner::Items(_, kind), .. }))
             | Self::Computed(_, Some(DeclType { inner: Inner::Items(_, kind), .. })) => match kind {
@@ -101,7 +101,7 @@ impl<'a> List<'a> {
         if self.len() != other.len() {
             return Ok(false);
         }
-        let Some(keys) = self.identity() else {
+        let Some(keys) = self.key_fields() else {
             for (a, b) in self.iter().zip(other.iter()) {
                 if !a?.equals(&b?)? {
                     return Ok(false);
@@ -109,14 +109,14 @@ impl<'a> List<'a> {
             }
             return Ok(true);
         };
-        let (ours, theirs) = (self.by_identity(keys)?, other.by_identity(keys)?);
-        for (identity, item) in &ours {
-            match theirs.get(identity) {
+        let (own_items, other_items) = (self.by_identity(keys)?, other.by_identity(keys)?);
+        for (identity, item) in &own_items {
+            match other_items.get(identity) {
                 Some(other) if item.equals(other)? => {}
                 _ => return Ok(false),
             }
         }
-        Ok(ours.len() == theirs.len())
+        Ok(own_items.len() == other_items.len())
     }
     fn by_identity(&self, keys: &[String]) -> Result<BTreeMap<Vec<u8>, Value<'a>>> {
         self.iter().map(|item| item.and_then(|item| Ok((identity_of(&item, keys)?, item)))).collect()
@@ -126,19 +126,19 @@ impl<'a> List<'a> {
     /// # Errors
     /// When an item does not have its declared type.
     pub fn join(&self, other: &Self) -> Result<Value<'a>> {
-        let Some(keys) = self.identity() else {
+        let Some(keys) = self.key_fields() else {
             let count = self.len() + other.len();
             crate::functions::check_items(count)?;
             return Ok(Value::List(Self::Joined(Arc::new([self.clone(), other.clone()]), count)));
         };
         let mut joined = self.iter().collect::<Result<Vec<_>>>()?;
-        let mut places = BTreeMap::new();
+        let mut indexes = BTreeMap::new();
         for (place, item) in joined.iter().enumerate() {
-            places.insert(identity_of(item, keys)?, place);
+            indexes.insert(identity_of(item, keys)?, place);
         }
         for item in other.iter() {
             let item = item?;
-            match places.entry(identity_of(&item, keys)?) {
+            match indexes.entry(identity_of(&item, keys)?) {
                 std::collections::btree_map::Entry::Occupied(place) => joined[*place.get()] = item,
                 std::collections::btree_map::Entry::Vacant(place) => {
                     place.insert(joined.len());
@@ -158,13 +158,13 @@ impl<'a> List<'a> {
 fn identity_of(item: &Value<'_>, keys: &[String]) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if keys.is_empty() {
-        item.canonical(&mut bytes)?;
+        item.write_canonical(&mut bytes)?;
         return Ok(bytes);
     }
     let Value::Map(object) = item else { return Err(EvalError::NoSuchOverload) };
     for key in keys {
         let name = crate::decl_type::escape(key).unwrap_or_else(|| key.clone());
-        object.find(&Key::String(Text::Shared(name.into())))?.unwrap_or(Value::Null).canonical(&mut bytes)?;
+        object.find(&Key::String(Text::Shared(name.into())))?.unwrap_or(Value::Null).write_canonical(&mut bytes)?;
     }
     Ok(bytes)
 }
@@ -207,7 +207,7 @@ impl<'a> Key<'a> {
             Self::String(text) => Value::String(text),
         }
     }
-    fn whole(&self) -> i128 {
+    fn as_integer(&self) -> i128 {
         match self {
             Self::Int(int) => i128::from(*int),
             Self::Uint(uint) => i128::from(*uint),
@@ -228,7 +228,7 @@ impl Ord for Key<'_> {
         match (self, other) {
             (Self::String(a), Self::String(b)) => a.cmp(b),
             (Self::Bool(a), Self::Bool(b)) => a.cmp(b),
-            (a, b) => a.rank().cmp(&b.rank()).then_with(|| a.whole().cmp(&b.whole())),
+            (a, b) => a.rank().cmp(&b.rank()).then_with(|| a.as_integer().cmp(&b.as_integer())),
         }
     }
 }
@@ -278,11 +278,11 @@ impl<'a> Map<'a> {
     ///
     /// # Errors
     /// When the value does not have its declared type.
-    pub(crate) fn declared_field(&self, place: usize, name: &str) -> Result<Option<Value<'a>>> {
+    pub(crate) fn declared_field(&self, index: usize, name: &str) -> Result<Option<Value<'a>>> {
         let Self::Json(object, Some(shape)) = self else { return Ok(None) };
         let (object, shape): (&'a dyn JsonObject, &'a DeclType) = (*object, *shape);
         let Type::Object(declared) = &shape.ty else { return Ok(None) };
-        declared.field_at(place, name).map_or(Ok(None), |field| read_field(object, field))
+        declared.field_at(index, name).map_or(Ok(None), |field| read_field(object, field))
     }
     /// Finds the value of a field or a string key.
     ///

@@ -17,7 +17,7 @@ enum Scalar {
     Null,
     Bool(bool),
     /// An integer of any type, or a double with its value.
-    Whole(i128),
+    Integer(i128),
     /// The bits of any other double.
     Double(u64),
 }
@@ -28,11 +28,11 @@ impl Scalar {
         Some(match value {
             Value::Null => Self::Null,
             Value::Bool(flag) => Self::Bool(*flag),
-            Value::Int(int) => Self::Whole(i128::from(*int)),
-            Value::Uint(uint) => Self::Whole(i128::from(*uint)),
+            Value::Int(int) => Self::Integer(i128::from(*int)),
+            Value::Uint(uint) => Self::Integer(i128::from(*uint)),
             Value::Double(double) if double.is_nan() => return None,
             #[expect(clippy::cast_possible_truncation, reason = "whole and within the range")]
-            Value::Double(double) if double.fract() == 0.0 && double.abs() < 1e30 => Self::Whole(*double as i128),
+            Value::Double(double) if double.fract() == 0.0 && double.abs() < 1e30 => Self::Integer(*double as i128),
             Value::Double(double) => Self::Double(double.to_bits()),
             _ => return None,
         })
@@ -59,7 +59,7 @@ impl Constants {
     /// Returns true if a constant equals the value.
     pub(crate) fn contains(&self, value: &Value<'_>) -> bool {
         match value {
-            Value::String(text) => self.texts.binary_search_by(|known| (**known).cmp(text)).is_ok(),
+            Value::String(text) => self.texts.binary_search_by(|constant| (**constant).cmp(text)).is_ok(),
             other => Scalar::new(other).is_some_and(|scalar| self.scalars.binary_search(&scalar).is_ok()),
         }
     }
@@ -72,11 +72,11 @@ mod tests {
     use crate::{Environment, Limits, Program, Type};
 
     #[test]
-    fn the_number_of_constants_does_not_matter() {
+    fn lookup_in_a_long_constant_list_stays_within_the_cost_limit() {
         let constants: Vec<String> = (0..14_000).map(|number| number.to_string()).collect();
         let source = format!("self.all(x, x in [{}])", constants.join(","));
-        let anything = Arc::new(DeclType::simple(Type::Dyn, 0, 1));
-        let program = Program::compile(&source, &Environment::new().with_variable("self", anything));
+        let dyn_type = Arc::new(DeclType::simple(Type::Dyn, 0, 1));
+        let program = Program::compile(&source, &Environment::new().with_variable("self", dyn_type));
         let program = program.expect("an expression");
         let items = Value::list(vec![Value::Int(13_999); 100_000]);
         let outcome = program.evaluate(&[items], Limits { cost: 1_000_000, interrupted: None });
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn constants_are_found_as_in_a_list() {
+    fn lookup_agrees_with_list_contains() {
         let values = [
             Value::Null,
             Value::Bool(false),

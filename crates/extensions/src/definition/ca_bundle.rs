@@ -31,9 +31,9 @@ pub(super) fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
         return;
     }
     let client = Path::ROOT.field("spec.conversion.webhookClientConfig");
-    let given = text(new, "spec.conversion.webhook.clientConfig.caBundle");
+    let bundle = text(new, "spec.conversion.webhook.clientConfig.caBundle");
     let message = "unable to load root certificates: data does not contain any valid RSA or ECDSA certificates";
-    causes.push(client.field("caBundle").invalid(format_args!("{given:?}"), message));
+    causes.push(client.field("caBundle").invalid(format_args!("{bundle:?}"), message));
 }
 
 #[cfg(test)]
@@ -52,12 +52,12 @@ mod tests {
         for (bundle, expected) in table {
             assert_eq!(is_valid(&definition(bundle)), expected, "{bundle}");
         }
-        let refused = |new: &str, old: &str| {
+        let rejected_field = |new: &str, old: &str| {
             let mut causes = Vec::new();
             check_update(&definition(new), &definition(old), &mut causes);
             causes.first().map(|cause| cause.field.clone())
         };
-        assert_eq!(refused("bad", &good).as_deref(), Some("spec.conversion.webhookClientConfig.caBundle"));
-        assert_eq!((refused("bad", "worse"), refused(&good, "bad")), (None, None));
+        assert_eq!(rejected_field("bad", &good).as_deref(), Some("spec.conversion.webhookClientConfig.caBundle"));
+        assert_eq!((rejected_field("bad", "worse"), rejected_field(&good, "bad")), (None, None));
     }
 }

@@ -12,24 +12,29 @@ pub(super) fn check(definition: &Value, path: &Path<'_>, causes: &mut Vec<Cause>
     };
     let webhook = conversion.get("webhook").filter(|webhook| !webhook.is_null());
     // Kubernetes' errors name the fields of the older API version.
-    let client = path.field("webhookClientConfig");
-    let reviews = path.field("conversionReviewVersions");
+    let client_path = path.field("webhookClientConfig");
+    let review_versions_path = path.field("conversionReviewVersions");
     match text(conversion, "strategy") {
         "Webhook" => {
             let config = webhook.and_then(|webhook| webhook.get("clientConfig")).filter(|config| !config.is_null());
             match config {
-                None => causes.push(client.required("required when strategy is set to Webhook")),
-                Some(config) => check_client(config, &client, causes),
+                None => causes.push(client_path.required("required when strategy is set to Webhook")),
+                Some(config) => check_client(config, &client_path, causes),
             }
-            check_review_versions(list(conversion, "webhook.conversionReviewVersions"), "", &reviews, causes);
+            check_review_versions(
+                list(conversion, "webhook.conversionReviewVersions"),
+                "",
+                &review_versions_path,
+                causes,
+            );
         }
         "None" => {
             let message = "should not be set when strategy is not set to Webhook";
             if webhook.is_some_and(|webhook| webhook.get("clientConfig").is_some()) {
-                causes.push(client.forbidden(message));
+                causes.push(client_path.forbidden(message));
             }
             if !list(conversion, "webhook.conversionReviewVersions").is_empty() {
-                causes.push(reviews.forbidden(message));
+                causes.push(review_versions_path.forbidden(message));
             }
         }
         "" => causes.push(path.field("strategy").required("")),

@@ -11,33 +11,37 @@ use std::collections::HashSet;
 pub(super) fn check_list_type(json: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (ty, list_type, map_type) =
         (text(json, "type"), text(json, "x-kubernetes-list-type"), text(json, "x-kubernetes-map-type"));
-    let mut wrong_type = |wanted: &str, field: &str| {
-        let message = format!("must be {wanted} if {field} is specified");
-        let at = path.field("type");
-        causes.push(if ty.is_empty() { at.required(&message) } else { at.invalid(format_args!("{ty:?}"), message) });
+    let mut report_wrong_type = |expected: &str, field: &str| {
+        let message = format!("must be {expected} if {field} is specified");
+        let field_path = path.field("type");
+        causes.push(if ty.is_empty() {
+            field_path.required(&message)
+        } else {
+            field_path.invalid(format_args!("{ty:?}"), message)
+        });
     };
     if !map_type.is_empty() && ty != "object" {
-        wrong_type("object", "x-kubernetes-map-type");
+        report_wrong_type("object", "x-kubernetes-map-type");
     }
     if !list_type.is_empty() && ty != "array" {
-        wrong_type("array", "x-kubernetes-list-type");
+        report_wrong_type("array", "x-kubernetes-list-type");
     }
     if !matches!(map_type, "" | "atomic" | "granular") {
-        let at = path.field("x-kubernetes-map-type");
-        causes.push(at.unsupported(format_args!("{map_type:?}"), &[r#""atomic""#, r#""granular""#]));
+        let field_path = path.field("x-kubernetes-map-type");
+        causes.push(field_path.unsupported(format_args!("{map_type:?}"), &[r#""atomic""#, r#""granular""#]));
     }
     if !matches!(list_type, "" | "atomic" | "set" | "map") {
-        let at = path.field("x-kubernetes-list-type");
-        causes.push(at.unsupported(format_args!("{list_type:?}"), &[r#""atomic""#, r#""set""#, r#""map""#]));
+        let field_path = path.field("x-kubernetes-list-type");
+        causes.push(field_path.unsupported(format_args!("{list_type:?}"), &[r#""atomic""#, r#""set""#, r#""map""#]));
     }
     let keys = list(json, "x-kubernetes-list-map-keys");
     if !keys.is_empty() && list_type != "map" {
         let message = "must be map if x-kubernetes-list-map-keys is non-empty";
-        let at = path.field("x-kubernetes-list-type");
+        let field_path = path.field("x-kubernetes-list-type");
         let cause = if list_type.is_empty() {
-            at.required(message)
+            field_path.required(message)
         } else {
-            at.invalid(format_args!("{list_type:?}"), message)
+            field_path.invalid(format_args!("{list_type:?}"), message)
         };
         causes.push(cause);
     }
@@ -56,15 +60,15 @@ pub(super) fn check_list_type(json: &Value, path: &Path<'_>, causes: &mut Vec<Ca
 
 fn check_set_items(items: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let message = "must be atomic as item of a list with x-kubernetes-list-type=set";
-    let atomic = |field: &str, missing_is_atomic: bool| match items.get(field).and_then(Value::as_str) {
+    let is_atomic = |field: &str, missing_is_atomic: bool| match items.get(field).and_then(Value::as_str) {
         Some(kind) => kind == "atomic",
         None => missing_is_atomic,
     };
     match text(items, "type") {
-        "array" if !atomic("x-kubernetes-list-type", true) => {
+        "array" if !is_atomic("x-kubernetes-list-type", true) => {
             causes.push(path.field("x-kubernetes-list-type").invalid(&items["x-kubernetes-list-type"], message));
         }
-        "object" if !atomic("x-kubernetes-map-type", false) => {
+        "object" if !is_atomic("x-kubernetes-map-type", false) => {
             causes.push(path.field("x-kubernetes-map-type").invalid(&items["x-kubernetes-map-type"], message));
         }
         _ => {}
@@ -84,31 +88,31 @@ fn check_map_items(items: &Value, keys: &[Value], path: &Path<'_>, causes: &mut 
         let message = "must be object if parent array's x-kubernetes-list-type is map";
         return causes.push(item_path.field("type").invalid(&items["type"], message));
     }
-    let shown = || Value::from(keys.to_vec());
+    let keys_value = || Value::from(keys.to_vec());
     let properties = item_path.field("properties");
     let required: HashSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for name in keys.iter().map(|key| key.as_str().unwrap_or_default()) {
-        if !known.insert(name) {
-            causes.push(keys_path.invalid(shown(), "must not contain duplicate entries"));
+        if !seen.insert(name) {
+            causes.push(keys_path.invalid(keys_value(), "must not contain duplicate entries"));
         }
         let Some(property) = items.get("properties").and_then(|properties| properties.get(name)) else {
-            causes.push(keys_path.invalid(shown(), "entries must all be names of item properties"));
+            causes.push(keys_path.invalid(keys_value(), "entries must all be names of item properties"));
             continue;
         };
-        let at = properties.key(name);
+        let field_path = properties.key(name);
         if matches!(text(property, "type"), "array" | "object") {
             let message = "must be a scalar type if parent array's x-kubernetes-list-type is map";
-            causes.push(at.field("type").invalid(&property["type"], message));
+            causes.push(field_path.field("type").invalid(&property["type"], message));
         }
         if !required.contains(name) && non_null(property, "default").is_none() {
             let message = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required \
                            property";
-            causes.push(at.field("default").required(message));
+            causes.push(field_path.field("default").required(message));
         }
         if flag(property, "nullable") {
             let message = "this property is in x-kubernetes-list-map-keys, so it cannot be nullable";
-            causes.push(at.field("nullable").forbidden(message));
+            causes.push(field_path.field("nullable").forbidden(message));
         }
     }
 }

@@ -93,8 +93,8 @@ fn check_names(names: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
         let lower = if mixed_case { name.to_lowercase() } else { name.to_owned() };
         let problems = syntax::label_1035(&lower);
         if !problems.is_empty() {
-            let before = if mixed_case { "may have mixed case, but should otherwise match: " } else { "" };
-            let message = format!("{before}{}", problems.join(","));
+            let prefix = if mixed_case { "may have mixed case, but should otherwise match: " } else { "" };
+            let message = format!("{prefix}{}", problems.join(","));
             causes.push(path.field(field).invalid(format_args!("{name:?}"), message));
         }
     }
@@ -116,7 +116,7 @@ fn check_names(names: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
 
 /// Returns true if a group belongs to the Kubernetes project.
 pub fn is_protected_group(group: &str) -> bool {
-    ["k8s.io", "kubernetes.io"].iter().any(|owner| group == *owner || group.ends_with(&format!(".{owner}")))
+    ["k8s.io", "kubernetes.io"].iter().any(|domain| group == *domain || group.ends_with(&format!(".{domain}")))
 }
 
 /// Returns the approval annotation of a definition.
@@ -136,22 +136,22 @@ fn check_approval(definition: &Value, group: &str, causes: &mut Vec<Cause>) {
     let metadata = Path::ROOT.field("metadata");
     let annotations = metadata.field("annotations");
     let path = annotations.key(APPROVAL_ANNOTATION);
-    let see = "see https://github.com/kubernetes/enhancements/pull/1111";
+    let hint = "see https://github.com/kubernetes/enhancements/pull/1111";
     match approval(definition).unwrap_or_default() {
         "" => {
             causes.push(
                 path.required(&format!(
-                    "protected groups must have approval annotation {APPROVAL_ANNOTATION:?}, {see}"
+                    "protected groups must have approval annotation {APPROVAL_ANNOTATION:?}, {hint}"
                 )),
             );
         }
-        given if given.starts_with("unapproved") || is_url(given) => {}
-        given => {
+        annotation if annotation.starts_with("unapproved") || is_url(annotation) => {}
+        annotation => {
             let message = format!(
                 "protected groups must have approval annotation {APPROVAL_ANNOTATION:?} with either a URL or a reason starting \
-                 with \"unapproved\", {see}"
+                 with \"unapproved\", {hint}"
             );
-            causes.push(path.invalid(format_args!("{given:?}"), message));
+            causes.push(path.invalid(format_args!("{annotation:?}"), message));
         }
     }
 }
@@ -169,8 +169,8 @@ fn check_stored_versions(definition: &Value, causes: &mut Vec<Cause>) {
     for version in versions.iter().filter(|version| version["storage"] == true) {
         let name = text(version, "name");
         if !stored.contains(&name) {
-            let shown = serde_json::json!(stored);
-            causes.push(path.invalid(shown, format_args!("must have the storage version {name}")));
+            let value = serde_json::json!(stored);
+            causes.push(path.invalid(value, format_args!("must have the storage version {name}")));
         }
     }
     for (index, name) in stored.iter().enumerate() {
@@ -187,15 +187,15 @@ fn check_stored_versions(definition: &Value, causes: &mut Vec<Cause>) {
 
 fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
     let established = is_condition_true(old, "Established");
-    let fixed = [
+    let immutable_fields = [
         ("spec.scope", established),
         ("spec.names.kind", established),
         ("spec.group", true),
         ("spec.names.plural", true),
     ];
-    for (field, is_fixed) in fixed {
+    for (field, is_immutable) in immutable_fields {
         let value = text(new, field);
-        if is_fixed && value != text(old, field) {
+        if is_immutable && value != text(old, field) {
             causes.push(Path::ROOT.field(field).invalid(format_args!("{value:?}"), "field is immutable"));
         }
     }

@@ -22,11 +22,11 @@ pub fn calculate_names<'v>(
 ) -> NamesAndConditions {
     let (mut resources, mut kinds) = (Vec::new(), Vec::new());
     for other in others {
-        let taken = |field: &str| text(other, &format!("status.acceptedNames.{field}")).to_owned();
-        resources.extend([taken("plural"), taken("singular")]);
-        let short = list(other, "status.acceptedNames.shortNames").iter().filter_map(Value::as_str);
-        resources.extend(short.map(str::to_owned));
-        kinds.extend([taken("kind"), taken("listKind")]);
+        let accepted_name = |field: &str| text(other, &format!("status.acceptedNames.{field}")).to_owned();
+        resources.extend([accepted_name("plural"), accepted_name("singular")]);
+        let short_names = list(other, "status.acceptedNames.shortNames").iter().filter_map(Value::as_str);
+        resources.extend(short_names.map(str::to_owned));
+        kinds.extend([accepted_name("kind"), accepted_name("listKind")]);
     }
     let mut accepted =
         definition.pointer("/status/acceptedNames").and_then(Value::as_object).cloned().unwrap_or_default();
@@ -79,14 +79,14 @@ fn accept_names(
             accepted.insert(field.to_owned(), name.into());
         }
     }
-    let short = list(&requested, "shortNames");
-    let taken = short.iter().find(|name| resources.iter().any(|other| *name == other));
+    let short_names = list(&requested, "shortNames");
+    let taken = short_names.iter().find(|name| resources.iter().any(|other| *name == other));
     match taken {
         // A conflict of the kind is reported instead.
         Some(_) if matches!(conflict, Some(("KindConflict" | "ListKindConflict", _))) => {}
         Some(name) => conflict = Some(("ShortNamesConflict", name.as_str().unwrap_or_default().to_owned())),
-        None if short.is_empty() => drop(accepted.remove("shortNames")),
-        None => drop(accepted.insert("shortNames".into(), short.into())),
+        None if short_names.is_empty() => drop(accepted.remove("shortNames")),
+        None => drop(accepted.insert("shortNames".into(), short_names.into())),
     }
     match list(&requested, "categories") {
         [] => drop(accepted.remove("categories")),
@@ -102,16 +102,17 @@ fn approval_condition(definition: &Value) -> Option<(&'static str, &'static str,
     let name = super::APPROVAL_ANNOTATION;
     Some(match approval(definition).unwrap_or_default() {
         "" => {
-            let see = "see https://github.com/kubernetes/enhancements/pull/1111";
-            let message = format!("protected groups must have approval annotation {name:?}, {see}");
+            let hint = "see https://github.com/kubernetes/enhancements/pull/1111";
+            let message = format!("protected groups must have approval annotation {name:?}, {hint}");
             ("False", "MissingAnnotation", message)
         }
-        given if given.starts_with("unapproved") => {
-            ("False", "UnapprovedAnnotation", format!("not approved: {given:?}"))
+        annotation if annotation.starts_with("unapproved") => {
+            ("False", "UnapprovedAnnotation", format!("not approved: {annotation:?}"))
         }
-        given if is_url(given) => ("True", "ApprovedAnnotation", format!("approved in {given}")),
-        given => {
-            let message = format!("protected groups must have approval annotation {name:?} with a URL, not {given:?}");
+        annotation if is_url(annotation) => ("True", "ApprovedAnnotation", format!("approved in {annotation}")),
+        annotation => {
+            let message =
+                format!("protected groups must have approval annotation {name:?} with a URL, not {annotation:?}");
             ("False", "InvalidAnnotation", message)
         }
     })
@@ -125,13 +126,13 @@ pub fn set_condition(
     now: &str,
 ) {
     let old = conditions.iter().position(|condition| condition["type"] == ty);
-    let since = old.map(|place| &conditions[place]).filter(|old| old["status"] == status);
-    let since = since.map_or_else(|| now.into(), |old| old["lastTransitionTime"].clone());
+    let transition_time = old.map(|index| &conditions[index]).filter(|old| old["status"] == status);
+    let transition_time = transition_time.map_or_else(|| now.into(), |old| old["lastTransitionTime"].clone());
     let condition = json!({
-        "type": ty, "status": status, "lastTransitionTime": since, "reason": reason, "message": message,
+        "type": ty, "status": status, "lastTransitionTime": transition_time, "reason": reason, "message": message,
     });
     match old {
-        Some(place) => conditions[place] = condition,
+        Some(index) => conditions[index] = condition,
         None => conditions.push(condition),
     }
 }
@@ -147,11 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn free_names_are_accepted_and_taken_ones_are_named() {
-        let free = calculate_names(&definition("foos", "Foo", &json!({})), std::iter::empty(), "T1");
-        assert_eq!(free.accepted["shortNames"], json!(["f"]));
-        assert_eq!(free.conditions.iter().filter(|c| c["status"] == "True").count(), 2);
-        let other = definition("foos", "Foo", &free.accepted);
+    fn unused_names_are_accepted_and_conflicts_are_reported() {
+        let first = calculate_names(&definition("foos", "Foo", &json!({})), std::iter::empty(), "T1");
+        assert_eq!(first.accepted["shortNames"], json!(["f"]));
+        assert_eq!(first.conditions.iter().filter(|c| c["status"] == "True").count(), 2);
+        let other = definition("foos", "Foo", &first.accepted);
         let second = calculate_names(&definition("bars", "Foo", &json!({})), std::iter::once(&other), "T1");
         assert_eq!(second.accepted, json!({"plural": "bars"}));
         assert_eq!(second.conditions[0]["reason"], "ListKindConflict");

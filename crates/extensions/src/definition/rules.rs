@@ -40,44 +40,44 @@ pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_
         let message =
             "Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let reason = "FieldValueForbidden".to_owned();
-        let named = costs.most_expensive.iter().take(4).map(|(_, field)| Cause {
+        let contributors = costs.most_expensive.iter().take(4).map(|(_, field)| Cause {
             reason: reason.clone(),
             message: message.into(),
             field: field.clone(),
         });
-        costs.causes.extend(named.collect::<Vec<_>>());
-        let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-        costs.causes.push(path.forbidden(cost_error_message(what, costs.total, SCHEMA_COST_LIMIT)));
+        costs.causes.extend(contributors.collect::<Vec<_>>());
+        let subject = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
+        costs.causes.push(path.forbidden(cost_error_message(subject, costs.total, SCHEMA_COST_LIMIT)));
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "shown with one digit")]
-fn cost_error_message(what: &str, cost: u64, limit: u64) -> String {
+fn cost_error_message(subject: &str, cost: u64, limit: u64) -> String {
     let factor = cost as f64 / limit as f64;
-    let shown = match factor {
+    let factor_text = match factor {
         f if f > 100.0 => "more than 100x".to_owned(),
         f if f < 1.5 => format!("{f:.6}x"),
         f => format!("{f:.1}x"),
     };
     format!(
-        "{what} exceeds budget by factor of {shown} (try simplifying the rule, or adding maxItems, maxProperties, and \
+        "{subject} exceeds budget by factor of {factor_text} (try simplifying the rule, or adding maxItems, maxProperties, and \
          maxLength where arrays, maps, and strings are declared)"
     )
 }
 
 impl CostEstimate<'_> {
-    fn check_node(&mut self, schema: &Schema, rules: Option<&Rules>, above: ParentContext<'_>, path: &Path<'_>) {
+    fn check_node(&mut self, schema: &Schema, rules: Option<&Rules>, parent: ParentContext<'_>, path: &Path<'_>) {
         if !schema.has_rules {
             return;
         }
-        self.check_node_rules(schema, rules, above, path);
+        self.check_node_rules(schema, rules, parent, path);
         let most =
-            |bounds: Option<u64>| above.max_cardinality.zip(bounds).map(|(count, most)| count.saturating_mul(most));
+            |bounds: Option<u64>| parent.max_cardinality.zip(bounds).map(|(count, most)| count.saturating_mul(most));
         let checks = schema.value_validation();
         let element = rules.and_then(Rules::element);
         if let Some(items) = &schema.items {
             let has_keys = matches!(schema.list_type.as_deref(), Some(ListType::Map(_)));
-            let uncorrelated = above.uncorrelated.or((!has_keys).then_some(path));
+            let uncorrelated = parent.uncorrelated.or((!has_keys).then_some(path));
             let count = most(checks.and_then(|checks| checks.items.max));
             self.check_node(
                 items,
@@ -91,51 +91,51 @@ impl CostEstimate<'_> {
             self.check_node(
                 values,
                 element,
-                ParentContext { max_cardinality: count, ..above },
+                ParentContext { max_cardinality: count, ..parent },
                 &path.field("additionalProperties"),
             );
         }
         let properties = path.field("properties");
         for (name, property) in &schema.properties {
-            self.check_node(property, rules.and_then(|rules| rules.property(name)), above, &properties.key(name));
+            self.check_node(property, rules.and_then(|rules| rules.property(name)), parent, &properties.key(name));
         }
     }
 
-    fn refuse(&mut self, path: &Path<'_>, value: impl Display, text: impl Display) {
+    fn add_invalid(&mut self, path: &Path<'_>, value: impl Display, text: impl Display) {
         self.causes.push(path.invalid(value, text));
     }
 
-    fn check_node_rules(&mut self, schema: &Schema, rules: Option<&Rules>, above: ParentContext<'_>, path: &Path<'_>) {
-        let all = path.field("x-kubernetes-validations");
-        let before = self.causes.len();
+    fn check_node_rules(&mut self, schema: &Schema, rules: Option<&Rules>, parent: ParentContext<'_>, path: &Path<'_>) {
+        let validations_path = path.field("x-kubernetes-validations");
+        let previous_count = self.causes.len();
         for (index, rule) in schema.rules.iter().enumerate() {
-            check_rule_texts(schema, rule, &all.index(index), self.causes);
+            check_rule_fields(schema, rule, &validations_path.index(index), self.causes);
         }
-        if self.causes.len() > before || schema.rules.is_empty() {
+        if self.causes.len() > previous_count || schema.rules.is_empty() {
             return;
         }
         let Some(rules) = rules else {
             let message = "internal error: failed to retrieve type information for x-kubernetes-validations";
-            return self.causes.push(all.invalid_only(message));
+            return self.causes.push(validations_path.invalid_only(message));
         };
         // Without a limit, the size of a request bounds the number of occurrences.
-        let count = above.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.shape.min_serialized_size + 1));
+        let count = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.shape.min_serialized_size + 1));
         for (index, compiled) in rules.own.iter().enumerate() {
-            self.check_rule(compiled, count, above, &all.index(index));
+            self.check_rule(compiled, count, parent, &validations_path.index(index));
         }
     }
 
-    fn check_rule(&mut self, compiled: &CompiledRule, count: u64, above: ParentContext<'_>, path: &Path<'_>) {
-        let shown = || format!("{:?}", compiled.rule.rule);
-        let at = path.field("rule");
+    fn check_rule(&mut self, compiled: &CompiledRule, count: u64, parent: ParentContext<'_>, path: &Path<'_>) {
+        let quoted_rule = || format!("{:?}", compiled.rule.rule);
+        let field_path = path.field("rule");
         match &compiled.program {
-            Err(why) => self.refuse(&at, shown(), why),
-            Ok(program) => self.add_cost("estimated rule cost", program.max_cost().saturating_mul(count), &at),
+            Err(error) => self.add_invalid(&field_path, quoted_rule(), error),
+            Ok(program) => self.add_cost("estimated rule cost", program.max_cost().saturating_mul(count), &field_path),
         }
-        let at = path.field("messageExpression");
+        let field_path = path.field("messageExpression");
         match &compiled.message {
-            Some(Err(why)) => self.refuse(&at, shown(), why),
-            Some(Ok(program)) => self.add_cost("estimated messageExpression cost", program.max_cost(), &at),
+            Some(Err(error)) => self.add_invalid(&field_path, quoted_rule(), error),
+            Some(Ok(program)) => self.add_cost("estimated messageExpression cost", program.max_cost(), &field_path),
             None => {}
         }
         if compiled.program.is_err() {
@@ -144,17 +144,18 @@ impl CostEstimate<'_> {
         if !compiled.uses_old_self() {
             if compiled.rule.optional_old_self {
                 let message = "may not be set if oldSelf is not used in rule";
-                self.refuse(&path.field("optionalOldSelf"), "true", message);
+                self.add_invalid(&path.field("optionalOldSelf"), "true", message);
             }
-        } else if let Some(within) = above.uncorrelated {
-            let message = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {within}");
-            self.refuse(&path.field("rule"), shown(), message);
+        } else if let Some(list_path) = parent.uncorrelated {
+            let message =
+                format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list_path}");
+            self.add_invalid(&path.field("rule"), quoted_rule(), message);
         }
     }
 
-    fn add_cost(&mut self, what: &str, cost: u64, path: &Path<'_>) {
+    fn add_cost(&mut self, subject: &str, cost: u64, path: &Path<'_>) {
         if cost > RULE_COST_LIMIT {
-            self.causes.push(path.forbidden(cost_error_message(what, cost, RULE_COST_LIMIT)));
+            self.causes.push(path.forbidden(cost_error_message(subject, cost, RULE_COST_LIMIT)));
         }
         self.total = self.total.saturating_add(cost);
         if cost >= SCHEMA_COST_LIMIT / 100 {
@@ -163,16 +164,16 @@ impl CostEstimate<'_> {
     }
 }
 
-fn check_rule_texts(schema: &Schema, rule: &Rule, path: &Path<'_>, causes: &mut Vec<Cause>) {
+fn check_rule_fields(schema: &Schema, rule: &Rule, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let has_breaks = |text: &str| text.contains(['\n', '\r']);
     let message = path.field("message");
-    let shown = |text: &str| format!("{text:?}");
+    let quoted = |text: &str| format!("{text:?}");
     if rule.rule.trim().is_empty() {
         causes.push(path.field("rule").required("rule is not specified"));
     } else if !rule.message.is_empty() && rule.message.trim().is_empty() {
-        causes.push(message.invalid(shown(&rule.message), "must be non-empty if specified"));
+        causes.push(message.invalid(quoted(&rule.message), "must be non-empty if specified"));
     } else if has_breaks(rule.message.trim()) {
-        causes.push(message.invalid(shown(&rule.message), "must not contain line breaks"));
+        causes.push(message.invalid(quoted(&rule.message), "must not contain line breaks"));
     } else if has_breaks(rule.rule.trim()) && rule.message.is_empty() {
         causes.push(message.required("message must be specified if rule contains line breaks"));
     }
@@ -181,24 +182,24 @@ fn check_rule_texts(schema: &Schema, rule: &Rule, path: &Path<'_>, causes: &mut 
     }
     let reasons = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
     if !rule.reason.is_empty() && !reasons.contains(&&*rule.reason) {
-        causes.push(path.field("reason").unsupported(shown(&rule.reason), &reasons.map(shown)));
+        causes.push(path.field("reason").unsupported(quoted(&rule.reason), &reasons.map(quoted)));
     }
     if !rule.field_path.is_empty() {
-        let at = path.field("fieldPath");
+        let field_path = path.field("fieldPath");
         if rule.field_path.trim().is_empty() {
-            causes.push(at.invalid(shown(&rule.field_path), "must be non-empty if specified"));
+            causes.push(field_path.invalid(quoted(&rule.field_path), "must be non-empty if specified"));
         } else if find_field(schema, &rule.field_path).is_none() {
-            causes.push(at.invalid(shown(&rule.field_path), "must be a valid path"));
+            causes.push(field_path.invalid(quoted(&rule.field_path), "must be a valid path"));
         }
     }
 }
 
 /// Returns the schema at a path such as `.a.b` or `['a.b'].c`.
-fn find_field<'s>(schema: &'s Schema, place: &str) -> Option<&'s Schema> {
-    let Some(quoted) = place.strip_prefix("['") else {
-        let end = place.find("['").unwrap_or(place.len());
-        let found = find_by_path(schema, &place[..end])?;
-        return if end == place.len() { Some(found) } else { find_field(found, &place[end..]) };
+fn find_field<'s>(schema: &'s Schema, path: &str) -> Option<&'s Schema> {
+    let Some(quoted) = path.strip_prefix("['") else {
+        let end = path.find("['").unwrap_or(path.len());
+        let found = find_by_path(schema, &path[..end])?;
+        return if end == path.len() { Some(found) } else { find_field(found, &path[end..]) };
     };
     let (name, rest) = quoted.split_once("']")?;
     let found = schema.field(&name.replace("\\'", "'"))?;

@@ -19,7 +19,7 @@ const MAX_DEPTH: usize = 100;
 /// Maximum number of errors, after which validation stops.
 const MAX_CAUSES: usize = 1_000;
 /// Maximum cost of the CEL rules of all defaults.
-const COST_OF_DEFAULTS: u64 = 10_000_000;
+const DEFAULTS_COST_BUDGET: u64 = 10_000_000;
 
 /// Implicit fields of the root, which a schema may declare only in a restricted form.
 const METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -53,7 +53,7 @@ const ROOT_FIELDS: [&str; 22] = [
 const UNSUPPORTED: [&str; 6] = ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
 /// Keywords that are forbidden inside `allOf` and the like, with the values that they must have there.
-const NOT_NESTED: [(&str, &str); 13] = [
+const FORBIDDEN_IN_COMBINATIONS: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),
     ("description", "empty"),
@@ -80,7 +80,7 @@ pub(super) fn check_schema(
     if depth(json) > MAX_DEPTH {
         return causes.push(path.invalid_only(format_args!("must not be nested deeper than {MAX_DEPTH} levels")));
     }
-    let before = causes.len();
+    let previous_count = causes.len();
     if has_status
         && let Some(fields) = json.as_object()
         && fields.iter().any(|(name, value)| !ROOT_FIELDS.contains(&name.as_str()) && !is_empty(value))
@@ -94,13 +94,13 @@ pub(super) fn check_schema(
         causes.push(path.field("nullable").forbidden("nullable cannot be true at the root"));
     }
     SchemaNode { json, level: Level::Root, in_metadata: false, patterns }.check(path, causes);
-    if causes.len() > before {
+    if causes.len() > previous_count {
         return;
     }
     let schema = Schema::parse_with(json, patterns);
     let rules = Rules::compile(&schema, true);
-    Defaults { left: COST_OF_DEFAULTS, causes }.check(&schema, rules.as_ref(), true, path);
-    if causes.len() == before && schema.has_rules {
+    DefaultsValidator { remaining_cost: DEFAULTS_COST_BUDGET, causes }.check(&schema, rules.as_ref(), true, path);
+    if causes.len() == previous_count && schema.has_rules {
         check_rules(&schema, rules.as_ref(), path, causes);
     }
 }
@@ -108,15 +108,15 @@ pub(super) fn check_schema(
 /// Returns the depth, without recursion, since the text has not been validated yet.
 fn depth(json: &Value) -> usize {
     let mut deepest = 0;
-    let mut open = vec![(json, 1)];
-    while let Some((value, level)) = open.pop() {
+    let mut pending = vec![(json, 1)];
+    while let Some((value, level)) = pending.pop() {
         deepest = deepest.max(level);
         if level > 4 * MAX_DEPTH {
             return usize::MAX;
         }
         match value {
-            Value::Array(items) => open.extend(items.iter().map(|item| (item, level + 1))),
-            Value::Object(fields) => open.extend(fields.values().map(|field| (field, level + 1))),
+            Value::Array(items) => pending.extend(items.iter().map(|item| (item, level + 1))),
+            Value::Object(fields) => pending.extend(fields.values().map(|field| (field, level + 1))),
             _ => {}
         }
     }
@@ -169,30 +169,30 @@ impl SchemaNode<'_> {
             SchemaNode { json: items, level: Level::Item, ..self }.check(&path.field("items"), causes);
         }
         if let Some(additional) = non_null(json, "additionalProperties") {
-            let at = path.field("additionalProperties");
+            let field_path = path.field("additionalProperties");
             if self.level == Level::Root {
-                causes.push(at.forbidden("must not be used at the root"));
+                causes.push(field_path.forbidden("must not be used at the root"));
             }
             let has_properties = non_null(json, "properties").and_then(Value::as_object).is_some_and(|p| !p.is_empty());
             if has_properties && *additional != Value::Bool(true) {
-                causes.push(at.forbidden("additionalProperties and properties are mutual exclusive"));
+                causes.push(field_path.forbidden("additionalProperties and properties are mutual exclusive"));
             }
             if additional.is_object() {
-                SchemaNode { json: additional, level: Level::Field, ..self }.check(&at, causes);
+                SchemaNode { json: additional, level: Level::Field, ..self }.check(&field_path, causes);
             }
         }
         let properties = path.field("properties");
         for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
             let is_metadata = self.level == Level::Root && METADATA.contains(&name.as_str());
-            let at = properties.key(name);
+            let field_path = properties.key(name);
             if is_metadata && non_null(property, "default").is_some() {
-                causes.push(at.field("default").forbidden(format_args!("must not be set in top-level {name}")));
+                causes.push(field_path.field("default").forbidden(format_args!("must not be set in top-level {name}")));
             }
             if name == "metadata" && self.level == Level::Root {
-                check_root_metadata(property, &at, causes);
+                check_root_metadata(property, &field_path, causes);
             }
             let in_metadata = self.in_metadata || is_metadata;
-            SchemaNode { json: property, level: Level::Field, in_metadata, ..self }.check(&at, causes);
+            SchemaNode { json: property, level: Level::Field, in_metadata, ..self }.check(&field_path, causes);
         }
     }
 
@@ -214,28 +214,28 @@ impl SchemaNode<'_> {
 
     fn check_type(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         let (json, ty) = (self.json, text(self.json, "type"));
-        let at = path.field("type");
+        let field_path = path.field("type");
         let untyped = flag(json, "x-kubernetes-int-or-string") || flag(json, "x-kubernetes-preserve-unknown-fields");
         match ty {
             "" if flag(json, "x-kubernetes-embedded-resource") => {
-                causes.push(at.required("must be object if x-kubernetes-embedded-resource is true"));
+                causes.push(field_path.required("must be object if x-kubernetes-embedded-resource is true"));
             }
             "" if untyped => {}
-            "" => causes.push(at.required(match self.level {
+            "" => causes.push(field_path.required(match self.level {
                 Level::Root => "must not be empty at the root",
                 Level::Item => "must not be empty for specified array items",
                 Level::Field => "must not be empty for specified object fields",
             })),
-            "null" => causes.push(at.forbidden("type cannot be set to null, use nullable as an alternative")),
+            "null" => causes.push(field_path.forbidden("type cannot be set to null, use nullable as an alternative")),
             _ if Type::parse(ty).is_none() => {
                 let supported = Type::ALL.map(|(name, _)| format!("{name:?}"));
-                causes.push(at.unsupported(format_args!("{ty:?}"), &supported));
+                causes.push(field_path.unsupported(format_args!("{ty:?}"), &supported));
             }
             "array" if non_null(json, "items").is_none() => {
                 causes.push(path.field("items").required("must be specified"))
             }
             _ if self.level == Level::Root && ty != "object" => {
-                causes.push(at.invalid(format_args!("{ty:?}"), "must be object at the root"));
+                causes.push(field_path.invalid(format_args!("{ty:?}"), "must be object at the root"));
             }
             _ => {}
         }
@@ -277,14 +277,14 @@ impl SchemaNode<'_> {
     /// Validates `allOf` and the like, which restrict values and declare nothing.
     fn check_combinations(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         for name in ["allOf", "anyOf", "oneOf"] {
-            let at = path.field(name);
+            let field_path = path.field(name);
             let schemas = list(self.json, name);
             if name == "anyOf" && is_int_or_string(schemas) {
                 continue;
             }
             for (index, schema) in schemas.iter().enumerate() {
                 let may_have_any_of = name == "allOf" && index == 0;
-                self.check_nested(schema, may_have_any_of, &at.index(index), causes);
+                self.check_nested(schema, may_have_any_of, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(self.json, "not") {
@@ -298,18 +298,20 @@ impl SchemaNode<'_> {
         check_pattern(json, self.patterns, path, causes);
         let properties = path.field("properties");
         for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
-            let at = properties.key(name);
+            let field_path = properties.key(name);
             match self.json.get("properties").and_then(|properties| properties.get(name)) {
-                _ if name == "metadata" => causes.push(at.forbidden("must not be specified in a nested context")),
-                Some(outer) => SchemaNode { json: outer, ..self }.check_nested(property, false, &at, causes),
-                None => causes.push(at.required(&format!("because it is defined in {at}"))),
+                _ if name == "metadata" => {
+                    causes.push(field_path.forbidden("must not be specified in a nested context"))
+                }
+                Some(outer) => SchemaNode { json: outer, ..self }.check_nested(property, false, &field_path, causes),
+                None => causes.push(field_path.required(&format!("because it is defined in {field_path}"))),
             }
         }
         if let Some(items) = non_null(json, "items") {
-            let at = path.field("items");
+            let field_path = path.field("items");
             match non_null(self.json, "items") {
-                Some(outer) => SchemaNode { json: outer, ..self }.check_nested(items, false, &at, causes),
-                None => causes.push(at.required(&format!("because it is defined in {at}"))),
+                Some(outer) => SchemaNode { json: outer, ..self }.check_nested(items, false, &field_path, causes),
+                None => causes.push(field_path.required(&format!("because it is defined in {field_path}"))),
             }
         }
         for name in ["allOf", "anyOf", "oneOf"] {
@@ -317,9 +319,9 @@ impl SchemaNode<'_> {
             if name == "anyOf" && may_have_any_of && is_int_or_string(schemas) {
                 continue;
             }
-            let at = path.field(name);
+            let field_path = path.field(name);
             for (index, schema) in schemas.iter().enumerate() {
-                self.check_nested(schema, false, &at.index(index), causes);
+                self.check_nested(schema, false, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(json, "not") {
@@ -334,8 +336,8 @@ fn check_pattern(json: &Value, patterns: &Patterns, path: &Path<'_>, causes: &mu
         return;
     }
     let pattern = patterns.get(source);
-    if let Err(why) = pattern.compiled() {
-        let message = format!("must be a valid regular expression, but isn't: {why}");
+    if let Err(error) = pattern.compiled() {
+        let message = format!("must be a valid regular expression, but isn't: {error}");
         causes.push(path.field("pattern").invalid(format_args!("{:?}", pattern.source()), message));
     }
 }
@@ -345,8 +347,9 @@ fn check_root_metadata(metadata: &Value, path: &Path<'_>, causes: &mut Vec<Cause
     let properties = non_null(metadata, "properties").and_then(Value::as_object);
     let only_names = properties.is_none_or(|fields| fields.keys().all(|name| name == "name" || name == "generateName"));
     let allowed = ["type", "properties", "default", "description"];
-    let others = metadata.as_object().is_some_and(|fields| fields.keys().any(|name| !allowed.contains(&name.as_str())));
-    if !only_names || others {
+    let has_other_keywords =
+        metadata.as_object().is_some_and(|fields| fields.keys().any(|name| !allowed.contains(&name.as_str())));
+    if !only_names || has_other_keywords {
         let message =
             "must not specify anything other than name and generateName, but metadata is implicitly specified";
         causes.push(path.forbidden(message));
@@ -355,9 +358,9 @@ fn check_root_metadata(metadata: &Value, path: &Path<'_>, causes: &mut Vec<Cause
 
 /// Reports keywords that are valid only outside `allOf` and the like.
 fn check_structural(json: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    for (name, wanted) in NOT_NESTED {
-        if non_null(json, name).is_some_and(|value| wanted == "undefined" || !is_empty(value)) {
-            causes.push(path.field(name).forbidden(format_args!("must be {wanted} to be structural")));
+    for (name, expected) in FORBIDDEN_IN_COMBINATIONS {
+        if non_null(json, name).is_some_and(|value| expected == "undefined" || !is_empty(value)) {
+            causes.push(path.field(name).forbidden(format_args!("must be {expected} to be structural")));
         }
     }
 }
@@ -369,16 +372,16 @@ fn is_int_or_string(schemas: &[Value]) -> bool {
 }
 
 /// Validates each default against its own schema.
-struct Defaults<'c> {
+struct DefaultsValidator<'c> {
     /// Remaining cost of the CEL rules.
-    left: u64,
+    remaining_cost: u64,
     causes: &'c mut Vec<Cause>,
 }
 
-impl Defaults<'_> {
+impl DefaultsValidator<'_> {
     fn check(&mut self, schema: &Schema, rules: Option<&Rules>, is_root: bool, path: &Path<'_>) {
         if let Some(default) = schema.default.as_deref() {
-            self.own(schema, rules, default, &path.field("default"));
+            self.check_default(schema, rules, default, &path.field("default"));
         }
         // Kubernetes does not validate defaults below `additionalProperties`.
         if let Some(items) = &schema.items {
@@ -392,22 +395,22 @@ impl Defaults<'_> {
         }
     }
 
-    fn own(&mut self, schema: &Schema, rules: Option<&Rules>, default: &Value, path: &Path<'_>) {
+    fn check_default(&mut self, schema: &Schema, rules: Option<&Rules>, default: &Value, path: &Path<'_>) {
         let mut pruned = default.clone();
         prune(schema, &mut pruned, schema.embedded_resource, &mut |_| {});
         if pruned != *default {
             self.causes.push(path.invalid(default, "must not have unknown fields"));
         }
-        let mut findings = ValidationErrors::default();
-        validate(schema, Json::from(default), None, path, &mut findings);
-        let is_valid = findings.causes.is_empty();
-        self.causes.extend(findings.causes);
-        let Some(rules) = rules.filter(|_| is_valid && self.left > 0) else { return };
+        let mut errors = ValidationErrors::default();
+        validate(schema, Json::from(default), None, path, &mut errors);
+        let is_valid = errors.causes.is_empty();
+        self.causes.extend(errors.causes);
+        let Some(rules) = rules.filter(|_| is_valid && self.remaining_cost > 0) else { return };
         // The default must be valid in new objects and in those that already contain it.
         for old in [None, Some(Json::from(default))] {
-            let failed = rules.run_within(Json::from(default), old, path, &mut self.left).causes;
-            if !failed.is_empty() {
-                return self.causes.extend(failed);
+            let causes = rules.run_within(Json::from(default), old, path, &mut self.remaining_cost).causes;
+            if !causes.is_empty() {
+                return self.causes.extend(causes);
             }
         }
     }
@@ -418,7 +421,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn texts(schema: &Value) -> Vec<String> {
+    fn error_messages(schema: &Value) -> Vec<String> {
         let mut causes = Vec::new();
         check_schema(schema, false, &Patterns::default(), &Path::ROOT.field("s"), &mut causes);
         causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
@@ -442,21 +445,21 @@ mod tests {
             (json!({"type": "object", "additionalProperties": {"type": "string"}}), "must not be used at the root"),
         ];
         for (schema, expected) in cases {
-            let found = texts(&schema);
+            let found = error_messages(&schema);
             assert!(found.iter().any(|text| text.contains(expected)), "{schema}: {found:?}");
         }
         let nested = |schema: Value| json!({"type": "object", "allOf": [schema]});
         let rule = json!({"x-kubernetes-validations": [{"rule": "true"}]});
-        assert_eq!(texts(&field(nested(json!({"pattern": "("})))).len(), 1);
+        assert_eq!(error_messages(&field(nested(json!({"pattern": "("})))).len(), 1);
         let expected = "s.properties[a].allOf[0].x-kubernetes-validations: Forbidden: must be empty to be structural";
-        assert_eq!(texts(&field(nested(rule))), [expected]);
+        assert_eq!(error_messages(&field(nested(rule))), [expected]);
         let int_or_string =
             json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]});
-        assert_eq!(texts(&field(int_or_string)), Vec::<String>::new());
+        assert_eq!(error_messages(&field(int_or_string)), Vec::<String>::new());
     }
 
     #[test]
-    fn only_patterns_are_compiled() {
+    fn each_distinct_pattern_is_compiled_once() {
         let schema = json!({"type": "object", "properties": {"a": {"type": "string"},
             "b": {"type": "string", "pattern": "^b+$"}, "c": {"type": "string", "pattern": "^b+$"}}});
         let (patterns, mut causes) = (Patterns::default(), Vec::new());
@@ -465,9 +468,9 @@ mod tests {
     }
 
     #[test]
-    fn defaults_obey_rules() {
+    fn defaults_must_pass_cel_rules() {
         let default = |default: Value, rule: Value| {
-            texts(&json!({"type": "object", "properties": {"a": {"type": "object", "default": default,
+            error_messages(&json!({"type": "object", "properties": {"a": {"type": "object", "default": default,
                 "properties": {"b": {"type": "integer", "x-kubernetes-validations": [rule]}}}}}))
         };
         let expected = "s.properties[a].default.b: Invalid value: 2: failed rule: self < 2";
@@ -478,25 +481,27 @@ mod tests {
 
     #[test]
     fn the_rules_of_defaults_share_a_budget() {
-        let dear = json!({"type": "integer", "default": 1, "x-kubernetes-validations": [
+        let expensive = json!({"type": "integer", "default": 1, "x-kubernetes-validations": [
             {"rule": "lists.range(900000).size() > self"}]});
-        let properties: serde_json::Map<_, _> = (0..30).map(|number| (format!("p{number}"), dear.clone())).collect();
-        let found = texts(&json!({"type": "object", "properties": properties}));
+        let properties: serde_json::Map<_, _> =
+            (0..30).map(|number| (format!("p{number}"), expensive.clone())).collect();
+        let found = error_messages(&json!({"type": "object", "properties": properties}));
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("running out of cost budget"), "{found:?}");
     }
 
     #[test]
     fn rules_must_compile_and_be_cheap() {
-        let with = |rule: &str, list: Value| json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {"l": list}});
-        let texts_list = json!({"type": "array", "items": {"type": "string"}});
-        let found = texts(&with("self.foo == 1", texts_list.clone()));
+        let with_rule = |rule: &str, list: Value| json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {"l": list}});
+        let string_list = json!({"type": "array", "items": {"type": "string"}});
+        let found = error_messages(&with_rule("self.foo == 1", string_list.clone()));
         assert!(found[0].contains("compilation failed: ERROR: <input>:1:5: undefined field 'foo'"), "{found:?}");
-        let found = texts(&with("self.l.all(a, self.l.all(b, a != b))", texts_list));
+        let found = error_messages(&with_rule("self.l.all(a, self.l.all(b, a != b))", string_list));
         assert!(found[0].contains("estimated rule cost exceeds budget by factor of more than 100x"), "{found:?}");
         let short = json!({"type": "array", "maxItems": 10, "items": {"type": "string", "maxLength": 10}});
-        assert_eq!(texts(&with("self.l.all(a, self.l.all(b, a != b))", short)), Vec::<String>::new());
-        let found = texts(&json!({"type": "object", "properties": {"l": {"type": "array", "maxItems": 5, "items": {
+        assert_eq!(error_messages(&with_rule("self.l.all(a, self.l.all(b, a != b))", short)), Vec::<String>::new());
+        let found =
+            error_messages(&json!({"type": "object", "properties": {"l": {"type": "array", "maxItems": 5, "items": {
             "type": "string", "maxLength": 5, "x-kubernetes-validations": [{"rule": "self == oldSelf"}]}}}}));
         assert!(found[0].contains("uncorrelatable portion of the schema within s.properties[l]"), "{found:?}");
     }

@@ -55,15 +55,15 @@ impl Strategy for DefinitionStrategy {
             }
             metadata["finalizers"] = finalizers.into();
         }
-        let stored = list(obj, "spec.versions").iter().find(|version| version["storage"] == true);
-        let Some(stored) = stored.map(|version| version["name"].clone()) else { return };
-        let mut known = list(obj, "status.storedVersions").to_vec();
-        if !known.contains(&stored) {
-            known.push(stored);
+        let storage_version = list(obj, "spec.versions").iter().find(|version| version["storage"] == true);
+        let Some(storage_version) = storage_version.map(|version| version["name"].clone()) else { return };
+        let mut stored_versions = list(obj, "status.storedVersions").to_vec();
+        if !stored_versions.contains(&storage_version) {
+            stored_versions.push(storage_version);
             if !obj["status"].is_object() {
                 obj["status"] = json!({});
             }
-            obj["status"]["storedVersions"] = known.into();
+            obj["status"]["storedVersions"] = stored_versions.into();
         }
     }
 
@@ -78,8 +78,8 @@ impl Strategy for DefinitionStrategy {
             return Vec::new();
         }
         let mut warnings = unknown_formats(obj);
-        let before = old.map(unknown_formats).unwrap_or_default();
-        warnings.retain(|warning| before.binary_search(warning).is_err());
+        let old_warnings = old.map(unknown_formats).unwrap_or_default();
+        warnings.retain(|warning| old_warnings.binary_search(warning).is_err());
         warnings
     }
 

@@ -22,22 +22,22 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
     let path = spec.field("versions");
     let names: Vec<&str> = versions.iter().map(|version| text(version, "name")).collect();
     for (index, (version, name)) in versions.iter().zip(&names).enumerate() {
-        let at = path.index(index);
+        let version_path = path.index(index);
         let problems = rules::label_1035(name);
         if !problems.is_empty() {
-            causes.push(at.field("name").invalid(format_args!("{name:?}"), problems.join(",")));
+            causes.push(version_path.field("name").invalid(format_args!("{name:?}"), problems.join(",")));
         }
         if version.pointer("/schema/openAPIV3Schema").is_none_or(Value::is_null) {
-            causes.push(at.field("schema").field("openAPIV3Schema").required(""));
+            causes.push(version_path.field("schema").field("openAPIV3Schema").required(""));
         }
-        check_deprecation(version, &at, &mut causes);
+        check_deprecation(version, &version_path, &mut causes);
     }
-    let shown = || serde_json::json!(names);
+    let names_value = || serde_json::json!(names);
     if names.iter().collect::<HashSet<_>>().len() < names.len() {
-        causes.push(path.invalid(shown(), "must contain unique version names"));
+        causes.push(path.invalid(names_value(), "must contain unique version names"));
     }
     if versions.iter().filter(|version| version["storage"] == true).count() != 1 {
-        causes.push(path.invalid(shown(), "must have exactly one version marked as storage version"));
+        causes.push(path.invalid(names_value(), "must have exactly one version marked as storage version"));
     }
     check_version_fields(versions, &spec, &mut causes);
     causes
@@ -57,16 +57,16 @@ fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Ca
         ("additionalPrinterColumns", "additionalPrinterColumns", &check_columns),
         ("selectableFields", "selectableFields", &check_selectable),
     ];
-    let all = spec.field("versions");
-    for (field, old_place, check) in parts {
+    let versions_path = spec.field("versions");
+    for (field, top_level_field, check) in parts {
         let all_equal = versions.iter().all(|version| version.get(field) == versions[0].get(field));
         for (index, version) in versions.iter().enumerate() {
             let Some(part) = version.get(field).filter(|part| !part.is_null()) else { continue };
             if all_equal {
-                check(part, version, &spec.field(old_place), causes);
+                check(part, version, &spec.field(top_level_field), causes);
                 break;
             }
-            check(part, version, &all.index(index).field(field), causes);
+            check(part, version, &versions_path.index(index).field(field), causes);
         }
     }
 }
@@ -74,18 +74,18 @@ fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Ca
 fn check_deprecation(version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else { return };
     let path = path.field("deprecationWarning");
-    let mut refuse = |text: &str| causes.push(path.invalid(format_args!("{warning:?}"), text));
+    let mut reject = |text: &str| causes.push(path.invalid(format_args!("{warning:?}"), text));
     if version["deprecated"] != true {
-        return refuse("can only be set for deprecated versions");
+        return reject("can only be set for deprecated versions");
     }
     if warning.len() > 256 {
-        refuse("must be <= 256 characters long");
+        reject("must be <= 256 characters long");
     }
     if warning.is_empty() {
-        refuse("must not be an empty string");
+        reject("must not be an empty string");
     }
     if let Some(index) = warning.find(char::is_control) {
-        refuse(&format!(
+        reject(&format!(
             "must only contain printable UTF-8 characters; non-printable character found at index {index}"
         ));
     }
@@ -104,16 +104,18 @@ fn check_validation(
     }
 }
 
-fn check_simple_path(given: &str, below: &[&str], path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let shown = format!("{given:?}");
-    if given.is_empty() {
+fn check_simple_path(json_path: &str, allowed_parents: &[&str], path: &Path<'_>, causes: &mut Vec<Cause>) {
+    let quoted = format!("{json_path:?}");
+    if json_path.is_empty() {
         causes.push(path.required(""));
-    } else if !given.starts_with('.') {
-        causes.push(path.invalid(shown, "must be a simple json path starting with ."));
-    } else if !below.is_empty() && !below.iter().any(|place| given.starts_with(&format!("{place}."))) {
-        let either = if below.len() > 1 { "either " } else { "" };
-        let message = format!("should be a json path under {either}{}", below.join(" or "));
-        causes.push(path.invalid(shown, message));
+    } else if !json_path.starts_with('.') {
+        causes.push(path.invalid(quoted, "must be a simple json path starting with ."));
+    } else if !allowed_parents.is_empty()
+        && !allowed_parents.iter().any(|parent| json_path.starts_with(&format!("{parent}.")))
+    {
+        let either = if allowed_parents.len() > 1 { "either " } else { "" };
+        let message = format!("should be a json path under {either}{}", allowed_parents.join(" or "));
+        causes.push(path.invalid(quoted, message));
     }
 }
 
@@ -151,37 +153,37 @@ fn check_columns(columns: &Value, _: &Value, path: &Path<'_>, causes: &mut Vec<C
 
 fn check_selectable(fields: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let schema = version.pointer("/schema/openAPIV3Schema").map(Schema::parse).unwrap_or_default();
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for (index, field) in fields.as_array().into_iter().flatten().enumerate() {
-        let (item, given) = (path.index(index), text(field, "jsonPath"));
+        let (item, json_path) = (path.index(index), text(field, "jsonPath"));
         let path = item.field("jsonPath");
-        let shown = format!("{given:?}");
-        if given.is_empty() {
+        let quoted = format!("{json_path:?}");
+        if json_path.is_empty() {
             causes.push(path.required(""));
             continue;
         }
-        let Some(found) = find_by_path(&schema, given) else {
-            causes.push(path.invalid(shown, "is an invalid path: does not refer to a valid field"));
+        let Some(found) = find_by_path(&schema, json_path) else {
+            causes.push(path.invalid(quoted, "is an invalid path: does not refer to a valid field"));
             continue;
         };
-        if given.starts_with(".metadata") {
-            causes.push(path.invalid(&shown, "must not point to fields in metadata"));
+        if json_path.starts_with(".metadata") {
+            causes.push(path.invalid(&quoted, "must not point to fields in metadata"));
         }
         if !matches!(found.ty, Some(Type::String | Type::Boolean | Type::Integer)) {
             let message = "must point to a field of type string, boolean or integer. Enum string fields and strings \
                            with formats are allowed.";
-            causes.push(path.invalid(&shown, message));
+            causes.push(path.invalid(&quoted, message));
         }
-        if !known.insert(given) {
-            causes.push(path.duplicate(&shown));
+        if !seen.insert(json_path) {
+            causes.push(path.duplicate(&quoted));
         }
     }
-    if known.len() as u64 > MAX_SELECTABLE_FIELDS {
-        causes.push(path.too_many(known.len(), MAX_SELECTABLE_FIELDS));
+    if seen.len() as u64 > MAX_SELECTABLE_FIELDS {
+        causes.push(path.too_many(seen.len(), MAX_SELECTABLE_FIELDS));
     }
 }
 
 /// Returns the schema at a path such as `.spec.name`.
-pub(super) fn find_by_path<'s>(schema: &'s Schema, place: &str) -> Option<&'s Schema> {
-    place.strip_prefix('.')?.split('.').try_fold(schema, Schema::field)
+pub(super) fn find_by_path<'s>(schema: &'s Schema, path: &str) -> Option<&'s Schema> {
+    path.strip_prefix('.')?.split('.').try_fold(schema, Schema::field)
 }

@@ -11,7 +11,7 @@ use serde_json::Value as JsonValue;
 use std::collections::HashSet;
 
 /// Maximum cost of all conditions of a webhook or policy.
-const COST: u64 = 2_500_000;
+const COST_BUDGET: u64 = 2_500_000;
 /// Maximum number of conditions of a webhook or policy.
 const MAX_CONDITIONS: u64 = 64;
 
@@ -25,8 +25,8 @@ impl Conditions {
         if conditions.is_empty() {
             return Self::default();
         }
-        let known = environment(&Type::Dyn, has_params.then_some(&Type::Dyn));
-        let compile = |condition: &JsonValue| Expression::compile(text(condition, "expression").trim(), &known, BOOL);
+        let env = environment(&Type::Dyn, has_params.then_some(&Type::Dyn));
+        let compile = |condition: &JsonValue| Expression::compile(text(condition, "expression").trim(), &env, BOOL);
         Self(conditions.iter().map(compile).collect())
     }
 
@@ -39,14 +39,14 @@ impl Conditions {
     ///
     /// # Errors
     /// If one cannot be evaluated and none is false.
-    pub fn hold<'a>(&'a self, facts: &Facts<'a>) -> Result<bool, String> {
-        facts.set_budget(COST);
+    pub fn hold<'a>(&'a self, inputs: &Facts<'a>) -> Result<bool, String> {
+        inputs.set_budget(COST_BUDGET);
         let mut error = None;
         for condition in &self.0 {
-            match facts.evaluate(condition)? {
+            match inputs.evaluate(condition)? {
                 Ok(Value::Bool(false)) => return Ok(false),
                 Ok(_) => {}
-                Err(why) => error = error.or(Some(why)),
+                Err(message) => error = error.or(Some(message)),
             }
         }
         error.map_or(Ok(true), Err)
@@ -59,19 +59,19 @@ pub(crate) fn check_conditions(conditions: &[JsonValue], has_params: bool, path:
         // Further conditions were not compiled either.
         return causes.push(path.too_many(conditions.len(), MAX_CONDITIONS));
     }
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for (index, compiled) in Conditions::parse(conditions, has_params).0.iter().enumerate() {
         let (path, name) = (path.index(index), text(&conditions[index], "name"));
         check_expression(compiled, &path.field("expression"), "", causes);
-        let at = path.field("name");
+        let name_path = path.field("name");
         if name.is_empty() {
-            causes.push(at.required(""));
+            causes.push(name_path.required(""));
             continue;
         }
         let problems = names::qualified_name(name).into_iter();
-        causes.extend(problems.map(|problem| at.invalid(format_args!("{name:?}"), problem)));
-        if !known.insert(name) {
-            causes.push(at.duplicate(format_args!("{name:?}")));
+        causes.extend(problems.map(|problem| name_path.invalid(format_args!("{name:?}"), problem)));
+        if !seen.insert(name) {
+            causes.push(name_path.duplicate(format_args!("{name:?}")));
         }
     }
 }
@@ -82,36 +82,36 @@ mod tests {
     use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
     use serde_json::json;
 
-    struct Everything;
-    impl Authorizer for Everything {
-        fn check(&self, question: &AccessAttributes, verb: &str) -> Decision {
-            Decision { allowed: question.resource == "pods" && verb == "get", ..Decision::default() }
+    struct AllowGetPods;
+    impl Authorizer for AllowGetPods {
+        fn check(&self, attributes: &AccessAttributes, verb: &str) -> Decision {
+            Decision { allowed: attributes.resource == "pods" && verb == "get", ..Decision::default() }
         }
     }
 
     #[test]
-    fn one_false_condition_decides() {
-        let hold = |expressions: &[&str]| {
+    fn false_condition_takes_precedence_over_errors() {
+        let evaluate = |expressions: &[&str]| {
             let conditions: Vec<_> = expressions.iter().map(|e| json!({"name": "c", "expression": e})).collect();
-            let (object, request, none) =
+            let (object, request, null) =
                 (json!({"metadata": {"name": "a"}}), json!({"operation": "CREATE"}), JsonValue::Null);
-            let question = AccessAttributes { resource: "pods".into(), ..AccessAttributes::default() };
+            let attributes = AccessAttributes { resource: "pods".into(), ..AccessAttributes::default() };
             let conditions = Conditions::parse(&conditions, false);
-            conditions.hold(&Facts::new([&object, &none, &request, &none, &none], &Everything, &question))
+            conditions.hold(&Facts::new([&object, &null, &request, &null, &null], &AllowGetPods, &attributes))
         };
-        assert_eq!(hold(&[]), Ok(true));
-        assert_eq!(hold(&["object.metadata.name == 'a'", "oldObject == null"]), Ok(true));
-        assert_eq!(hold(&["object.none == 1", "request.operation == 'DELETE'"]), Ok(false));
-        assert_eq!(hold(&["authorizer.requestResource.check('get').allowed()"]), Ok(true));
-        assert_eq!(hold(&["authorizer.group('').resource('secrets').check('get').allowed()"]), Ok(false));
+        assert_eq!(evaluate(&[]), Ok(true));
+        assert_eq!(evaluate(&["object.metadata.name == 'a'", "oldObject == null"]), Ok(true));
+        assert_eq!(evaluate(&["object.none == 1", "request.operation == 'DELETE'"]), Ok(false));
+        assert_eq!(evaluate(&["authorizer.requestResource.check('get').allowed()"]), Ok(true));
+        assert_eq!(evaluate(&["authorizer.group('').resource('secrets').check('get').allowed()"]), Ok(false));
         assert_eq!(
-            hold(&["object.none == 1"]),
+            evaluate(&["object.none == 1"]),
             Err("expression 'object.none == 1' resulted in error: no such key: none".into())
         );
     }
 
     #[test]
-    fn conditions_are_bool_and_have_names() {
+    fn conditions_need_a_bool_result_and_a_unique_name() {
         let check = |conditions: JsonValue| {
             let mut causes = Vec::new();
             check_conditions(conditions.as_array().expect("a list"), false, &Path::ROOT.field("c"), &mut causes);
@@ -129,8 +129,8 @@ mod tests {
             let found = check(json!([{"name": "a", "expression": expression}]));
             assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         }
-        let twice = json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]);
-        assert_eq!(check(twice), [r#"c[1].name: Duplicate value: "a""#]);
+        let duplicates = json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]);
+        assert_eq!(check(duplicates), [r#"c[1].name: Duplicate value: "a""#]);
         assert_eq!(check(vec![json!({}); 65].into()), ["c: Too many: 65: must have at most 64 items"]);
     }
 }

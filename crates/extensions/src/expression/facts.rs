@@ -14,38 +14,38 @@ use std::sync::Arc;
 /// Documents, in the order of [`Facts::new`].
 const DOCUMENTS: [&str; 5] = ["object", "oldObject", "request", "params", "namespaceObject"];
 /// Indexes of the authorizer's variables.
-const AUTHORIZER_AT: usize = DOCUMENTS.len();
-const RESOURCE_AT: usize = AUTHORIZER_AT + 1;
+const AUTHORIZER_INDEX: usize = DOCUMENTS.len();
+const REQUEST_RESOURCE_INDEX: usize = AUTHORIZER_INDEX + 1;
 /// The policy's own variables follow after `variables`, which has a type but no value.
-const OWN_AT: usize = RESOURCE_AT + 2;
+const FIRST_POLICY_VARIABLE_INDEX: usize = REQUEST_RESOURCE_INDEX + 2;
 
 /// Returns the environment of expressions about objects of a type; without `params` there is no such variable.
 pub(crate) fn environment(object: &Type, params: Option<&Type>) -> Environment {
     let params_type = params.unwrap_or(&Type::Dyn).clone();
     let types = [object.clone(), object.clone(), types::request(), params_type, types::namespace()];
     let documents = DOCUMENTS.iter().zip(types);
-    let known = documents.fold(Environment::new(), |known, (name, ty)| known.with_type(*name, ty));
-    let known = known.with_type("authorizer", AUTHORIZER).with_type("authorizer.requestResource", RESOURCE_CHECK);
-    if params.is_some() { known } else { known.without("params") }
+    let env = documents.fold(Environment::new(), |env, (name, ty)| env.with_type(*name, ty));
+    let env = env.with_type("authorizer", AUTHORIZER).with_type("authorizer.requestResource", RESOURCE_CHECK);
+    if params.is_some() { env } else { env.without("params") }
 }
 
 /// Compiles a policy's variables, each of which sees those before it. Returns the environment with all of them too.
-pub(crate) fn compile_variables(variables: &[JsonValue], mut known: Environment) -> (Vec<Expression>, Environment) {
+pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -> (Vec<Expression>, Environment) {
     if !variables.is_empty() {
-        known = known.with_type("variables", types::variables());
+        env = env.with_type("variables", types::variables());
     }
     let compile = |variable: &JsonValue| {
-        let compiled = Expression::compile(text(variable, "expression"), &known, ANYTHING);
+        let compiled = Expression::compile(text(variable, "expression"), &env, ANYTHING);
         let name = format!("variables.{}", text(variable, "name"));
-        let before = std::mem::take(&mut known);
-        known = match &compiled.program {
-            Ok(program) => before.with_computed(name, variable_type(program.output()), program),
-            Err(_) => before.with_type(name, Type::Dyn),
+        let previous = std::mem::take(&mut env);
+        env = match &compiled.program {
+            Ok(program) => previous.with_computed(name, variable_type(program.output()), program),
+            Err(_) => previous.with_type(name, Type::Dyn),
         };
         compiled
     };
     let compiled = variables.iter().map(compile).collect();
-    (compiled, known)
+    (compiled, env)
 }
 
 /// Returns the type that later expressions see: Kubernetes keeps only those of scalars, lists and maps.
@@ -65,7 +65,7 @@ pub type Evaluated<'a> = Result<Value<'a>, String>;
 pub struct Facts<'a> {
     documents: [&'a JsonValue; 5],
     authorizer: &'a dyn Authorizer,
-    question: &'a AccessAttributes,
+    request_resource: &'a AccessAttributes,
     /// The policy's own variables, each evaluated when it is first used.
     variables: &'a [Expression],
     values: Vec<OnceCell<Result<Value<'a>, EvalError>>>,
@@ -75,10 +75,21 @@ pub struct Facts<'a> {
 
 impl<'a> Facts<'a> {
     /// Creates the values. `documents` are the new object, the old object, the request as in reviews, the
-    /// parameter and the namespace; a missing one is null. `question` contains the attributes of
+    /// parameter and the namespace; a missing one is null. `request_resource` contains the attributes of
     /// `authorizer.requestResource`.
-    pub fn new(documents: [&'a JsonValue; 5], authorizer: &'a dyn Authorizer, question: &'a AccessAttributes) -> Self {
-        Self { documents, authorizer, question, variables: &[], values: Vec::new(), budget: Cell::new(Some(0)) }
+    pub fn new(
+        documents: [&'a JsonValue; 5],
+        authorizer: &'a dyn Authorizer,
+        request_resource: &'a AccessAttributes,
+    ) -> Self {
+        Self {
+            documents,
+            authorizer,
+            request_resource: request_resource,
+            variables: &[],
+            values: Vec::new(),
+            budget: Cell::new(Some(0)),
+        }
     }
 
     pub(crate) fn with_variables(self, variables: &'a [Expression]) -> Self {
@@ -101,24 +112,25 @@ impl<'a> Facts<'a> {
                 .map_err(|error| format!("expression '{}' resulted in error: {error}", expression.source.trim())),
             Err(why) => Err(format!("compilation error: {why}")),
         };
-        let spent = "validation failed due to running out of cost budget, no further validation rules will be run";
-        self.budget.get().map(|_| value).ok_or_else(|| spent.to_owned())
+        let exhausted_message =
+            "validation failed due to running out of cost budget, no further validation rules will be run";
+        self.budget.get().map(|_| value).ok_or_else(|| exhausted_message.to_owned())
     }
 
     fn run(&self, program: &'a Program) -> Result<Value<'a>, EvalError> {
         let cost = MAX_COST.min(self.budget.get().unwrap_or_default());
         let outcome = program.evaluate(self, Limits { cost, interrupted: None });
-        self.budget.set(self.budget.get().and_then(|left| left.checked_sub(outcome.cost)));
+        self.budget.set(self.budget.get().and_then(|remaining| remaining.checked_sub(outcome.cost)));
         outcome.result
     }
 
-    fn own(&self, index: usize) -> Result<Value<'a>, EvalError> {
+    fn policy_variable(&self, index: usize) -> Result<Value<'a>, EvalError> {
         let variable = self.variables.get(index).ok_or_else(missing)?;
         let value = self.values.get(index).ok_or_else(missing)?;
         // A variable sees only those before it, and the compiler limits how many build on each other, so this ends.
         let compute = || match &variable.program {
             Ok(program) => self.run(program),
-            Err(why) => Err(EvalError::new(why.clone())),
+            Err(error) => Err(EvalError::new(error.clone())),
         };
         value.get_or_init(compute).clone()
     }
@@ -131,13 +143,13 @@ fn missing() -> EvalError {
 impl<'a> Variables<'a> for Facts<'a> {
     fn value(&self, index: usize) -> Result<Value<'a>, EvalError> {
         match index {
-            AUTHORIZER_AT => {
+            AUTHORIZER_INDEX => {
                 Ok(Value::Check(Arc::new(AuthorizerValue::Start(self.authorizer, AccessAttributes::default()))))
             }
-            RESOURCE_AT => {
-                Ok(Value::Check(Arc::new(AuthorizerValue::Resource(self.authorizer, self.question.clone()))))
+            REQUEST_RESOURCE_INDEX => {
+                Ok(Value::Check(Arc::new(AuthorizerValue::Resource(self.authorizer, self.request_resource.clone()))))
             }
-            own if own >= OWN_AT => self.own(own - OWN_AT),
+            own if own >= FIRST_POLICY_VARIABLE_INDEX => self.policy_variable(own - FIRST_POLICY_VARIABLE_INDEX),
             document => self.documents.get(document).map(|json| Value::dynamic(Json::from(*json))).ok_or_else(missing),
         }
     }

@@ -23,7 +23,7 @@ pub(crate) const JSON_PATCH: ResultTypes = (&["list(JSONPatch)"], "list(JSONPatc
 pub(crate) fn check_expression(expression: &Expression, path: &Path<'_>, required: &str, causes: &mut Vec<Cause>) {
     if expression.source.trim().is_empty() {
         causes.push(path.required(required));
-    } else if let Err(why) = &expression.program {
-        causes.push(path.invalid(format_args!("{:?}", expression.source), why));
+    } else if let Err(error) = &expression.program {
+        causes.push(path.invalid(format_args!("{:?}", expression.source), error));
     }
 }

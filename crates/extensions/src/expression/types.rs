@@ -22,9 +22,10 @@ pub(super) fn variables() -> Type {
 
 /// The type of `request`.
 pub(super) fn request() -> Type {
-    let three = |name, last| object(name, [("group", Type::String), ("version", Type::String), (last, Type::String)]);
-    let kind = || three("kubernetes.GroupVersionKind", "kind");
-    let resource = || three("kubernetes.GroupVersionResource", "resource");
+    let group_version_and =
+        |name, last| object(name, [("group", Type::String), ("version", Type::String), (last, Type::String)]);
+    let kind = || group_version_and("kubernetes.GroupVersionKind", "kind");
+    let resource = || group_version_and("kubernetes.GroupVersionResource", "resource");
     let user = [
         ("username", Type::String),
         ("uid", Type::String),

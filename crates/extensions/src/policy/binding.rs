@@ -42,26 +42,26 @@ impl Binding {
     pub fn parse(binding: &Value) -> Self {
         let spec = &binding["spec"];
         let actions = list(spec, "validationActions");
-        let acts = |name: &str| actions.iter().any(|action| action == name);
-        let given = |name: &str| spec.get(name).filter(|value| value.is_object());
+        let has_action = |name: &str| actions.iter().any(|action| action == name);
+        let object_field = |name: &str| spec.get(name).filter(|value| value.is_object());
         Self {
             name: text(binding, "metadata.name").to_owned(),
             policy: text(spec, "policyName").to_owned(),
-            matches: given("matchResources").map(|matches| MatchResources::parse(matches, "resourceRules")),
-            denies: acts("Deny"),
-            warns: acts("Warn"),
-            audits: acts("Audit"),
-            param_ref: given("paramRef").map(ParamRef::parse),
+            matches: object_field("matchResources").map(|matches| MatchResources::parse(matches, "resourceRules")),
+            denies: has_action("Deny"),
+            warns: has_action("Warn"),
+            audits: has_action("Audit"),
+            param_ref: object_field("paramRef").map(ParamRef::parse),
         }
     }
 }
 
 impl ParamRef {
     fn parse(reference: &Value) -> Self {
-        let word = |name: &str| Some(text(reference, name).to_owned()).filter(|word| !word.is_empty());
+        let non_empty = |name: &str| Some(text(reference, name).to_owned()).filter(|non_empty| !non_empty.is_empty());
         Self {
-            name: word("name"),
-            namespace: word("namespace"),
+            name: non_empty("name"),
+            namespace: non_empty("namespace"),
             selector: Selector::from_object(reference.get("selector")).unwrap_or(Selector::Nothing),
             deny_if_not_found: reference["parameterNotFoundAction"] == "Deny",
         }

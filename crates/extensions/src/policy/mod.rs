@@ -41,8 +41,8 @@ impl Policy {
     /// Compiles a policy's spec. Also returns the environment of its other expressions.
     fn compile(name: &str, spec: &Value) -> (Self, Environment) {
         let parameters = spec.get("paramKind").filter(|kind| kind.is_object());
-        let known = environment(&Type::Dyn, parameters.map(|_| &Type::Dyn));
-        let (variables, known) = compile_variables(list(spec, "variables"), known);
+        let env = environment(&Type::Dyn, parameters.map(|_| &Type::Dyn));
+        let (variables, env) = compile_variables(list(spec, "variables"), env);
         let policy = Self {
             name: name.to_owned(),
             matches: MatchResources::parse(&spec["matchConstraints"], "resourceRules"),
@@ -51,7 +51,7 @@ impl Policy {
             match_conditions: Conditions::parse(list(spec, "matchConditions"), parameters.is_some()),
             variables,
         };
-        (policy, known)
+        (policy, env)
     }
 
     /// Returns true if the policy has match conditions.
@@ -63,7 +63,7 @@ impl Policy {
     ///
     /// # Errors
     /// If one cannot be evaluated and none is false.
-    pub fn meets_conditions<'a>(&'a self, facts: Facts<'a>) -> Result<bool, String> {
-        self.match_conditions.hold(&facts.with_variables(&self.variables))
+    pub fn meets_conditions<'a>(&'a self, inputs: Facts<'a>) -> Result<bool, String> {
+        self.match_conditions.hold(&inputs.with_variables(&self.variables))
     }
 }

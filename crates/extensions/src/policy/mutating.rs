@@ -41,14 +41,14 @@ impl MutatingPolicy {
 
     /// Compiles the spec of the policy with this name.
     pub(super) fn compile(name: &str, spec: &JsonValue) -> Self {
-        let (policy, known) = Policy::compile(name, spec);
-        let known = known.with_patch_types();
+        let (policy, env) = Policy::compile(name, spec);
+        let env = env.with_patch_types();
         let mutation = |mutation: &JsonValue| {
             let is_json_patch = mutation["patchType"] == "JSONPatch";
-            let (field, wanted) =
+            let (field, result_types) =
                 if is_json_patch { ("jsonPatch", JSON_PATCH) } else { ("applyConfiguration", CONFIGURATION) };
             let source = mutation.get(field).map(|patch| text(patch, "expression")).unwrap_or_default();
-            Mutation { is_json_patch, expression: Expression::compile(source, &known, wanted) }
+            Mutation { is_json_patch, expression: Expression::compile(source, &env, result_types) }
         };
         let mutations = list(spec, "mutations").iter().map(mutation).collect();
         Self { policy, mutations, reinvoke_if_needed: spec["reinvocationPolicy"] == "IfNeeded" }
@@ -58,10 +58,10 @@ impl MutatingPolicy {
     ///
     /// # Errors
     /// If the expression cannot be evaluated, exceeds the cost limit, or does not return a patch.
-    pub fn evaluate<'a>(&'a self, mutation: &'a Mutation, facts: Facts<'a>) -> Result<Patch, String> {
-        let facts = facts.with_variables(&self.policy.variables);
-        facts.set_budget(POLICY_COST_BUDGET);
-        let value = facts.evaluate(&mutation.expression)??;
+    pub fn evaluate<'a>(&'a self, mutation: &'a Mutation, inputs: Facts<'a>) -> Result<Patch, String> {
+        let inputs = inputs.with_variables(&self.policy.variables);
+        inputs.set_budget(POLICY_COST_BUDGET);
+        let value = inputs.evaluate(&mutation.expression)??;
         if mutation.is_json_patch { operations(&value) } else { configuration(&value) }
     }
 }
@@ -97,8 +97,8 @@ mod tests {
     use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
     use serde_json::json;
 
-    struct Nothing;
-    impl Authorizer for Nothing {
+    struct DenyAll;
+    impl Authorizer for DenyAll {
         fn check(&self, _: &AccessAttributes, _: &str) -> Decision {
             Decision::default()
         }
@@ -110,16 +110,16 @@ mod tests {
             "variables": [{"name": "twice", "expression": "object.spec.replicas * 2"}],
             "mutations": [{"patchType": patch_type, field: {"expression": expression}}]}}));
         let (object, null) = (json!({"spec": {"replicas": 2, "selector": {"a": "b"}}}), JsonValue::Null);
-        let question = AccessAttributes::default();
-        policy.evaluate(&policy.mutations[0], Facts::new([&object, &null, &null, &null, &null], &Nothing, &question))
+        let attributes = AccessAttributes::default();
+        policy.evaluate(&policy.mutations[0], Facts::new([&object, &null, &null, &null, &null], &DenyAll, &attributes))
     }
 
     #[test]
-    fn expressions_make_configurations_and_operations() {
-        let made = evaluate("ApplyConfiguration", "Object{spec: Object.spec{replicas: variables.twice}}");
-        assert_eq!(made, Ok(Patch::Configuration(json!({"spec": {"replicas": 4}}))));
-        let made = evaluate("JSONPatch", "[JSONPatch{op: 'add', path: '/a', value: object.spec.selector}]");
-        assert_eq!(made, Ok(Patch::Operations(json!([{"op": "add", "path": "/a", "value": {"a": "b"}}]))));
+    fn expressions_return_apply_configurations_or_json_patches() {
+        let patch = evaluate("ApplyConfiguration", "Object{spec: Object.spec{replicas: variables.twice}}");
+        assert_eq!(patch, Ok(Patch::Configuration(json!({"spec": {"replicas": 4}}))));
+        let patch = evaluate("JSONPatch", "[JSONPatch{op: 'add', path: '/a', value: object.spec.selector}]");
+        assert_eq!(patch, Ok(Patch::Operations(json!([{"op": "add", "path": "/a", "value": {"a": "b"}}]))));
     }
 
     #[test]
@@ -132,8 +132,8 @@ mod tests {
             ("JSONPatch", "[JSONPatch{value: Object.a{b: Object.b{}}}]", "type mismatch: unexpected type name"),
         ];
         for (patch_type, expression, expected) in cases {
-            let why = evaluate(patch_type, expression).expect_err(expression);
-            assert!(why.starts_with(expected), "{why}");
+            let error = evaluate(patch_type, expression).expect_err(expression);
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

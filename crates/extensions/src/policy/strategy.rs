@@ -16,7 +16,7 @@ use std::collections::HashSet;
 /// Maximum number of audit annotations of a policy.
 const MAX_ANNOTATIONS: usize = 20;
 /// Maximum length of the expression of an audit annotation's value, in bytes.
-const LONGEST_VALUE_EXPRESSION: usize = 5 * 1024;
+const MAX_VALUE_EXPRESSION_LEN: usize = 5 * 1024;
 
 /// The kinds with their strategies.
 pub const POLICY_STRATEGIES: [(&str, &str, &dyn Strategy); 4] = [
@@ -42,7 +42,7 @@ struct BindingStrategy {
 }
 
 /// Sets the defaults of the criteria that select requests.
-fn default_matches(matches: &mut Value) {
+fn set_match_defaults(matches: &mut Value) {
     tree::set_default(matches, "matchPolicy", "Equivalent");
     tree::set_if_absent(matches, "namespaceSelector", json!({}));
     tree::set_if_absent(matches, "objectSelector", json!({}));
@@ -59,7 +59,7 @@ impl Strategy for PolicyStrategy {
         if let Some(spec) = obj.get_mut("spec") {
             tree::set_default(spec, "failurePolicy", "Fail");
             if let Some(matches) = spec.get_mut("matchConstraints") {
-                default_matches(matches);
+                set_match_defaults(matches);
             }
         }
     }
@@ -77,7 +77,7 @@ impl Strategy for PolicyStrategy {
 impl Strategy for BindingStrategy {
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(matches) = tree::at_mut(obj, "spec.matchResources") {
-            default_matches(matches);
+            set_match_defaults(matches);
         }
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, causes: &mut Causes) {
@@ -141,33 +141,33 @@ fn check_mutating_policy(name: &str, spec: &Value) -> Vec<Cause> {
     check_operations(&spec["matchConstraints"], &path.field("matchConstraints"), &mut causes);
     let policy = MutatingPolicy::compile(name, spec);
     check_variables(list(spec, "variables"), &policy.policy, &path.field("variables"), &mut causes);
-    let (mutations, at) = (list(spec, "mutations"), path.field("mutations"));
+    let (mutations, mutations_path) = (list(spec, "mutations"), path.field("mutations"));
     if mutations.is_empty() {
-        causes.push(at.required("mutations must contain at least one item"));
+        causes.push(mutations_path.required("mutations must contain at least one item"));
     }
     for (index, (mutation, compiled)) in mutations.iter().zip(&policy.mutations).enumerate() {
-        check_mutation(mutation, compiled, &at.index(index), &mut causes);
+        check_mutation(mutation, compiled, &mutations_path.index(index), &mut causes);
     }
     check_choice(spec, "reinvocationPolicy", &["IfNeeded", "Never"], &path, &mut causes);
     causes
 }
 
 fn check_mutation(mutation: &Value, compiled: &Mutation, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let (wanted, other) = match text(mutation, "patchType") {
+    let (required_field, forbidden_field) = match text(mutation, "patchType") {
         "JSONPatch" => ("jsonPatch", "applyConfiguration"),
         "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
         _ => return check_choice(mutation, "patchType", &["ApplyConfiguration", "JSONPatch"], path, causes),
     };
     let has = |field: &str| mutation.get(field).is_some_and(Value::is_object);
     let patch_type = text(mutation, "patchType");
-    if has(wanted) {
-        check_expression(&compiled.expression, &path.field(wanted).field("expression"), "", causes);
+    if has(required_field) {
+        check_expression(&compiled.expression, &path.field(required_field).field("expression"), "", causes);
     } else {
-        causes.push(path.field(wanted).required(&format!("must be specified when patchType is {patch_type}")));
+        causes.push(path.field(required_field).required(&format!("must be specified when patchType is {patch_type}")));
     }
-    if has(other) {
+    if has(forbidden_field) {
         let message = format!("must not be specified when patchType is {patch_type}");
-        causes.push(path.field(other).invalid(format_args!("\"{{{other}}}\""), message));
+        causes.push(path.field(forbidden_field).invalid(format_args!("\"{{{forbidden_field}}}\""), message));
     }
 }
 
@@ -201,11 +201,11 @@ fn check_validations(validations: &[Value], policy: &ValidatingPolicy, path: &Pa
         if let Some(message) = &compiled.message_expression {
             check_expression(message, &path.field("messageExpression"), "must be non-empty if specified", causes);
         }
-        let (message, at) = (text(validation, "message"), path.field("message"));
+        let (message, message_path) = (text(validation, "message"), path.field("message"));
         if !message.is_empty() && message.trim().is_empty() {
-            causes.push(at.invalid(format_args!("{message:?}"), "message must be non-empty if specified"));
+            causes.push(message_path.invalid(format_args!("{message:?}"), "message must be non-empty if specified"));
         } else if message.trim().contains(['\n', '\r']) {
-            causes.push(at.invalid(format_args!("{message:?}"), "message must not contain line breaks"));
+            causes.push(message_path.invalid(format_args!("{message:?}"), "message must not contain line breaks"));
         }
         let reason = text(validation, "reason");
         if !reason.is_empty() && !allowed.contains(&reason) {
@@ -220,21 +220,21 @@ fn check_annotations(name: &str, policy: &ValidatingPolicy, path: &Path<'_>, cau
         let message = format!("must not have more than {MAX_ANNOTATIONS} auditAnnotations");
         causes.push(path.invalid_only(message));
     }
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for (index, (key, value)) in policy.audit_annotations.iter().enumerate() {
         let path = path.index(index);
-        let (at, shown) = (path.field("key"), format!("{key:?}"));
+        let (field_path, quoted_key) = (path.field("key"), format!("{key:?}"));
         let problems = names::qualified_name(&format!("{name}/{key}")).into_iter();
-        causes.extend(problems.map(|problem| at.invalid(&shown, problem)));
-        if !known.insert(key) {
-            causes.push(at.duplicate(&shown));
+        causes.extend(problems.map(|problem| field_path.invalid(&quoted_key, problem)));
+        if !seen.insert(key) {
+            causes.push(field_path.duplicate(&quoted_key));
         }
-        let at = path.field("valueExpression");
-        if value.source.trim().len() > LONGEST_VALUE_EXPRESSION {
-            let message = format!("must not exceed {LONGEST_VALUE_EXPRESSION} bytes in length");
-            causes.push(at.required(&message));
+        let field_path = path.field("valueExpression");
+        if value.source.trim().len() > MAX_VALUE_EXPRESSION_LEN {
+            let message = format!("must not exceed {MAX_VALUE_EXPRESSION_LEN} bytes in length");
+            causes.push(field_path.required(&message));
         } else {
-            check_expression(value, &at, "valueExpression is not specified", causes);
+            check_expression(value, &field_path, "valueExpression is not specified", causes);
         }
     }
 }
@@ -249,11 +249,13 @@ fn check_mutating_binding(spec: &Value) -> Vec<Cause> {
 
 /// Validates the common parts of all bindings.
 fn check_binding(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let (name, at) = (text(spec, "policyName"), path.field("policyName"));
+    let (name, name_path) = (text(spec, "policyName"), path.field("policyName"));
     if name.is_empty() {
-        causes.push(at.required(""));
+        causes.push(name_path.required(""));
     } else {
-        causes.extend(names::subdomain(name).into_iter().map(|why| at.invalid(format_args!("{name:?}"), why)));
+        causes.extend(
+            names::subdomain(name).into_iter().map(|problem| name_path.invalid(format_args!("{name:?}"), problem)),
+        );
     }
     if let Some(reference) = spec.get("paramRef").filter(|reference| reference.is_object()) {
         check_parameters(reference, &path.field("paramRef"), causes);
@@ -275,22 +277,22 @@ fn check_validating_binding(spec: &Value) -> Vec<Cause> {
     let path = Path::ROOT.field("spec");
     check_binding(spec, &path, &mut causes);
     let actions = list(spec, "validationActions");
-    let at = path.field("validationActions");
+    let actions_path = path.field("validationActions");
     if actions.is_empty() {
-        causes.push(at.required(""));
+        causes.push(actions_path.required(""));
     }
-    let known = ["Audit", "Deny", "Warn"];
+    let supported = ["Audit", "Deny", "Warn"];
     for (index, action) in actions.iter().filter_map(Value::as_str).enumerate() {
-        if !known.contains(&action) {
-            let known = known.map(|action| format!("{action:?}"));
-            causes.push(at.index(index).unsupported(format_args!("{action:?}"), &known));
+        if !supported.contains(&action) {
+            let supported = supported.map(|action| format!("{action:?}"));
+            causes.push(actions_path.index(index).unsupported(format_args!("{action:?}"), &supported));
         }
     }
     let has = |name: &str| actions.iter().any(|action| action == name);
     if has("Deny") && has("Warn") {
         let message = "must not contain both Deny and Warn (repeating the same validation failure information in the \
                        API response and headers serves no purpose)";
-        causes.push(at.invalid(Value::from(actions), message));
+        causes.push(actions_path.invalid(Value::from(actions), message));
     }
     causes
 }
@@ -304,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn missing_fields_and_conflicting_actions_are_reported() {
         let good = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [{}]},
             "validations": [{"expression": "object.spec.replicas < 5"}]});
         assert_eq!(fields(check_validating_policy("p", &good)), Vec::<String>::new());
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_fields_are_reported() {
         let check = |field: &str, item: Value| {
             let mut spec = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [{}]}, "validations": [{"expression": "true"}]});
             spec[field] = json!([item]);
@@ -353,21 +355,21 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_change_is_not_checked_again() {
-        let wrong = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
+    fn existing_errors_do_not_block_updates() {
+        let invalid = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
         let def = kybern_api::kinds::find(GROUP, POLICY_STRATEGIES[0].1).expect("a row");
         let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut causes = Vec::new();
-        POLICY_STRATEGIES[0].2.validate(&context, &wrong, Some(&wrong), &mut causes);
+        POLICY_STRATEGIES[0].2.validate(&context, &invalid, Some(&invalid), &mut causes);
         assert_eq!(causes, []);
-        let mut more = wrong.clone();
-        more["spec"]["validations"] = json!([{"expression": "nothing"}, {"expression": "none"}]);
-        POLICY_STRATEGIES[0].2.validate(&context, &more, Some(&wrong), &mut causes);
+        let mut updated = invalid.clone();
+        updated["spec"]["validations"] = json!([{"expression": "nothing"}, {"expression": "none"}]);
+        POLICY_STRATEGIES[0].2.validate(&context, &updated, Some(&invalid), &mut causes);
         assert_eq!(fields(causes), ["spec.validations[1].expression"]);
     }
 
     #[test]
-    fn mutations_fit_their_patch_type() {
+    fn mutations_must_match_their_patch_type() {
         let check = |field: &str, value: Value| {
             let expression = json!({"expression": "Object{}"});
             let mut spec = json!({"failurePolicy": "Fail", "reinvocationPolicy": "Never",

@@ -55,8 +55,8 @@ pub fn type_check(policy: &Value, kinds: &[&KindDef]) -> Vec<ExpressionWarning> 
 
 fn find<'k>(kinds: &[&'k KindDef], api_version: &str, kind: &str) -> Option<(&'k KindDef, &'k ServedVersion)> {
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
-    let rows = kinds.iter().copied().filter(|def| def.kind == kind && def.group == group);
-    rows.flat_map(|def| def.served.iter().map(move |served| (def, served)))
+    let defs = kinds.iter().copied().filter(|def| def.kind == kind && def.group == group);
+    defs.flat_map(|def| def.served.iter().map(move |served| (def, served)))
         .find(|(_, served)| served.version == version)
 }
 
@@ -69,17 +69,17 @@ fn named_kinds<'k>(spec: &Value, kinds: &[&'k KindDef]) -> Vec<(&'k KindDef, &'k
             !["apiGroups", "apiVersions"].iter().any(|field| list(rule, field).iter().any(|name| name == "*"))
         })
         .collect();
-    let names = |def: &KindDef, served: &ServedVersion| {
+    let is_selected = |def: &KindDef, served: &ServedVersion| {
         rules.iter().any(|rule| {
             let has = |field, name: &str| list(rule, field).iter().any(|item| item == name);
             has("resources", &def.plural) && has("apiGroups", &def.group) && has("apiVersions", &served.version)
         })
     };
     let all = kinds.iter().copied().flat_map(|def| def.served.iter().map(move |served| (def, served)));
-    let mut named: Vec<_> = all.filter(|(def, served)| names(def, served)).collect();
-    named.sort_by_key(|(def, served)| (&def.group, &served.version, &def.kind));
-    named.truncate(MAX_KINDS);
-    named
+    let mut selected: Vec<_> = all.filter(|(def, served)| is_selected(def, served)).collect();
+    selected.sort_by_key(|(def, served)| (&def.group, &served.version, &def.kind));
+    selected.truncate(MAX_KINDS);
+    selected
 }
 
 #[cfg(test)]
@@ -90,7 +90,7 @@ mod tests {
     use std::sync::Arc;
 
     /// Deployments, Pods and a custom resource.
-    fn known() -> Vec<Arc<KindDef>> {
+    fn test_kinds() -> Vec<Arc<KindDef>> {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
             "size": {"type": "integer"}, "port": {"x-kubernetes-int-or-string": true}}}}});
         let definition = json!({"spec": {"group": "example.com", "names": {"plural": "foos", "kind": "Foo"},
@@ -107,21 +107,21 @@ mod tests {
             json!({"apiGroups": [group], "apiVersions": ["v1"], "resources": [resource], "operations": ["*"]})
         });
         spec["matchConstraints"] = json!({"resourceRules": rules.collect::<Vec<_>>()});
-        let known = known();
-        let known: Vec<&KindDef> = known.iter().map(Arc::as_ref).collect();
-        let warnings = type_check(&json!({"spec": spec}), &known);
+        let kinds = test_kinds();
+        let kinds: Vec<&KindDef> = kinds.iter().map(Arc::as_ref).collect();
+        let warnings = type_check(&json!({"spec": spec}), &kinds);
         warnings.into_iter().map(|warning| (warning.field_ref, warning.warning)).collect()
     }
 
     #[test]
-    fn errors_name_the_kinds_that_they_are_about() {
+    fn warnings_name_the_affected_kinds() {
         let validations = json!([{"expression": "object.spec.replicas > 1", "messageExpression": "'a' + object.kind"}]);
         let found = check(&[("", "pods"), ("apps", "deployments")], json!({"validations": validations}));
         let expected = "/v1, Kind=Pod: ERROR: <input>:1:12: undefined field 'replicas'\n | object.spec.replicas > 1\n | \
                         ...........^\n";
         assert_eq!(found, [("spec.validations[0].expression".into(), expected.into())]);
-        let wrong = json!({"validations": [{"expression": "object.spec.replicas > '1'"}]});
-        let found = check(&[("apps", "deployments")], wrong);
+        let invalid = json!({"validations": [{"expression": "object.spec.replicas > '1'"}]});
+        let found = check(&[("apps", "deployments")], invalid);
         assert!(found[0].1.contains("found no matching overload for '_>_' applied to '(int, string)'"), "{found:?}");
     }
 
@@ -151,10 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_name_no_kinds() {
-        let wrong = || json!({"validations": [{"expression": "object.none == 1"}]});
-        assert_eq!(check(&[("*", "pods"), ("", "*"), ("", "pods/*")], wrong()), []);
-        assert_eq!(check(&[("", "pods")], wrong()).len(), 1);
+    fn wildcard_rules_are_not_type_checked() {
+        let invalid = || json!({"validations": [{"expression": "object.none == 1"}]});
+        assert_eq!(check(&[("*", "pods"), ("", "*"), ("", "pods/*")], invalid()), []);
+        assert_eq!(check(&[("", "pods")], invalid()).len(), 1);
     }
 
     #[test]

@@ -55,8 +55,8 @@ pub struct PolicyDecision {
 
 impl PolicyDecision {
     /// Returns the decision of a policy that cannot be evaluated.
-    pub fn failed(why: String) -> Self {
-        Self { violations: vec![Violation { index: 0, message: why, reason: INVALID.into() }], ..Self::default() }
+    pub fn failed(error: String) -> Self {
+        Self { violations: vec![Violation { index: 0, message: error, reason: INVALID.into() }], ..Self::default() }
     }
 }
 
@@ -68,19 +68,19 @@ impl ValidatingPolicy {
 
     /// Compiles the spec of the policy with this name.
     pub(super) fn compile(name: &str, spec: &JsonValue) -> Self {
-        let (policy, known) = Policy::compile(name, spec);
+        let (policy, env) = Policy::compile(name, spec);
         // Message expressions cannot use the authorizer.
-        let known_to_messages = known.clone().without("authorizer").without("authorizer.requestResource");
+        let message_env = env.clone().without("authorizer").without("authorizer.requestResource");
         let validation = |validation: &JsonValue| Validation {
-            expression: Expression::compile(text(validation, "expression"), &known, BOOL),
+            expression: Expression::compile(text(validation, "expression"), &env, BOOL),
             message: text(validation, "message").trim().to_owned(),
             message_expression: Some(text(validation, "messageExpression"))
                 .filter(|message| !message.is_empty())
-                .map(|message| Expression::compile(message, &known_to_messages, STRING)),
+                .map(|message| Expression::compile(message, &message_env, STRING)),
             reason: Some(text(validation, "reason")).filter(|reason| !reason.is_empty()).unwrap_or(INVALID).to_owned(),
         };
         let annotation = |annotation: &JsonValue| {
-            let value = Expression::compile(text(annotation, "valueExpression"), &known, STRING_OR_NULL);
+            let value = Expression::compile(text(annotation, "valueExpression"), &env, STRING_OR_NULL);
             (text(annotation, "key").to_owned(), value)
         };
         Self {
@@ -94,45 +94,45 @@ impl ValidatingPolicy {
     ///
     /// # Errors
     /// If a match condition cannot be evaluated and none is false, or if the expressions exceed the cost limit.
-    pub fn evaluate<'a>(&'a self, facts: Facts<'a>) -> Result<PolicyDecision, String> {
-        let facts = facts.with_variables(&self.policy.variables);
-        let mut verdict = PolicyDecision::default();
-        if !self.policy.match_conditions.hold(&facts)? {
-            return Ok(verdict);
+    pub fn evaluate<'a>(&'a self, inputs: Facts<'a>) -> Result<PolicyDecision, String> {
+        let inputs = inputs.with_variables(&self.policy.variables);
+        let mut decision = PolicyDecision::default();
+        if !self.policy.match_conditions.hold(&inputs)? {
+            return Ok(decision);
         }
-        facts.set_budget(POLICY_COST_BUDGET);
+        inputs.set_budget(POLICY_COST_BUDGET);
         for (index, validation) in self.validations.iter().enumerate() {
-            let (message, reason) = match facts.evaluate(&validation.expression)? {
+            let (message, reason) = match inputs.evaluate(&validation.expression)? {
                 Ok(Value::Bool(true)) => continue,
-                Ok(_) => (validation.message(&facts)?, validation.reason.clone()),
+                Ok(_) => (validation.message(&inputs)?, validation.reason.clone()),
                 Err(_) if self.policy.ignores_failure => continue,
-                Err(why) => (why, INVALID.to_owned()),
+                Err(error) => (error, INVALID.to_owned()),
             };
-            verdict.violations.push(Violation { index, message, reason });
+            decision.violations.push(Violation { index, message, reason });
         }
-        facts.set_budget(POLICY_COST_BUDGET);
+        inputs.set_budget(POLICY_COST_BUDGET);
         for (key, expression) in &self.audit_annotations {
-            match facts.evaluate(expression)? {
+            match inputs.evaluate(expression)? {
                 Ok(Value::String(value)) => {
                     let value = value.trim();
                     let end = value.floor_char_boundary(MAX_ANNOTATION_LEN);
-                    verdict.audit_annotations.push((key.clone(), value[..end].to_owned()));
+                    decision.audit_annotations.push((key.clone(), value[..end].to_owned()));
                 }
                 // Null means no annotation.
                 Ok(_) => {}
                 Err(_) if self.policy.ignores_failure => {}
-                Err(why) => verdict.annotation_errors.push(why),
+                Err(error) => decision.annotation_errors.push(error),
             }
         }
-        Ok(verdict)
+        Ok(decision)
     }
 }
 
 impl Validation {
     /// Returns the message of a failed validation.
-    fn message<'a>(&'a self, facts: &Facts<'a>) -> Result<String, String> {
+    fn message<'a>(&'a self, inputs: &Facts<'a>) -> Result<String, String> {
         let computed: Option<Evaluated<'a>> =
-            self.message_expression.as_ref().map(|expression| facts.evaluate(expression)).transpose()?;
+            self.message_expression.as_ref().map(|expression| inputs.evaluate(expression)).transpose()?;
         if let Some(Ok(Value::String(text))) = &computed
             && let Some(text) = usable_message(text)
         {
@@ -151,8 +151,8 @@ mod tests {
     use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
     use serde_json::json;
 
-    struct Nothing;
-    impl Authorizer for Nothing {
+    struct DenyAll;
+    impl Authorizer for DenyAll {
         fn check(&self, _: &AccessAttributes, _: &str) -> Decision {
             Decision::default()
         }
@@ -162,10 +162,10 @@ mod tests {
         let policy = ValidatingPolicy::parse(&json!({"metadata": {"name": "p"}, "spec": spec}));
         let (object, null) = (json!({"spec": {"replicas": replicas}}), JsonValue::Null);
         let namespace = json!({"metadata": {"name": "n"}});
-        let question = AccessAttributes::default();
-        let facts = Facts::new([&object, &null, &null, &null, &namespace], &Nothing, &question);
-        let verdict = policy.evaluate(facts).expect("conditions");
-        verdict.violations.into_iter().map(|violation| violation.message).collect()
+        let attributes = AccessAttributes::default();
+        let inputs = Facts::new([&object, &null, &null, &null, &namespace], &DenyAll, &attributes);
+        let decision = policy.evaluate(inputs).expect("conditions");
+        decision.violations.into_iter().map(|violation| violation.message).collect()
     }
 
     #[test]
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_may_be_computed_and_errors_count() {
+    fn message_expressions_and_errors_become_violations() {
         let spec = json!({"validations": [
             {"expression": "object.spec.replicas > 1", "messageExpression": "'too few: ' + string(object.spec.replicas)"},
             {"expression": "object.none == 1"},

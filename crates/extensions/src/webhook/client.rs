@@ -9,8 +9,8 @@ use std::collections::HashSet;
 
 /// Validates the client configuration of a webhook, which must have either a URL or a Service.
 pub(crate) fn check_client(config: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let given = |name: &str| config.get(name).filter(|value| !value.is_null());
-    match (given("url"), given("service")) {
+    let non_null = |name: &str| config.get(name).filter(|value| !value.is_null());
+    match (non_null("url"), non_null("service")) {
         (Some(url), None) => check_url(url.as_str().unwrap_or_default(), &path.field("url"), causes),
         (None, Some(service)) => check_service(service, &path.field("service"), causes),
         _ => causes.push(path.required("exactly one of url or service is required")),
@@ -32,7 +32,7 @@ fn check_url(url: &str, path: &Path<'_>, causes: &mut Vec<Cause>) {
         (!query.is_empty(), query, "query parameters are not permitted in the URL"),
     ];
     let problems = problems.into_iter().filter(|(is_wrong, ..)| *is_wrong);
-    causes.extend(problems.map(|(_, part, why)| path.invalid(format_args!("{part:?}"), why)));
+    causes.extend(problems.map(|(_, part, message)| path.invalid(format_args!("{part:?}"), message)));
 }
 
 fn check_service(service: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
@@ -43,25 +43,25 @@ fn check_service(service: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     }
     if let Some(port) = service.get("port").and_then(Value::as_i64) {
         let problems = names::port_number(port).into_iter();
-        let at = path.field("port");
-        causes.extend(problems.map(|problem| at.invalid(port, format_args!("port is not valid: {problem}"))));
+        let field_path = path.field("port");
+        causes.extend(problems.map(|problem| field_path.invalid(port, format_args!("port is not valid: {problem}"))));
     }
     let url_path = text(service, "path");
     if url_path.is_empty() || url_path == "/" {
         return;
     }
-    let shown = format!("{url_path:?}");
-    let at = path.field("path");
-    let Some(steps) = url_path.strip_prefix('/') else {
-        return causes.push(at.invalid(shown, "must start with a '/'"));
+    let quoted = format!("{url_path:?}");
+    let field_path = path.field("path");
+    let Some(segments) = url_path.strip_prefix('/') else {
+        return causes.push(field_path.invalid(quoted, "must start with a '/'"));
     };
-    for (index, step) in steps.strip_suffix('/').unwrap_or(steps).split('/').enumerate() {
-        if step.is_empty() {
-            causes.push(at.invalid(&shown, format_args!("segment[{index}] may not be empty")));
+    for (index, segment) in segments.strip_suffix('/').unwrap_or(segments).split('/').enumerate() {
+        if segment.is_empty() {
+            causes.push(field_path.invalid(&quoted, format_args!("segment[{index}] may not be empty")));
             continue;
         }
-        let problems = names::subdomain(step).into_iter();
-        causes.extend(problems.map(|problem| at.invalid(&shown, format_args!("segment[{index}]: {problem}"))));
+        let problems = names::subdomain(segment).into_iter();
+        causes.extend(problems.map(|problem| field_path.invalid(&quoted, format_args!("segment[{index}]: {problem}"))));
     }
 }
 
@@ -70,15 +70,15 @@ pub(crate) fn check_review_versions(versions: &[Value], required: &str, path: &P
     if versions.is_empty() {
         return causes.push(path.required(required));
     }
-    let mut known = HashSet::new();
+    let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {
-        let at = path.index(index);
-        if !known.insert(version.as_str()) {
-            causes.push(at.invalid(version, "duplicate version"));
+        let field_path = path.index(index);
+        if !seen.insert(version.as_str()) {
+            causes.push(field_path.invalid(version, "duplicate version"));
             continue;
         }
         let problems = names::label_1035(version.as_str().unwrap_or_default()).into_iter();
-        causes.extend(problems.map(|problem| at.invalid(version, problem)));
+        causes.extend(problems.map(|problem| field_path.invalid(version, problem)));
     }
     if !versions.iter().any(|version| version == "v1" || version == "v1beta1") {
         causes.push(path.invalid(Value::from(versions), "must include at least one of v1, v1beta1"));
@@ -97,9 +97,9 @@ mod tests {
             check_client(&config, &Path::ROOT.field("c"), &mut causes);
             causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect::<Vec<_>>().join("; ")
         };
-        let form = "desired format: https://host[/path]";
-        let scheme = format!("c.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; {form}");
-        let host = format!("c.url: Invalid value: \"\": host must be specified; {form}");
+        let format_hint = "desired format: https://host[/path]";
+        let scheme = format!("c.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; {format_hint}");
+        let host = format!("c.url: Invalid value: \"\": host must be specified; {format_hint}");
         let service = |path: &str| json!({"service": {"name": "s", "namespace": "n", "port": 443, "path": path}});
         let cases = [
             (json!({"url": "https://a.b:1/c"}), ""),

@@ -112,7 +112,7 @@ impl WebhookSpec {
 
 /// Returns the first review version of a webhook that the server supports.
 pub(crate) fn review_version(versions: &[Value]) -> Option<&'static str> {
-    versions.iter().find_map(|given| REVIEW_VERSIONS.into_iter().find(|known| given == known))
+    versions.iter().find_map(|version| REVIEW_VERSIONS.into_iter().find(|supported| version == supported))
 }
 
 fn client(hook: &Value) -> WebhookClientConfig {
@@ -135,7 +135,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_webhook_is_read_with_its_defaults() {
+    fn webhook_is_parsed_with_defaults() {
         let hook = parse_webhooks(&json!({"metadata": {"name": "c"}, "webhooks": [{"name": "a.b.c",
             "admissionReviewVersions": ["v9", "v1beta1", "v1"], "sideEffects": "None",
             "clientConfig": {"service": {"namespace": "n", "name": "s"}},

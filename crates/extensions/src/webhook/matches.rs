@@ -21,7 +21,7 @@ impl MatchResources {
     pub(crate) fn parse(matches: &Value, rules: &str) -> Self {
         let selector = |name: &str| match matches.get(name).filter(|selector| !selector.is_null()) {
             None => Selector::everything(),
-            given => Selector::from_object(given).unwrap_or(Selector::Nothing),
+            selector_json => Selector::from_object(selector_json).unwrap_or(Selector::Nothing),
         };
         let parse = |name: &str| list(matches, name).iter().map(Rule::parse).collect();
         Self {
@@ -39,13 +39,13 @@ impl MatchResources {
     }
 
     /// Returns true if a rule covers the request and none excludes it.
-    pub fn matches(&self, asked: &MatchAttributes<'_>) -> bool {
-        self.rules.iter().any(|rule| rule.matches(asked)) && !self.excludes(asked)
+    pub fn matches(&self, request: &MatchAttributes<'_>) -> bool {
+        self.rules.iter().any(|rule| rule.matches(request)) && !self.excludes(request)
     }
 
     /// Returns true if a rule excludes the request.
-    pub fn excludes(&self, asked: &MatchAttributes<'_>) -> bool {
-        self.excluded_rules.iter().any(|rule| rule.matches(asked))
+    pub fn excludes(&self, request: &MatchAttributes<'_>) -> bool {
+        self.excluded_rules.iter().any(|rule| rule.matches(request))
     }
 
     /// Returns true if the labels of the request's namespace match. `labels` is `None` for cluster-scoped objects.
@@ -60,8 +60,8 @@ impl MatchResources {
 
     /// Returns true if the new or the old object matches.
     pub fn matches_objects(&self, new: &Value, old: &Value) -> bool {
-        let fits =
+        let is_selected =
             |object: &Value| object.get("metadata").is_some_and(|meta| self.object_selector.matches(&meta["labels"]));
-        self.object_selector.is_everything() || fits(new) || fits(old)
+        self.object_selector.is_everything() || is_selected(new) || is_selected(old)
     }
 }

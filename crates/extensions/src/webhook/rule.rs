@@ -50,26 +50,29 @@ impl Rule {
     }
 
     /// Returns true if the rule covers a request.
-    pub fn matches(&self, asked: &MatchAttributes<'_>) -> bool {
+    pub fn matches(&self, request: &MatchAttributes<'_>) -> bool {
         let has = |list: &[String], value: &str| list.iter().any(|item| item == "*" || item == value);
         let scope = match self.scope.as_str() {
-            "Cluster" => !asked.def.namespaced(),
-            "Namespaced" => asked.def.namespaced(),
+            "Cluster" => !request.def.namespaced(),
+            "Namespaced" => request.def.namespaced(),
             _ => true,
         };
         scope
-            && (self.names.is_empty() || self.names.iter().any(|name| name == asked.name))
-            && has(&self.operations, asked.operation)
-            && has(&self.groups, &asked.def.group)
-            && has(&self.versions, asked.version)
-            && self.resources.iter().any(|resource| matches_resource(resource, &asked.def.plural, asked.subresource))
+            && (self.names.is_empty() || self.names.iter().any(|name| name == request.name))
+            && has(&self.operations, request.operation)
+            && has(&self.groups, &request.def.group)
+            && has(&self.versions, request.version)
+            && self
+                .resources
+                .iter()
+                .any(|resource| matches_resource(resource, &request.def.plural, request.subresource))
     }
 }
 
-/// Returns true if `named`, such as `pods/*`, covers a resource or its subresource.
-fn matches_resource(named: &str, plural: &str, subresource: &str) -> bool {
-    let (resource, part) = named.split_once('/').unwrap_or((named, ""));
-    (resource == "*" || resource == plural) && (part == subresource || part == "*")
+/// Returns true if `pattern`, such as `pods/*`, covers a resource or its subresource.
+fn matches_resource(pattern: &str, plural: &str, subresource: &str) -> bool {
+    let (resource, subresource_pattern) = pattern.split_once('/').unwrap_or((pattern, ""));
+    (resource == "*" || resource == plural) && (subresource_pattern == subresource || subresource_pattern == "*")
 }
 
 #[cfg(test)]
@@ -78,13 +81,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn rules_cover_what_they_name() {
+    fn rules_match_resources_subresources_scopes_and_operations() {
         let rule = |resources: Value, scope: &str| {
             Rule::parse(&json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"],
                 "resources": resources, "scope": scope}))
         };
         let def = kybern_api::kinds::find("", "pods").expect("pods");
-        let asked = |subresource| MatchAttributes { operation: "CREATE", def, version: "v1", subresource, name: "a" };
+        let request = |subresource| MatchAttributes { operation: "CREATE", def, version: "v1", subresource, name: "a" };
         let cases = [
             ("pods", "", true),
             ("pods", "status", false),
@@ -97,9 +100,13 @@ mod tests {
             ("services", "", false),
         ];
         for (resource, subresource, expected) in cases {
-            assert_eq!(rule(json!([resource]), "*").matches(&asked(subresource)), expected, "{resource} {subresource}");
+            assert_eq!(
+                rule(json!([resource]), "*").matches(&request(subresource)),
+                expected,
+                "{resource} {subresource}"
+            );
         }
-        assert!(!rule(json!(["pods"]), "Cluster").matches(&asked("")));
-        assert!(!rule(json!(["pods"]), "*").matches(&MatchAttributes { operation: "DELETE", ..asked("") }));
+        assert!(!rule(json!(["pods"]), "Cluster").matches(&request("")));
+        assert!(!rule(json!(["pods"]), "*").matches(&MatchAttributes { operation: "DELETE", ..request("") }));
     }
 }

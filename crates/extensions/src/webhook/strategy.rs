@@ -54,12 +54,12 @@ impl Strategy for ConfigurationStrategy {
 
 fn check(webhooks: &Value) -> Vec<Cause> {
     let mut causes = Vec::new();
-    let all = Path::ROOT.field("webhooks");
-    let mut known = HashSet::new();
+    let webhooks_path = Path::ROOT.field("webhooks");
+    let mut seen = HashSet::new();
     for (index, hook) in webhooks.as_array().into_iter().flatten().enumerate() {
-        let path = all.index(index);
+        let path = webhooks_path.index(index);
         let name = text(hook, "name");
-        if !name.is_empty() && !known.insert(name) {
+        if !name.is_empty() && !seen.insert(name) {
             causes.push(path.field("name").duplicate(format_args!("{name:?}")));
         }
         check_webhook(hook, &path, &mut causes);
@@ -69,14 +69,15 @@ fn check(webhooks: &Value) -> Vec<Cause> {
 
 fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let name = text(hook, "name");
-    let at = path.field("name");
+    let field_path = path.field("name");
     if name.is_empty() {
-        causes.push(at.required(""));
+        causes.push(field_path.required(""));
     } else if !names::subdomain(name).is_empty() {
-        causes.push(at.invalid(format_args!("{name:?}"), names::subdomain(name).join(",")));
+        causes.push(field_path.invalid(format_args!("{name:?}"), names::subdomain(name).join(",")));
     } else if name.split('.').count() < 3 {
         causes.push(
-            at.invalid(format_args!("{name:?}"), "should be a domain with at least three segments separated by dots"),
+            field_path
+                .invalid(format_args!("{name:?}"), "should be a domain with at least three segments separated by dots"),
         );
     }
     let versions = path.field("admissionReviewVersions");
@@ -104,24 +105,24 @@ fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
 fn check_rule(rule: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     for name in ["operations", "apiGroups", "apiVersions", "resources"] {
         let items = list(rule, name);
-        let at = path.field(name);
+        let field_path = path.field(name);
         if items.is_empty() {
-            causes.push(at.required(""));
+            causes.push(field_path.required(""));
         } else if items.len() > 1 && items.iter().any(|item| item == "*") && name != "resources" {
-            let what = match name {
+            let noun = match name {
                 "operations" => "operations",
                 "apiGroups" => "API groups",
                 _ => "API versions",
             };
-            let message = format!("if '*' is present, must not specify other {what}");
-            causes.push(at.invalid(Value::from(items), message));
+            let message = format!("if '*' is present, must not specify other {noun}");
+            causes.push(field_path.invalid(Value::from(items), message));
         }
     }
     for (index, operation) in list(rule, "operations").iter().filter_map(Value::as_str).enumerate() {
         if !OPERATIONS.contains(&operation) {
-            let supported = OPERATIONS.map(|known| format!("{known:?}"));
-            let at = path.field("operations");
-            causes.push(at.index(index).unsupported(format_args!("{operation:?}"), &supported));
+            let supported = OPERATIONS.map(|supported_operation| format!("{supported_operation:?}"));
+            let field_path = path.field("operations");
+            causes.push(field_path.index(index).unsupported(format_args!("{operation:?}"), &supported));
         }
     }
     let scope = text(rule, "scope");
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_fields_are_named() {
+    fn invalid_fields_are_reported() {
         let hook = |change: Value| {
             let mut hook = json!({"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"],
                 "clientConfig": {"service": {"name": "s", "namespace": "n"}},
