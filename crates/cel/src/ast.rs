@@ -1,9 +1,9 @@
-//! The parsed expression. Macros are already expanded; loops keep their kind, so that each has its own
-//! evaluation.
+//! The syntax tree of an expression. Macros are already expanded, but comprehensions keep their kind (`all`, `map`,
+//! ...) so that each kind can be evaluated directly.
 
 use std::sync::Arc;
 
-/// Identifies an expression of a tree; its source position and its type are stored under this id.
+/// Identifies a node of the syntax tree. The node's source position and type are stored under this ID.
 pub(crate) type ExprId = u32;
 
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ pub(crate) enum ExprKind {
     Literal(Literal),
     /// A variable, or the first part of a qualified name.
     Ident(Arc<str>),
-    /// `operand.field`; with `test` it is `has(operand.field)`.
+    /// `operand.field`, or `has(operand.field)` if `test` is true.
     Select {
         operand: Box<Expr>,
         field: Arc<str>,
@@ -35,7 +35,7 @@ pub(crate) enum ExprKind {
         fields: Vec<ObjectField>,
     },
     Comprehension(Box<Comprehension>),
-    /// `value` is computed once and named in `body`.
+    /// `cel.bind`: `value` is computed once and is available as `variable` in `body`.
     Bind {
         variable: Arc<str>,
         value: Box<Expr>,
@@ -45,7 +45,7 @@ pub(crate) enum ExprKind {
 }
 
 impl ExprKind {
-    /// Visits the expressions directly below.
+    /// Calls `visit` on each direct subexpression.
     pub fn for_each_child<'e>(&'e self, mut visit: impl FnMut(&'e Expr)) {
         match self {
             Self::Literal(_) | Self::Ident(_) => {}
@@ -77,7 +77,7 @@ pub(crate) enum Literal {
     Bytes(Arc<[u8]>),
 }
 
-/// An item of a list literal; an optional one is left out when it has no value.
+/// An item of a list literal. An optional item (`?x`) is omitted if it has no value.
 #[derive(Debug, Clone)]
 pub(crate) struct Element {
     pub value: Expr,
@@ -99,7 +99,7 @@ pub(crate) struct ObjectField {
     pub optional: bool,
 }
 
-/// `target.optMap(variable, body)`, or `optFlatMap` with `flat`.
+/// `target.optMap(variable, body)`, or `optFlatMap` if `flat` is true.
 #[derive(Debug, Clone)]
 pub(crate) struct OptionalMap {
     pub target: Expr,
@@ -113,13 +113,13 @@ pub(crate) struct OptionalMap {
 pub(crate) struct Comprehension {
     pub kind: ComprehensionKind,
     pub range: Expr,
-    /// The item or key; with a second variable the index or key.
+    /// The first loop variable: the item or key, or the index or key if there is a second variable.
     pub variable: Arc<str>,
-    /// The item or value.
+    /// The second loop variable: the list item or map value.
     pub second: Option<Arc<str>>,
-    /// The condition of all, exists, `exists_one` and filter; optional for the others.
+    /// The predicate. It is required for `all`, `exists`, `exists_one` and `filter`, and optional for the other macros.
     pub condition: Option<Expr>,
-    /// The result of map and the transformations for one item.
+    /// The expression that `map` and the `transform*` macros compute for each item.
     pub transform: Option<Expr>,
 }
 

@@ -1,4 +1,4 @@
-//! The type check: finds the type of each expression and the overloads of each call.
+//! The type checker: infers the type of each expression and resolves the overloads of each call.
 
 use crate::ast::{
     Comprehension, ComprehensionKind, Element, Entry, Expr, ExprId, ExprKind, Literal, ObjectField, OptionalMap,
@@ -11,24 +11,24 @@ use crate::types::{Bindings, FIRST_FRESH_VARIABLE, Type, more_general};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The meaning of a name or a call.
+/// The declaration that a name or a call resolves to.
 #[derive(Debug, Clone)]
 pub(crate) enum Resolved {
     /// A variable of the environment, by its index.
     Variable(usize),
-    /// A variable of a loop, by its index on the stack.
+    /// A loop variable, by its index on the stack of locals.
     Local(usize),
     /// A type, such as `int`.
     Type(Type),
-    /// The overloads that fit; several where types are known only when the call runs.
+    /// The matching overloads. There are several if the argument types are only known at run time.
     Call {
         overloads: Vec<&'static Overload>,
-        /// The target is part of the function's name, as in `optional.of(x)`.
+        /// True if the target is part of the function's name, as in `optional.of(x)`.
         namespaced: bool,
     },
 }
 
-/// The results of the check, by the ids of expressions.
+/// The results of type checking, indexed by expression ID.
 #[derive(Debug)]
 pub(crate) struct Checked {
     pub types: Vec<Type>,
@@ -44,13 +44,13 @@ struct Checker<'e> {
     next_variable: u32,
     locals: Vec<(Arc<str>, Type)>,
     issues: Vec<Issue>,
-    /// Ids of the items of each literal, which must have one type.
+    /// For each list or map literal, the IDs of the items, keys or values that must all have the same type.
     same_types: Vec<Vec<ExprId>>,
-    /// Above 0 inside the arguments of `format`, whose lists may mix types.
+    /// Greater than 0 inside the arguments of `format`, where lists may mix types.
     mixed_allowed: u32,
 }
 
-/// Checks an expression.
+/// Type-checks an expression.
 pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checked, Vec<Issue>> {
     let mut checker = Checker {
         environment,
@@ -159,7 +159,7 @@ impl Checker<'_> {
         if test { Type::Bool } else { ty }
     }
 
-    /// Returns `a.b.c` if the expression is a chain of names and `a` is not a variable of a loop.
+    /// Returns `a.b.c` if the expression is a chain of names and `a` is not a loop variable.
     fn qualified_name(&self, expr: &Expr) -> Option<String> {
         match &expr.kind {
             ExprKind::Ident(name) => {
@@ -228,7 +228,7 @@ impl Checker<'_> {
         self.resolve(id, function, Some(target), arguments, false)
     }
 
-    /// Like [`Checker::qualified_name`], but a function's name takes precedence over a variable of a loop.
+    /// Like [`Checker::qualified_name`], but a function's name takes precedence over a loop variable.
     fn qualified_prefix(&self, expr: &Expr) -> Option<String> {
         match &expr.kind {
             ExprKind::Ident(name) => Some(name.to_string()),
@@ -299,7 +299,7 @@ impl Checker<'_> {
         self.issue(id, format!("found no matching overload for '{function}' applied to '{signature}'"));
     }
 
-    /// Returns the type of an optional item's value.
+    /// Checks an item of a literal and returns its type. For an optional item, that is the type inside the optional.
     fn item_type(&mut self, value: &Expr, optional: bool) -> Type {
         let ty = self.check(value);
         match self.bindings.resolve(&ty, false) {
@@ -349,8 +349,8 @@ impl Checker<'_> {
         self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
         let key = keys.unwrap_or_else(|| self.fresh_variable());
         let key = match self.bindings.resolve(&key, false) {
-            // These types cannot be keys of a map. As key types they would also double the size of each enclosing
-            // map's type.
+            // These types cannot be map keys. Keeping them as key types would also double the size of the type at each
+            // level of nested maps.
             Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
             scalar => scalar,
         };

@@ -1,6 +1,7 @@
-//! The costs of calls, computed as in Kubernetes: each formula exists for real values and for estimates.
+//! The cost of function calls, computed as in Kubernetes. Each formula exists twice: for actual values and for
+//! estimates.
 //!
-//! Both must give Kubernetes' numbers, since the estimate decides whether a definition is accepted.
+//! Both must match Kubernetes exactly, since the estimate decides whether a CustomResourceDefinition is accepted.
 
 use crate::size::{Argument, Bounds, scaled};
 use crate::types::Type;
@@ -9,7 +10,7 @@ use crate::value::Value;
 /// The formula for the cost of a function.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Cost {
-    /// The same for all arguments.
+    /// A constant cost, regardless of the arguments.
     Fixed(u64),
     /// One pass over the first argument.
     Scan,
@@ -27,7 +28,7 @@ pub(crate) enum Cost {
     BytesToText,
     Quote,
     FormatText,
-    /// A regular expression.
+    /// A regular expression search.
     Search,
     /// One pass over a list and the strings in it, or over a string.
     Traverse,
@@ -41,9 +42,9 @@ pub(crate) enum Cost {
     Flatten,
     /// `reverse`
     Build,
-    /// `sort`, `distinct`: compares each item with each other.
+    /// `sort`, `distinct`: compares every pair of items.
     SelfCompare,
-    /// Compares each item of one list with each of the other, this many times.
+    /// Compares every item of one list with every item of the other. The number is a factor on that cost.
     Sets(f64),
     ContainsIp,
     ContainsCidr,
@@ -55,7 +56,7 @@ pub(crate) enum Cost {
     Conditional,
 }
 
-/// Cost of one character.
+/// Cost of traversing one character of a string.
 const TRAVERSAL: f64 = 0.1;
 /// Cost of one character of a pattern.
 const PATTERN: f64 = 0.25;
@@ -115,7 +116,7 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
     }
 }
 
-/// Returns the cost of parsing a network that is given as a string.
+/// Returns the cost of parsing the second argument, an IP address or CIDR, if it is a string.
 fn parse_cost(arguments: &[Value<'_>]) -> u64 {
     match arguments.get(1) {
         Some(Value::String(text)) => scaled(text.chars().count() as u64, TRAVERSAL),
@@ -172,10 +173,10 @@ fn selector_cost(length: Bounds) -> Bounds {
     Bounds::exactly(LIST) + length.scaled(TRAVERSAL) + length.map(requirement)
 }
 
-/// An estimated call: its cost without that of its arguments, and the size of its result, if known.
+/// The estimate of a call: its cost, excluding the cost of its arguments, and the size of its result, if known.
 pub(crate) type Estimate = (Bounds, Option<Bounds>);
 
-/// Estimates a call. `arguments` are those of the signature, the receiver first.
+/// Estimates a call. `arguments` are in the order of the signature, with the receiver first.
 pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Estimate {
     let size = |index: usize| argument_size(arguments, index);
     let scan = |index| size(index).scaled(TRAVERSAL);
@@ -231,12 +232,12 @@ fn argument_size(arguments: &[Argument<'_>], index: usize) -> Bounds {
     arguments.get(index).map_or(Bounds::ANY, Argument::size)
 }
 
-/// Estimates a call that creates a list of `items`, with the cost `factor` for each of them.
+/// Estimates a call that creates a list with `items` items, at a cost of `factor` per item.
 fn estimate_list_creation(items: Bounds, factor: f64) -> Estimate {
     (items.scaled(factor) + Bounds::exactly(1 + LIST), Some(items))
 }
 
-/// Estimates a call that compares each item of the last argument with each other.
+/// Estimates a call that compares every pair of items of its last argument.
 fn estimate_self_compare(arguments: &[Argument<'_>]) -> Estimate {
     let last = arguments.len().saturating_sub(1);
     let size = argument_size(arguments, last);
@@ -255,7 +256,7 @@ fn join_length(arguments: &[Argument<'_>]) -> Bounds {
     }
 }
 
-/// Returns the possible lengths of a quoted text.
+/// Returns the possible lengths of a string after `strings.quote`.
 fn quote_length(text: Bounds) -> Bounds {
     Bounds { min: text.min + 2, max: text.max.saturating_mul(2).saturating_add(2) }
 }

@@ -1,4 +1,4 @@
-//! Declared data: the CEL type of a schema node together with the sizes that cost estimates need.
+//! Declared types: the CEL type of a schema node, together with the sizes that cost estimates need.
 
 use crate::types::Type;
 use std::collections::BTreeMap;
@@ -7,15 +7,15 @@ use std::sync::Arc;
 /// Maximum size of a request body in bytes, which also limits every string, list and map in a request.
 pub const MAX_REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 
-/// The list type of a schema, which determines how two lists are compared and joined.
+/// The `x-kubernetes-list-type` of a list, which determines how two lists are compared and concatenated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ListKind {
-    /// In order.
+    /// The order of the items matters.
     #[default]
     Atomic,
-    /// Each item once, in any order.
+    /// Items are unique, and their order does not matter.
     Set,
-    /// Items are objects that these fields identify, in any order.
+    /// Items are objects that are identified by these key fields, and their order does not matter.
     Map(Vec<String>),
 }
 
@@ -35,13 +35,13 @@ pub struct DeclType {
 /// The contents of a [`DeclType`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Inner {
-    /// Nothing: a scalar, or data without a schema.
+    /// No contents: a scalar, or data without a schema.
     None,
     /// Items of a list.
     Items(Arc<DeclType>, ListKind),
     /// Values of a map.
     Values(Arc<DeclType>),
-    /// Fields; they are in the type, [`ObjectType`].
+    /// Fields of an object. They are stored in its [`ObjectType`].
     Fields,
 }
 
@@ -50,18 +50,19 @@ impl DeclType {
     pub fn simple(ty: Type, max_elements: u64, min_size: u64) -> Self {
         Self { ty, max_elements, min_serialized_size: min_size, inner: Inner::None }
     }
-    /// Returns the shape of a list; without `max_items` as many items as fit a request.
+    /// Returns the type of a list. `max_items` defaults to the number of items that fit in a request.
     pub fn list(item: Arc<Self>, kind: ListKind, max_items: Option<u64>) -> Self {
         let max_elements = max_items.unwrap_or((MAX_REQUEST_BYTES - 2) / (item.min_serialized_size + 1));
         Self { ty: Type::list(item.ty.clone()), max_elements, min_serialized_size: 2, inner: Inner::Items(item, kind) }
     }
-    /// Returns the shape of a map with string keys; without `max_properties` as many entries as fit a request.
+    /// Returns the type of a map with string keys. `max_properties` defaults to the number of entries that fit in a
+    /// request.
     pub fn map(value: Arc<Self>, max_properties: Option<u64>) -> Self {
         let max_elements = max_properties.unwrap_or((MAX_REQUEST_BYTES - 2) / (value.min_serialized_size + 6));
         let ty = Type::map(Type::String, value.ty.clone());
         Self { ty, max_elements, min_serialized_size: 2, inner: Inner::Values(value) }
     }
-    /// Returns the shape of an object.
+    /// Returns the type of an object.
     pub fn object(object: ObjectType, min_size: u64) -> Self {
         Self {
             ty: Type::Object(Arc::new(object)),
@@ -70,14 +71,14 @@ impl DeclType {
             inner: Inner::Fields,
         }
     }
-    /// Returns the shape of a declared field.
+    /// Returns the type of a declared field.
     pub fn field(&self, name: &str) -> Option<&Arc<Self>> {
         match &self.ty {
             Type::Object(object) => object.field(name).map(|field| &field.shape),
             _ => None,
         }
     }
-    /// Returns the shape of items or values.
+    /// Returns the type of a list's items or a map's values.
     pub fn element(&self) -> Option<&Arc<Self>> {
         match &self.inner {
             Inner::Items(item, _) => Some(item),
@@ -87,20 +88,20 @@ impl DeclType {
     }
 }
 
-/// An object type with declared fields. Two of them are the same type if their names are equal.
+/// An object type with declared fields. Two object types are equal if their names are equal.
 #[derive(Debug, Clone)]
 pub struct ObjectType {
     name: Arc<str>,
     /// Sorted by the escaped name.
     fields: Box<[(Box<str>, DeclField)]>,
-    /// The type of all other fields, where any are allowed.
+    /// The type of undeclared fields, if they are allowed.
     other_fields: Option<DeclField>,
 }
 
 /// A field of an [`ObjectType`].
 #[derive(Debug, Clone)]
 pub struct DeclField {
-    /// The name in documents.
+    /// The unescaped name, as it appears in JSON.
     pub json_name: Box<str>,
     /// Type and sizes.
     pub shape: Arc<DeclType>,
@@ -113,18 +114,18 @@ impl PartialEq for ObjectType {
 }
 
 impl ObjectType {
-    /// Creates a type from its fields, given by their names in documents. Names that CEL cannot express are
+    /// Creates a type from its fields, which are given by their JSON names. Fields whose names CEL cannot express are
     /// omitted.
     pub fn new(name: impl Into<Arc<str>>, fields: impl IntoIterator<Item = (String, Arc<DeclType>)>) -> Self {
         let fields = fields.into_iter().filter_map(|(json_name, shape)| {
             let name = escape(&json_name)?.into_boxed_str();
             Some((name, DeclField { json_name: json_name.into_boxed_str(), shape }))
         });
-        // Of fields with the same name, the last one counts.
+        // If several fields have the same name, the last one wins.
         let fields: BTreeMap<_, _> = fields.collect();
         Self { name: name.into(), fields: fields.into_iter().collect(), other_fields: None }
     }
-    /// Creates a type that has every field, each of any type.
+    /// Creates a type that accepts any field name, with a value of any type.
     pub(crate) fn with_any_field(name: impl Into<Arc<str>>) -> Self {
         let shape = Arc::new(DeclType::simple(Type::Dyn, u64::MAX, 1));
         let other_fields = Some(DeclField { json_name: Box::default(), shape });
@@ -188,7 +189,7 @@ pub fn is_identifier(name: &str) -> bool {
     plain && !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) && !RESERVED.contains(&name)
 }
 
-/// Returns a field's name in CEL expressions, or `None` if they cannot express it.
+/// Returns the escaped name of a field for use in CEL expressions, or `None` if it cannot be escaped.
 pub fn escape(name: &str) -> Option<String> {
     if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
         return None;

@@ -79,7 +79,7 @@ impl DeviceSelector {
 
 type Entries = BTreeMap<Key<'static>, Value<'static>>;
 
-/// The attributes and capacities of a device, for selectors.
+/// The attributes and capacities of a device, in the form that selectors evaluate.
 #[derive(Clone)]
 pub struct Device {
     value: Value<'static>,

@@ -17,7 +17,7 @@ pub struct Variable {
     pub name: Arc<str>,
     /// Type and sizes.
     pub shape: Arc<DeclType>,
-    /// Depth of the evaluation that computes the value; 0 for a value that is given.
+    /// Evaluation depth of the program that computes the value; 0 if the caller supplies the value.
     height: u32,
 }
 
@@ -25,7 +25,7 @@ pub struct Variable {
 #[derive(Clone, Default)]
 pub struct Environment {
     variables: Vec<Variable>,
-    /// Indexes in `variables`.
+    /// Maps each name to its index in `variables`.
     names: HashMap<Arc<str>, usize>,
     has_patch_types: bool,
     pub(crate) has_bind: bool,
@@ -47,7 +47,8 @@ impl Environment {
         self.variables.push(variable);
         self
     }
-    /// Adds a variable with a schema. Values are given in the order of these calls.
+    /// Adds a variable with a schema. At evaluation, values must be supplied in the order in which the variables were
+    /// added.
     #[must_use]
     pub fn with_variable(self, name: impl Into<Arc<str>>, shape: Arc<DeclType>) -> Self {
         self.add(Variable { name: name.into(), shape, height: 0 })
@@ -57,8 +58,8 @@ impl Environment {
     pub fn with_type(self, name: impl Into<Arc<str>>, ty: Type) -> Self {
         self.with_variable(name, Arc::new(DeclType::simple(ty, 0, 1)))
     }
-    /// Adds a variable whose value `program` computes on demand. The height of `program` is added to that of the
-    /// expressions that use the variable, because the evaluations are nested.
+    /// Adds a variable whose value `program` computes on demand. Because the evaluations are nested, the height of
+    /// `program` counts towards the height of every expression that uses the variable.
     #[must_use]
     pub fn with_computed(self, name: impl Into<Arc<str>>, ty: Type, program: &Program) -> Self {
         self.add(Variable { name: name.into(), shape: Arc::new(DeclType::simple(ty, 0, 1)), height: program.height() })
@@ -68,14 +69,14 @@ impl Environment {
     pub fn with_bind(self) -> Self {
         Self { has_bind: true, ..self }
     }
-    /// Hides a variable. The indexes of the others do not change.
+    /// Hides a variable. The indexes of the other variables do not change.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
         self.names.remove(name);
         self
     }
-    /// Adds the types `Object` and `JSONPatch` and the function `jsonpatch.escapeKey`, with which the expressions
-    /// of a MutatingAdmissionPolicy create patches.
+    /// Adds the types `Object` and `JSONPatch` and the function `jsonpatch.escapeKey`, which the expressions of a
+    /// MutatingAdmissionPolicy use to create patches.
     #[must_use]
     pub fn with_patch_types(mut self) -> Self {
         self.has_patch_types = true;

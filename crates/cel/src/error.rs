@@ -5,7 +5,7 @@ use std::borrow::Cow;
 /// The result of an evaluation step.
 pub type Result<T> = std::result::Result<T, EvalError>;
 
-/// The reason why an expression has no value.
+/// The reason why an evaluation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvalError {
     /// A function does not take values of these types.
@@ -27,8 +27,7 @@ impl EvalError {
     pub fn new(text: impl Into<Cow<'static, str>>) -> Self {
         Self::Other(text.into())
     }
-    /// Returns true for errors that end the whole expression. `&&`, `||`, `all` and `exists` may ignore the
-    /// others.
+    /// Returns true for errors that abort the whole evaluation. `&&`, `||`, `all` and `exists` may ignore other errors.
     pub(crate) fn is_final(&self) -> bool {
         matches!(self, Self::CostLimit | Self::Interrupted)
     }

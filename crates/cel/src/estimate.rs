@@ -1,7 +1,7 @@
 //! Estimates the maximum cost of an expression from the sizes in a schema.
 //!
-//! The numbers match Kubernetes', including their peculiarities, since definitions that it accepts must be
-//! accepted here.
+//! The estimates match Kubernetes exactly, quirks included, since every CustomResourceDefinition that Kubernetes
+//! accepts must be accepted here too.
 
 use crate::ast::{Comprehension, ComprehensionKind, Element, Entry, Expr, ExprKind, Literal, OptionalMap};
 use crate::check::{Checked, Resolved};
@@ -54,7 +54,7 @@ struct Estimator<'s> {
     locals: Vec<(Arc<str>, NodeEstimate<'s>)>,
 }
 
-/// Returns the maximum cost of an expression whose variables have the shape `root`.
+/// Returns the maximum cost of an expression whose variables have the declared type `root`.
 pub(crate) fn estimate(checked: &Checked, expr: &Expr, root: &DeclType) -> u64 {
     Estimator { checked, root, locals: Vec::new() }.estimate_node(expr).cost.max
 }
@@ -80,7 +80,7 @@ impl<'s> Estimator<'s> {
         NodeEstimate { cost, size: computed.or(declared).or_else(scalar), entries: None, position }
     }
 
-    /// Returns the position of an item, value or key below a list or map.
+    /// Returns the position of the items of a list or the values of a map, or of the map's keys if `key` is true.
     fn element_position(&self, position: SchemaPosition<'s>, key: bool) -> SchemaPosition<'s> {
         match position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
@@ -186,7 +186,7 @@ impl<'s> Estimator<'s> {
             _ => {}
         }
         let sized: Vec<Argument<'_>> =
-            exprs.iter().zip(&estimates).map(|(expr, estimates)| self.sized_argument(expr, estimates)).collect();
+            exprs.iter().zip(&estimates).map(|(expr, node)| self.sized_argument(expr, node)).collect();
         let mut cost: Option<Bounds> = None;
         let mut size: Option<Bounds> = None;
         let mut is_concatenation = false;
@@ -326,8 +326,8 @@ fn loop_costs(kind: ComprehensionKind, condition: Option<Bounds>, transform_cost
         let condition = condition.unwrap_or(exactly(0));
         exactly(loop_condition_cost) + Bounds { min: 1, max: condition.max.saturating_add(1) }
     };
-    // Without a condition the step always runs. With one, the step is one branch and the unchanged result the
-    // other.
+    // Without a condition, the step always runs. With a condition, it costs as much as `condition ? step :
+    // accumulator`.
     let step = |step_cost: Bounds| match condition {
         Some(condition) => condition + step_cost.union(exactly(1)),
         None => step_cost,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Provides the values of an environment's variables, in the environment's order.
 pub trait Variables<'a> {
-    /// Returns a value; called each time the expression names the variable.
+    /// Returns the value of a variable. It is called each time the expression reads the variable.
     ///
     /// # Errors
     /// When the variable has no value.
@@ -28,7 +28,7 @@ impl<'a, const N: usize> Variables<'a> for [Value<'a>; N] {
 /// Loops check for an interruption after this many iterations.
 const CHECK_FREQUENCY: u32 = 100;
 
-/// The cost limit and the cancellation of an evaluation.
+/// The cost limit and the cancellation check of an evaluation.
 #[derive(Clone, Copy)]
 pub struct Limits<'l> {
     /// Maximum cost.
@@ -55,7 +55,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         if self.cost > self.limits.cost { Err(EvalError::CostLimit) } else { Ok(()) }
     }
 
-    /// Evaluates a step.
+    /// Evaluates a node.
     pub fn run(&mut self, node: &'a Node) -> Result<Value<'a>> {
         match node {
             Node::Constant(value) => Ok(value.clone()),
@@ -98,15 +98,15 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         }
     }
 
-    /// Evaluates a step without the cost of its first part if it is a variable or a selection. Branches of `?:`
-    /// and indexes are evaluated like this.
+    /// Like `run`, but does not charge for reading a variable or the first operand of a chain of selections. The
+    /// branches of `?:` and index expressions are evaluated this way.
     fn attribute(&mut self, node: &'a Node) -> Result<Value<'a>> {
         match node {
             Node::Variable(index) => self.variables.value(*index),
-            Node::Local(field_index) => self.locals.get(*field_index).cloned().ok_or(EvalError::NoSuchOverload),
+            Node::Local(index) => self.locals.get(*index).cloned().ok_or(EvalError::NoSuchOverload),
             Node::Field { operand, name, field_index, optional } => {
                 let operand = self.attribute(operand)?;
-                // The most frequent case, without a search in the type.
+                // Fast path for the most common case: the field's index avoids a lookup by name in the type.
                 if !optional
                     && let Value::Map(map) = &operand
                     && let Some(value) = map.declared_field(*field_index, name)?
@@ -203,7 +203,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         }
     }
 
-    /// Evaluates `&&` or `||`. A term that determines the result takes precedence over errors of others.
+    /// Evaluates `&&` or `||`. A term that decides the result takes precedence over errors in other terms.
     fn logic(&mut self, terms: &'a [Node], deciding_value: bool) -> Result<Value<'a>> {
         let mut error = None;
         for term in terms {
@@ -219,7 +219,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     }
 
     fn call(&mut self, overloads: &[&'static Overload], arguments: &'a [Node]) -> Result<Value<'a>> {
-        // Most calls have one or two arguments, which are kept without an allocation.
+        // Most calls have one or two arguments, which are stored on the stack to avoid an allocation.
         match arguments {
             [_] => self.call_with(overloads, arguments, &mut [Value::Null]),
             [_, _] => self.call_with(overloads, arguments, &mut [Value::Null, Value::Null]),
@@ -236,7 +236,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     ) -> Result<Value<'a>> {
         let mut error = None;
         for (argument, slot) in arguments.iter().zip(&mut *values) {
-            // All arguments are evaluated even after an error, because all of them count.
+            // All arguments are evaluated even after an error, because they all count towards the cost.
             match self.run(argument) {
                 Ok(value) => *slot = value,
                 Err(e) if e.is_final() => return Err(e),
@@ -248,11 +248,11 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             [only] => only,
             several => match several.iter().find(|candidate| fits(candidate, values)) {
                 Some(overload) => overload,
-                // An argument without a value matches no overload; its own error is more specific.
+                // An argument that failed matches no overload, and its error is more specific.
                 None => return Err(error.unwrap_or(EvalError::NoSuchOverload)),
             },
         };
-        // Charged before the call if possible, so that a call above the limit does not run.
+        // Charge before the call if possible, so that a call that exceeds the limit does not run.
         let needs_result = error.is_none() && overload.cost.needs_result();
         if !needs_result {
             self.charge(call_cost(overload.cost, values, &Value::Null))?;
@@ -357,7 +357,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     }
 }
 
-/// Returns the cost of a selection's first part. Variables and selections are only charged once.
+/// Returns the cost of the first operand of a chain of selections. It is charged only once for the whole chain.
 fn base_cost(operand: &Node) -> u64 {
     match operand {
         Node::Field { operand, .. } | Node::Index { operand, .. } => base_cost(operand),
@@ -419,7 +419,8 @@ impl<'a> IterRange<'a> {
             Self::Map(entries) => entries.len(),
         }
     }
-    /// Returns the values of a loop's variables: item, or index and item; key, or key and value.
+    /// Returns the values of the loop variables: the item or key alone, or with `pairs` the index and item or the key
+    /// and value.
     fn get(&self, index: usize, pairs: bool) -> Result<(Value<'a>, Value<'a>)> {
         Ok(match self {
             Self::List(list) if pairs => (Value::Int(i64::try_from(index).unwrap_or(i64::MAX)), list.get(index)?),
@@ -451,7 +452,7 @@ struct ComprehensionState<'a> {
 }
 
 impl<'a> ComprehensionState<'a> {
-    /// Evaluates one item. Returns the result if it is final.
+    /// Evaluates one item. Returns the result of the loop if this item decides it.
     fn step(&mut self, evaluation: &mut Evaluation<'a, '_>) -> Result<Option<bool>> {
         let kind = self.inner.kind;
         if matches!(kind, ComprehensionKind::All | ComprehensionKind::Exists) {

@@ -10,7 +10,7 @@ use crate::value::Value;
 /// Maximum cost of one expression.
 pub const MAX_COST: u64 = 1_000_000;
 
-/// The names of the allowed result types, and their description in errors. Without types, any result is valid.
+/// The names of the allowed result types, and how error messages describe them. An empty list allows any type.
 pub type ResultTypes = (&'static [&'static str], &'static str);
 
 /// Any result.
@@ -25,7 +25,7 @@ pub const STRING_OR_NULL: ResultTypes = (&["string", "null"], "one of [string nu
 /// An expression with its program.
 #[derive(Debug)]
 pub struct Expression {
-    /// The text.
+    /// The source text.
     pub source: String,
     /// The program, or the reason why the text does not compile.
     pub program: Result<Program, String>,
@@ -45,7 +45,7 @@ impl Expression {
     /// Evaluates the expression, at a cost of at most [`MAX_COST`].
     ///
     /// # Errors
-    /// If the expression does not compile or cannot be evaluated, with its text.
+    /// If the expression does not compile or cannot be evaluated. The message quotes the expression.
     pub fn evaluate<'a>(&'a self, variables: &dyn Variables<'a>) -> Result<Value<'a>, String> {
         let program = self.program.as_ref().map_err(Clone::clone)?;
         let outcome = program.evaluate(variables, Limits { cost: MAX_COST, interrupted: None });

@@ -71,7 +71,7 @@ fn format_issue(source: &str, issue: &Issue) -> String {
     format!("{text}\n | {line}\n | {dots}{mark}")
 }
 
-/// Returns the line's number from 1, the column from 0, and the line.
+/// Returns the line number (from 1), the column (from 0) and the text of the line that contains an offset.
 fn locate(source: &str, offset: usize) -> (usize, usize, &str) {
     let mut line_start = 0;
     let mut number = 0;

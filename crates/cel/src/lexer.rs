@@ -25,7 +25,7 @@ pub(crate) struct PositionedToken {
     pub offset: usize,
 }
 
-/// A symbol precedes its own prefixes.
+/// Longer symbols come first, so that `<=` is matched before `<`.
 const SYMBOLS: [&str; 24] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!", "?", ":", "+", "*",
     "/", "%",

@@ -1,7 +1,7 @@
-//! Common Expression Language as Kubernetes uses it: parser, type check, cost estimate, evaluation, libraries.
+//! The Common Expression Language as Kubernetes uses it: parser, type checker, cost estimator, evaluator and libraries.
 //!
-//! Texts, types, errors and costs are those of Kubernetes v1.36, so an expression that it accepts is accepted here
-//! with the same result. Documents are read in place through [`kybern_api::json::Json`].
+//! Messages, types, errors and costs match Kubernetes v1.36, so an expression that Kubernetes accepts is accepted here
+//! and has the same result. Documents are read in place through [`kybern_api::json::Json`].
 //!
 //! An [`Environment`] names the variables; [`Program::compile`] creates a program, which any number of threads can
 //! evaluate with [`Program::evaluate`]. The steps are, in this order: `lexer`, `parser` (with `macros`), `check`,

@@ -1,4 +1,4 @@
-//! Calls that are expanded while parsing: loops, `has()`, `cel.bind()` and the optionals' `optMap()`.
+//! Macros, which are expanded during parsing: comprehensions, `has()`, `cel.bind()` and `optMap()`.
 
 use crate::ast::{Comprehension, ComprehensionKind, Expr, ExprId, ExprKind, OptionalMap};
 use crate::issues::Issue;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// Names of variables that macros use internally.
 const ACCUMULATORS: [&str; 2] = ["__result__", "@result"];
 
-/// Creates a call, or expands the macro with this name.
+/// Expands the macro with this name, or creates an ordinary call if there is no such macro.
 pub(crate) fn expand(
     parser: &mut Parser,
     offset: usize,
@@ -49,7 +49,8 @@ fn issue(parser: &Parser, at: Option<ExprId>, message: &str) -> Issue {
     Issue { offset: at.map_or(0, |id| parser.offset(id)), message: message.into() }
 }
 
-/// The meaning of a loop's arguments.
+/// Describes the arguments of a comprehension macro: how many variables it has, and whether a condition and a transform
+/// follow.
 #[derive(Clone, Copy)]
 struct LoopForm {
     kind: ComprehensionKind,

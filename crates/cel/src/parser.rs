@@ -11,8 +11,8 @@ use std::sync::Arc;
 const MAX_LENGTH: usize = 100_000;
 /// Maximum nesting depth. Chains of operators and of selections count as nesting too.
 const MAX_DEPTH: usize = 250;
-/// Maximum height of the tree. Chains inside brackets inside chains stay within `MAX_DEPTH`, but the steps after
-/// the parser recurse once for each level, and their stack is limited.
+/// Maximum height of the tree. Operator chains nested in parentheses can stay within `MAX_DEPTH` and still form a much
+/// higher tree. The stages after the parser recurse once per level, and their stack is limited.
 const MAX_HEIGHT: u32 = 500;
 
 const EXPRESSION_START_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
@@ -24,7 +24,7 @@ pub(crate) struct Parsed {
     pub root: Expr,
     /// Height of the tree.
     pub height: u32,
-    /// Offsets in characters, by id.
+    /// Offsets in characters, by expression ID.
     pub offsets: Vec<usize>,
 }
 
@@ -32,11 +32,11 @@ pub(crate) struct Parser {
     tokens: Vec<PositionedToken>,
     next: usize,
     offsets: Vec<usize>,
-    /// Height of the tree below and including each expression, by id.
+    /// Height of the subtree of each expression, by ID.
     heights: Vec<u32>,
-    /// Number of open rules of each kind: expressions, relations, sums, members.
+    /// Current nesting depth of each kind of `Rule`: expressions, relations, sums and members.
     depth: [usize; 4],
-    /// True where `cel.bind()` is available.
+    /// True if `cel.bind()` is available.
     pub has_bind: bool,
 }
 
@@ -95,7 +95,7 @@ impl Parser {
     fn height(&self, expr: &Expr) -> u32 {
         self.heights.get(expr.id as usize).copied().unwrap_or_default()
     }
-    /// Rejects a tree before it is too high to be dropped.
+    /// Rejects a tree before it grows so high that dropping it would overflow the stack.
     fn check_height(&self, expr: &Expr) -> Parse<()> {
         check_height(self.height(expr), self.offset(expr.id))
     }

@@ -1,4 +1,4 @@
-//! The types with which expressions of a MutatingAdmissionPolicy create patches.
+//! The types that the expressions of a MutatingAdmissionPolicy use to create patches.
 
 use crate::decl_type::{DeclType, ObjectType};
 use crate::error::Result;
@@ -9,8 +9,7 @@ use std::sync::Arc;
 /// The function that escapes a key for the path of a JSON patch.
 pub(crate) const ESCAPE_KEY: &str = "jsonpatch.escapeKey";
 
-/// Returns the type of an object literal by its name: `JSONPatch`, `Object`, or `Object.` with the path of a
-/// field.
+/// Returns the type of an object literal by its name: `JSONPatch`, `Object`, or `Object.` followed by a field path.
 pub(crate) fn object_type(name: &str) -> Option<Arc<ObjectType>> {
     if name == "Object" || name.starts_with("Object.") {
         return Some(Arc::new(ObjectType::with_any_field(name)));
@@ -21,8 +20,8 @@ pub(crate) fn object_type(name: &str) -> Option<Arc<ObjectType>> {
 }
 
 impl Value<'_> {
-    /// Compares the type names of object literals with the fields that contain them, and returns a message for
-    /// each difference. For example, the field `spec` of an `Object` contains an `Object.spec`.
+    /// Checks that the type name of each nested object literal matches its field path, and returns a message for each
+    /// mismatch. For example, the field `spec` of an `Object` must be an `Object.spec`.
     ///
     /// # Errors
     /// If a part of a document does not have its declared type.

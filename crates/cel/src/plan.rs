@@ -13,7 +13,7 @@ use crate::types::Type;
 use crate::value::{Constants, Key, Value};
 use std::sync::Arc;
 
-/// A step of a program.
+/// A node of the executable tree.
 #[derive(Clone)]
 pub(crate) enum Node {
     Constant(Value<'static>),
@@ -75,7 +75,7 @@ pub(crate) enum Node {
 pub(crate) struct ComprehensionNode {
     pub kind: ComprehensionKind,
     pub range: Node,
-    /// The loop has two variables: index and item, or key and value.
+    /// True if the loop has two variables: index and item, or key and value.
     pub pairs: bool,
     pub condition: Option<Node>,
     pub transform: Option<Node>,
@@ -97,7 +97,7 @@ pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
         ExprKind::Ident(_) | ExprKind::Select { test: false, .. } if checked.resolved.contains_key(&expr.id) => {
             Ok(plan_name(&checked.resolved[&expr.id]))
         }
-        // The check has refused unknown names.
+        // Unreachable: the type checker rejects unknown names.
         ExprKind::Ident(_) => Ok(Node::Constant(Value::Null)),
         ExprKind::Select { operand, field, test } => {
             let (field_index, operand, name) =

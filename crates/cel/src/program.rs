@@ -32,7 +32,7 @@ impl fmt::Debug for Program {
     }
 }
 
-/// The end of an evaluation.
+/// The result and cost of an evaluation.
 pub struct EvalOutcome<'a> {
     /// The value, or the reason why there is none.
     pub result: Result<Value<'a>>,
@@ -44,7 +44,7 @@ impl Program {
     /// Compiles an expression.
     ///
     /// # Errors
-    /// All errors of the expression, with cel-go's messages.
+    /// If the expression is invalid. The error lists all problems, with cel-go's messages.
     pub fn compile(source: &str, environment: &Environment) -> std::result::Result<Self, CompileError> {
         let parsed = parse(source, environment.has_bind)?;
         let checked = check(&parsed, environment).map_err(|issues| CompileError::new(source, issues))?;

@@ -23,13 +23,13 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Unknown.
+    /// The bounds of an unknown size.
     pub const ANY: Self = Self { min: 0, max: u64::MAX };
 
     pub fn exactly(size: u64) -> Self {
         Self { min: size, max: size }
     }
-    /// Returns the range that covers both.
+    /// Returns the smallest range that covers both ranges.
     pub fn union(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
@@ -75,11 +75,11 @@ impl Argument<'_> {
     pub fn literal(&self) -> Option<u64> {
         self.literal
     }
-    /// Returns the type of items.
+    /// Returns the type of a list's items, or `dyn` if the argument is not a list.
     pub fn element_type(&self) -> &Type {
         if let Type::List(item) = self.ty { item } else { &Type::Dyn }
     }
-    /// Returns the size of items, if the argument is a list.
+    /// Returns the size of each item, if the argument is a list.
     pub fn element(&self) -> Option<Bounds> {
         let Type::List(_) = self.ty else { return None };
         let declared = self.shape.and_then(DeclType::element);

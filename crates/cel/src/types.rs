@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Variables below this number belong to function signatures; the checker creates new ones from here on.
+/// Type variables below this number belong to function signatures. The checker numbers its fresh variables from here.
 pub(crate) const FIRST_FRESH_VARIABLE: u32 = 32;
 
 /// The static type of an expression.
@@ -43,7 +43,7 @@ pub enum Type {
     Opaque(&'static str),
     /// `optional_type(T)`
     Optional(Arc<Type>),
-    /// The type of a type, such as that of `int`.
+    /// The type of a type, such as the type of the expression `int`.
     Type(Arc<Type>),
     /// A type variable of a signature or of the checker.
     Variable(u32),
@@ -88,7 +88,7 @@ impl Type {
             _ => [None, None],
         }
     }
-    /// Returns the type with other parameters.
+    /// Returns the type with `change` applied to each of its parameters.
     fn with_parameters(&self, mut change: impl FnMut(&Self) -> Self) -> Self {
         match self {
             Self::List(item) => Self::list(change(item)),
@@ -101,7 +101,7 @@ impl Type {
             other => other.clone(),
         }
     }
-    /// Offsets the variables of a signature by `offset`, so that each call has its own.
+    /// Adds `offset` to the type variables of a signature, so that each call has separate variables.
     pub(crate) fn instantiate(&self, offset: u32) -> Self {
         match self {
             Self::Variable(number) => Self::Variable(number + offset),
@@ -135,7 +135,7 @@ impl fmt::Display for Type {
     }
 }
 
-/// The types of the type variables while an expression is checked.
+/// The types that type variables are bound to while an expression is checked.
 #[derive(Debug, Default)]
 pub(crate) struct Bindings {
     bound: HashMap<u32, Type>,
@@ -144,7 +144,7 @@ pub(crate) struct Bindings {
 }
 
 impl Bindings {
-    /// Replaces bound variables by their types. With `free_to_dyn`, free ones become `dyn`.
+    /// Replaces bound variables with their types. With `free_to_dyn`, unbound variables become `dyn`.
     pub fn resolve(&self, ty: &Type, free_to_dyn: bool) -> Type {
         match ty {
             Type::Variable(number) => match self.bound.get(number) {
@@ -156,7 +156,7 @@ impl Bindings {
         }
     }
 
-    /// Returns true if `actual` is assignable to `expected`; binds variables only in that case.
+    /// Returns true if `actual` is assignable to `expected`. Variables are bound only in that case.
     pub fn unify(&mut self, actual: &Type, expected: &Type) -> bool {
         self.unify_all(&[(actual, expected)])
     }
@@ -245,7 +245,7 @@ enum Substitution {
     Circular,
 }
 
-/// Returns the more general type; the first of two equally general ones.
+/// Returns the more general of two types, or the first if they are equally general.
 pub(crate) fn more_general<'t>(a: &'t Type, b: &'t Type) -> &'t Type {
     if equal_or_less_specific(a, b) { a } else { b }
 }

@@ -1,4 +1,4 @@
-//! Values during an evaluation. Data of a document is read in place, not copied.
+//! Runtime values. JSON documents are read in place, not copied.
 
 mod collections;
 mod constants;
@@ -45,7 +45,7 @@ pub enum Value<'a> {
     Bytes(Arc<[u8]>),
     /// `google.protobuf.Duration`, in nanoseconds
     Duration(i64),
-    /// `google.protobuf.Timestamp`, with the offset that `string()` shows it in
+    /// `google.protobuf.Timestamp`, with the UTC offset that `string()` prints
     Timestamp(Timestamp, Offset),
     /// `list`
     List(List<'a>),
@@ -73,7 +73,7 @@ pub enum Value<'a> {
     Check(Arc<AuthorizerValue<'a>>),
 }
 
-/// A string of the document or a computed one.
+/// A string that is borrowed from the document or computed.
 #[derive(Clone)]
 pub enum Text<'a> {
     /// Part of the document or of the program.
@@ -118,7 +118,7 @@ impl<'a> Value<'a> {
         Self::Optional(Some(Arc::new(value)))
     }
 
-    /// Reads a document without a schema, whose types are only known now.
+    /// Reads a document that has no schema, taking the types from the JSON values.
     pub fn dynamic(json: Json<'a>) -> Self {
         match json {
             Json::Null => Self::Null,
@@ -142,11 +142,11 @@ impl<'a> Value<'a> {
             (_, Json::Null) => Self::Null,
             (Type::Dyn, json) => Self::dynamic(json),
             (Type::Double, Json::Int(int)) => {
-                #[expect(clippy::cast_precision_loss, reason = "a number of a schema is a double")]
+                #[expect(clippy::cast_precision_loss, reason = "the schema type `number` is a double")]
                 let double = int as f64;
                 Self::Double(double)
             }
-            #[expect(clippy::cast_possible_truncation, reason = "1.0 is an integer of a schema")]
+            #[expect(clippy::cast_possible_truncation, reason = "schemas accept 1.0 as an integer")]
             (Type::Int, Json::Float(float)) if float.fract() == 0.0 => Self::Int(float as i64),
             (Type::String, Json::String(text)) => Self::String(Text::Borrowed(text)),
             (Type::Bytes, Json::String(text)) => crate::functions::convert::from_base64(text)?,
@@ -207,7 +207,8 @@ impl<'a> Value<'a> {
         size as u64
     }
 
-    /// Compares by CEL's `==`: numbers by value, lists and maps by content, different types are not equal.
+    /// Compares like CEL's `==`: numbers by value, and lists and maps by content. Other values of different types are
+    /// not equal.
     ///
     /// # Errors
     /// When a part of the document does not have its declared type.
@@ -273,7 +274,7 @@ impl<'a> Value<'a> {
         }))
     }
 
-    /// Writes bytes that are equal for equal values, so that sets can be compared in one pass.
+    /// Writes a canonical encoding, which is the same for equal values, so that sets can be compared in one pass.
     fn write_canonical(&self, out: &mut Vec<u8>) -> Result<()> {
         let mut tagged = |tag: u8, bytes: &[u8]| {
             out.push(tag);
@@ -286,7 +287,7 @@ impl<'a> Value<'a> {
             Self::Double(double) if double.fract() != 0.0 || double.abs() >= 1e18 => {
                 tagged(3, &double.to_bits().to_le_bytes());
             }
-            #[expect(clippy::cast_possible_truncation, reason = "whole and small, as the arm above leaves it")]
+            #[expect(clippy::cast_possible_truncation, reason = "the previous arm handles fractions and large values")]
             Self::Double(double) => tagged(2, &(*double as i128).to_le_bytes()),
             Self::Int(_) | Self::Uint(_) => tagged(2, &self.as_integer().unwrap_or_default().to_le_bytes()),
             Self::String(text) => tagged(4, text.as_bytes()),

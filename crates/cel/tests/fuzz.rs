@@ -1,4 +1,4 @@
-//! Every expression is either refused or evaluated within its limits.
+//! Checks that every expression is either rejected or evaluated within its limits.
 
 use kybern_api::json::Json;
 use kybern_cel::decl_type::DeclType;
@@ -78,7 +78,7 @@ fn deep_and_long_expressions_are_rejected() {
         assert!(Program::compile(&text, &environment).is_err(), "{}", &text[..10]);
     }
     let nested = format!("[1]{}", ".map(a, {a: a})".repeat(60));
-    assert!(Program::compile(&nested, &environment).is_ok(), "types do not grow twofold with each map");
+    assert!(Program::compile(&nested, &environment).is_ok(), "types must not double in size with each map");
     let sum = vec!["1"; 20_000].join(" + ");
     let compiled = Program::compile(&sum, &environment);
     if let Ok(program) = compiled {

@@ -1,4 +1,4 @@
-//! The files of the page. They are part of the binary, and compressed when the first of them is requested.
+//! The static files of the page. They are embedded in the binary, and all are compressed on the first request.
 
 use bytes::Bytes;
 use flate2::Compression;
@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use std::io::Write;
 use std::sync::LazyLock;
 
-/// The file behind the path of the page itself.
+/// The file that is served at `/console` itself.
 const INDEX: &str = "index.html";
 
 /// The files by name.
@@ -53,13 +53,13 @@ static FILES: LazyLock<Vec<File>> =
 struct File {
     name: &'static str,
     media_type: &'static str,
-    /// A weak tag, since it is the same for both encodings.
+    /// A weak ETag, since it is the same for both encodings.
     etag: HeaderValue,
     plain: &'static [u8],
     gzip: Bytes,
 }
 
-/// Returns the response to a request for a file; the empty name is that of the page.
+/// Returns the response to a request for a file. An empty name means the index page.
 pub(crate) fn respond(name: &str, request: &HeaderMap) -> Option<Response<Bytes>> {
     let name = if name.is_empty() { INDEX } else { name };
     FILES.iter().find(|file| file.name == name).map(|file| file.respond(request))
@@ -144,7 +144,7 @@ mod tests {
         rest.filter_map(|rest| rest.strip_suffix(after)).collect()
     }
 
-    /// Returns the modules that the browser needs before it shows something.
+    /// Returns the modules that the browser must load before it can render the first view.
     fn first_modules() -> BTreeSet<&'static str> {
         let (mut found, mut pending) = (BTreeSet::new(), vec!["main.js"]);
         while let Some(name) = pending.pop() {

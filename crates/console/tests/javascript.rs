@@ -1,9 +1,9 @@
-//! Runs the unit tests of the page's modules with Node.js. They are skipped where it is missing.
+//! Runs the unit tests of the page's modules with Node.js. They are skipped if Node.js is not installed.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The first version with a test runner.
+/// The first Node.js version with a built-in test runner.
 const MIN_VERSION: u32 = 18;
 
 /// Returns the major version of Node.js.

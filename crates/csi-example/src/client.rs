@@ -1,4 +1,4 @@
-//! A client for the driver's own socket, in place of external-provisioner.
+//! A client for the driver's socket, which stands in for external-provisioner.
 
 use crate::driver;
 use anyhow::{Context, Result};
@@ -8,7 +8,7 @@ use pb::volume_capability::access_mode::Mode;
 use std::path::Path;
 use tonic::transport::Endpoint;
 
-/// Creates a volume, and returns its id.
+/// Creates a volume and returns its ID.
 pub async fn create_volume(socket: &Path, name: &str, size: i64, block: bool) -> Result<String> {
     let connection = Endpoint::from_shared(format!("unix://{}", socket.display()))?.connect().await;
     let mut client =

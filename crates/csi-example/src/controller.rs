@@ -1,4 +1,4 @@
-//! The service that manages volumes and snapshots.
+//! The CSI Controller service, which manages volumes and snapshots.
 
 use crate::driver::{Answer, Driver, failed, is_block, require};
 use crate::store::{Snapshot, Source, Volume};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::{Request, Status};
 
-/// The least size of a volume in bytes.
+/// The minimum size of a volume, in bytes.
 const MIN_SIZE: i64 = 1 << 20;
 
 /// The capabilities of the service.
@@ -33,7 +33,7 @@ const CAPABILITIES: [Capability; 12] = [
     Capability::ModifyVolume,
 ];
 
-/// The service.
+/// The CSI Controller service.
 pub struct ControllerService(pub Arc<Driver>);
 
 #[tonic::async_trait]
@@ -70,7 +70,7 @@ impl Controller for ControllerService {
                 volume.nodes.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
                 Ok(())
             });
-            // A deleted volume is attached nowhere.
+            // A deleted volume counts as detached.
             detached.map(drop).or_else(|e| if e.code() == tonic::Code::NotFound { Ok(()) } else { Err(e) })?;
             Ok(pb::ControllerUnpublishVolumeResponse {})
         };
@@ -281,10 +281,10 @@ fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result
     Ok(pb::ListSnapshotsResponse { entries: entries?, next_token })
 }
 
-/// Returns the entries after the token, at most `max` of them unless it is 0, and the token of the next ones.
+/// Returns the entries after `token`, at most `max` of them (0 means no limit), and the token for the next page.
 pub fn page<T>(all: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String, T)>, String) {
     let limit = usize::try_from(max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
-    // The token is the last id that the caller knows.
+    // The token is the last ID of the previous page.
     let mut remaining = all.into_iter().filter(|(id, _)| id.as_str() > token);
     let page: Vec<(String, T)> = remaining.by_ref().take(limit).collect();
     let next = remaining.next().and_then(|_| page.last()).map(|(id, _)| id.clone());

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::Path;
 
-/// Copies a directory or a file, with the owners and permissions of everything inside. Sockets, pipes and device files
-/// are left out.
+/// Copies a directory or a file, preserving the owners and permissions of everything in it. Sockets, pipes and device
+/// files are skipped.
 ///
 /// # Errors
 /// When something cannot be read or written. The copy is then incomplete.
@@ -28,7 +28,7 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
             continue;
         }
         lchown(&to, Some(metadata.uid()), Some(metadata.gid()))?;
-        // A link has no permissions of its own. Those of its target must not change.
+        // Symbolic links have no permissions, and setting them would change the link's target.
         if !metadata.is_symlink() {
             set_permissions(&to, metadata.permissions())?;
         }

@@ -1,4 +1,4 @@
-//! The state that all services of the driver share, and the way in which they answer.
+//! The state that all services of the driver share, and their common request handling.
 
 use crate::faults::{Fault, Faults};
 use crate::store::Store;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-/// The answer to a call.
+/// The result of a gRPC call.
 pub type Answer<T> = Result<Response<T>, Status>;
 
 /// The driver.
@@ -19,7 +19,7 @@ pub type Answer<T> = Result<Response<T>, Status>;
 pub struct Driver {
     /// The driver's name.
     pub name: String,
-    /// The name of the node on which it runs. It is also the driver's id for the node.
+    /// The name of the node on which the driver runs. It is also the CSI node ID.
     pub node: String,
     /// The volumes and snapshots.
     pub store: Store,
@@ -39,13 +39,13 @@ impl Driver {
         })
     }
 
-    /// Returns the part of the cluster that can use the volumes. None for all nodes.
+    /// Returns the topology from which the volumes are accessible, or `None` if all nodes can use them.
     pub fn topology(&self) -> Option<pb::Topology> {
         let segments = [(format!("topology.{}/node", self.name), self.node.clone())].into();
         self.is_local.then_some(pb::Topology { segments })
     }
 
-    /// Runs a step that answers a call, with the fault that a test may have asked for. Steps may block.
+    /// Runs the handler of a gRPC call, and injects the fault that a test may have requested. The handler may block.
     pub async fn answer<T: Send + 'static>(
         self: &Arc<Self>,
         method: &'static str,
@@ -61,7 +61,7 @@ impl Driver {
         let result = tokio::task::spawn_blocking(move || handler(&driver)).await;
         let result = result.unwrap_or_else(|e| Err(Status::internal(e.to_string())));
         match &result {
-            // `cargo xtask bench node` reads the time.
+            // `cargo xtask bench node` reads the duration from this log line.
             Ok(_) => tracing::info!(method, microseconds = start.elapsed().as_micros(), "done"),
             Err(status) => tracing::warn!(method, %status, "failed"),
         }
@@ -74,7 +74,7 @@ impl Driver {
     }
 }
 
-/// Returns the capability to use a volume as a device or as a file system.
+/// Returns the volume capability for a raw block device or for a file system.
 pub fn capability(block: bool, mode: Mode) -> pb::VolumeCapability {
     let access_type = match block {
         true => AccessType::Block(BlockVolume {}),
@@ -83,10 +83,10 @@ pub fn capability(block: bool, mode: Mode) -> pb::VolumeCapability {
     pb::VolumeCapability { access_type: Some(access_type), access_mode: Some(AccessMode { mode: mode.into() }) }
 }
 
-/// Returns true if a capability is that of a device.
+/// Returns true if a volume capability requests a raw block device.
 ///
 /// # Errors
-/// When it does not say how the volume is used.
+/// When the capability or its access type is missing.
 pub fn is_block(capability: Option<&pb::VolumeCapability>) -> Result<bool, Status> {
     match capability.and_then(|c| c.access_type.as_ref()) {
         Some(access) => Ok(matches!(access, AccessType::Block(_))),
@@ -94,13 +94,13 @@ pub fn is_block(capability: Option<&pb::VolumeCapability>) -> Result<bool, Statu
     }
 }
 
-/// Requires a field of a request.
+/// Returns an `InvalidArgument` error if a required field of a request is empty.
 pub fn require(field: &str, value: &str) -> Result<(), Status> {
     if value.is_empty() { Err(Status::invalid_argument(format!("{field} is missing"))) } else { Ok(()) }
 }
 
-/// Wraps an error about a file.
-pub fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
-    let what = format!("cannot {what} {}", path.display());
-    move |e| Status::internal(format!("{what}: {e}"))
+/// Returns a function that converts an I/O error to a gRPC status which names the action and the path.
+pub fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
+    let context = format!("cannot {action} {}", path.display());
+    move |e| Status::internal(format!("{context}: {e}"))
 }

@@ -1,26 +1,26 @@
-//! Faults on request, for tests of what uses the driver.
+//! Fault injection, for testing the driver's clients.
 //!
-//! A file `faults/METHOD` in the driver's directory asks for one, for example `faults/NodeStageVolume` with the content
-//! `crash`. The faults `hang` and `late` last as long as the file exists, and all others happen once.
+//! A file `faults/METHOD` in the driver's directory requests a fault, for example `faults/NodeStageVolume` with the
+//! content `crash`. The faults `hang` and `late` last as long as the file exists; the others happen once.
 
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Interval between looks at the file that delays an answer.
+/// Interval at which a delayed call checks whether its fault file still exists.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A fault in a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The driver never answers.
+    /// The driver never responds.
     Hang,
-    /// The call fails without an effect.
+    /// The call fails and has no effect.
     Fail,
-    /// The driver dies after the effect and before the answer.
+    /// The driver crashes after the call has taken effect but before it responds.
     Crash,
-    /// The answer follows the effect only when the file has been removed.
+    /// The call takes effect, but the response is delayed until the fault file is removed.
     Late,
 }
 
@@ -31,7 +31,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Creates the reader for a driver's directory.
+    /// Creates a reader for the fault files in a driver's directory.
     pub fn new(data: &Path) -> Self {
         Self { dir: data.join("faults") }
     }
@@ -49,17 +49,17 @@ impl Faults {
                 return None;
             }
         };
-        // Of two calls at the same time, only one removes the file.
+        // If two calls race, only one of them removes the file and gets the fault.
         std::fs::remove_file(&file).ok().map(|()| fault)
     }
 
-    /// Delays the answer to a call until the file is removed. Tests find the number of delayed calls in
-    /// `faults/METHOD.delayed`, which has a line for each.
+    /// Delays the response to a call until the fault file is removed. Each delayed call appends a line to
+    /// `faults/METHOD.delayed`, so that tests can count them.
     pub async fn delay(&self, method: &str) {
         let (file, list) = (self.dir.join(method), self.dir.join(format!("{method}.delayed")));
         let result = File::options().create(true).append(true).open(&list).and_then(|mut list| list.write_all(b"x\n"));
         if let Err(error) = result {
-            tracing::warn!(file = %list.display(), %error, "cannot list a delayed call");
+            tracing::warn!(file = %list.display(), %error, "cannot record a delayed call");
         }
         while file.exists() {
             tokio::time::sleep(CHECK_INTERVAL).await;

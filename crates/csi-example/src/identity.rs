@@ -1,4 +1,4 @@
-//! The service that describes the driver.
+//! The CSI Identity service, which describes the driver.
 
 use crate::driver::{Answer, Driver};
 use kybern_wire::csi as pb;
@@ -9,7 +9,7 @@ use pb::plugin_capability::{self, Type, VolumeExpansion};
 use std::sync::Arc;
 use tonic::Request;
 
-/// The service.
+/// The CSI Identity service.
 pub struct IdentityService(pub Arc<Driver>);
 
 #[tonic::async_trait]

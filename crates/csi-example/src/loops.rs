@@ -1,14 +1,14 @@
-//! Loop devices, which show a file as a raw block device.
+//! Loop devices, which expose a file as a raw block device.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tonic::Status;
 
-/// The attempts to use a free device before another process does.
+/// Number of attempts to attach a free loop device. Another process may take the device first.
 const ATTEMPTS: usize = 5;
 
-/// Returns the device of a volume's file. The kernel shows the file's path as seen by the process that attached it, so
-/// only its end is certain: the volume's directory and the file's name.
+/// Returns the loop device of a volume's file. The kernel reports the file's path as seen by the process that attached
+/// it, so only the last two components are compared: the volume's directory and the file's name.
 fn device_of(file: &Path) -> Option<PathBuf> {
     let suffix: PathBuf = [file.parent()?.file_name()?, file.file_name()?].iter().collect();
     let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
@@ -31,7 +31,7 @@ fn losetup(arguments: &[&Path]) -> Result<String, Status> {
     Err(Status::failed_precondition(format!("this node has no loop devices for raw block volumes: {reason}")))
 }
 
-/// Returns the device that shows a volume's file. Idempotent.
+/// Attaches a volume's file to a loop device, and returns the device. Idempotent.
 ///
 /// # Errors
 /// When the kernel has no loop devices.
@@ -48,10 +48,10 @@ pub fn attach(file: &Path) -> Result<PathBuf, Status> {
     attached.and_then(|_| device_of(file).ok_or_else(missing))
 }
 
-/// Updates the size of a volume's device to that of its file.
+/// Updates the size of a volume's loop device to match its file.
 ///
 /// # Errors
-/// When the kernel refuses it.
+/// When `losetup` fails.
 pub fn refresh(file: &Path) -> Result<(), Status> {
     device_of(file).map_or(Ok(()), |device| losetup(&[Path::new("-c"), &device]).map(drop))
 }
@@ -59,7 +59,7 @@ pub fn refresh(file: &Path) -> Result<(), Status> {
 /// Removes the device of a volume's file, if there is one.
 ///
 /// # Errors
-/// When it is in use.
+/// When the device is in use.
 pub fn detach(file: &Path) -> Result<(), Status> {
     device_of(file).map_or(Ok(()), |device| losetup(&[Path::new("-d"), &device]).map(drop))
 }

@@ -51,10 +51,10 @@ struct Arguments {
     /// The volumes exist only on the node on which they were created.
     #[arg(long)]
     local: bool,
-    /// The node's directory plugins_registry. Not necessary beside csi-node-driver-registrar.
+    /// The node's plugins_registry directory. Not needed when csi-node-driver-registrar is used.
     #[arg(long, requires = "node_socket")]
     registration_dir: Option<PathBuf>,
-    /// The driver's socket as the node sees it.
+    /// The path of the driver's socket on the node.
     #[arg(long)]
     node_socket: Option<PathBuf>,
     #[command(subcommand)]
@@ -63,7 +63,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Creates a volume, as external-provisioner does, and prints its id.
+    /// Creates a volume, as external-provisioner does, and prints its ID.
     CreateVolume {
         /// The volume's name. The same name always means the same volume.
         name: String,
@@ -90,7 +90,7 @@ async fn main() -> Result<()> {
     }
 }
 
-/// Serves the driver until a signal ends it.
+/// Serves the driver until it receives SIGTERM.
 async fn serve(arguments: &Arguments) -> Result<()> {
     let driver = Driver::new(&arguments.name, &arguments.node, arguments.local, &arguments.data);
     let driver = Arc::new(driver.with_context(|| format!("cannot use {}", arguments.data.display()))?);
@@ -112,7 +112,7 @@ async fn serve(arguments: &Arguments) -> Result<()> {
         registered = registration => registered?,
         _ = terminated.recv() => {}
     }
-    // Without this socket, the node no longer uses the driver.
+    // Removing the registration socket unregisters the driver from the node.
     let Some(dir) = &arguments.registration_dir else { return Ok(()) };
     let socket = registration::socket(dir, &arguments.name);
     let context = || format!("cannot remove {}", socket.display());

@@ -4,17 +4,17 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Shows a directory or file at another place, which must exist. Idempotent.
+/// Bind-mounts a directory or file at `to`, which must exist. Idempotent.
 ///
 /// # Errors
-/// When the kernel refuses it.
+/// When the `mount` system call fails.
 pub fn bind(from: &Path, to: &Path, read_only: bool) -> io::Result<()> {
     let nothing = None::<&str>;
     if !is_mounted(to)? {
         mount(Some(from), to, nothing, MsFlags::MS_BIND, nothing)?;
     }
     if read_only {
-        // The first call ignores this flag.
+        // A bind mount ignores `MS_RDONLY`, so it takes a remount.
         mount(nothing, to, nothing, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, nothing)?;
     }
     Ok(())
@@ -23,7 +23,7 @@ pub fn bind(from: &Path, to: &Path, read_only: bool) -> io::Result<()> {
 /// Unmounts everything from a path. Idempotent.
 ///
 /// # Errors
-/// When it is in use.
+/// When the mount is in use.
 pub fn unmount(path: &Path) -> io::Result<()> {
     while is_mounted(path)? {
         umount2(path, MntFlags::UMOUNT_NOFOLLOW)?;
@@ -34,7 +34,7 @@ pub fn unmount(path: &Path) -> io::Result<()> {
 /// Unmounts a path, and removes the directory or file there. Idempotent.
 ///
 /// # Errors
-/// When it is in use.
+/// When the mount is in use.
 pub fn remove(path: &Path) -> io::Result<()> {
     unmount(path)?;
     let removed = match std::fs::remove_dir(path) {
@@ -52,7 +52,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 /// # Errors
 /// When the mount table cannot be read.
 pub fn is_mounted(path: &Path) -> io::Result<bool> {
-    // The table has spaces as octal escapes.
+    // The mount table writes spaces as octal escapes.
     let path = path.display().to_string().replace(' ', "\\040");
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
     Ok(table.lines().any(|line| line.split(' ').nth(4) == Some(path.as_str())))

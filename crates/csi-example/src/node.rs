@@ -1,4 +1,4 @@
-//! The service that mounts volumes on the driver's node.
+//! The CSI Node service, which mounts volumes on the driver's node.
 
 use crate::driver::{Answer, Driver, failed, is_block, require};
 use crate::store::{Volume, id_of};
@@ -23,7 +23,7 @@ const CAPABILITIES: [Capability; 5] = [
     Capability::SingleNodeMultiWriter,
 ];
 
-/// The service.
+/// The CSI Node service.
 pub struct NodeService(pub Arc<Driver>);
 
 #[tonic::async_trait]
@@ -70,7 +70,8 @@ impl Node for NodeService {
             let target = Path::new(&request.target_path);
             require("target_path", &request.target_path)?;
             mounts::remove(target).map_err(failed("unmount", target))?;
-            // An inline volume ends with its pod. The ids of others are no names.
+            // An inline volume is deleted with its pod. Its `volume_id` is its name in the store; for other volumes, no
+            // volume has that name and this does nothing.
             driver.store.delete_volume(&id_of(&request.volume_id))?;
             Ok(pb::NodeUnpublishVolumeResponse {})
         };
@@ -119,7 +120,7 @@ impl Node for NodeService {
     }
 }
 
-/// Mounts a volume for the node. A raw block device only gets its device file.
+/// Mounts a volume at its staging path. A raw block volume is only attached to a loop device.
 fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::NodeStageVolumeResponse, Status> {
     require("staging_target_path", &request.staging_target_path)?;
     let content = content(driver, &request.volume_id, request.volume_capability.as_ref())?;
@@ -136,7 +137,7 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
 fn content(driver: &Driver, id: &str, capability: Option<&pb::VolumeCapability>) -> Result<PathBuf, Status> {
     let (volume, block) = (driver.store.volume(id)?, is_block(capability)?);
     if volume.block != block {
-        return Err(Status::invalid_argument("either the volume or the request is a raw block device, not both"));
+        return Err(Status::invalid_argument("the requested access type (block or mount) does not match the volume"));
     }
     driver.store.content(id)
 }
@@ -169,7 +170,7 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
     Ok(pb::NodePublishVolumeResponse {})
 }
 
-/// Measures a mounted volume.
+/// Returns the usage and condition of a mounted volume.
 fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
     let path = Path::new(&request.volume_path);
     if !mounts::is_mounted(path).map_err(failed("find the mount on", path))? {
@@ -187,7 +188,7 @@ fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb:
         let volume = driver.store.volume(&request.volume_id)?;
         vec![pb::VolumeUsage { total: volume.capacity, unit: Unit::Bytes.into(), ..Default::default() }]
     };
-    // The data of inline volumes has another id, and cannot be missing.
+    // Inline volumes are stored under a different ID, so they are never reported as missing.
     let is_missing = driver.store.content(&request.volume_id).is_ok_and(|content| !content.exists());
     let message = if is_missing { "the volume's data is missing" } else { "" }.into();
     let volume_condition = Some(pb::VolumeCondition { abnormal: is_missing, message });

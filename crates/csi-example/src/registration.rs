@@ -6,12 +6,12 @@ use kybern_wire::plugin_registration::PluginInfo;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Returns the socket with which a driver registers.
+/// Returns the path of a driver's registration socket.
 pub fn socket(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}-reg.sock"))
 }
 
-/// Answers the node's questions about the driver. `node_socket` is the driver's socket as the node sees it.
+/// Serves the plugin registration API. `node_socket` is the path of the driver's socket on the node.
 pub async fn serve(dir: &Path, name: &str, node_socket: &Path) -> Result<()> {
     let info = PluginInfo {
         r#type: "CSIPlugin".into(),

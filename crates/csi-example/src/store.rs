@@ -1,7 +1,7 @@
 //! Volumes and snapshots on disk.
 //!
-//! `volumes/ID` and `snapshots/ID` each contain `properties.json` and `content`. The content is a directory, or
-//! a file for a raw block device. An id is a hash of the name, so creating something twice finds the first one.
+//! `volumes/ID` and `snapshots/ID` each contain `properties.json` and `content`. The content is a directory, or a file
+//! for a raw block device. The ID is a hash of the name, so a repeated create request finds the existing item.
 
 use crate::copy::copy;
 use crate::driver::failed;
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use tonic::Status;
 
-/// The length of an id.
+/// The length of an ID.
 const ID_LENGTH: usize = 32;
 const PROPERTIES: &str = "properties.json";
 const CONTENT: &str = "content";
@@ -26,9 +26,9 @@ const CONTENT: &str = "content";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Source {
-    /// The id of a snapshot.
+    /// The ID of a snapshot.
     Snapshot(String),
-    /// The id of a volume.
+    /// The ID of a volume.
     Volume(String),
 }
 
@@ -40,7 +40,7 @@ pub struct Volume {
     pub capacity: i64,
     /// True for a raw block device.
     pub block: bool,
-    /// The volume's initial content.
+    /// The source of the volume's initial content.
     pub source: Option<Source>,
     /// The nodes to which the volume is attached; true for a read-only attachment.
     pub nodes: BTreeMap<String, bool>,
@@ -52,7 +52,7 @@ pub struct Volume {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Snapshot {
-    /// The volume's id.
+    /// The ID of the source volume.
     pub volume: String,
     /// The volume's size in bytes.
     pub capacity: i64,
@@ -68,7 +68,7 @@ pub struct Store {
     changes: Mutex<()>,
 }
 
-/// Returns the id for a name.
+/// Returns the ID for a name.
 pub fn id_of(name: &str) -> String {
     let mut id = hex::encode(Sha256::digest(name));
     id.truncate(ID_LENGTH);
@@ -94,7 +94,7 @@ impl Store {
     /// Returns the directory of a volume or snapshot.
     ///
     /// # Errors
-    /// When the id does not have this driver's format. This prevents path traversal.
+    /// When the ID does not have this driver's format. This prevents path traversal.
     fn item_dir(&self, kind: &str, id: &str) -> Result<PathBuf, Status> {
         let is_valid = id.len() == ID_LENGTH && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let not_found = || Status::not_found(format!("{id:?} was not found in {kind}"));
@@ -116,7 +116,7 @@ impl Store {
         std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file)).map_err(failed("write", &file))
     }
 
-    /// Returns all volumes or all snapshots, ordered by id.
+    /// Returns all volumes or all snapshots, ordered by ID.
     fn list<T: DeserializeOwned>(&self, kind: &str) -> Result<BTreeMap<String, T>, Status> {
         let dir = self.dir.join(kind);
         let entries = std::fs::read_dir(&dir).map_err(failed("list", &dir))?;
@@ -151,12 +151,12 @@ impl Store {
     /// Returns the path of a volume's data.
     ///
     /// # Errors
-    /// When the id is invalid.
+    /// When the ID is invalid.
     pub fn content(&self, id: &str) -> Result<PathBuf, Status> {
         Ok(self.item_dir("volumes", id)?.join(CONTENT))
     }
 
-    /// Returns all volumes by id.
+    /// Returns all volumes by ID.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -164,10 +164,10 @@ impl Store {
         self.list("volumes")
     }
 
-    /// Creates a volume, or returns the one that already has the name.
+    /// Creates a volume, or returns the existing volume of that name.
     ///
     /// # Errors
-    /// When the existing volume has different properties, or the source is too large or of another volume mode.
+    /// When the existing volume has different properties, or the source is too large or has a different volume mode.
     pub fn create_volume(&self, name: &str, desired: Volume) -> Result<(String, Volume), Status> {
         let (id, _guard) = (id_of(name), self.changes.lock());
         if let Ok(existing) = self.volume(&id) {
@@ -210,7 +210,7 @@ impl Store {
         Ok(Some(self.item_dir(kind, id)?.join(CONTENT)))
     }
 
-    /// Changes a volume.
+    /// Updates a volume's properties.
     ///
     /// # Errors
     /// When there is no such volume, or `change` fails.
@@ -235,7 +235,7 @@ impl Store {
     /// Deletes a volume, if it exists.
     ///
     /// # Errors
-    /// When a node uses it.
+    /// When the volume is attached to a node.
     pub fn delete_volume(&self, id: &str) -> Result<(), Status> {
         let _guard = self.changes.lock();
         let Ok(volume) = self.volume(id) else { return Ok(()) };
@@ -253,7 +253,7 @@ impl Store {
         self.read("snapshots", id)
     }
 
-    /// Returns all snapshots by id.
+    /// Returns all snapshots by ID.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -261,7 +261,7 @@ impl Store {
         self.list("snapshots")
     }
 
-    /// Copies a volume to a snapshot, or returns the one that already has the name.
+    /// Copies a volume to a snapshot, or returns the existing snapshot of that name.
     ///
     /// # Errors
     /// When the existing snapshot belongs to another volume.
@@ -297,7 +297,7 @@ impl Store {
     }
 }
 
-/// Creates the file of a raw block device, or changes its size. Unused parts take no space.
+/// Creates the sparse file of a raw block device, or changes its size.
 fn resize(file: &Path, bytes: i64) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(false).open(file)?;
     file.set_len(u64::try_from(bytes).unwrap_or_default())

@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// The built-in definition of metadata.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// Returns the node of a schema. A resource has metadata in addition to its declared fields.
+/// Converts a schema to the node type that server-side apply uses. A resource has `apiVersion`, `kind` and `metadata`
+/// in addition to its declared fields.
 pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
     let rules = Rules {
         list_type: schema.list_type.as_deref().cloned().unwrap_or_default(),
@@ -33,7 +34,7 @@ pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
     SchemaNode::new(ty, rules)
 }
 
-/// Returns the type of an object; None if it declares nothing and keeps all fields.
+/// Returns the type of an object, or `None` if it declares no fields and preserves unknown fields.
 fn object(schema: &Schema, is_resource: bool) -> Option<ApiType> {
     match &schema.additional_properties {
         AdditionalProperties::Schema(values) => {

@@ -8,7 +8,7 @@ use kybern_api::tree::{list, text};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Returns the columns of a definition's version.
+/// Returns the columns of one version of a CustomResourceDefinition.
 pub fn columns(version: &Value) -> Vec<Column> {
     let name = Column {
         name: "Name".into(),
@@ -51,7 +51,7 @@ fn column(declared: &Value) -> Column {
     }
 }
 
-/// Returns the value of a cell: null for a value that is absent or of another type than the column.
+/// Returns the value of a cell, or null if the value is absent or does not have the column's type.
 fn cell(path: Option<&JsonPath>, kind: &str, object: &Value) -> CellValue {
     let Some(value) = path.and_then(|path| path.first(object)).filter(|value| !value.is_null()) else {
         return CellValue::Fixed(Value::Null);
@@ -70,7 +70,7 @@ fn cell(path: Option<&JsonPath>, kind: &str, object: &Value) -> CellValue {
     CellValue::Fixed(cell_value)
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "an integer column cuts fractions off")]
+#[expect(clippy::cast_possible_truncation, reason = "an integer column drops the fraction")]
 fn truncate(number: &serde_json::Number) -> Value {
     number.as_i64().or_else(|| number.as_f64().map(|float| float as i64)).into()
 }

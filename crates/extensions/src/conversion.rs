@@ -49,7 +49,8 @@ impl ConversionWebhook {
         self.versions.iter().find(|version| group == self.group && version.name() == name)
     }
 
-    /// Prepares a stored object for a review: sets its kind, and the defaults of its own version.
+    /// Prepares a stored object for a review: sets its kind and applies the defaults of the version that it is stored
+    /// in.
     ///
     /// # Errors
     /// If its version is no longer declared.
@@ -67,7 +68,7 @@ impl ConversionWebhook {
     pub fn write_review(&self, uid: &str, api_version: &str, objects: &[Value]) -> Vec<u8> {
         let serialized: Vec<String> = objects.iter().map(Value::to_string).collect();
         let (uid, desired) = (Value::from(uid), Value::from(api_version));
-        // Kubernetes sends an empty response too.
+        // Kubernetes includes an empty `response` in the request too.
         format!(
             "{{\"kind\":\"ConversionReview\",\"apiVersion\":\"apiextensions.k8s.io/{}\",\"request\":{{\"uid\":{uid},\
              \"desiredAPIVersion\":{desired},\"objects\":[{}]}},\"response\":{{\"uid\":\"\",\"convertedObjects\":null,\
@@ -101,7 +102,7 @@ impl ConversionWebhook {
         checked.collect()
     }
 
-    /// Returns the message of a call that failed.
+    /// Returns the error message for a failed webhook call.
     pub fn failure(&self, objects: &[Value], reason: &str) -> String {
         self.error(objects, &format!("failed: {reason}"))
     }
@@ -138,7 +139,8 @@ impl ConversionWebhook {
         }
     }
 
-    /// Validates one converted object, and restores the metadata of the original. `index` is its index in a list.
+    /// Validates one converted object, and restores the metadata of the original. `index` is its position if several
+    /// objects are converted.
     fn check(
         &self,
         original: &Value,
@@ -187,7 +189,7 @@ fn group_version(api_version: &str) -> String {
     if api_version.contains('/') { api_version.to_owned() } else { format!("/{api_version}") }
 }
 
-/// Replaces the metadata of a converted object by that of the original, except for labels and annotations.
+/// Replaces the metadata of a converted object with the original's metadata, except for labels and annotations.
 fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), String> {
     let actual = match converted.get_mut("metadata").map(Value::take) {
         None => return Err("missing metadata in converted object".to_owned()),
@@ -302,7 +304,7 @@ mod tests {
         let mut expected = object("v2", "a");
         expected["metadata"]["labels"] = json!({"a": "b"});
         expected["size"] = 1.into();
-        assert_eq!(objects, [expected], "unknown fields go, defaults come");
+        assert_eq!(objects, [expected], "unknown fields are pruned and defaults are applied");
     }
 
     #[test]
@@ -347,7 +349,8 @@ mod tests {
         }
         let two = success(json!([object("v2", "a"), object("v2", "a")]));
         let objects = [object("v1", "a"), object("v1", "b")];
-        let error = webhook.read_response(&response("v1", &two), "1", "example.com/v2", &objects).expect_err("a fault");
+        let error =
+            webhook.read_response(&response("v1", &two), "1", "example.com/v2", &objects).expect_err("an error");
         let expected = "returned invalid converted object at index 1: must have the same name: b != a";
         assert_eq!(error, format!("conversion webhook for example.com/v1, Kind=Foo {expected}"));
     }
@@ -359,7 +362,8 @@ mod tests {
         let objects = [object("v1", "a")];
         let lax = webhook(json!(["v1beta1"])).read_response(&body, "1", "example.com/v2", &objects);
         assert!(lax.is_ok(), "{lax:?}");
-        let strict = webhook(json!(["v1"])).read_response(&body, "1", "example.com/v2", &objects).expect_err("a fault");
+        let strict =
+            webhook(json!(["v1"])).read_response(&body, "1", "example.com/v2", &objects).expect_err("an error");
         assert!(strict.ends_with("got /, Kind="), "{strict}");
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const GROUP: &str = "resource.k8s.io";
 
-/// The kinds with their strategies.
+/// The group, plural and strategy of each kind.
 pub(crate) const SELECTOR_STRATEGIES: [(&str, &str, &dyn Strategy); 3] = [
     (GROUP, "deviceclasses", &SelectorStrategy { plural: "deviceclasses", check: check_class }),
     (GROUP, "resourceclaims", &SelectorStrategy { plural: "resourceclaims", check: check_claim }),
@@ -98,7 +98,7 @@ mod tests {
 
     fn error_messages(plural: &str, spec: Value, old: Option<&Value>) -> Vec<String> {
         let (_, _, strategy) = SELECTOR_STRATEGIES.iter().find(|(_, kind, _)| *kind == plural).expect("a kind");
-        let def = kinds::find(GROUP, plural).expect("a row");
+        let def = kinds::find(GROUP, plural).expect("a built-in kind");
         let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let (mut object, mut causes) = (json!({ "spec": spec }), Causes::new());
         strategy.set_defaults(&mut object);

@@ -5,7 +5,7 @@ use crate::schema::{AdditionalProperties, Schema};
 use crate::validation::ValidationErrors;
 use kybern_api::json::Json;
 
-/// Reports embedded resources without apiVersion or kind. The object itself has been validated.
+/// Reports embedded resources that lack `apiVersion` or `kind`. The top-level object is validated elsewhere.
 pub fn check(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
     if out.is_full() {
         return;

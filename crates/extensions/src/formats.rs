@@ -5,13 +5,13 @@ use kybern_api::meta::names;
 use kybern_cel::go_duration;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Returns true if a text has the format, whose name is written without dashes. Also returns true for unknown
+/// Returns true if a string has the format, whose name must be given without dashes. Also returns true for unknown
 /// formats.
 pub fn matches(format: &str, text: &str) -> bool {
     FORMATS.iter().find(|(name, _)| *name == format).is_none_or(|(_, check)| check(text))
 }
 
-/// Returns true if the server knows the format for a type, named as in schemas.
+/// Returns true if the format is supported for a type. Both are named as in a schema.
 pub fn is_known(ty: &str, format: &str) -> bool {
     match ty {
         "integer" => matches!(format, "int32" | "int64"),
@@ -117,7 +117,7 @@ fn is_mac(text: &str) -> bool {
 
 fn isbn_digits(text: &str) -> Vec<u32> {
     let digits = text.chars().filter(|c| !matches!(c, '-' | ' '));
-    // One digit more than the longest number: the checksum of a long text would overflow.
+    // Take at most one digit more than the longest ISBN has, so that the checksum of a long string cannot overflow.
     digits.map(|c| if c == 'X' { 10 } else { c.to_digit(10).unwrap_or(99) }).take(14).collect()
 }
 

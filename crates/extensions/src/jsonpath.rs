@@ -1,4 +1,4 @@
-//! The subset of JSONPath for printer columns: the first value at a path such as
+//! The subset of JSONPath that printer columns need: it finds the first value at a path such as
 //! `.status.conditions[?(@.type=="Ready")].status`.
 
 use serde_json::Value;
@@ -14,7 +14,7 @@ enum Segment {
     Index(i64),
     /// Any item or field.
     Wildcard,
-    /// Items that satisfy a comparison; without one, items that have the path.
+    /// Items whose value at the path satisfies the comparison or, without a comparison, exists.
     Filter(JsonPath, Option<(ComparisonOp, Value)>),
 }
 
@@ -87,7 +87,7 @@ fn closing_bracket(text: &str) -> Option<usize> {
     None
 }
 
-/// Removes the quotes of a text, and the backslashes of escaped characters.
+/// Removes the quotes around a string, and the backslashes of escaped characters.
 fn unquote(text: &str) -> Option<String> {
     let quote = text.chars().next().filter(|c| matches!(c, '\'' | '"'))?;
     let inner = text.strip_prefix(quote)?.strip_suffix(quote)?;

@@ -20,7 +20,7 @@ use smol_str::{SmolStr, format_smolstr};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// Strategies of built-in kinds that need schemas or CEL, which `kybern-api` does not have.
+/// Strategies of built-in kinds that need schemas or CEL, which are not available in `kybern-api`.
 const STRATEGIES: [(&str, &str, &dyn Strategy); 10] = [
     DEFINITION_STRATEGY,
     CONFIGURATION_STRATEGIES[0],
@@ -34,7 +34,7 @@ const STRATEGIES: [(&str, &str, &dyn Strategy); 10] = [
     SELECTOR_STRATEGIES[2],
 ];
 
-/// Sets the strategy of a built-in kind if it is defined in this crate.
+/// Replaces the strategy of a built-in kind if this crate defines one for it.
 pub fn with_strategy(def: Arc<KindDef>) -> Arc<KindDef> {
     let found = STRATEGIES.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
     match found {
@@ -62,12 +62,12 @@ pub struct CustomKind {
 /// The storage format of a custom resource.
 #[derive(Debug, Clone)]
 pub struct StorageFormat {
-    /// The kind definition with which stored objects are read: that of the storage version if a webhook converts
-    /// them.
+    /// The kind definition that is used to read stored objects. With a conversion webhook, it is the storage version's
+    /// definition.
     pub def: Arc<KindDef>,
     /// `apiVersion` of the storage version.
     pub api_version: String,
-    /// `apiVersion` of stored objects that do not name theirs; see [`crate::stored_version`].
+    /// `apiVersion` of stored objects that do not record their version; see [`crate::stored_version`].
     pub first_api_version: String,
     /// True if only a webhook can convert objects of other versions.
     pub has_webhook: bool,
@@ -118,7 +118,8 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Erro
     Ok(Some(CustomKind { defs, storage, conversion }))
 }
 
-/// Orders versions as Kubernetes prefers them: stable ones, then beta, then alpha, newest first; then others.
+/// Returns a sort key for Kubernetes' version priority: stable, then beta, then alpha, each newest first; then all
+/// other names alphabetically.
 pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
     let parsed = || {
         let rest = version.strip_prefix('v')?;
@@ -141,7 +142,7 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
     }
 }
 
-/// Returns the selectable fields of versions whose objects have the same form.
+/// Returns the union of the selectable fields of versions whose objects have the same fields.
 fn selectable_fields(versions: &[Value]) -> Vec<SelectableField> {
     let mut fields: Vec<SelectableField> = Vec::new();
     for declared in versions.iter().flat_map(|version| list(version, "selectableFields")) {
@@ -181,8 +182,8 @@ impl KindDefBuilder<'_> {
         accepted.iter().filter_map(Value::as_str).map(SmolStr::new).collect()
     }
 
-    /// Returns the version that represents all others: the storage version, so that metadata can be read without a
-    /// conversion, or the preferred one if that is not served.
+    /// Returns the version that represents the resource: the storage version, so that metadata can be read without a
+    /// conversion, or the preferred version if the storage version is not served.
     fn main_version(&self, stored: &str) -> Option<&SmolStr> {
         self.versions.iter().find(|name| *name == stored).or_else(|| self.versions.first())
     }

@@ -1,4 +1,4 @@
-//! Normalises an object to its schema when it is read: removes undeclared fields and sets defaults.
+//! Normalises an object according to its schema when it is read: prunes undeclared fields and sets defaults.
 
 use crate::apply_schema::OBJECT_META;
 use crate::path::Path;
@@ -10,7 +10,7 @@ use serde_json::Value;
 /// Fields of the root and of embedded resources that schemas need not declare.
 pub(crate) const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Removes undeclared fields below `value` and reports the path of each, up to a limit on their size.
+/// Removes undeclared fields below `value` and reports the path of each, until the paths reach a total size limit.
 pub fn prune(schema: &Schema, value: &mut Value, is_resource: bool, report: &mut dyn FnMut(&str)) {
     let node = PruneContext { schema: Some(schema), is_resource, preserve_unknown: false };
     let mut length = 0;
@@ -25,7 +25,7 @@ pub fn prune(schema: &Schema, value: &mut Value, is_resource: bool, report: &mut
 
 /// The context of a value that is being pruned.
 struct PruneContext<'s> {
-    /// The schema; without one all fields are undeclared.
+    /// The schema. If it is `None`, all fields are undeclared.
     schema: Option<&'s Schema>,
     is_resource: bool,
     /// True for an item of a list that keeps undeclared fields.
@@ -88,7 +88,7 @@ fn prune_value(node: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, repo
     }
 }
 
-/// Removes fields that metadata does not have from the metadata of an embedded resource.
+/// Removes fields that ObjectMeta does not have from the metadata of an embedded resource.
 fn prune_metadata(node: &SchemaNode, value: &mut Value, path: &Path<'_>, report: &mut dyn FnMut(&Path<'_>)) {
     match value {
         Value::Array(items) => {
@@ -112,8 +112,8 @@ fn prune_metadata(node: &SchemaNode, value: &mut Value, path: &Path<'_>, report:
     }
 }
 
-/// Sets defaults, also in place of a `null` that the schema does not allow. A field with such a `null` and
-/// without a default is removed.
+/// Sets defaults. A `null` that the schema does not allow is replaced with the default, or the field is removed if
+/// there is no default.
 pub fn set_defaults(schema: &Schema, value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -147,7 +147,7 @@ pub fn set_defaults(schema: &Schema, value: &mut Value) {
     }
 }
 
-/// Replaces `null` by the default, if the schema allows no `null` and has a default.
+/// Replaces `null` with the default, if the schema has a default and is not nullable.
 fn replace_null(schema: &Schema, value: &mut Value) {
     if value.is_null()
         && !schema.nullable

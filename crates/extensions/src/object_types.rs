@@ -10,7 +10,7 @@ use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Creates types of objects. Parts that several kinds share are created once.
+/// Creates the CEL types of objects. Types that several kinds share are created once.
 #[derive(Default)]
 pub(crate) struct ObjectTypes {
     /// The finished types, by definition name.
@@ -18,7 +18,7 @@ pub(crate) struct ObjectTypes {
 }
 
 impl ObjectTypes {
-    /// Returns the type of a kind's objects in one version; `dyn` without a schema.
+    /// Returns the type of a kind's objects in one version, or `dyn` if there is no schema.
     pub fn of(&mut self, def: &KindDef, served: &ServedVersion) -> Type {
         match &served.custom {
             None => node(&served.schema).map_or(Type::Dyn, |node| self.node(&node)),
@@ -26,7 +26,7 @@ impl ObjectTypes {
         }
     }
 
-    /// Returns the type of a custom resource. Its schema refers to the built-in one of metadata.
+    /// Returns the type of a custom resource. Its `metadata` gets the built-in ObjectMeta type.
     fn custom(&mut self, kind: &str, schema: &Schema) -> Type {
         let declared = shape(schema, false, kind);
         let Some(Type::Object(declared)) = declared.as_deref().map(|shape| &shape.ty) else { return Type::Dyn };
@@ -59,7 +59,7 @@ impl ObjectTypes {
         if let Some(cached) = self.cache.get(&definition.name) {
             return cached.clone();
         }
-        // Inside a recursive definition its own type is not known yet.
+        // A recursive definition refers to itself before its type is complete, so such references become `dyn`.
         self.cache.insert(definition.name.clone(), Type::Dyn);
         let fields = definition.fields.iter();
         let fields: Vec<_> = fields

@@ -12,8 +12,8 @@ const META: [(&str, &str); 2] = [
 /// Keywords that version 2 of OpenAPI does not support.
 const V3_FIELDS: [&str; 6] = ["default", "allOf", "anyOf", "oneOf", "not", "nullable"];
 
-/// Returns the published schema of a resource. Without a declared schema it is a plain object, since clients
-/// treat a list of fields as complete.
+/// Returns the published schema of a resource. A resource without a schema is published as a plain object with no
+/// properties, since clients would treat a list of properties as complete.
 pub fn published_schema(version: &Value, v3: bool) -> Value {
     let declared = version.pointer("/schema/openAPIV3Schema").and_then(Value::as_object);
     let keeps_unknown = |schema: &Map<String, Value>| flag(schema, "x-kubernetes-preserve-unknown-fields");

@@ -1,9 +1,9 @@
-//! Field paths, and the errors at them.
+//! Field paths, and the validation errors that refer to them.
 
 use kybern_api::error::Cause;
 use std::fmt;
 
-/// A path to a field. Descending needs no allocation; the text is created only for an error.
+/// A path to a field. Extending a path does not allocate; it is only formatted for an error.
 #[derive(Debug, Clone, Copy)]
 pub struct Path<'p> {
     parent: Option<&'p Path<'p>>,
@@ -37,7 +37,7 @@ impl Path<'_> {
 
     fn error(&self, reason: &str, message: String) -> Cause {
         let field = self.to_string();
-        // Kubernetes denotes the object itself like this.
+        // Kubernetes writes the path of the object itself as `<nil>`.
         Cause { reason: reason.into(), message, field: if field.is_empty() { "<nil>".into() } else { field } }
     }
     /// `Required value: text`

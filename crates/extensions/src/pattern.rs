@@ -22,15 +22,15 @@ impl Pattern {
     pub fn source(&self) -> &str {
         &self.0.source
     }
-    /// Returns the compiled expression.
+    /// Returns the compiled regular expression.
     ///
     /// # Errors
     /// If the text is not a valid regular expression.
     pub fn compiled(&self) -> Result<&Regex, &str> {
         self.0.compiled.get_or_init(|| compile_regex(&self.0.source)).as_ref().map_err(String::as_str)
     }
-    /// Returns true if the text matches. New definitions with an invalid expression are refused; in one from an
-    /// old cluster the expression matches everything.
+    /// Returns true if the text matches. An invalid pattern matches everything; validation rejects it in new
+    /// definitions, but a definition from an old cluster may have one.
     pub fn matches(&self, text: &str) -> bool {
         self.compiled().map_or(true, |regex| regex.is_match(text))
     }

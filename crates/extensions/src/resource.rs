@@ -18,7 +18,7 @@ const RULES_SKIPPED_MESSAGE: &str = "some validation rules were not checked beca
 #[derive(Debug)]
 pub struct CustomResource {
     pub(crate) version: Arc<Version>,
-    /// The version whose defaults stored objects get.
+    /// The version whose defaults are applied to stored objects.
     pub(crate) storage_version: Arc<Version>,
     pub(crate) api_version: String,
     pub(crate) kind: String,
@@ -26,7 +26,7 @@ pub struct CustomResource {
     pub(crate) replicas_paths: Vec<String>,
 }
 
-/// An object with apiVersion and kind, which are not stored.
+/// An object together with its `apiVersion` and `kind`, which are not stored.
 struct ObjectWithTypeMeta<'a> {
     fields: &'a Map<String, Value>,
     api_version: &'a str,
@@ -143,6 +143,6 @@ impl Strategy for CustomResource {
 
 /// Returns the paths of a version's replicas.
 pub(crate) fn replicas_paths(version: &Value) -> Vec<String> {
-    let place = |name: &str| text(version, &format!("subresources.scale.{name}")).to_owned();
-    [place("specReplicasPath"), place("statusReplicasPath")].into_iter().filter(|place| !place.is_empty()).collect()
+    let path = |name: &str| text(version, &format!("subresources.scale.{name}")).to_owned();
+    [path("specReplicasPath"), path("statusReplicasPath")].into_iter().filter(|path| !path.is_empty()).collect()
 }

@@ -20,17 +20,17 @@ const OBJECT_COST_BUDGET: u64 = 10_000_000;
 /// Maximum length of a computed message, in bytes.
 const MAX_MESSAGE_LEN: usize = 5 * 1024;
 
-/// The rules of a node and of those below it.
+/// The rules of a schema node and its descendants.
 #[derive(Debug)]
 pub struct Rules {
     ty: Option<Type>,
     pub(crate) shape: Arc<DeclType>,
-    /// The node's own rules.
+    /// The rules that are declared on this node.
     pub own: Box<[CompiledRule]>,
     properties: Box<[(SmolStr, Rules)]>,
     values: Option<Box<Rules>>,
     items: Option<Box<Rules>>,
-    /// The keys by which an item's old value is found.
+    /// The list map keys, which correlate an item with its old value.
     keys: Option<Box<[SmolStr]>>,
 }
 
@@ -41,7 +41,7 @@ pub struct CompiledRule {
     pub rule: Rule,
     /// The compiled expression, or the compilation error.
     pub program: Result<Program, String>,
-    /// The expression of the message.
+    /// The compiled `messageExpression`, if there is one.
     pub message: Option<Result<Program, String>>,
 }
 
@@ -75,8 +75,8 @@ impl CompiledRule {
     }
 }
 
-/// Returns a computed message without surrounding white space, if it is a single line, not empty and not too
-/// long.
+/// Returns a computed message with surrounding white space removed, or `None` if it is empty, too long or has several
+/// lines.
 pub(crate) fn usable_message(text: &str) -> Option<&str> {
     Some(text.trim()).filter(|text| !text.is_empty() && text.len() <= MAX_MESSAGE_LEN && !text.contains('\n'))
 }
@@ -91,20 +91,20 @@ pub struct RulesOutcome {
 }
 
 impl Rules {
-    /// Compiles the rules of a schema; None if it has no rules. A resource has a type and names in addition to
-    /// its fields.
+    /// Compiles the rules of a schema, or returns `None` if it has none. If `is_resource` is true, the rules can also
+    /// read `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
     pub fn compile(schema: &Schema, is_resource: bool) -> Option<Self> {
         Self::compile_node(schema, schema.has_rules.then(|| shape(schema, is_resource, "self"))?.as_ref())
     }
 
-    /// Compiles the rules of a node and of those below it; None if there are none, or if no rule could read the
-    /// data.
+    /// Compiles the rules of a node and its descendants. Returns `None` if there are none, or if the node has no CEL
+    /// type.
     fn compile_node(schema: &Schema, shape: Option<&Arc<DeclType>>) -> Option<Self> {
         let shape = shape.filter(|_| schema.has_rules)?;
         let property = |(name, property): &(SmolStr, Schema)| {
             let rules = match kybern_cel::decl_type::escape(name) {
                 Some(escaped) => Self::compile_node(property, shape.field(&escaped)),
-                // The rules above cannot name such a field, but its own rules can read it.
+                // Rules of ancestors cannot name such a field, but the field's own rules can read it.
                 None => Self::compile(property, property.embedded_resource),
             };
             Some((name.clone(), rules?))
@@ -159,13 +159,13 @@ impl Rules {
             warning_bytes: 0,
             outcome: RulesOutcome::default(),
         };
-        // The exhausted budget has been reported.
+        // An exhausted budget has already been added to the outcome as an error.
         _ = run.evaluate_tree(self, object, old, false, path);
         run.outcome
     }
 }
 
-/// The budget is exhausted: no further rule is evaluated.
+/// The cost budget or the size limit of errors is exhausted, so no further rule is evaluated.
 struct CostExhausted;
 
 struct RulesEvaluation<'l> {
@@ -178,8 +178,8 @@ struct RulesEvaluation<'l> {
 }
 
 impl RulesEvaluation<'_> {
-    /// Evaluates the rules of a node and of those below it. `parent_unchanged` refers to the nearest node above
-    /// that has an old value.
+    /// Evaluates the rules of a node and its descendants. `parent_unchanged` refers to the nearest ancestor that has an
+    /// old value.
     fn evaluate_tree(
         &mut self,
         rules: &Rules,
@@ -201,7 +201,7 @@ impl RulesEvaluation<'_> {
                         self.evaluate_tree(values, field, old, unchanged, &path.key(name))?;
                     }
                 }
-                // Most fields have no rules, so these are looked up, not the fields.
+                // Most fields have no rules, so iterate over the rules rather than the fields.
                 for (name, property) in &rules.properties {
                     let Some(field) = object.field(name) else { continue };
                     let old = old.and_then(|old| old.get(name));
@@ -288,14 +288,14 @@ impl RulesEvaluation<'_> {
         self.add_cause(path.invalid(format_args!("{ty:?}"), text))
     }
 
-    /// Records an error, and ends the run when there are enough, since each item of a list can have one.
+    /// Records an error. Ends the evaluation once the errors reach the size limit, since every item of a list can fail.
     fn add_cause(&mut self, cause: Cause) -> Result<(), CostExhausted> {
         self.error_bytes += cause.field.len() + cause.message.len();
         self.outcome.causes.push(cause);
         if self.error_bytes > MAX_ERROR_TEXT { Err(CostExhausted) } else { Ok(()) }
     }
 
-    /// Records a warning, unless there are enough.
+    /// Records a warning, unless the warnings have reached the size limit.
     fn warn(&mut self, cause: &Cause) {
         if self.warning_bytes <= MAX_ERROR_TEXT {
             let warning = format!("{}: {}", cause.field, cause.message);
@@ -315,7 +315,7 @@ impl RulesEvaluation<'_> {
         Err(CostExhausted)
     }
 
-    /// Returns the result of a rule; None after an error, which is reported.
+    /// Returns the result of a rule. If the evaluation fails, records the error and returns `None`.
     fn evaluate<'a>(
         &mut self,
         program: &'a Program,

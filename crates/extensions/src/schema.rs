@@ -61,7 +61,8 @@ pub enum AdditionalProperties {
 /// One node of a schema.
 #[derive(Debug, Clone, Default)]
 pub struct Schema {
-    /// None with `int_or_string`, with `preserve_unknown_fields`, and inside `allOf` and the like.
+    /// The type. It can be `None` with `int_or_string` or `preserve_unknown_fields`, and inside `allOf`, `anyOf`,
+    /// `oneOf` and `not`.
     pub ty: Option<Type>,
     /// True if `null` is a valid value.
     pub nullable: bool,
@@ -100,11 +101,11 @@ pub struct ValueValidation {
     pub enum_values: Option<Box<[Value]>>,
     /// A regular expression.
     pub pattern: Option<Pattern>,
-    /// Smallest number; true if the number itself is excluded.
+    /// The minimum, and whether it is exclusive.
     pub minimum: Option<(f64, bool)>,
-    /// Largest number; true if the number itself is excluded.
+    /// The maximum, and whether it is exclusive.
     pub maximum: Option<(f64, bool)>,
-    /// The number is a multiple of this.
+    /// The number must be a multiple of this.
     pub multiple_of: Option<f64>,
     /// Bounds of a string's length in characters.
     pub length: Bounds,
@@ -127,9 +128,9 @@ pub struct ValueValidation {
 /// The smallest and largest allowed count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bounds {
-    /// Smallest.
+    /// The minimum.
     pub min: Option<u64>,
-    /// Largest.
+    /// The maximum.
     pub max: Option<u64>,
 }
 
@@ -142,9 +143,9 @@ pub struct Rule {
     pub message: String,
     /// An expression that computes the message.
     pub message_expression: String,
-    /// The kind of error: `FieldValueInvalid` if empty.
+    /// The reason of the error; `FieldValueInvalid` if empty.
     pub reason: String,
-    /// The path below the node that an error names.
+    /// The field path that errors report, relative to the node.
     pub field_path: String,
     /// True if `oldSelf` is an optional value.
     pub optional_old_self: bool,
@@ -156,7 +157,7 @@ impl Schema {
         Self::parse_with(json, &Patterns::default())
     }
 
-    /// Like [`Schema::parse`], reusing known patterns.
+    /// Like [`Schema::parse`], but reuses the regular expressions in `patterns`.
     pub(crate) fn parse_with(json: &Value, patterns: &Patterns) -> Self {
         let parse_child = |json: &Value| Box::new(Self::parse_with(json, patterns));
         let fields = json.get("properties").and_then(Value::as_object).into_iter().flatten();

@@ -8,13 +8,14 @@ use smol_str::SmolStr;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Returns the shape of a node; None when rules cannot read it because the schema does not define its type.
-/// `name` is the name of an object's type in error messages. A resource's type also has its kind and names.
+/// Returns the declared CEL type of a schema node, or `None` if the schema does not define its type, in which case
+/// rules cannot read it. `name` names an object's type in error messages. A resource's type also has `apiVersion`,
+/// `kind`, `metadata.name` and `metadata.generateName`.
 pub fn shape(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclType>> {
     let max_length = schema.value_validation().and_then(|checks| checks.length.max);
     if schema.int_or_string {
-        let most = max_length.map_or(MAX_REQUEST_BYTES - 2, |most| most.saturating_mul(4));
-        return Some(Arc::new(DeclType::simple(Type::Dyn, most, 1)));
+        let max_bytes = max_length.map_or(MAX_REQUEST_BYTES - 2, |length| length.saturating_mul(4));
+        return Some(Arc::new(DeclType::simple(Type::Dyn, max_bytes, 1)));
     }
     let shape = match schema.ty? {
         Json::Boolean => DeclType::simple(Type::Bool, 0, 4),
@@ -49,8 +50,8 @@ fn text(schema: &Schema, max_length: Option<u64>) -> DeclType {
     let longest_value = checks.and_then(|checks| checks.enum_values.as_deref()).map(|values| {
         values.iter().filter_map(serde_json::Value::as_str).map(str::len).max().unwrap_or_default() as u64
     });
-    let most = max_length.map(|most| most.saturating_mul(4)).or(longest_value).unwrap_or(default_max);
-    DeclType::simple(Type::String, most, 2)
+    let max_bytes = max_length.map(|length| length.saturating_mul(4)).or(longest_value).unwrap_or(default_max);
+    DeclType::simple(Type::String, max_bytes, 2)
 }
 
 fn object(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {

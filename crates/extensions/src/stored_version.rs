@@ -1,9 +1,9 @@
 //! The version in which a custom resource is stored.
 //!
-//! Objects are stored without `kind` and `apiVersion`, which all objects of a kind share. A custom resource can change
-//! its storage version, and only a webhook may be able to convert what was stored before. So an object ends with its
-//! `apiVersion`, unless it is in the first storage version of its definition: most custom resources are stored exactly
-//! like built-in kinds.
+//! Objects are stored without `kind` and `apiVersion`, which all objects of a kind share. But a custom resource can
+//! change its storage version, and converting older objects may require a webhook. So a stored object has its
+//! `apiVersion` appended as the last field, unless it is in the first storage version of its definition. Most custom
+//! resources are therefore stored exactly like built-in kinds.
 
 use bytes::Bytes;
 use kybern_api::tree::{self, list, text};
@@ -14,14 +14,15 @@ const KEY: &[u8] = b",\"apiVersion\":\"";
 /// The bytes after the version.
 const END: &[u8] = b"\"}";
 
-/// Keeps the first storage version of a definition when an administrator removes it from `status.storedVersions`.
+/// Annotation that records the first storage version of a definition once an administrator removes it from
+/// `status.storedVersions`.
 const FIRST_VERSION_ANNOTATION: &str = "kybern.io/first-storage-version";
 
 /// Returns the `apiVersion` at the end of a stored object, if there is one.
 pub fn api_version(json: &[u8]) -> Option<&str> {
     let rest = json.strip_suffix(END)?;
     let start = rest.iter().rposition(|byte| *byte == b'"')? + 1;
-    // Quotes inside a text are escaped, so the key cannot be part of one.
+    // Quotes inside a string are escaped, so the key cannot be part of a string.
     let is_version = rest[..start].ends_with(KEY);
     std::str::from_utf8(&rest[start..]).ok().filter(|_| is_version)
 }
@@ -66,7 +67,7 @@ pub(crate) fn keep_first_storage_version(definition: &mut Value, old: Option<&Va
     }
 }
 
-/// Returns true if a webhook converts the objects: there is one, and the definition has several versions.
+/// Returns true if a webhook converts the objects: the strategy is `Webhook`, and the definition has several versions.
 pub(crate) fn has_conversion_webhook(definition: &Value) -> bool {
     text(definition, "spec.conversion.strategy") == "Webhook" && list(definition, "spec.versions").len() > 1
 }
@@ -79,7 +80,7 @@ mod tests {
     #[test]
     fn the_version_is_the_last_field_or_absent() {
         let plain = Bytes::from_static(br#"{"metadata":{"name":"a"},"text":",\"apiVersion\":\"x"}"#);
-        assert_eq!(api_version(&plain), None, "a text that looks like the version is none");
+        assert_eq!(api_version(&plain), None, "a string that looks like the version must be ignored");
         assert_eq!(api_version(br#"{"metadata":{},"template":{"kind":"A","apiVersion":"v1"}}"#), None);
         let versioned = with_api_version(&plain, "example.com/v2");
         assert_eq!(api_version(&versioned), Some("example.com/v2"));
@@ -102,6 +103,6 @@ mod tests {
         keep_first_storage_version(&mut without_annotation, Some(&migrated));
         assert_eq!(without_annotation, migrated);
         keep_first_storage_version(&mut migrated, None);
-        assert_eq!(first_storage_version(&migrated), "v2", "a new definition begins anew");
+        assert_eq!(first_storage_version(&migrated), "v2", "the annotation is dropped from a new definition");
     }
 }

@@ -1,7 +1,7 @@
 //! Validates an object against its schema, with Kubernetes' messages.
 //!
-//! On update a value that equals the old one is not validated again: an object that was stored before its
-//! schema became stricter can still be changed elsewhere.
+//! On update, a value that equals its old value is not validated again (ratcheting). An object that was stored before
+//! its schema became stricter can therefore still be changed in other fields.
 
 use crate::formats;
 use crate::path::Path;
@@ -14,11 +14,11 @@ use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-/// Maximum size in bytes of the errors of an object, after which validation stops: each item of a list can have
-/// an error with a long path.
+/// Maximum total size of an object's errors in bytes, after which validation stops. Without it, every item of a list
+/// could add an error with a long path.
 pub(crate) const MAX_ERROR_TEXT: usize = 1 << 20;
 
-/// Errors of an object.
+/// The validation errors of an object.
 #[derive(Debug)]
 pub struct ValidationErrors {
     /// All errors.
@@ -90,7 +90,7 @@ pub fn validate(schema: &Schema, value: Json<'_>, old: Option<Json<'_>>, path: &
     }
 }
 
-/// Returns false if the value has another type than the schema requires.
+/// Returns false if the value does not have the type that the schema requires.
 fn check_type(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) -> bool {
     let found = value.type_name();
     let (is_valid, expected) = match schema.ty {
@@ -119,7 +119,7 @@ fn check_type(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut Valid
     is_valid
 }
 
-/// Returns a number for comparison with those of the schema, which are doubles.
+/// Returns a number as a double, for comparison with the schema's bounds.
 fn number(value: Json<'_>) -> Option<f64> {
     value.as_f64()
 }
@@ -233,7 +233,7 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
     };
     let error = |text: &str| path.invalid_only(format_args!("{:?} {text}", path.to_string()));
     check_all_of(&checks.all_of, value, path, out);
-    // As in Kubernetes, the errors of one alternative follow.
+    // As in Kubernetes, the errors of one alternative are reported too.
     if let [first, ..] = &checks.any_of[..]
         && !checks.any_of.iter().any(passes)
     {
@@ -329,7 +329,7 @@ impl<'a, 'k> KeyedItems<'a, 'k> {
         }
     }
 
-    /// Returns the old item with the same keys as the one that is now at `index`.
+    /// Returns the old item that has the same keys as `new_item`, which is at `index` in the new list.
     pub fn find(&self, index: usize, new_item: Json<'_>) -> Option<Json<'a>> {
         let same = |key: &SmolStr, item: Json<'a>| match (item.get(key), new_item.get(key)) {
             (Some(a), Some(b)) => a.equals(b),

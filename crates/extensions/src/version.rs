@@ -16,10 +16,11 @@ use std::sync::{Arc, OnceLock};
 
 /// A version and the stored definition that declares it.
 pub struct Version {
-    /// The definition's JSON, shared with the watch cache: most definitions of a cluster are never used.
+    /// The definition's JSON, shared with the watch cache. It is parsed on demand, since most definitions in a cluster
+    /// are never used.
     definition: Bytes,
     name: SmolStr,
-    /// The storage version, if objects have another schema in it.
+    /// The storage version, if its schema differs from this version's.
     storage_version: Option<Arc<Version>>,
     storage_version_name: SmolStr,
     compiled: OnceLock<CompiledSchema>,
@@ -42,8 +43,8 @@ impl fmt::Debug for Version {
 }
 
 impl Version {
-    /// Returns the served versions of a definition. `bytes` is its JSON, and `definition` the parsed form. The
-    /// versions have the same fields, so objects of all of them are handled in the stored form.
+    /// Returns the served versions of a definition without a conversion webhook. `bytes` is its JSON, and `definition`
+    /// the parsed form. The versions have the same fields, so objects of all of them are handled in the stored form.
     pub(crate) fn served_versions(bytes: &Bytes, definition: &Value) -> Vec<Arc<Self>> {
         let versions = list(definition, "spec.versions");
         let Some(stored) = versions.iter().find(|version| version["storage"] == true) else { return Vec::new() };
@@ -71,8 +72,8 @@ impl Version {
             .collect()
     }
 
-    /// Returns all versions of a definition with a conversion webhook. Objects of each version are handled in its
-    /// own form, even if it is not the storage version.
+    /// Returns all versions of a definition with a conversion webhook. Objects are handled in the form of their own
+    /// version, even if that is not the storage version.
     pub(crate) fn all_versions(bytes: &Bytes, definition: &Value) -> Vec<Arc<Self>> {
         let versions = list(definition, "spec.versions");
         let stored = versions.iter().find(|version| version["storage"] == true);
@@ -95,7 +96,7 @@ impl Version {
         &self.name
     }
 
-    /// Returns the storage version, if objects have another schema in it.
+    /// Returns the storage version, if its schema differs from this version's.
     pub fn storage_version(&self) -> Option<&Arc<Self>> {
         self.storage_version.as_ref()
     }

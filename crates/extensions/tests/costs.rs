@@ -1,5 +1,5 @@
-//! Compares the costs of CEL rules with Kubernetes': estimates decide which definitions are accepted, real
-//! costs end evaluations.
+//! Checks that the costs of CEL rules match Kubernetes. Estimated costs decide which definitions are accepted, and
+//! actual costs decide when an evaluation is aborted.
 
 use kybern_api::json::Json;
 use kybern_cel::value::Value;
@@ -58,7 +58,7 @@ fn costs(schema: &serde_json::Value, object: &serde_json::Value, expression: &st
     let actual = match outcome.result {
         Ok(Value::Bool(true)) => Ok(outcome.cost),
         Ok(Value::Bool(false)) => Err("is false".to_owned()),
-        Ok(_) => Err("is no bool".to_owned()),
+        Ok(_) => Err("is not a bool".to_owned()),
         Err(e) => Err(e.to_string()),
     };
     Ok((actual, program.max_cost()))

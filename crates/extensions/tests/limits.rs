@@ -1,5 +1,5 @@
-//! Tests that definitions, policies and webhooks are refused when they need too many resources, or when
-//! Kubernetes refuses them.
+//! Tests that definitions, policies and webhooks are rejected when they need too many resources, or when Kubernetes
+//! rejects them.
 
 use kybern_api::kind::{Context, Strategy};
 use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
@@ -23,14 +23,14 @@ fn evaluate(spec: &Value) -> Result<PolicyDecision, String> {
 }
 
 fn validation_errors((group, plural, strategy): (&str, &str, &dyn Strategy), object: &Value) -> Vec<String> {
-    let def = kybern_api::kinds::find(group, plural).expect("a row");
+    let def = kybern_api::kinds::find(group, plural).expect("a built-in kind");
     let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
     let mut causes = Vec::new();
     strategy.validate(&context, object, None, &mut causes);
     causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
 }
 
-/// Runs a closure on a stack as small as that of a server's worker thread.
+/// Runs a closure on a stack that is as small as a server worker thread's.
 fn on_a_small_stack<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
     let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(run);
     thread.expect("a thread").join().expect("no panic")

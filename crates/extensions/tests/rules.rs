@@ -1,5 +1,5 @@
-//! Forms of CEL rules that real CustomResourceDefinitions have, with field names of our own: they are accepted, and give
-//! the result that they have in Kubernetes at the same cost.
+//! Tests CEL rules that are modelled on real CustomResourceDefinitions, with the fields renamed. They must be accepted,
+//! and must have the same result and cost as in Kubernetes.
 
 use kybern_api::json::Json;
 use kybern_cel::Limits;
@@ -45,7 +45,7 @@ impl TestedRule {
         &self.rules.own[0]
     }
 
-    /// Returns what is wrong with the definition and the estimated cost.
+    /// Returns the definition's validation errors, and an error if the estimated cost differs from `estimated`.
     fn check(&self, estimated: &str) -> Vec<String> {
         let causes = validate(&definition(&self.schema), None);
         let mut failures: Vec<String> =
@@ -57,7 +57,7 @@ impl TestedRule {
         failures
     }
 
-    /// Evaluates the rule on a value and the one that it replaces. Returns the result and the cost.
+    /// Evaluates the rule on a new value and its old value. Returns the result and the cost.
     fn evaluate(&self, new: &Value, old: Option<&Value>) -> Result<(bool, u64), String> {
         let read = |value| CelValue::read(Json::from(value), Some(&*self.shape)).map_err(|e| e.to_string());
         let old = match (old.map(read).transpose()?, self.compiled().rule.optional_old_self) {
@@ -71,7 +71,7 @@ impl TestedRule {
         let outcome = program.evaluate(&variables, Limits { cost: 1_000_000, interrupted: None });
         match outcome.result {
             Ok(CelValue::Bool(passed)) => Ok((passed, outcome.cost)),
-            Ok(_) => Err("it is no bool".into()),
+            Ok(_) => Err("the result is not a bool".into()),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -21,12 +21,12 @@ impl FileEvents {
     /// Creates a stream without watches.
     ///
     /// # Errors
-    /// When the kernel allows no more of them.
+    /// When the limit of inotify instances or file descriptors is reached.
     #[expect(deprecated, reason = "its replacement is unsafe because descriptors may change; this one is owned")]
     pub fn new() -> io::Result<Self> {
         Ok(Self(AsyncFd::new(InotifyFd(Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?))?))
     }
-    /// Adds a watch for a file or directory. Returns the descriptor that its events have.
+    /// Adds a watch for a file or directory. Returns the descriptor that identifies its events.
     ///
     /// # Errors
     /// When the file cannot be watched.

@@ -1,5 +1,5 @@
-//! Helpers that the crates of a node share: [`supervise`] restarts tasks that panic, [`inotify`] reports changes of
-//! files, and [`unix_socket`] listens on sockets.
+//! Helpers that the node's crates share: [`supervise`] restarts tasks that panic, [`inotify`] reports file changes, and
+//! [`unix_socket`] listens on and connects to Unix sockets.
 
 pub mod inotify;
 pub mod supervise;

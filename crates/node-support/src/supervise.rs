@@ -1,5 +1,5 @@
-//! Restarts background tasks that panic. Such a task is detached: without this, a panic would end it silently, and its
-//! work would stop until the process restarts.
+//! Restarts background tasks that panic. These tasks are detached, so a panic would otherwise end them silently, and
+//! their work would stop until the process restarts.
 
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// Panics since the process started, by task.
 static PANICS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
-/// Runs a future to its end. Returns None if it panicked; the panic is logged and counted for `task`.
+/// Runs a future to completion. Returns `None` if it panicked; the panic is logged and counted for `task`.
 pub async fn catch_panic<T>(task: &'static str, future: impl Future<Output = T>) -> Option<T> {
     let outcome = FutureExt::catch_unwind(AssertUnwindSafe(future)).await;
     outcome.inspect_err(|panic| record(task, &**panic)).ok()
@@ -32,8 +32,8 @@ pub fn catch_unwind<T>(task: &'static str, call: impl FnOnce() -> T) -> Option<T
     outcome.inspect_err(|panic| record(task, &**panic)).ok()
 }
 
-/// Runs the future that `start` makes and returns its output. After a panic, which is logged and counted for `task`,
-/// it waits and calls `start` again.
+/// Runs the future that `start` returns, and returns its output. After a panic, which is logged and counted for `task`,
+/// it backs off and calls `start` again.
 pub async fn restart_on_panic<T, F>(task: &'static str, mut start: impl FnMut() -> F) -> T
 where
     F: Future<Output = T>,
@@ -50,8 +50,9 @@ where
     }
 }
 
-/// Like [`restart_on_panic`], for a task that must finish its work when `cancel` fires: that only ends the wait for a
-/// restart. Each run gets a child of `cancel`, which also fires after a panic and so stops the tasks that it spawned.
+/// Like [`restart_on_panic`], for a task that must shut down gracefully: `cancel` does not drop the task, and only
+/// interrupts the backoff before a restart. Each run gets a child token of `cancel`, which is also cancelled after a
+/// panic, to stop the tasks that the run spawned.
 pub async fn restart_until_cancelled<F>(
     cancel: CancellationToken,
     task: &'static str,

@@ -9,7 +9,8 @@ use tokio::net::{UnixListener, UnixStream};
 /// The longest path of a socket that the kernel accepts, in bytes.
 const PATH_MAX: usize = 107;
 
-/// Listens on a socket, in place of an earlier process that has left it. Creates its directory if necessary.
+/// Listens on a socket, replacing any socket file that an earlier process left behind. Creates the directory if
+/// necessary.
 ///
 /// # Errors
 /// When the socket cannot be created.
@@ -23,7 +24,7 @@ pub fn listen(socket: &Path) -> io::Result<UnixListener> {
     }
 }
 
-/// Connects to a socket. Its path may be longer than the kernel accepts.
+/// Connects to a socket, even if its path is longer than the kernel's limit.
 ///
 /// # Errors
 /// When no process listens on the socket.
@@ -34,7 +35,7 @@ pub async fn connect(socket: &Path) -> io::Result<UnixStream> {
     if socket.as_os_str().len() <= PATH_MAX {
         return UnixStream::connect(socket).await;
     }
-    // The path through the open directory is short.
+    // Shorten the path by going through a file descriptor of the directory.
     let directory = File::open(directory)?;
     let short = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
     UnixStream::connect(short).await

@@ -91,19 +91,19 @@ pub(super) const TABLE: &[Row] = &[
     (".serviceAccount(Authorizer, string, string) -> Authorizer", Cost::Fixed(1), service_account),
     (".resource(GroupCheck, string) -> ResourceCheck", Cost::Fixed(1), resource),
     (".subresource(ResourceCheck, string) -> ResourceCheck", Cost::Fixed(1), |a| {
-        set_attribute(a, |question, text| question.subresource = text)
+        set_attribute(a, |attributes, text| attributes.subresource = text)
     }),
     (".namespace(ResourceCheck, string) -> ResourceCheck", Cost::Fixed(1), |a| {
-        set_attribute(a, |question, text| question.namespace = text)
+        set_attribute(a, |attributes, text| attributes.namespace = text)
     }),
     (".name(ResourceCheck, string) -> ResourceCheck", Cost::Fixed(1), |a| {
-        set_attribute(a, |question, text| question.name = text)
+        set_attribute(a, |attributes, text| attributes.name = text)
     }),
     (".fieldSelector(ResourceCheck, string) -> ResourceCheck", Cost::Selector, |a| {
-        set_attribute(a, |question, text| question.field_selector = text)
+        set_attribute(a, |attributes, text| attributes.field_selector = text)
     }),
     (".labelSelector(ResourceCheck, string) -> ResourceCheck", Cost::Selector, |a| {
-        set_attribute(a, |question, text| question.label_selector = text)
+        set_attribute(a, |attributes, text| attributes.label_selector = text)
     }),
     (".check(PathCheck, string) -> Decision", Cost::Fixed(CHECK_COST), check),
     (".check(ResourceCheck, string) -> Decision", Cost::Fixed(CHECK_COST), check),
@@ -117,7 +117,7 @@ pub(super) const TABLE: &[Row] = &[
     }),
 ];
 
-/// The cost of a check, which allows two of them in an expression.
+/// The cost of a check. The cost limit of an expression leaves room for two checks.
 const CHECK_COST: u64 = 350_000;
 
 fn value<'a>(check: AuthorizerValue<'a>) -> Result<Value<'a>> {

@@ -113,7 +113,7 @@ fn to_double<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     }))
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "the range is checked, the fraction is cut on purpose")]
+#[expect(clippy::cast_possible_truncation, reason = "the range is checked, and the fraction is dropped on purpose")]
 fn to_int<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Int(match arguments {
         [Value::Int(int)] => *int,
@@ -130,7 +130,7 @@ fn to_int<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "the range is checked, the fraction is cut on purpose"
+    reason = "the range is checked, and the fraction is dropped on purpose"
 )]
 fn to_uint<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let overflow = "unsigned integer overflow";
@@ -163,7 +163,7 @@ pub(crate) fn to_string<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     })
 }
 
-/// Shows a double as Go's `%g` with the shortest digits does.
+/// Formats a double like Go's `%g`, with the fewest digits that represent it exactly.
 pub(super) fn double_text(double: f64) -> String {
     if double.is_nan() {
         return "NaN".into();

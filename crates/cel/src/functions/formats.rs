@@ -1,4 +1,4 @@
-//! Named formats, such as `format.dns1123Label()`. `validate` returns the problems, or none.
+//! Named formats, such as `format.dns1123Label()`. Their `validate` method returns the errors, or `optional.none()`.
 
 use super::url::Url;
 use super::{Row, arguments};
@@ -8,12 +8,12 @@ use crate::value::Value;
 use base64::Engine;
 use kybern_api::meta::names;
 
-/// A format: `validate` returns problems, none if the text is valid.
+/// A named format. `validate` returns the errors of a string, which are empty if it is valid.
 #[derive(Debug)]
 pub struct Format {
-    /// The name that `format.named` finds.
+    /// The name by which `format.named` looks the format up.
     pub name: &'static str,
-    /// Length of the regular expression from which costs are computed.
+    /// The regular expression length that cost calculations assume for this format.
     pub(crate) pattern_length: u64,
     validate: fn(&str) -> Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Functions of lists and sets.
+//! List and set functions.
 
 use super::operators::add;
 use super::{Row, arguments, check_items};

@@ -22,14 +22,15 @@ use crate::value::Value;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// Computes a result. Returns [`crate::EvalError::NoSuchOverload`] for a wrong number or type of arguments.
+/// The implementation of an overload. It returns [`crate::EvalError::NoSuchOverload`] for a wrong number or type of
+/// arguments.
 pub(crate) type Run = for<'a> fn(&[Value<'a>]) -> Result<Value<'a>>;
 
-/// Signature, cost, code. A signature that begins with a dot is called on its first parameter. Types of one
-/// capital letter are type variables.
+/// The signature, cost and implementation of an overload. A signature that begins with a dot is a method of its first
+/// parameter. A single capital letter is a type variable.
 pub(crate) type Row = (&'static str, Cost, Run);
 
-/// An entry with its signature parsed.
+/// A `Row` with its signature parsed.
 #[derive(Debug)]
 pub(crate) struct Overload {
     pub function: &'static str,
@@ -71,7 +72,7 @@ static TABLE: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| 
     table
 });
 
-/// Returns the overloads of a function; none if there is no function of this name.
+/// Returns the overloads of a function, or an empty slice if no function has this name.
 pub(crate) fn overloads(name: &str) -> &'static [Overload] {
     TABLE.get(name).map_or(&[], Vec::as_slice)
 }
@@ -173,26 +174,26 @@ pub(crate) fn type_named(name: &str) -> Option<Type> {
     })
 }
 
-/// Maximum length in bytes of a string, and of a list, that a function may create, since costs do not limit all
-/// of them.
+/// Maximum size of a string (in bytes) and of a list (in items) that a function may create. The cost limit does not
+/// bound the results of every function.
 const MAX_TEXT: usize = 32 << 20;
 const MAX_ITEMS: usize = 2_000_000;
 
-/// Refuses a string that would be too long.
+/// Rejects a string that would be too long.
 pub(crate) fn check_text(length: usize) -> Result<()> {
     if length > MAX_TEXT { Err(crate::EvalError::CostLimit) } else { Ok(()) }
 }
 
-/// Refuses a list that would be too long.
+/// Rejects a list that would be too long.
 pub(crate) fn check_items(count: usize) -> Result<()> {
     if count > MAX_ITEMS { Err(crate::EvalError::CostLimit) } else { Ok(()) }
 }
 
-/// Returns the arguments' values if they have the expected types; otherwise the function returns "no such
-/// overload".
+/// Matches the arguments against the patterns and evaluates the result. If they do not match, the enclosing function
+/// returns "no such overload".
 macro_rules! arguments {
-    ($given:expr, $($pattern:pat),+ => $result:expr) => {
-        match $given {
+    ($arguments:expr, $($pattern:pat),+ => $result:expr) => {
+        match $arguments {
             [$($pattern),+] => $result,
             _ => return Err($crate::error::EvalError::NoSuchOverload),
         }

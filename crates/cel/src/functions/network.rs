@@ -1,4 +1,4 @@
-//! IP addresses and networks. IPv4 in IPv6 form, zones and leading zeros are refused.
+//! IP addresses and CIDRs. IPv4-mapped IPv6 addresses, zones and leading zeros are rejected.
 
 use super::{Row, arguments};
 use crate::cost::Cost;
@@ -53,7 +53,7 @@ pub(super) const TABLE: &[Row] = &[
     ),
 ];
 
-/// A network, with the address as it was written.
+/// A CIDR. It keeps the host bits of the address as they were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr(IpNet);
 

@@ -1,5 +1,5 @@
-//! Operators. `&&`, `||`, `?:` and indexes are evaluated by the interpreter; their table entries are for the type
-//! check.
+//! Operators. The interpreter itself evaluates `&&`, `||`, `?:` and indexing; their table entries exist only for the
+//! type checker.
 
 use super::{Row, arguments};
 use crate::cost::Cost;
@@ -55,22 +55,22 @@ pub(super) const TABLE: &[Row] = &[
 
 /// Generates the table entries of a comparison, such as `<`.
 macro_rules! comparison {
-    ($operator:literal, $wanted:expr) => {
+    ($operator:literal, $test:expr) => {
         &[
-            (concat!($operator, "(bool, bool) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(int, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(int, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(int, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(uint, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(uint, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(uint, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(double, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(double, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(double, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(string, string) -> bool"), Cost::Compare, |a| compare_with(a, $wanted)),
-            (concat!($operator, "(bytes, bytes) -> bool"), Cost::Compare, |a| compare_with(a, $wanted)),
-            (concat!($operator, "(timestamp, timestamp) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
-            (concat!($operator, "(duration, duration) -> bool"), Cost::Fixed(1), |a| compare_with(a, $wanted)),
+            (concat!($operator, "(bool, bool) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(int, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(int, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(int, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(uint, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(uint, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(uint, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(double, double) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(double, int) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(double, uint) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(string, string) -> bool"), Cost::Compare, |a| compare_with(a, $test)),
+            (concat!($operator, "(bytes, bytes) -> bool"), Cost::Compare, |a| compare_with(a, $test)),
+            (concat!($operator, "(timestamp, timestamp) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
+            (concat!($operator, "(duration, duration) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
         ]
     };
 }

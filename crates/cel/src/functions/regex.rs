@@ -8,7 +8,7 @@ use regex::Regex;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Maximum memory of a compiled expression, in bytes.
+/// Maximum size of a compiled regular expression, in bytes.
 const MAX_COMPILED: usize = 10 << 20;
 
 pub(super) const TABLE: &[Row] = &[
@@ -23,7 +23,7 @@ pub(super) const TABLE: &[Row] = &[
 /// Functions whose second argument is compiled with the program if it is a literal.
 pub(crate) const PATTERN_FUNCTIONS: [&str; 3] = ["matches", "find", "findAll"];
 
-/// A compiled expression and its text.
+/// A compiled regular expression and its source text.
 #[derive(Debug)]
 pub struct Pattern {
     source: String,
@@ -44,7 +44,7 @@ impl Pattern {
     }
 }
 
-/// Compiles an expression in RE2's syntax, which Kubernetes uses for CEL and for schemas.
+/// Compiles a regular expression in RE2's syntax, which Kubernetes uses for CEL and for schemas.
 ///
 /// # Errors
 /// When the text is not a valid regular expression.
@@ -56,8 +56,8 @@ pub fn compile(source: &str) -> std::result::Result<Regex, String> {
     })
 }
 
-/// Rewrites syntax that has another meaning in the `regex` crate: classes contain only ASCII, and some
-/// characters are literal.
+/// Rewrites RE2 syntax that means something else in the `regex` crate. In RE2, classes such as `\d` match only ASCII,
+/// and some metacharacters of the crate are literals.
 fn from_re2(source: &str) -> Cow<'_, str> {
     let plain = |c: char| !matches!(c, '\\' | '{' | '[' | '&' | '~' | '-');
     if source.chars().all(plain) {
@@ -107,7 +107,7 @@ fn from_re2(source: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Copies the characters that are literal at the start of a class.
+/// Copies the start of a character class, where `]` is a literal, and returns the remaining text.
 fn open_class<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
     out.push('[');
     if let Some(after) = rest.strip_prefix('^') {
@@ -176,7 +176,7 @@ fn escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s str {
     after
 }
 
-/// Runs a function with the compiled second argument.
+/// Calls `run` with the first argument and the regular expression in the second argument.
 fn with_regex<'a, T>(arguments: &[Value<'a>], run: impl FnOnce(&str, &Regex) -> T) -> Result<T> {
     match arguments {
         [Value::String(text), Value::Pattern(pattern), ..] => Ok(run(text, &pattern.regex)),

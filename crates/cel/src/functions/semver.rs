@@ -20,14 +20,14 @@ pub(super) const TABLE: &[Row] = &[
     (".compareTo(Semver, Semver) -> int", Cost::Fixed(1), |a| compare(a).map(|order| Value::Int(order as i64))),
 ];
 
-/// A version; build metadata does not count in comparisons.
+/// A semantic version. Build metadata is ignored in comparisons.
 #[derive(Debug, Clone)]
 pub struct Version {
     numbers: [u64; 3],
     prerelease: Vec<Identifier>,
 }
 
-/// A part of a pre-release. Numbers come before words.
+/// A pre-release identifier. Numeric identifiers sort before alphanumeric ones.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
     Number(u64),
@@ -54,7 +54,7 @@ impl PartialEq for Version {
 impl Eq for Version {}
 
 impl Version {
-    /// Parses `1.2.3-rc.1+build`; with `lenient` also `v1.2`.
+    /// Parses a version such as `1.2.3-rc.1+build`. With `lenient`, it also accepts forms such as `v1.2`.
     pub(crate) fn parse(text: &str, lenient: bool) -> std::result::Result<Self, String> {
         let normalized = if lenient { normalize(text)? } else { text.to_owned() };
         if normalized.is_empty() {

@@ -1,4 +1,4 @@
-//! String functions. Positions count characters.
+//! String functions. Indexes count characters, not bytes.
 
 use super::text_format::format;
 use super::{Row, check_text};
@@ -45,7 +45,7 @@ fn out_of_range(index: i64) -> EvalError {
     EvalError::new(format!("index out of range: {index}"))
 }
 
-/// Returns the byte offset of the character with this index; the end is a valid position too.
+/// Returns the byte offset of the character at this index. The end of the string is a valid index too.
 fn byte_at(text: &str, index: i64) -> Result<usize> {
     let offset = usize::try_from(index)
         .ok()

@@ -142,7 +142,7 @@ fn format_as_string(value: &Value<'_>) -> Result<String> {
     })
 }
 
-/// Collects strings until their total length exceeds the limit.
+/// Collects strings, and fails once their total length exceeds the limit.
 fn collect(texts: impl Iterator<Item = Result<String>>) -> Result<Vec<String>> {
     let mut length = 0;
     let counted = texts.map(|text| {

@@ -117,7 +117,7 @@ pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
         .ok_or_else(|| EvalError::new(format!("Invalid date-time formatted string {text}: unable to parse")))
 }
 
-/// Parses a Go duration, in nanoseconds.
+/// Parses a Go duration and returns it in nanoseconds.
 pub fn go_duration(text: &str) -> Option<i64> {
     time::go_duration(text).ok()
 }

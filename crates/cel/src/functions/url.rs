@@ -11,7 +11,7 @@ pub(super) const TABLE: &[Row] = &[
     ("url(string) -> URL", Cost::Change, |a| {
         arguments!(a, Value::String(text) => match Url::parse(text) {
             Ok(url) => Ok(Value::Url(Arc::new(url))),
-            Err(why) => Err(EvalError::new(format!("URL parse error during conversion from string: {why}"))),
+            Err(error) => Err(EvalError::new(format!("URL parse error during conversion from string: {error}"))),
         })
     }),
     (
@@ -46,7 +46,7 @@ impl Url {
     /// Parses an absolute URL or an absolute path, like `url.ParseRequestURI`.
     ///
     /// # Errors
-    /// Go's message.
+    /// If the URL is invalid. The message is the same as Go's.
     pub fn parse(text: &str) -> std::result::Result<Self, String> {
         let error = |reason: &str| Err(format!("parse {text:?}: {reason}"));
         if text.is_empty() {
@@ -131,7 +131,7 @@ fn host_and_port(host: &str) -> std::result::Result<String, String> {
     Ok(host.to_owned())
 }
 
-/// Returns the rest of the text from the first `%` that is not followed by two hexadecimal digits.
+/// Returns the first invalid escape sequence: a `%` that is not followed by two hexadecimal digits.
 fn bad_escape(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
     let bad = |at: usize| bytes.get(at + 1..at + 3).is_none_or(|two| !two.iter().all(u8::is_ascii_hexdigit));

@@ -9,22 +9,22 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A list of the document or a computed one.
+/// A list that is part of the document or computed.
 #[derive(Clone)]
 pub enum List<'a> {
-    /// Items of the document, with the shape of the list if there is a schema.
+    /// A list in the document, with its declared type if there is a schema.
     Json(&'a dyn JsonList, Option<&'a DeclType>),
-    /// Computed items. They have a shape if sets or lists with keys were joined.
+    /// Computed items. They have a declared type if they result from joining lists of type `set` or `map`.
     Computed(Arc<Vec<Value<'a>>>, Option<&'a DeclType>),
-    /// The items of two lists, and their number. The items are not copied, because the cost of joining does not
-    /// depend on the lists' length.
+    /// The concatenation of two lists, and its length. The items are not copied, because the cost of concatenation does
+    /// not depend on the length of the lists.
     Joined(Arc<[Self; 2]>, usize),
 }
 
-/// A map of the document or a computed one.
+/// A map that is part of the document or computed.
 #[derive(Clone)]
 pub enum Map<'a> {
-    /// Fields of the document, with the shape of the object or map if there is a schema.
+    /// An object or map in the document, with its declared type if there is a schema.
     Json(&'a dyn JsonObject, Option<&'a DeclType>),
     /// Computed entries.
     Computed(Arc<BTreeMap<Key<'a>, Value<'a>>>),
@@ -50,7 +50,7 @@ impl<'a> List<'a> {
     /// Returns an item.
     ///
     /// # Errors
-    /// If there is none, or if it does not have its declared type.
+    /// If the index is out of bounds, or if the item does not have its declared type.
     pub fn get(&self, index: usize) -> Result<Value<'a>> {
         let missing = || EvalError::new(format!("index out of bounds: {index}"));
         match self {
@@ -65,7 +65,7 @@ impl<'a> List<'a> {
             }
         }
     }
-    /// Returns true for a list of the document.
+    /// Returns true if the list is part of the document.
     pub(crate) fn is_document(&self) -> bool {
         matches!(self, Self::Json(..))
     }
@@ -85,7 +85,8 @@ impl<'a> List<'a> {
         }
         Ok(false)
     }
-    /// Returns the fields that identify items of this list: `None` for an atomic list, no fields for a set.
+    /// Returns the key fields that identify the items of this list: `None` for an atomic list, and an empty slice for a
+    /// set.
     fn key_fields(&self) -> Option<&'a [String]> {
         match self {
             Self::Json(_, Some(DeclType { inner: Inner::Items(_, kind), .. }))
@@ -121,7 +122,7 @@ impl<'a> List<'a> {
     fn by_identity(&self, keys: &[String]) -> Result<BTreeMap<Vec<u8>, Value<'a>>> {
         self.iter().map(|item| item.and_then(|item| Ok((identity_of(&item, keys)?, item)))).collect()
     }
-    /// Joins two lists: sets as a union, lists with keys by their keys, others one after the other.
+    /// Joins two lists: sets form a union, lists of type `map` are merged by key, and other lists are concatenated.
     ///
     /// # Errors
     /// When an item does not have its declared type.
@@ -133,15 +134,15 @@ impl<'a> List<'a> {
         };
         let mut joined = self.iter().collect::<Result<Vec<_>>>()?;
         let mut indexes = BTreeMap::new();
-        for (place, item) in joined.iter().enumerate() {
-            indexes.insert(identity_of(item, keys)?, place);
+        for (index, item) in joined.iter().enumerate() {
+            indexes.insert(identity_of(item, keys)?, index);
         }
         for item in other.iter() {
             let item = item?;
             match indexes.entry(identity_of(&item, keys)?) {
-                std::collections::btree_map::Entry::Occupied(place) => joined[*place.get()] = item,
-                std::collections::btree_map::Entry::Vacant(place) => {
-                    place.insert(joined.len());
+                std::collections::btree_map::Entry::Occupied(entry) => joined[*entry.get()] = item,
+                std::collections::btree_map::Entry::Vacant(entry) => {
+                    entry.insert(joined.len());
                     joined.push(item);
                 }
             }
@@ -154,7 +155,7 @@ impl<'a> List<'a> {
     }
 }
 
-/// Returns bytes that identify an item: its key fields, or all of it in a set.
+/// Returns bytes that identify an item: its key fields, or the whole item in a set.
 fn identity_of(item: &Value<'_>, keys: &[String]) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if keys.is_empty() {
@@ -192,7 +193,7 @@ impl<'a> Key<'a> {
             Value::Bool(flag) => Self::Bool(flag),
             Value::Int(int) => Self::Int(int),
             Value::Uint(uint) => Self::Uint(uint),
-            #[expect(clippy::cast_possible_truncation, reason = "whole doubles equal integers as keys")]
+            #[expect(clippy::cast_possible_truncation, reason = "a double without a fraction is an integer key")]
             Value::Double(double) if double.fract() == 0.0 => Self::Int(double as i64),
             Value::String(text) => Self::String(text),
             other => return Err(EvalError::new(format!("unsupported key type: {}", other.type_of()))),
@@ -252,7 +253,7 @@ impl<'a> Map<'a> {
             Self::Computed(entries) | Self::WithDefault(entries) | Self::Object(_, entries) => entries.len(),
         }
     }
-    /// Returns the value of keys that [`Map::find`] does not find.
+    /// Returns the default value for missing keys, if the map has one.
     pub(crate) fn default_value(&self) -> Option<Value<'a>> {
         matches!(self, Self::WithDefault(_)).then(|| Value::Map(Self::Computed(Arc::default())))
     }
@@ -273,8 +274,8 @@ impl<'a> Map<'a> {
             (Self::Json(..), _) => Err(EvalError::NoSuchOverload),
         }
     }
-    /// Returns the value of a declared field, which is probably at this index in the object's type. Returns `None` if
-    /// there is none, or if the map is not an object of the document with a schema.
+    /// Returns the value of a declared field, trying `index` in the object's type first. Returns `None` if the field is
+    /// absent, or if the map is not a document object with a schema.
     ///
     /// # Errors
     /// When the value does not have its declared type.

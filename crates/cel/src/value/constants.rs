@@ -1,22 +1,22 @@
-//! Constants of a program in which `item in [...]` looks for an item.
+//! The constant list in an expression of the form `item in [...]`.
 
 use super::{List, Text, Value};
 use std::sync::Arc;
 
-/// The constants of a list, in order: finding one takes almost as little time in a long list as in a short one, as it
-/// should, because its cost is 0.
+/// The constants of a list, sorted for binary search. The lookup has a CEL cost of 0, so its time must barely depend on
+/// the length of the list.
 #[derive(Clone)]
 pub(crate) struct Constants {
     texts: Box<[Arc<str>]>,
     scalars: Box<[Scalar]>,
 }
 
-/// A value that equals another one if both are the same scalar.
+/// A scalar, normalized so that values that are equal in CEL compare equal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scalar {
     Null,
     Bool(bool),
-    /// An integer of any type, or a double with its value.
+    /// An `int`, a `uint`, or a double without a fraction.
     Integer(i128),
     /// The bits of any other double.
     Double(u64),

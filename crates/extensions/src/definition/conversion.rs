@@ -1,4 +1,4 @@
-//! Validates the conversion between versions in a definition.
+//! Validates `spec.conversion` of a CustomResourceDefinition.
 
 use crate::path::Path;
 use crate::webhook::{check_client, check_review_versions};

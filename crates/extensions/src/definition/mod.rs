@@ -25,7 +25,7 @@ const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 /// Validates a definition. Errors that the old definition already had are not reported (ratcheting).
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<Cause> {
     let mut causes = new_causes(new, old, check);
-    // The validation of schemas is slow, and most updates do not change them.
+    // Versions are ratcheted separately: validating their schemas is slow, and most updates do not change them.
     causes.extend(new_causes(&new["spec"]["versions"], old.map(|old| &old["spec"]["versions"]), versions::check));
     if let Some(old) = old {
         check_update(new, old, &mut causes);
@@ -39,7 +39,7 @@ pub fn is_condition_true(definition: &Value, condition: &str) -> bool {
     conditions.filter(|c| c["type"] == condition).any(|c| c["status"] == "True")
 }
 
-/// Validates a definition except its versions.
+/// Validates everything in a definition except its versions.
 fn check(definition: &Value) -> Vec<Cause> {
     let mut causes = Vec::new();
     let spec = Path::ROOT.field("spec");
@@ -160,7 +160,7 @@ fn check_stored_versions(definition: &Value, causes: &mut Vec<Cause>) {
     let status = Path::ROOT.field("status");
     let path = status.field("storedVersions");
     let stored: Vec<&str> = list(definition, "status.storedVersions").iter().filter_map(Value::as_str).collect();
-    // A new definition has none yet: the server adds the storage version.
+    // A new definition has no stored versions yet; the server adds the storage version.
     if stored.is_empty() {
         return;
     }
@@ -253,7 +253,7 @@ mod tests {
             let causes = validate(&changed, None);
             let texts: Vec<_> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
             assert!(texts.iter().any(|text| text.contains(expected)), "{pointer}: {texts:?}");
-            assert_eq!(validate(&changed, Some(&changed)), [], "an old mistake is tolerated");
+            assert_eq!(validate(&changed, Some(&changed)), [], "an existing error must not block an update");
         }
     }
 

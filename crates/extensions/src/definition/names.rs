@@ -82,7 +82,7 @@ fn accept_names(
     let short_names = list(&requested, "shortNames");
     let taken = short_names.iter().find(|name| resources.iter().any(|other| *name == other));
     match taken {
-        // A conflict of the kind is reported instead.
+        // A conflict of `kind` or `listKind` takes precedence.
         Some(_) if matches!(conflict, Some(("KindConflict" | "ListKindConflict", _))) => {}
         Some(name) => conflict = Some(("ShortNamesConflict", name.as_str().unwrap_or_default().to_owned())),
         None if short_names.is_empty() => drop(accepted.remove("shortNames")),
@@ -118,7 +118,7 @@ fn approval_condition(definition: &Value) -> Option<(&'static str, &'static str,
     })
 }
 
-/// Sets a condition. Its transition time only changes with its status.
+/// Sets a condition. Its transition time changes only if its status changes.
 pub fn set_condition(
     conditions: &mut Vec<Value>,
     ty: &str,

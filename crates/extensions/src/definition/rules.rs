@@ -17,21 +17,21 @@ const SCHEMA_COST_LIMIT: u64 = 100_000_000;
 /// Adds up the costs of a schema's rules.
 struct CostEstimate<'c> {
     total: u64,
-    /// The most expensive rules with their positions.
+    /// The cost and field path of the most expensive rules.
     most_expensive: Vec<(u64, String)>,
     causes: &'c mut Vec<Cause>,
 }
 
-/// The information that a node inherits from those above it.
+/// The information that a node inherits from its ancestors.
 #[derive(Clone, Copy)]
 struct ParentContext<'p> {
-    /// Maximum number of occurrences of the node; None without a limit.
+    /// Maximum number of occurrences of the node, or `None` if it is unbounded.
     max_cardinality: Option<u64>,
-    /// The nearest list or map above whose items cannot be matched with their old values.
+    /// The outermost enclosing list whose items cannot be correlated with their old values.
     uncorrelated: Option<&'p Path<'p>>,
 }
 
-/// Validates the CEL rules of a schema: their texts, types and costs.
+/// Validates the CEL rules of a schema: their fields, types and costs.
 pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let mut costs = CostEstimate { total: 0, most_expensive: Vec::new(), causes };
     costs.check_node(schema, rules, ParentContext { max_cardinality: Some(1), uncorrelated: None }, path);
@@ -51,7 +51,7 @@ pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "shown with one digit")]
+#[expect(clippy::cast_precision_loss, reason = "the factor is only printed, and rounded")]
 fn cost_error_message(subject: &str, cost: u64, limit: u64) -> String {
     let factor = cost as f64 / limit as f64;
     let factor_text = match factor {
@@ -71,14 +71,14 @@ impl CostEstimate<'_> {
             return;
         }
         self.check_node_rules(schema, rules, parent, path);
-        let most =
-            |bounds: Option<u64>| parent.max_cardinality.zip(bounds).map(|(count, most)| count.saturating_mul(most));
+        let cardinality =
+            |bounds: Option<u64>| parent.max_cardinality.zip(bounds).map(|(count, max)| count.saturating_mul(max));
         let checks = schema.value_validation();
         let element = rules.and_then(Rules::element);
         if let Some(items) = &schema.items {
             let has_keys = matches!(schema.list_type.as_deref(), Some(ListType::Map(_)));
             let uncorrelated = parent.uncorrelated.or((!has_keys).then_some(path));
-            let count = most(checks.and_then(|checks| checks.items.max));
+            let count = cardinality(checks.and_then(|checks| checks.items.max));
             self.check_node(
                 items,
                 element,
@@ -87,7 +87,7 @@ impl CostEstimate<'_> {
             );
         }
         if let AdditionalProperties::Schema(values) = &schema.additional_properties {
-            let count = most(checks.and_then(|checks| checks.properties.max));
+            let count = cardinality(checks.and_then(|checks| checks.properties.max));
             self.check_node(
                 values,
                 element,

@@ -18,7 +18,7 @@ use serde_json::Value;
 const MAX_DEPTH: usize = 100;
 /// Maximum number of errors, after which validation stops.
 const MAX_CAUSES: usize = 1_000;
-/// Maximum cost of the CEL rules of all defaults.
+/// Total cost budget for running CEL rules on all defaults of a schema.
 const DEFAULTS_COST_BUDGET: u64 = 10_000_000;
 
 /// Implicit fields of the root, which a schema may declare only in a restricted form.
@@ -52,7 +52,8 @@ const ROOT_FIELDS: [&str; 22] = [
 
 const UNSUPPORTED: [&str; 6] = ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
-/// Keywords that are forbidden inside `allOf` and the like, with the values that they must have there.
+/// Keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`, each with the value that the error message
+/// requires.
 const FORBIDDEN_IN_COMBINATIONS: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),
@@ -69,7 +70,8 @@ const FORBIDDEN_IN_COMBINATIONS: [(&str, &str); 13] = [
     ("x-kubernetes-int-or-string", "false"),
 ];
 
-/// Validates the schema of a version. The versions of a definition share their patterns, which often repeat.
+/// Validates the schema of a version. `patterns` is shared between the versions of a definition, which often repeat the
+/// same regular expressions.
 pub(super) fn check_schema(
     json: &Value,
     has_status: bool,
@@ -105,7 +107,7 @@ pub(super) fn check_schema(
     }
 }
 
-/// Returns the depth, without recursion, since the text has not been validated yet.
+/// Returns the depth of a schema. It does not recurse, since the input has not been validated yet.
 fn depth(json: &Value) -> usize {
     let mut deepest = 0;
     let mut pending = vec![(json, 1)];
@@ -135,12 +137,12 @@ enum Level {
 struct SchemaNode<'j> {
     json: &'j Value,
     level: Level,
-    /// True below `metadata` of a resource, where defaults are refused.
+    /// True below the `metadata` of a resource, where embedded resources are forbidden.
     in_metadata: bool,
     patterns: &'j Patterns,
 }
 
-/// Returns true for values that are equivalent to an absent one.
+/// Returns true for values that are equivalent to an absent value.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
@@ -274,7 +276,7 @@ impl SchemaNode<'_> {
         }
     }
 
-    /// Validates `allOf` and the like, which restrict values and declare nothing.
+    /// Validates `allOf`, `anyOf`, `oneOf` and `not`, which may restrict values but not declare fields.
     fn check_combinations(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         for name in ["allOf", "anyOf", "oneOf"] {
             let field_path = path.field(name);
@@ -292,7 +294,7 @@ impl SchemaNode<'_> {
         }
     }
 
-    /// Validates a schema inside `allOf` and the like, which restricts this node.
+    /// Validates a schema inside one of this node's `allOf`, `anyOf`, `oneOf` or `not`.
     fn check_nested(self, json: &Value, may_have_any_of: bool, path: &Path<'_>, causes: &mut Vec<Cause>) {
         check_structural(json, path, causes);
         check_pattern(json, self.patterns, path, causes);
@@ -342,7 +344,7 @@ fn check_pattern(json: &Value, patterns: &Patterns, path: &Path<'_>, causes: &mu
     }
 }
 
-/// Checks that the root's metadata restricts only names.
+/// Checks that the schema of the root's metadata restricts only `name` and `generateName`.
 fn check_root_metadata(metadata: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let properties = non_null(metadata, "properties").and_then(Value::as_object);
     let only_names = properties.is_none_or(|fields| fields.keys().all(|name| name == "name" || name == "generateName"));
@@ -356,7 +358,7 @@ fn check_root_metadata(metadata: &Value, path: &Path<'_>, causes: &mut Vec<Cause
     }
 }
 
-/// Reports keywords that are valid only outside `allOf` and the like.
+/// Reports keywords that are forbidden inside `allOf`, `anyOf`, `oneOf` and `not`.
 fn check_structural(json: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     for (name, expected) in FORBIDDEN_IN_COMBINATIONS {
         if non_null(json, name).is_some_and(|value| expected == "undefined" || !is_empty(value)) {
@@ -373,7 +375,7 @@ fn is_int_or_string(schemas: &[Value]) -> bool {
 
 /// Validates each default against its own schema.
 struct DefaultsValidator<'c> {
-    /// Remaining cost of the CEL rules.
+    /// Remaining cost budget for CEL rules.
     remaining_cost: u64,
     causes: &'c mut Vec<Cause>,
 }
@@ -406,7 +408,7 @@ impl DefaultsValidator<'_> {
         let is_valid = errors.causes.is_empty();
         self.causes.extend(errors.causes);
         let Some(rules) = rules.filter(|_| is_valid && self.remaining_cost > 0) else { return };
-        // The default must be valid in new objects and in those that already contain it.
+        // The default must pass the rules both on create and on an update that leaves it unchanged.
         for old in [None, Some(Json::from(default))] {
             let causes = rules.run_within(Json::from(default), old, path, &mut self.remaining_cost).causes;
             if !causes.is_empty() {

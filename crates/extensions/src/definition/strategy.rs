@@ -19,7 +19,7 @@ pub const PLURAL: &str = "customresourcedefinitions";
 #[derive(Debug)]
 struct DefinitionStrategy;
 
-/// The kind with its strategy.
+/// The group, plural and strategy of the kind.
 pub const DEFINITION_STRATEGY: (&str, &str, &dyn Strategy) = (GROUP, PLURAL, &DefinitionStrategy);
 
 impl Strategy for DefinitionStrategy {
@@ -132,7 +132,7 @@ mod tests {
             "names": {"plural": "foos", "kind": "Foo"}, "versions": [{"name": "v1", "storage": true, "served": true,
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": {"type": "string", "format": "odd"}}}}}]}});
         DefinitionStrategy.set_defaults(&mut obj);
-        let def = kybern_api::kinds::find(GROUP, PLURAL).expect("a row");
+        let def = kybern_api::kinds::find(GROUP, PLURAL).expect("a built-in kind");
         let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         DefinitionStrategy.prepare(&ctx, &mut obj, None);
         assert_eq!(obj["spec"]["names"]["listKind"], "FooList");

@@ -1,4 +1,4 @@
-//! The versions of a definition: schema, subresources, columns and selectable fields of each.
+//! Validates the versions of a definition: their schemas, subresources, columns and selectable fields.
 
 use super::schema::check_schema;
 use crate::path::Path;
@@ -43,8 +43,8 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
     causes
 }
 
-/// Validates a part of each version. A part that all versions share is validated once, and errors name its
-/// former, top-level position.
+/// Validates the schema, subresources, columns and selectable fields of each version. A field that is equal in all
+/// versions is validated once, and its errors use the top-level path that it had in v1beta1.
 fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Cause>) {
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
     let patterns = Patterns::default();

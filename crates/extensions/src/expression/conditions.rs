@@ -30,7 +30,7 @@ impl Conditions {
         Self(conditions.iter().map(compile).collect())
     }
 
-    /// Returns true if there are none.
+    /// Returns true if there are no conditions.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -38,7 +38,7 @@ impl Conditions {
     /// Returns true if all conditions are true.
     ///
     /// # Errors
-    /// If one cannot be evaluated and none is false.
+    /// If a condition cannot be evaluated and no other condition is false.
     pub fn hold<'a>(&'a self, inputs: &Facts<'a>) -> Result<bool, String> {
         inputs.set_budget(COST_BUDGET);
         let mut error = None;
@@ -56,7 +56,7 @@ impl Conditions {
 /// Validates the conditions of a webhook or policy.
 pub(crate) fn check_conditions(conditions: &[JsonValue], has_params: bool, path: &Path<'_>, causes: &mut Vec<Cause>) {
     if conditions.len() as u64 > MAX_CONDITIONS {
-        // Further conditions were not compiled either.
+        // Return early, so that an oversized list is not compiled.
         return causes.push(path.too_many(conditions.len(), MAX_CONDITIONS));
     }
     let mut seen = HashSet::new();

@@ -1,4 +1,4 @@
-//! The variables of expressions, and their common cost budget.
+//! The variables that expressions can read, and the cost budget that the expressions share.
 
 use super::{ANYTHING, Expression, types};
 use kybern_api::json::Json;
@@ -11,15 +11,16 @@ use serde_json::Value as JsonValue;
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 
-/// Documents, in the order of [`Facts::new`].
+/// The variables that are JSON documents, in the order in which [`Facts::new`] takes them.
 const DOCUMENTS: [&str; 5] = ["object", "oldObject", "request", "params", "namespaceObject"];
 /// Indexes of the authorizer's variables.
 const AUTHORIZER_INDEX: usize = DOCUMENTS.len();
 const REQUEST_RESOURCE_INDEX: usize = AUTHORIZER_INDEX + 1;
-/// The policy's own variables follow after `variables`, which has a type but no value.
+/// Index of the policy's first variable. It follows `variables` itself, which has a type but no value.
 const FIRST_POLICY_VARIABLE_INDEX: usize = REQUEST_RESOURCE_INDEX + 2;
 
-/// Returns the environment of expressions about objects of a type; without `params` there is no such variable.
+/// Returns the environment for expressions about objects of a type. The variable `params` exists only if its type is
+/// given.
 pub(crate) fn environment(object: &Type, params: Option<&Type>) -> Environment {
     let params_type = params.unwrap_or(&Type::Dyn).clone();
     let types = [object.clone(), object.clone(), types::request(), params_type, types::namespace()];
@@ -29,7 +30,8 @@ pub(crate) fn environment(object: &Type, params: Option<&Type>) -> Environment {
     if params.is_some() { env } else { env.without("params") }
 }
 
-/// Compiles a policy's variables, each of which sees those before it. Returns the environment with all of them too.
+/// Compiles a policy's variables, each of which can use the preceding ones. Also returns the environment that contains
+/// all of them.
 pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -> (Vec<Expression>, Environment) {
     if !variables.is_empty() {
         env = env.with_type("variables", types::variables());
@@ -48,7 +50,8 @@ pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -
     (compiled, env)
 }
 
-/// Returns the type that later expressions see: Kubernetes keeps only those of scalars, lists and maps.
+/// Returns the type that later expressions see. Kubernetes keeps only scalar, list and map types; the others become
+/// `dyn`.
 fn variable_type(output: &Type) -> Type {
     match output {
         Type::List(item) => Type::list(variable_type(item)),
@@ -58,7 +61,7 @@ fn variable_type(output: &Type) -> Type {
     }
 }
 
-/// The value of an expression, or the reason why it has none.
+/// The value of an expression, or its error message.
 pub type Evaluated<'a> = Result<Value<'a>, String>;
 
 /// The values that expressions can use.
@@ -74,8 +77,8 @@ pub struct Facts<'a> {
 }
 
 impl<'a> Facts<'a> {
-    /// Creates the values. `documents` are the new object, the old object, the request as in reviews, the
-    /// parameter and the namespace; a missing one is null. `request_resource` contains the attributes of
+    /// Creates the inputs. `documents` are the new object, the old object, the AdmissionRequest, the parameter object
+    /// and the namespace; missing documents are null. `request_resource` contains the attributes of
     /// `authorizer.requestResource`.
     pub fn new(
         documents: [&'a JsonValue; 5],
@@ -101,7 +104,7 @@ impl<'a> Facts<'a> {
         self.budget.set(Some(cost));
     }
 
-    /// Evaluates an expression. Its cost includes the variables that it is the first to use.
+    /// Evaluates an expression. The cost of a policy variable is charged to the first expression that uses it.
     ///
     /// # Errors
     /// If the budget is exhausted, after which no other expression may be evaluated.
@@ -127,7 +130,8 @@ impl<'a> Facts<'a> {
     fn policy_variable(&self, index: usize) -> Result<Value<'a>, EvalError> {
         let variable = self.variables.get(index).ok_or_else(missing)?;
         let value = self.values.get(index).ok_or_else(missing)?;
-        // A variable sees only those before it, and the compiler limits how many build on each other, so this ends.
+        // The recursion is bounded: a variable can only use earlier variables, and the compiler limits the length of
+        // such chains.
         let compute = || match &variable.program {
             Ok(program) => self.run(program),
             Err(error) => Err(EvalError::new(error.clone())),
@@ -149,7 +153,7 @@ impl<'a> Variables<'a> for Facts<'a> {
             REQUEST_RESOURCE_INDEX => {
                 Ok(Value::Check(Arc::new(AuthorizerValue::Resource(self.authorizer, self.request_resource.clone()))))
             }
-            own if own >= FIRST_POLICY_VARIABLE_INDEX => self.policy_variable(own - FIRST_POLICY_VARIABLE_INDEX),
+            index if index >= FIRST_POLICY_VARIABLE_INDEX => self.policy_variable(index - FIRST_POLICY_VARIABLE_INDEX),
             document => self.documents.get(document).map(|json| Value::dynamic(Json::from(*json))).ok_or_else(missing),
         }
     }

@@ -1,4 +1,4 @@
-//! CEL expressions about a request: those of admission policies, and the match conditions of webhooks.
+//! CEL expressions that inspect a request: the expressions of admission policies and the match conditions of webhooks.
 
 mod conditions;
 mod facts;
@@ -14,7 +14,7 @@ pub(crate) use kybern_cel::expression::{ANYTHING, BOOL, ResultTypes, STRING, STR
 use crate::path::Path;
 use kybern_api::error::Cause;
 
-/// An object to merge into the request's object.
+/// The result of an apply configuration: an object to merge into the request's object.
 pub(crate) const CONFIGURATION: ResultTypes = (&["Object"], "Object");
 /// The operations of a JSON patch.
 pub(crate) const JSON_PATCH: ResultTypes = (&["list(JSONPatch)"], "list(JSONPatch)");

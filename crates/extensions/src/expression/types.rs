@@ -14,8 +14,8 @@ fn labels() -> Type {
     Type::map(Type::String, Type::String)
 }
 
-/// The type of `variables`. It has no fields, since each of a policy's own variables is declared by its full
-/// name.
+/// The type of `variables`. It has no fields, since each policy variable is declared by its full name, such as
+/// `variables.x`.
 pub(super) fn variables() -> Type {
     object("kubernetes.variables", [])
 }

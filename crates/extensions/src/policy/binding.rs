@@ -8,11 +8,11 @@ use serde_json::Value;
 /// A binding.
 #[derive(Debug)]
 pub struct Binding {
-    /// Its name.
+    /// The binding's name.
     pub name: String,
     /// The policy's name.
     pub policy: String,
-    /// The requests that the binding selects among those of the policy.
+    /// Narrows the requests that the policy matches.
     pub matches: Option<MatchResources>,
     /// True if violations deny the request.
     pub denies: bool,
@@ -27,13 +27,13 @@ pub struct Binding {
 /// The reference to a binding's parameters.
 #[derive(Debug)]
 pub struct ParamRef {
-    /// The name of a single object; otherwise `selector` selects them.
+    /// The name of a single parameter object. If it is `None`, `selector` selects the objects.
     pub name: Option<String>,
-    /// The namespace; None means that of the request.
+    /// The namespace, or `None` for the request's namespace.
     pub namespace: Option<String>,
     /// Selects parameters by labels.
     pub selector: Selector,
-    /// Denies the request when there are no parameters.
+    /// True if the request is denied when no parameters are found.
     pub deny_if_not_found: bool,
 }
 
@@ -58,7 +58,7 @@ impl Binding {
 
 impl ParamRef {
     fn parse(reference: &Value) -> Self {
-        let non_empty = |name: &str| Some(text(reference, name).to_owned()).filter(|non_empty| !non_empty.is_empty());
+        let non_empty = |name: &str| Some(text(reference, name).to_owned()).filter(|value| !value.is_empty());
         Self {
             name: non_empty("name"),
             namespace: non_empty("namespace"),

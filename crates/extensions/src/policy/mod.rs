@@ -25,7 +25,7 @@ const POLICY_COST_BUDGET: u64 = 10_000_000;
 /// The common parts of validating and mutating policies.
 #[derive(Debug)]
 pub struct Policy {
-    /// Its name.
+    /// The policy's name.
     pub name: String,
     /// The requests that it applies to.
     pub matches: MatchResources,
@@ -62,7 +62,7 @@ impl Policy {
     /// Returns true if all match conditions are true.
     ///
     /// # Errors
-    /// If one cannot be evaluated and none is false.
+    /// If a condition cannot be evaluated and no other condition is false.
     pub fn meets_conditions<'a>(&'a self, inputs: Facts<'a>) -> Result<bool, String> {
         self.match_conditions.hold(&inputs.with_variables(&self.variables))
     }

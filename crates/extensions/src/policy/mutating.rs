@@ -13,7 +13,7 @@ pub struct MutatingPolicy {
     pub policy: Policy,
     /// The mutations, in order.
     pub mutations: Vec<Mutation>,
-    /// True if the policy runs again when the object changes after it.
+    /// True if the policy runs again when a later mutation changes the object.
     pub reinvoke_if_needed: bool,
 }
 

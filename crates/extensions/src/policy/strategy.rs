@@ -18,7 +18,7 @@ const MAX_ANNOTATIONS: usize = 20;
 /// Maximum length of the expression of an audit annotation's value, in bytes.
 const MAX_VALUE_EXPRESSION_LEN: usize = 5 * 1024;
 
-/// The kinds with their strategies.
+/// The group, plural and strategy of each kind.
 pub const POLICY_STRATEGIES: [(&str, &str, &dyn Strategy); 4] = [
     (GROUP, "validatingadmissionpolicies", &PolicyStrategy { check: check_validating_policy }),
     (GROUP, "validatingadmissionpolicybindings", &BindingStrategy { check: check_validating_binding }),
@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn existing_errors_do_not_block_updates() {
         let invalid = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
-        let def = kybern_api::kinds::find(GROUP, POLICY_STRATEGIES[0].1).expect("a row");
+        let def = kybern_api::kinds::find(GROUP, POLICY_STRATEGIES[0].1).expect("a built-in kind");
         let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut causes = Vec::new();
         POLICY_STRATEGIES[0].2.validate(&context, &invalid, Some(&invalid), &mut causes);

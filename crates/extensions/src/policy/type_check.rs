@@ -1,5 +1,5 @@
-//! The type check of a policy, which only returns warnings. The rules must name resources, since these determine
-//! the type of `object`.
+//! Type-checks the expressions of a policy, which only produces warnings. The policy's rules must name specific
+//! resources, since they determine the type of `object`.
 
 use crate::expression::{compile_variables, environment};
 use crate::object_types::ObjectTypes;
@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Maximum number of kinds that a policy is checked against.
 const MAX_KINDS: usize = 10;
 
-/// A warning, as `status.typeChecking.expressionWarnings` of a policy lists them.
+/// An entry of a policy's `status.typeChecking.expressionWarnings`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpressionWarning {
     /// The path of the expression, such as `spec.validations[0].expression`.
@@ -29,18 +29,18 @@ pub fn type_check(policy: &Value, kinds: &[&KindDef]) -> Vec<ExpressionWarning> 
         let found = find(kinds, text(kind, "apiVersion"), text(kind, "kind"));
         found.map_or(Type::Dyn, |(def, served)| types.of(def, served))
     });
-    let known = named_kinds(spec, kinds).into_iter().map(|(def, served)| {
-        let known = environment(&types.of(def, served), params.as_ref());
+    let envs = named_kinds(spec, kinds).into_iter().map(|(def, served)| {
+        let env = environment(&types.of(def, served), params.as_ref());
         let name = format!("{}/{}, Kind={}", def.group, served.version, def.kind);
-        (name, compile_variables(list(spec, "variables"), known).1)
+        (name, compile_variables(list(spec, "variables"), env).1)
     });
-    let known: Vec<(String, Environment)> = known.collect();
+    let envs: Vec<(String, Environment)> = envs.collect();
     let mut warnings = Vec::new();
     for (index, validation) in list(spec, "validations").iter().enumerate() {
         for field in ["expression", "messageExpression"] {
             let source = text(validation, field);
-            let problems = known.iter().filter(|_| !source.is_empty()).filter_map(|(kind, known)| {
-                let error = Program::compile(source, known).err()?;
+            let problems = envs.iter().filter(|_| !source.is_empty()).filter_map(|(kind, env)| {
+                let error = Program::compile(source, env).err()?;
                 Some(format!("{kind}: {error}\n"))
             });
             let problems: Vec<String> = problems.collect();
@@ -60,8 +60,8 @@ fn find<'k>(kinds: &[&'k KindDef], api_version: &str, kind: &str) -> Option<(&'k
         .find(|(_, served)| served.version == version)
 }
 
-/// Returns the first kinds, in order, that the rules select by name. Rules for any group or version, and resources
-/// with wildcards or subresources, are ignored.
+/// Returns up to `MAX_KINDS` of the kinds that the rules select by name, sorted. Rules with a wildcard group or
+/// version, and resources with wildcards or subresources, are ignored.
 fn named_kinds<'k>(spec: &Value, kinds: &[&'k KindDef]) -> Vec<(&'k KindDef, &'k ServedVersion)> {
     let rules = list(spec, "matchConstraints.resourceRules").iter();
     let rules: Vec<&Value> = rules
@@ -89,7 +89,7 @@ mod tests {
     use serde_json::json;
     use std::sync::Arc;
 
-    /// Deployments, Pods and a custom resource.
+    /// Returns Deployments, Pods, ConfigMaps and a custom resource.
     fn test_kinds() -> Vec<Arc<KindDef>> {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
             "size": {"type": "integer"}, "port": {"x-kubernetes-int-or-string": true}}}}});
@@ -98,7 +98,7 @@ mod tests {
             "status": {"conditions": [{"type": "Established", "status": "True"}]}});
         let custom = custom_kind(&definition.to_string().into()).expect("a definition").expect("accepted names");
         let built_in = [("apps", "deployments"), ("", "pods"), ("", "configmaps")];
-        let built_in = built_in.map(|(group, plural)| kybern_api::kinds::find(group, plural).expect("a row"));
+        let built_in = built_in.map(|(group, plural)| kybern_api::kinds::find(group, plural).expect("a built-in kind"));
         custom.defs.into_iter().chain(built_in.into_iter().cloned().map(Arc::new)).collect()
     }
 

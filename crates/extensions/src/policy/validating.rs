@@ -18,7 +18,7 @@ pub struct ValidatingPolicy {
     /// The common parts of all policies.
     pub policy: Policy,
     pub(super) validations: Vec<Validation>,
-    /// Keys and values.
+    /// The key and the value expression of each audit annotation.
     pub(super) audit_annotations: Vec<(String, Expression)>,
 }
 
@@ -48,8 +48,8 @@ pub struct PolicyDecision {
     pub violations: Vec<Violation>,
     /// Audit annotations: keys and values.
     pub audit_annotations: Vec<(String, String)>,
-    /// Errors of the expressions of audit annotations. They deny the request, regardless of the binding's actions.
-    /// Empty if the policy ignores errors.
+    /// Errors from evaluating audit annotations. They deny the request, regardless of the binding's actions. Empty if
+    /// the policy ignores errors.
     pub annotation_errors: Vec<String>,
 }
 

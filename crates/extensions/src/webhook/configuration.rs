@@ -35,7 +35,7 @@ pub enum WebhookClientConfig {
 pub struct WebhookEndpoint {
     /// The address.
     pub client: WebhookClientConfig,
-    /// CA certificates in PEM. If empty, those of the machine are used.
+    /// CA certificates in PEM. If empty, the system's trust roots are used.
     pub ca_bundle: Vec<u8>,
     /// Timeout of a call.
     pub timeout: Duration,
@@ -69,7 +69,7 @@ impl WebhookEndpoint {
 pub struct WebhookSpec {
     /// The name of its configuration.
     pub configuration: String,
-    /// Its name.
+    /// The webhook's name.
     pub name: String,
     /// The endpoint.
     pub endpoint: WebhookEndpoint,

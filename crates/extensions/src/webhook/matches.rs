@@ -5,7 +5,7 @@ use kybern_api::meta::selector::{Labels, Selector};
 use kybern_api::tree::list;
 use serde_json::Value;
 
-/// Rules and selectors; an absent one matches everything.
+/// The rules and selectors that select requests. An absent selector matches everything.
 #[derive(Debug)]
 pub struct MatchResources {
     rules: Vec<Rule>,

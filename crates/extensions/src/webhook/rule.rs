@@ -17,7 +17,7 @@ pub struct Rule {
     names: Vec<String>,
 }
 
-/// The attributes of a request that rules match, in one of the versions of its kind.
+/// The attributes of a request that rules are matched against, for one of the versions of its kind.
 #[derive(Debug, Clone, Copy)]
 pub struct MatchAttributes<'a> {
     /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
