@@ -142,7 +142,7 @@ impl Checker<'_> {
     fn global(&mut self, id: ExprId, name: &str) -> Option<Type> {
         if let Some((index, variable)) = self.environment.find(name) {
             self.resolved.insert(id, Resolved::Variable(index));
-            return Some(variable.shape.ty.clone());
+            return Some(variable.decl_type.ty.clone());
         }
         let ty = type_named(name)?;
         self.resolved.insert(id, Resolved::Type(ty.clone()));
@@ -183,7 +183,7 @@ impl Checker<'_> {
         let ty = match target {
             Type::Map(_, value) => (**value).clone(),
             Type::Object(object) => match object.field(field) {
-                Some(field) => field.shape.ty.clone(),
+                Some(field) => field.decl_type.ty.clone(),
                 None => {
                     self.issue(id, format!("undefined field '{field}'"));
                     Type::Error
@@ -374,15 +374,14 @@ impl Checker<'_> {
             self.issue(id, format!("undeclared reference to '{name}' (in container '')"));
         }
         for field in fields {
-            let argument_types = self.item_type(&field.value, field.optional);
+            let provided = self.item_type(&field.value, field.optional);
             let Some(object) = &object else { continue };
             match object.field(&field.name) {
                 None => self.issue(field.id, format!("undefined field '{}'", field.name)),
-                Some(declared) if !self.bindings.unify(&argument_types, &declared.shape.ty) => {
-                    let (name, expected) = (&field.name, &declared.shape.ty);
-                    let message = format!(
-                        "expected type of field '{name}' is '{expected}' but provided type is '{argument_types}'"
-                    );
+                Some(declared) if !self.bindings.unify(&provided, &declared.decl_type.ty) => {
+                    let (name, expected) = (&field.name, &declared.decl_type.ty);
+                    let message =
+                        format!("expected type of field '{name}' is '{expected}' but provided type is '{provided}'");
                     self.issue(field.id, message);
                 }
                 Some(_) => {}

@@ -74,7 +74,7 @@ impl DeclType {
     /// Returns the type of a declared field.
     pub fn field(&self, name: &str) -> Option<&Arc<Self>> {
         match &self.ty {
-            Type::Object(object) => object.field(name).map(|field| &field.shape),
+            Type::Object(object) => object.field(name).map(|field| &field.decl_type),
             _ => None,
         }
     }
@@ -104,7 +104,7 @@ pub struct DeclField {
     /// The unescaped name, as it appears in JSON.
     pub json_name: Box<str>,
     /// Type and sizes.
-    pub shape: Arc<DeclType>,
+    pub decl_type: Arc<DeclType>,
 }
 
 impl PartialEq for ObjectType {
@@ -117,9 +117,9 @@ impl ObjectType {
     /// Creates a type from its fields, which are given by their JSON names. Fields whose names CEL cannot express are
     /// omitted.
     pub fn new(name: impl Into<Arc<str>>, fields: impl IntoIterator<Item = (String, Arc<DeclType>)>) -> Self {
-        let fields = fields.into_iter().filter_map(|(json_name, shape)| {
+        let fields = fields.into_iter().filter_map(|(json_name, decl_type)| {
             let name = escape(&json_name)?.into_boxed_str();
-            Some((name, DeclField { json_name: json_name.into_boxed_str(), shape }))
+            Some((name, DeclField { json_name: json_name.into_boxed_str(), decl_type }))
         });
         // If several fields have the same name, the last one wins.
         let fields: BTreeMap<_, _> = fields.collect();
@@ -127,8 +127,8 @@ impl ObjectType {
     }
     /// Creates a type that accepts any field name, with a value of any type.
     pub(crate) fn with_any_field(name: impl Into<Arc<str>>) -> Self {
-        let shape = Arc::new(DeclType::simple(Type::Dyn, u64::MAX, 1));
-        let other_fields = Some(DeclField { json_name: Box::default(), shape });
+        let decl_type = Arc::new(DeclType::simple(Type::Dyn, u64::MAX, 1));
+        let other_fields = Some(DeclField { json_name: Box::default(), decl_type });
         Self { name: name.into(), fields: Box::default(), other_fields }
     }
     /// Returns the type's name.

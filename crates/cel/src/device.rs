@@ -37,7 +37,7 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
         ("capacity", grouped(quantity)),
         ("allowMultipleAllocations", Arc::new(DeclType::simple(Type::Bool, 0, 4))),
     ];
-    let device = ObjectType::new("kubernetes.DRADevice", fields.map(|(name, shape)| (name.to_owned(), shape)));
+    let device = ObjectType::new("kubernetes.DRADevice", fields.map(|(name, decl_type)| (name.to_owned(), decl_type)));
     Environment::new().with_variable("device", Arc::new(DeclType::object(device, 2))).with_bind()
 });
 

@@ -16,7 +16,7 @@ pub struct Variable {
     /// The name.
     pub name: Arc<str>,
     /// Type and sizes.
-    pub shape: Arc<DeclType>,
+    pub decl_type: Arc<DeclType>,
     /// Evaluation depth of the program that computes the value; 0 if the caller supplies the value.
     height: u32,
 }
@@ -50,8 +50,8 @@ impl Environment {
     /// Adds a variable with a schema. At evaluation, values must be supplied in the order in which the variables were
     /// added.
     #[must_use]
-    pub fn with_variable(self, name: impl Into<Arc<str>>, shape: Arc<DeclType>) -> Self {
-        self.add(Variable { name: name.into(), shape, height: 0 })
+    pub fn with_variable(self, name: impl Into<Arc<str>>, decl_type: Arc<DeclType>) -> Self {
+        self.add(Variable { name: name.into(), decl_type, height: 0 })
     }
     /// Adds a variable without a schema.
     #[must_use]
@@ -62,7 +62,11 @@ impl Environment {
     /// `program` counts towards the height of every expression that uses the variable.
     #[must_use]
     pub fn with_computed(self, name: impl Into<Arc<str>>, ty: Type, program: &Program) -> Self {
-        self.add(Variable { name: name.into(), shape: Arc::new(DeclType::simple(ty, 0, 1)), height: program.height() })
+        self.add(Variable {
+            name: name.into(),
+            decl_type: Arc::new(DeclType::simple(ty, 0, 1)),
+            height: program.height(),
+        })
     }
     /// Allows `cel.bind(name, value, expression)`.
     #[must_use]

@@ -73,7 +73,7 @@ impl<'s> Estimator<'s> {
         position: SchemaPosition<'s>,
     ) -> NodeEstimate<'s> {
         let declared = match position {
-            SchemaPosition::At(shape) => Some(Bounds { min: 0, max: shape.max_elements }),
+            SchemaPosition::At(decl_type) => Some(Bounds { min: 0, max: decl_type.max_elements }),
             SchemaPosition::Computed | SchemaPosition::Unknown => None,
         };
         let scalar = || self.ty(expr).is_scalar().then(|| Bounds::exactly(1));
@@ -84,8 +84,8 @@ impl<'s> Estimator<'s> {
     fn element_position(&self, position: SchemaPosition<'s>, key: bool) -> SchemaPosition<'s> {
         match position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
-            SchemaPosition::At(shape) if !key => {
-                shape.element().map_or(SchemaPosition::Unknown, |element| SchemaPosition::At(element))
+            SchemaPosition::At(decl_type) if !key => {
+                decl_type.element().map_or(SchemaPosition::Unknown, |element| SchemaPosition::At(element))
             }
             SchemaPosition::At(DeclType { inner: Inner::Values(_), .. }) => SchemaPosition::At(&KEY),
             SchemaPosition::At(_) | SchemaPosition::Unknown => SchemaPosition::Unknown,
@@ -151,8 +151,8 @@ impl<'s> Estimator<'s> {
         let operand_estimate = self.estimate_node(operand);
         let position = match operand_estimate.position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
-            SchemaPosition::At(shape) => {
-                shape.field(field).map_or(SchemaPosition::Unknown, |field| SchemaPosition::At(field))
+            SchemaPosition::At(decl_type) => {
+                decl_type.field(field).map_or(SchemaPosition::Unknown, |field| SchemaPosition::At(field))
             }
             SchemaPosition::Unknown => SchemaPosition::Unknown,
         };
@@ -214,8 +214,8 @@ impl<'s> Estimator<'s> {
             ExprKind::Literal(Literal::Int(int)) => u64::try_from(*int).ok(),
             _ => None,
         };
-        let shape = if let SchemaPosition::At(shape) = node_estimate.position { Some(shape) } else { None };
-        Argument { ty: self.ty(expr), size: node_estimate.size, shape, literal }
+        let decl_type = if let SchemaPosition::At(decl_type) = node_estimate.position { Some(decl_type) } else { None };
+        Argument { ty: self.ty(expr), size: node_estimate.size, decl_type, literal }
     }
 
     fn conditional(&self, expr: &Expr, estimates: &[NodeEstimate<'s>]) -> NodeEstimate<'s> {

@@ -402,7 +402,7 @@ fn has_type(value: &Value<'_>, ty: &Type) -> bool {
         (Value::Map(_), ty) => matches!(ty, Type::Map(..)),
         (Value::Optional(_), ty) => matches!(ty, Type::Optional(_)),
         (Value::Type(_), ty) => matches!(ty, Type::Type(_)),
-        (value, Type::Opaque(name)) => matches!(value.type_of(), Type::Opaque(own) if own == *name),
+        (value, Type::Opaque(name)) => matches!(value.type_of(), Type::Opaque(actual) if actual == *name),
         (value, ty) => std::mem::discriminant(&value.type_of()) == std::mem::discriminant(ty),
     }
 }

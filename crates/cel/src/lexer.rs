@@ -120,7 +120,7 @@ impl Lexer<'_> {
             return self.integer(digits);
         }
         let mut text = self.take_while(|c| c.is_ascii_digit()).to_owned();
-        let digit_at = |rest: &str, at: usize| rest.as_bytes().get(at).is_some_and(u8::is_ascii_digit);
+        let digit_at = |rest: &str, position: usize| rest.as_bytes().get(position).is_some_and(u8::is_ascii_digit);
         let mut fraction = false;
         if self.rest.starts_with('.') && digit_at(self.rest, 1) {
             text.push_str(self.take(1));
@@ -191,11 +191,11 @@ fn string_prefix(text: &str) -> Option<Prefix> {
 fn closing_quote(body: &str, prefix: Prefix) -> Option<usize> {
     let is_triple_quoted = prefix.quote.len() == 3;
     let mut escaped = false;
-    for (at, c) in body.char_indices() {
+    for (position, c) in body.char_indices() {
         if escaped {
             escaped = false;
-        } else if body[at..].starts_with(prefix.quote) {
-            return Some(at);
+        } else if body[position..].starts_with(prefix.quote) {
+            return Some(position);
         } else if c == '\\' && !prefix.raw {
             escaped = true;
         } else if !is_triple_quoted && matches!(c, '\n' | '\r') {

@@ -45,8 +45,8 @@ fn has(parser: &mut Parser, offset: usize, mut arguments: Vec<Expr>) -> Result<E
     }
 }
 
-fn issue(parser: &Parser, at: Option<ExprId>, message: &str) -> Issue {
-    Issue { offset: at.map_or(0, |id| parser.offset(id)), message: message.into() }
+fn issue(parser: &Parser, expr_id: Option<ExprId>, message: &str) -> Issue {
+    Issue { offset: expr_id.map_or(0, |id| parser.offset(id)), message: message.into() }
 }
 
 /// Describes the arguments of a comprehension macro: how many variables it has, and whether a condition and a transform

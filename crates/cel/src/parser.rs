@@ -15,8 +15,8 @@ const MAX_DEPTH: usize = 250;
 /// higher tree. The stages after the parser recurse once per level, and their stack is limited.
 const MAX_HEIGHT: u32 = 500;
 
-const EXPRESSION_START_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, \
-                      BYTES, IDENTIFIER}";
+const EXPRESSION_START_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, \
+                                       NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// A parsed expression, with the positions of its parts.
 #[derive(Debug, Clone)]
@@ -375,12 +375,12 @@ impl Parser {
 
     /// Returns the index of the `{` if an object's name comes next: names joined by dots, then a `{`.
     fn object_name_end(&self) -> Option<usize> {
-        let mut at = self.next;
+        let mut index = self.next;
         loop {
-            matches!(self.tokens.get(at)?.token, Token::Ident(_)).then_some(())?;
-            match self.tokens.get(at + 1)?.token {
-                Token::Symbol("{") => return Some(at + 1),
-                Token::Symbol(".") => at += 2,
+            matches!(self.tokens.get(index)?.token, Token::Ident(_)).then_some(())?;
+            match self.tokens.get(index + 1)?.token {
+                Token::Symbol("{") => return Some(index + 1),
+                Token::Symbol(".") => index += 2,
                 _ => return None,
             }
         }

@@ -85,8 +85,8 @@ mod tests {
         let expected = json!({"metadata": {"labels": {"a": "b"}},
             "spec": {"replicas": 3, "containers": [{"name": "a"}]}});
         assert_eq!(evaluate(source), Ok(expected));
-        let message = "unexpected type name \"Object.wrong\", expected \"Object.spec\", which matches field name path from \
-                   root Object type";
+        let message = "unexpected type name \"Object.wrong\", expected \"Object.spec\", which matches field name \
+                       path from root Object type";
         assert_eq!(evaluate("Object{spec: Object.wrong{}}"), Err(message.into()));
         assert!(evaluate("Object{spec: [Object.spec.a{}]}").is_err());
         assert!(evaluate("Other{a: 1}").is_err_and(|message| message.contains("undeclared reference to 'Other'")));

@@ -56,13 +56,13 @@ impl Program {
             CompileError::new(source, vec![Issue { offset, message: literal.message }])
         })?;
         let dyn_type = DeclType::simple(Type::Dyn, u64::MAX, 1);
-        let shape = environment.variable(0).map_or(&dyn_type, |variable| &variable.shape);
+        let decl_type = environment.variable(0).map_or(&dyn_type, |variable| &variable.decl_type);
         Ok(Self {
             root,
             output: checked.types[parsed.root.id as usize].clone(),
             uses: environment.used_names(&checked),
             height,
-            max_cost: estimate(&checked, &parsed.root, shape),
+            max_cost: estimate(&checked, &parsed.root, decl_type),
         })
     }
     /// Returns the type of the result.

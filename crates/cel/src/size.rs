@@ -60,7 +60,7 @@ pub(crate) struct Argument<'e> {
     pub ty: &'e Type,
     pub size: Option<Bounds>,
     /// The argument's node in the schema, if it has one.
-    pub shape: Option<&'e DeclType>,
+    pub decl_type: Option<&'e DeclType>,
     /// The value of a number literal.
     pub literal: Option<u64>,
 }
@@ -82,7 +82,7 @@ impl Argument<'_> {
     /// Returns the size of each item, if the argument is a list.
     pub fn element(&self) -> Option<Bounds> {
         let Type::List(_) = self.ty else { return None };
-        let declared = self.shape.and_then(DeclType::element);
+        let declared = self.decl_type.and_then(DeclType::element);
         Some(declared.map_or(Bounds::ANY, |item| Bounds { min: 0, max: item.max_elements }))
     }
 }

@@ -136,9 +136,9 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     /// When the data does not have the declared type.
-    pub fn read(json: Json<'a>, shape: Option<&'a DeclType>) -> Result<Self> {
-        let Some(shape) = shape else { return Ok(Self::dynamic(json)) };
-        let value = match (&shape.ty, json) {
+    pub fn read(json: Json<'a>, decl_type: Option<&'a DeclType>) -> Result<Self> {
+        let Some(decl_type) = decl_type else { return Ok(Self::dynamic(json)) };
+        let value = match (&decl_type.ty, json) {
             (_, Json::Null) => Self::Null,
             (Type::Dyn, json) => Self::dynamic(json),
             (Type::Double, Json::Int(int)) => {
@@ -152,8 +152,8 @@ impl<'a> Value<'a> {
             (Type::Bytes, Json::String(text)) => crate::functions::convert::from_base64(text)?,
             (Type::Duration, Json::String(text)) => crate::functions::time::schema_duration(text)?,
             (Type::Timestamp, Json::String(text)) => crate::functions::time::schema_timestamp(text)?,
-            (Type::List(_), Json::List(list)) => Self::List(List::Json(list, Some(shape))),
-            (Type::Map(..) | Type::Object(_), Json::Object(object)) => Self::Map(Map::Json(object, Some(shape))),
+            (Type::List(_), Json::List(list)) => Self::List(List::Json(list, Some(decl_type))),
+            (Type::Map(..) | Type::Object(_), Json::Object(object)) => Self::Map(Map::Json(object, Some(decl_type))),
             (Type::Bool, Json::Bool(_)) | (Type::Int, Json::Int(_)) | (Type::Double, Json::Float(_)) => {
                 Self::dynamic(json)
             }
@@ -293,7 +293,7 @@ impl<'a> Value<'a> {
             Self::String(text) => tagged(4, text.as_bytes()),
             Self::Bytes(bytes) => tagged(5, bytes),
             Self::Duration(nanoseconds) => tagged(6, &nanoseconds.to_le_bytes()),
-            Self::Timestamp(at, _) => tagged(7, &at.as_nanosecond().to_le_bytes()),
+            Self::Timestamp(time, _) => tagged(7, &time.as_nanosecond().to_le_bytes()),
             Self::List(list) => {
                 tagged(8, &(list.len() as u64).to_le_bytes());
                 list.iter().try_for_each(|item| item?.write_canonical(out))?;

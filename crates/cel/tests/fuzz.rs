@@ -54,7 +54,7 @@ fn any_expression_is_rejected_or_terminates() {
 
 /// Joins the first half of one expression and the second half of another.
 fn splice(first: &str, second: &str) -> String {
-    let half = |text: &str| text.char_indices().nth(text.chars().count() / 2).map_or(0, |(at, _)| at);
+    let half = |text: &str| text.char_indices().nth(text.chars().count() / 2).map_or(0, |(position, _)| position);
     format!("{}{}", &first[..half(first)], &second[half(second)..])
 }
 

@@ -62,7 +62,7 @@ fn cell(path: Option<&JsonPath>, kind: &str, object: &Value) -> CellValue {
         ("integer", Value::Number(number)) => truncate(number),
         ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
         ("date", Value::String(text)) => match time::parse(text) {
-            Some(at) => return CellValue::age(at.as_second()),
+            Some(timestamp) => return CellValue::age(timestamp.as_second()),
             None => "<invalid>".into(),
         },
         _ => Value::Null,

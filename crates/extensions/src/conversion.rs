@@ -191,14 +191,14 @@ fn group_version(api_version: &str) -> String {
 
 /// Replaces the metadata of a converted object with the original's metadata, except for labels and annotations.
 fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), String> {
-    let actual = match converted.get_mut("metadata").map(Value::take) {
+    let returned = match converted.get_mut("metadata").map(Value::take) {
         None => return Err("missing metadata in converted object".to_owned()),
-        Some(Value::Object(actual)) => actual,
+        Some(Value::Object(returned)) => returned,
         Some(other) => return Err(format!("invalid metadata of type {} in converted object", go_type(&other))),
     };
     let mut metadata = original["metadata"].as_object().cloned().unwrap_or_default();
     for field in CONVERTED_METADATA {
-        match actual.get(field) {
+        match returned.get(field) {
             None | Some(Value::Null) => drop(metadata.remove(field)),
             Some(Value::Object(entries)) => {
                 check_string_values(field, entries)?;
@@ -278,10 +278,10 @@ mod tests {
 
     #[test]
     fn the_first_known_review_version_is_sent() {
-        for (actual, expected_version) in
+        for (review_versions, expected_version) in
             [(json!(["v2", "v1beta1", "v1"]), "v1beta1"), (json!(["v1", "v1beta1"]), "v1")]
         {
-            let webhook = webhook(actual);
+            let webhook = webhook(review_versions);
             let review = webhook.write_review("1", "example.com/v2", &[object("v1", "a")]);
             let review: Value = serde_json::from_slice(&review).expect("JSON");
             assert_eq!(review["apiVersion"], format!("apiextensions.k8s.io/{expected_version}"));
@@ -342,8 +342,8 @@ mod tests {
             ),
         ];
         let webhook = webhook(json!(["v1"]));
-        for (actual, expected) in table {
-            let result = webhook.read_response(&response("v1", &actual), "1", "example.com/v2", &[object("v1", "a")]);
+        for (body, expected) in table {
+            let result = webhook.read_response(&response("v1", &body), "1", "example.com/v2", &[object("v1", "a")]);
             let expected = format!("conversion webhook for example.com/v1, Kind=Foo {expected}");
             assert_eq!(result.expect_err(&expected), expected);
         }

@@ -142,7 +142,8 @@ mod tests {
         };
         let long = format!("true || '{}' == ''", "a".repeat(MAX_LENGTH));
         assert_eq!(class(long), ["spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"]);
-        let nested_loops = "device.attributes.all(a, device.attributes.all(b, device.attributes.all(c, device.attributes.all(d, true))))";
+        let nested_loops = "device.attributes.all(a, device.attributes.all(b, \
+                            device.attributes.all(c, device.attributes.all(d, true))))";
         assert_eq!(
             class(nested_loops.to_owned()),
             ["spec.selectors[0].cel.expression: Forbidden: too complex, exceeds cost limit"]

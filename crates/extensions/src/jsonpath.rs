@@ -72,14 +72,14 @@ impl JsonPath {
 fn closing_bracket(text: &str) -> Option<usize> {
     let (mut quote, mut depth) = (None, 0usize);
     let mut chars = text.char_indices();
-    while let Some((at, c)) = chars.next() {
+    while let Some((position, c)) = chars.next() {
         match (quote, c) {
             (Some(_), '\\') => drop(chars.next()),
             (Some(end), c) if c == end => quote = None,
             (Some(_), _) => {}
             (None, '\'' | '"') => quote = Some(c),
             (None, '[') => depth += 1,
-            (None, ']') if depth == 0 => return Some(at),
+            (None, ']') if depth == 0 => return Some(position),
             (None, ']') => depth -= 1,
             _ => {}
         }
@@ -135,14 +135,14 @@ impl Segment {
 
     fn condition(text: &str) -> Option<Self> {
         let text = text.strip_prefix('@')?;
-        let found = text.char_indices().find_map(|(at, _)| {
-            let (symbol, operator) = COMPARISONS.iter().find(|(symbol, _)| text[at..].starts_with(symbol))?;
-            Some((at, symbol.len(), *operator))
+        let found = text.char_indices().find_map(|(position, _)| {
+            let (symbol, operator) = COMPARISONS.iter().find(|(symbol, _)| text[position..].starts_with(symbol))?;
+            Some((position, symbol.len(), *operator))
         });
-        let Some((at, length, operator)) = found else { return Some(Self::Filter(JsonPath::parse(text)?, None)) };
-        let literal = text[at + length..].trim();
+        let Some((position, length, operator)) = found else { return Some(Self::Filter(JsonPath::parse(text)?, None)) };
+        let literal = text[position + length..].trim();
         let literal = unquote(literal).map(Value::from).or_else(|| serde_json::from_str(literal).ok())?;
-        Some(Self::Filter(JsonPath::parse(&text[..at])?, Some((operator, literal))))
+        Some(Self::Filter(JsonPath::parse(&text[..position])?, Some((operator, literal))))
     }
 }
 

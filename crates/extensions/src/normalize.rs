@@ -46,7 +46,7 @@ fn prune_value(node: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, repo
             if preserve_unknown && schema.is_none() {
                 return;
             }
-            let node = PruneContext { preserve_unknown: preserve_unknown, ..PruneContext::new(schema) };
+            let node = PruneContext { preserve_unknown, ..PruneContext::new(schema) };
             for (index, item) in items.iter_mut().enumerate() {
                 prune_value(&node, item, &path.index(index), report);
             }

@@ -1,7 +1,7 @@
 //! CEL types of whole objects, derived from the schemas of their kinds.
 
 use crate::schema::Schema;
-use crate::shape::shape;
+use crate::shape::decl_type_of;
 use kybern_api::kind::{KindDef, ServedVersion};
 use kybern_api::schema::{Definition, SchemaNode, Type as ApiType, node};
 use kybern_cel::Type;
@@ -28,11 +28,11 @@ impl ObjectTypes {
 
     /// Returns the type of a custom resource. Its `metadata` gets the built-in ObjectMeta type.
     fn custom(&mut self, kind: &str, schema: &Schema) -> Type {
-        let declared = shape(schema, false, kind);
-        let Some(Type::Object(declared)) = declared.as_deref().map(|shape| &shape.ty) else { return Type::Dyn };
+        let declared = decl_type_of(schema, false, kind);
+        let Some(Type::Object(declared)) = declared.as_deref().map(|decl_type| &decl_type.ty) else { return Type::Dyn };
         let metadata = node(crate::apply_schema::OBJECT_META).map_or(Type::Dyn, |node| self.node(&node));
         let metadata = ("metadata".to_owned(), Arc::new(DeclType::simple(metadata, 0, 1)));
-        let fields = declared.fields().map(|(_, field)| (field.json_name.to_string(), Arc::clone(&field.shape)));
+        let fields = declared.fields().map(|(_, field)| (field.json_name.to_string(), Arc::clone(&field.decl_type)));
         Type::Object(Arc::new(ObjectType::new(kind, fields.chain([metadata]))))
     }
 

@@ -2,7 +2,7 @@
 
 use crate::path::Path;
 use crate::schema::{AdditionalProperties, Rule, Schema, Type};
-use crate::shape::shape;
+use crate::shape::decl_type_of;
 use crate::validation::{KeyedItems, MAX_ERROR_TEXT};
 use kybern_api::error::Cause;
 use kybern_api::json::Json;
@@ -24,7 +24,7 @@ const MAX_MESSAGE_LEN: usize = 5 * 1024;
 #[derive(Debug)]
 pub struct Rules {
     ty: Option<Type>,
-    pub(crate) shape: Arc<DeclType>,
+    pub(crate) decl_type: Arc<DeclType>,
     /// The rules that are declared on this node.
     pub own: Box<[CompiledRule]>,
     properties: Box<[(SmolStr, Rules)]>,
@@ -46,13 +46,13 @@ pub struct CompiledRule {
 }
 
 impl CompiledRule {
-    pub(crate) fn new(rule: &Rule, shape: &Arc<DeclType>) -> Self {
+    pub(crate) fn new(rule: &Rule, decl_type: &Arc<DeclType>) -> Self {
         let old = if rule.optional_old_self {
-            Arc::new(DeclType::simple(CelType::optional(shape.ty.clone()), 0, 1))
+            Arc::new(DeclType::simple(CelType::optional(decl_type.ty.clone()), 0, 1))
         } else {
-            Arc::clone(shape)
+            Arc::clone(decl_type)
         };
-        let environment = Environment::new().with_variable("self", Arc::clone(shape)).with_variable("oldSelf", old);
+        let environment = Environment::new().with_variable("self", Arc::clone(decl_type)).with_variable("oldSelf", old);
         let compile = |source: &str, result_type: &CelType, error_prefix: &str, type_error: &str| {
             let program =
                 Program::compile(source, &environment).map_err(|e| format!("{error_prefix}compilation failed: {e}"))?;
@@ -94,26 +94,26 @@ impl Rules {
     /// Compiles the rules of a schema, or returns `None` if it has none. If `is_resource` is true, the rules can also
     /// read `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
     pub fn compile(schema: &Schema, is_resource: bool) -> Option<Self> {
-        Self::compile_node(schema, schema.has_rules.then(|| shape(schema, is_resource, "self"))?.as_ref())
+        Self::compile_node(schema, schema.has_rules.then(|| decl_type_of(schema, is_resource, "self"))?.as_ref())
     }
 
     /// Compiles the rules of a node and its descendants. Returns `None` if there are none, or if the node has no CEL
     /// type.
-    fn compile_node(schema: &Schema, shape: Option<&Arc<DeclType>>) -> Option<Self> {
-        let shape = shape.filter(|_| schema.has_rules)?;
+    fn compile_node(schema: &Schema, decl_type: Option<&Arc<DeclType>>) -> Option<Self> {
+        let decl_type = decl_type.filter(|_| schema.has_rules)?;
         let property = |(name, property): &(SmolStr, Schema)| {
             let rules = match kybern_cel::decl_type::escape(name) {
-                Some(escaped) => Self::compile_node(property, shape.field(&escaped)),
+                Some(escaped) => Self::compile_node(property, decl_type.field(&escaped)),
                 // Rules of ancestors cannot name such a field, but the field's own rules can read it.
                 None => Self::compile(property, property.embedded_resource),
             };
             Some((name.clone(), rules?))
         };
-        let compile_element = |schema: &Schema| Self::compile_node(schema, shape.element()).map(Box::new);
+        let compile_element = |schema: &Schema| Self::compile_node(schema, decl_type.element()).map(Box::new);
         Some(Self {
             ty: schema.ty,
-            shape: Arc::clone(shape),
-            own: schema.rules.iter().map(|rule| CompiledRule::new(rule, shape)).collect(),
+            decl_type: Arc::clone(decl_type),
+            own: schema.rules.iter().map(|rule| CompiledRule::new(rule, decl_type)).collect(),
             properties: schema.properties.iter().filter_map(property).collect(),
             values: if let AdditionalProperties::Schema(values) = &schema.additional_properties {
                 compile_element(values)
@@ -192,7 +192,7 @@ impl RulesEvaluation<'_> {
             return Ok(());
         }
         let unchanged = old.map_or(parent_unchanged, |old| old.equals(value));
-        self.own(rules, value, old, unchanged, path)?;
+        self.evaluate_node_rules(rules, value, old, unchanged, path)?;
         match value {
             Json::Object(object) => {
                 if let Some(values) = &rules.values {
@@ -222,7 +222,7 @@ impl RulesEvaluation<'_> {
         Ok(())
     }
 
-    fn own(
+    fn evaluate_node_rules(
         &mut self,
         rules: &Rules,
         value: Json<'_>,
@@ -230,7 +230,7 @@ impl RulesEvaluation<'_> {
         unchanged: bool,
         path: &Path<'_>,
     ) -> Result<(), CostExhausted> {
-        let read = |json| Value::read(json, Some(&*rules.shape));
+        let read = |json| Value::read(json, Some(&*rules.decl_type));
         for compiled in &rules.own {
             let Ok(program) = &compiled.program else { continue };
             let uses_old = program.uses("oldSelf");
@@ -368,9 +368,9 @@ impl RulesEvaluation<'_> {
             "" => format!("failed rule: {}", compiled.text()),
             message => message.to_owned(),
         });
-        let index = compiled.rule.field_path.trim().trim_start_matches('.');
-        let inner = path.field(index);
-        let path = if index.is_empty() { path } else { &inner };
+        let field_path = compiled.rule.field_path.trim().trim_start_matches('.');
+        let inner = path.field(field_path);
+        let path = if field_path.is_empty() { path } else { &inner };
         let value_text = match value {
             Json::String(text) => Some(format!("{text:?}")),
             Json::Int(int) => Some(int.to_string()),

@@ -11,20 +11,20 @@ use std::sync::Arc;
 /// Returns the declared CEL type of a schema node, or `None` if the schema does not define its type, in which case
 /// rules cannot read it. `name` names an object's type in error messages. A resource's type also has `apiVersion`,
 /// `kind`, `metadata.name` and `metadata.generateName`.
-pub fn shape(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclType>> {
+pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclType>> {
     let max_length = schema.value_validation().and_then(|checks| checks.length.max);
     if schema.int_or_string {
         let max_bytes = max_length.map_or(MAX_REQUEST_BYTES - 2, |length| length.saturating_mul(4));
         return Some(Arc::new(DeclType::simple(Type::Dyn, max_bytes, 1)));
     }
-    let shape = match schema.ty? {
+    let decl_type = match schema.ty? {
         Json::Boolean => DeclType::simple(Type::Bool, 0, 4),
         Json::Number => DeclType::simple(Type::Double, 0, 1),
         Json::Integer => DeclType::simple(Type::Int, 0, 1),
         Json::String => text(schema, max_length),
         Json::Array => {
             let items = schema.items.as_ref()?;
-            let item = shape(items, items.embedded_resource, &format!("{name}.@idx"))?;
+            let item = decl_type_of(items, items.embedded_resource, &format!("{name}.@idx"))?;
             let kind = match schema.list_type.as_deref() {
                 Some(ApiListKind::Set) => ListKind::Set,
                 Some(ApiListKind::Map(keys)) => ListKind::Map(keys.iter().map(ToString::to_string).collect()),
@@ -34,7 +34,7 @@ pub fn shape(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclT
         }
         Json::Object => object(schema, is_resource, name)?,
     };
-    Some(Arc::new(shape))
+    Some(Arc::new(decl_type))
 }
 
 fn text(schema: &Schema, max_length: Option<u64>) -> DeclType {
@@ -56,7 +56,7 @@ fn text(schema: &Schema, max_length: Option<u64>) -> DeclType {
 
 fn object(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {
     if let AdditionalProperties::Schema(values) = &schema.additional_properties {
-        let value = shape(values, values.embedded_resource, &format!("{name}.@elem"))?;
+        let value = decl_type_of(values, values.embedded_resource, &format!("{name}.@elem"))?;
         return Some(DeclType::map(value, schema.value_validation().and_then(|checks| checks.properties.max)));
     }
     let mut fields = Vec::with_capacity(schema.properties.len());
@@ -64,11 +64,13 @@ fn object(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {
     let required: HashSet<&SmolStr> =
         schema.value_validation().into_iter().flat_map(|checks| &checks.required).collect();
     for (field, property) in &schema.properties {
-        let Some(shape) = shape(property, property.embedded_resource, &format!("{name}.{field}")) else { continue };
+        let Some(decl_type) = decl_type_of(property, property.embedded_resource, &format!("{name}.{field}")) else {
+            continue;
+        };
         if property.default.is_none() && required.contains(field) {
-            min_size += field.len() as u64 + shape.min_serialized_size + 4;
+            min_size += field.len() as u64 + decl_type.min_serialized_size + 4;
         }
-        fields.push((field.to_string(), shape));
+        fields.push((field.to_string(), decl_type));
     }
     if is_resource {
         add_type_and_names(&mut fields, name);

@@ -38,7 +38,7 @@ impl Default for ValidationErrors {
 impl ValidationErrors {
     /// Creates a collection that is full when its errors exceed this size; 0 keeps only the first error.
     fn with_size_limit(remaining_bytes: usize) -> Self {
-        Self { causes: Vec::new(), blocks_rules: false, remaining_bytes: remaining_bytes }
+        Self { causes: Vec::new(), blocks_rules: false, remaining_bytes }
     }
     pub(crate) fn add(&mut self, cause: Cause, blocks: bool) {
         self.remaining_bytes = self.remaining_bytes.saturating_sub(cause.field.len() + cause.message.len());

@@ -5,7 +5,7 @@ use kybern_api::json::Json;
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, Limits, Program};
 use kybern_extensions::schema::Schema;
-use kybern_extensions::shape::shape;
+use kybern_extensions::shape::decl_type_of;
 
 const TABLE: &str = include_str!("data/costs.tsv");
 
@@ -49,10 +49,10 @@ fn compare(expression: &str, found: &Result<Costs, String>, expected: (Option<u6
 
 /// Returns the costs of an expression that must be true.
 fn costs(schema: &serde_json::Value, object: &serde_json::Value, expression: &str) -> Result<Costs, String> {
-    let shape = shape(&Schema::parse(schema), true, "self").ok_or("no shape")?;
-    let environment = Environment::new().with_variable("self", shape.clone());
+    let decl_type = decl_type_of(&Schema::parse(schema), true, "self").ok_or("no CEL type")?;
+    let environment = Environment::new().with_variable("self", decl_type.clone());
     let program = Program::compile(expression, &environment).map_err(|e| e.to_string())?;
-    let this = Value::read(Json::from(object), Some(&shape)).map_err(|e| e.to_string())?;
+    let this = Value::read(Json::from(object), Some(&decl_type)).map_err(|e| e.to_string())?;
     let variables = [this];
     let outcome = program.evaluate(&variables, Limits { cost: 1_000_000, interrupted: None });
     let actual = match outcome.result {

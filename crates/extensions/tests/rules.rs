@@ -8,7 +8,7 @@ use kybern_cel::value::Value as CelValue;
 use kybern_extensions::definition::validate;
 use kybern_extensions::rules::{CompiledRule, Rules};
 use kybern_extensions::schema::Schema;
-use kybern_extensions::shape::shape;
+use kybern_extensions::shape::decl_type_of;
 use serde_json::{Value, json};
 
 const TABLE: &str = include_str!("data/rules.tsv");
@@ -24,7 +24,7 @@ fn definition(spec: &Value) -> Value {
 /// A rule of the table and its schema.
 struct TestedRule {
     schema: Value,
-    shape: std::sync::Arc<DeclType>,
+    decl_type: std::sync::Arc<DeclType>,
     rules: Rules,
 }
 
@@ -36,9 +36,9 @@ impl TestedRule {
             schema["x-kubernetes-validations"][0]["optionalOldSelf"] = true.into();
         }
         let parsed = Schema::parse(&schema);
-        let shape = shape(&parsed, false, "self").expect(rule);
+        let decl_type = decl_type_of(&parsed, false, "self").expect(rule);
         let rules = Rules::compile(&parsed, false).expect(rule);
-        Self { schema, shape, rules }
+        Self { schema, decl_type, rules }
     }
 
     fn compiled(&self) -> &CompiledRule {
@@ -59,7 +59,7 @@ impl TestedRule {
 
     /// Evaluates the rule on a new value and its old value. Returns the result and the cost.
     fn evaluate(&self, new: &Value, old: Option<&Value>) -> Result<(bool, u64), String> {
-        let read = |value| CelValue::read(Json::from(value), Some(&*self.shape)).map_err(|e| e.to_string());
+        let read = |value| CelValue::read(Json::from(value), Some(&*self.decl_type)).map_err(|e| e.to_string());
         let old = match (old.map(read).transpose()?, self.compiled().rule.optional_old_self) {
             (Some(old), true) => CelValue::some(old),
             (Some(old), false) => old,

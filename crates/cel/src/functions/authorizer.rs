@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// Performs the access checks of policies.
 pub trait Authorizer: Send + Sync {
     /// Performs an access check. Without a service account it applies to the user of the request.
-    fn check(&self, question: &AccessAttributes, verb: &str) -> Decision;
+    fn check(&self, attributes: &AccessAttributes, verb: &str) -> Decision;
 }
 
 /// The attributes of an access check.
@@ -131,7 +131,8 @@ fn unpack<'v, 'a>(value: &'v Value<'a>) -> Result<&'v AuthorizerValue<'a>> {
 fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(path) => match unpack(check)? {
         AuthorizerValue::Start(authorizer, attributes) if !path.is_empty() => {
-            value(AuthorizerValue::Path(*authorizer, AccessAttributes { path: Some(path.to_string()), ..attributes.clone() }))
+            let attributes = AccessAttributes { path: Some(path.to_string()), ..attributes.clone() };
+            value(AuthorizerValue::Path(*authorizer, attributes))
         }
         AuthorizerValue::Start(..) => Err(EvalError::new("path must not be empty")),
         _ => Err(EvalError::NoSuchOverload),
@@ -141,7 +142,8 @@ fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 fn group<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(group) => match unpack(check)? {
         AuthorizerValue::Start(authorizer, attributes) => {
-            value(AuthorizerValue::Group(*authorizer, AccessAttributes { group: group.to_string(), ..attributes.clone() }))
+            let attributes = AccessAttributes { group: group.to_string(), ..attributes.clone() };
+            value(AuthorizerValue::Group(*authorizer, attributes))
         }
         _ => Err(EvalError::NoSuchOverload),
     })
@@ -164,7 +166,8 @@ fn service_account<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 fn resource<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, check, Value::String(resource) => match unpack(check)? {
         AuthorizerValue::Group(authorizer, attributes) => {
-            value(AuthorizerValue::Resource(*authorizer, AccessAttributes { resource: resource.to_string(), ..attributes.clone() }))
+            let attributes = AccessAttributes { resource: resource.to_string(), ..attributes.clone() };
+            value(AuthorizerValue::Resource(*authorizer, attributes))
         }
         _ => Err(EvalError::NoSuchOverload),
     })

@@ -121,7 +121,7 @@ fn to_int<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Double(double)] if double.abs() < 9_223_372_036_854_775_807.0 => *double as i64,
         [Value::Double(_)] => return out_of_range("integer overflow"),
         [Value::String(text)] => number(text, "ParseInt")?,
-        [Value::Timestamp(at, _)] => at.as_second(),
+        [Value::Timestamp(timestamp, _)] => timestamp.as_second(),
         [Value::Duration(nanoseconds)] => *nanoseconds,
         _ => return Err(EvalError::NoSuchOverload),
     }))
@@ -156,7 +156,7 @@ pub(crate) fn to_string<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
             Value::text(text.map_err(|_| EvalError::new("invalid UTF-8 in bytes, cannot convert to string"))?)
         }
         [Value::Duration(nanoseconds)] => Value::text(time::seconds_text(*nanoseconds)),
-        [Value::Timestamp(at, offset)] => Value::text(time::timestamp_text(*at, *offset)),
+        [Value::Timestamp(timestamp, offset)] => Value::text(time::timestamp_text(*timestamp, *offset)),
         [Value::Ip(address)] => Value::text(address.to_string()),
         [Value::Cidr(cidr)] => Value::text(cidr.to_string()),
         _ => return Err(EvalError::NoSuchOverload),

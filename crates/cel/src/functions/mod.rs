@@ -91,13 +91,13 @@ fn parse(row: &'static Row) -> Overload {
 fn parse_types(text: &'static str) -> Vec<Type> {
     let mut types = Vec::new();
     let (mut depth, mut start) = (0, 0);
-    for (at, c) in text.char_indices() {
+    for (position, c) in text.char_indices() {
         match c {
             '(' => depth += 1,
             ')' => depth -= 1,
             ',' if depth == 0 => {
-                types.push(parse_type(text[start..at].trim()));
-                start = at + 1;
+                types.push(parse_type(text[start..position].trim()));
+                start = position + 1;
             }
             _ => {}
         }

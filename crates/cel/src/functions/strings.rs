@@ -58,8 +58,8 @@ fn index<'a>(characters: usize) -> Value<'a> {
 }
 
 fn char_at<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    super::arguments!(arguments, Value::String(text), Value::Int(at) => {
-        let character = text[byte_at(text, *at)?..].chars().next();
+    super::arguments!(arguments, Value::String(text), Value::Int(position) => {
+        let character = text[byte_at(text, *position)?..].chars().next();
         Ok(Value::text(character.map_or_else(String::new, String::from)))
     })
 }
@@ -76,7 +76,7 @@ fn index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let Ok(start) = byte_at(text, from) else {
         return Ok(if part.is_empty() { index(text.chars().count()) } else { Value::Int(-1) });
     };
-    let found = text[start..].find(&**part).map(|at| text[..start + at].chars().count());
+    let found = text[start..].find(&**part).map(|position| text[..start + position].chars().count());
     Ok(found.map_or(Value::Int(-1), index))
 }
 
@@ -101,7 +101,7 @@ fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     while !text.is_char_boundary(end) {
         end += 1;
     }
-    let found = text[..end].rfind(&**part).map(|at| text[..at].chars().count());
+    let found = text[..end].rfind(&**part).map(|position| text[..position].chars().count());
     Ok(found.map_or(Value::Int(-1), index))
 }
 

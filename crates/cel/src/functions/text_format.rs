@@ -159,7 +159,7 @@ fn scalar(value: &Value<'_>) -> Result<String> {
         Value::Bool(flag) => flag.to_string(),
         Value::Int(int) => int.to_string(),
         Value::Uint(uint) => uint.to_string(),
-        Value::Timestamp(at, offset) => timestamp_text(*at, *offset),
+        Value::Timestamp(timestamp, offset) => timestamp_text(*timestamp, *offset),
         other => {
             let text = "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, \
                         durations, and timestamps";
@@ -179,7 +179,7 @@ fn format_nested(value: &Value<'_>) -> Result<String> {
         Value::Bytes(bytes) => format!("b{:?}", String::from_utf8_lossy(bytes)),
         Value::Double(double) if double.is_finite() => format!("{double:.DEFAULT_PRECISION$}"),
         Value::Double(double) => format!("{:?}", double_text(*double)),
-        Value::Timestamp(at, offset) => format!("timestamp({:?})", timestamp_text(*at, *offset)),
+        Value::Timestamp(timestamp, offset) => format!("timestamp({:?})", timestamp_text(*timestamp, *offset)),
         Value::Duration(nanoseconds) => format!("duration({:?})", seconds_text(*nanoseconds)),
         other => format_as_string(other)?,
     })

@@ -35,17 +35,17 @@ pub(super) const TABLE: &[Row] = &[
     (".getMilliseconds(duration) -> int", Cost::Fixed(1), |a| whole_units(a, 1_000_000)),
 ];
 
-fn day_of_week(at: &Zoned) -> i64 {
-    at.weekday().to_sunday_zero_offset().into()
+fn day_of_week(timestamp: &Zoned) -> i64 {
+    timestamp.weekday().to_sunday_zero_offset().into()
 }
 
 fn part<'a>(arguments: &[Value<'a>], part: fn(&Zoned) -> i64) -> Result<Value<'a>> {
-    let (at, zone) = match arguments {
-        [Value::Timestamp(at, _)] => (at, TimeZone::UTC),
-        [Value::Timestamp(at, _), Value::String(zone)] => (at, time_zone(zone)?),
+    let (timestamp, zone) = match arguments {
+        [Value::Timestamp(timestamp, _)] => (timestamp, TimeZone::UTC),
+        [Value::Timestamp(timestamp, _), Value::String(zone)] => (timestamp, time_zone(zone)?),
         _ => return Err(EvalError::NoSuchOverload),
     };
-    Ok(Value::Int(part(&at.to_zoned(zone))))
+    Ok(Value::Int(part(&timestamp.to_zoned(zone))))
 }
 
 /// Returns a time zone by its name, or by an offset such as `-08:00`.
@@ -78,14 +78,15 @@ pub(super) fn to_duration<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 pub(super) fn to_timestamp<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let at = match arguments {
-        [Value::Timestamp(at, offset)] => Some((*at, *offset)),
-        [Value::Int(seconds)] => Timestamp::from_second(*seconds).ok().map(|at| (at, Offset::UTC)),
+    let timestamp = match arguments {
+        [Value::Timestamp(timestamp, offset)] => Some((*timestamp, *offset)),
+        [Value::Int(seconds)] => Timestamp::from_second(*seconds).ok().map(|timestamp| (timestamp, Offset::UTC)),
         [Value::String(text)] => rfc3339(text),
         _ => return Err(EvalError::NoSuchOverload),
     };
-    at.filter(|(at, _)| (MIN_SECOND..=MAX_SECOND).contains(&at.as_second()))
-        .map(|(at, offset)| Value::Timestamp(at, offset))
+    timestamp
+        .filter(|(timestamp, _)| (MIN_SECOND..=MAX_SECOND).contains(&timestamp.as_second()))
+        .map(|(timestamp, offset)| Value::Timestamp(timestamp, offset))
         .ok_or_else(|| EvalError::new("invalid timestamp"))
 }
 
@@ -105,15 +106,15 @@ fn rfc3339(text: &str) -> Option<(Timestamp, Offset)> {
 }
 
 /// Formats a timestamp like `string()`.
-pub(super) fn timestamp_text(at: Timestamp, offset: Offset) -> String {
-    if offset == Offset::UTC { at.to_string() } else { at.display_with_offset(offset).to_string() }
+pub(super) fn timestamp_text(timestamp: Timestamp, offset: Offset) -> String {
+    if offset == Offset::UTC { timestamp.to_string() } else { timestamp.display_with_offset(offset).to_string() }
 }
 
 /// Parses a field of format `date` or `date-time`.
 pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
     let parsed = if text.len() == 10 { rfc3339(&format!("{text}T00:00:00Z")) } else { rfc3339(text) };
     parsed
-        .map(|(at, offset)| Value::Timestamp(at, offset))
+        .map(|(timestamp, offset)| Value::Timestamp(timestamp, offset))
         .ok_or_else(|| EvalError::new(format!("Invalid date-time formatted string {text}: unable to parse")))
 }
 

@@ -101,12 +101,12 @@ impl Url {
 }
 
 fn scheme(text: &str) -> std::result::Result<(String, &str), &'static str> {
-    for (at, c) in text.char_indices() {
+    for (position, c) in text.char_indices() {
         match c {
             'a'..='z' | 'A'..='Z' => {}
-            '0'..='9' | '+' | '-' | '.' if at > 0 => {}
-            ':' if at == 0 => return Err("missing protocol scheme"),
-            ':' => return Ok((text[..at].to_ascii_lowercase(), &text[at + 1..])),
+            '0'..='9' | '+' | '-' | '.' if position > 0 => {}
+            ':' if position == 0 => return Err("missing protocol scheme"),
+            ':' => return Ok((text[..position].to_ascii_lowercase(), &text[position + 1..])),
             _ => break,
         }
     }
@@ -134,9 +134,11 @@ fn host_and_port(host: &str) -> std::result::Result<String, String> {
 /// Returns the first invalid escape sequence: a `%` that is not followed by two hexadecimal digits.
 fn bad_escape(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
-    let bad = |at: usize| bytes.get(at + 1..at + 3).is_none_or(|two| !two.iter().all(u8::is_ascii_hexdigit));
-    let at = (0..bytes.len()).find(|&at| bytes[at] == b'%' && bad(at))?;
-    Some(text[at..].chars().take(3).collect())
+    let bad = |position: usize| {
+        bytes.get(position + 1..position + 3).is_none_or(|two| !two.iter().all(u8::is_ascii_hexdigit))
+    };
+    let position = (0..bytes.len()).find(|&position| bytes[position] == b'%' && bad(position))?;
+    Some(text[position..].chars().take(3).collect())
 }
 
 fn escape_path(path: &str) -> String {

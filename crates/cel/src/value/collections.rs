@@ -54,9 +54,9 @@ impl<'a> List<'a> {
     pub fn get(&self, index: usize) -> Result<Value<'a>> {
         let missing = || EvalError::new(format!("index out of bounds: {index}"));
         match self {
-            Self::Json(list, shape) => {
+            Self::Json(list, decl_type) => {
                 let item = list.item(index).ok_or_else(missing)?;
-                Value::read(item, shape.and_then(DeclType::element).map(|item| &**item))
+                Value::read(item, decl_type.and_then(DeclType::element).map(|item| &**item))
             }
             Self::Computed(items, _) => items.get(index).cloned().ok_or_else(missing),
             Self::Joined(lists, _) => {
@@ -147,11 +147,11 @@ impl<'a> List<'a> {
                 }
             }
         }
-        let shape = match self {
-            Self::Json(_, shape) | Self::Computed(_, shape) => *shape,
+        let decl_type = match self {
+            Self::Json(_, decl_type) | Self::Computed(_, decl_type) => *decl_type,
             Self::Joined(..) => None,
         };
-        Ok(Value::List(Self::Computed(Arc::new(joined), shape)))
+        Ok(Value::List(Self::Computed(Arc::new(joined), decl_type)))
     }
 }
 
@@ -270,7 +270,7 @@ impl<'a> Map<'a> {
             (Self::Computed(entries) | Self::WithDefault(entries) | Self::Object(_, entries), key) => {
                 Ok(entries.get(key).cloned())
             }
-            (Self::Json(object, shape), Key::String(name)) => find_field(*object, *shape, name),
+            (Self::Json(object, decl_type), Key::String(name)) => find_field(*object, *decl_type, name),
             (Self::Json(..), _) => Err(EvalError::NoSuchOverload),
         }
     }
@@ -280,9 +280,9 @@ impl<'a> Map<'a> {
     /// # Errors
     /// When the value does not have its declared type.
     pub(crate) fn declared_field(&self, index: usize, name: &str) -> Result<Option<Value<'a>>> {
-        let Self::Json(object, Some(shape)) = self else { return Ok(None) };
-        let (object, shape): (&'a dyn JsonObject, &'a DeclType) = (*object, *shape);
-        let Type::Object(declared) = &shape.ty else { return Ok(None) };
+        let Self::Json(object, Some(decl_type)) = self else { return Ok(None) };
+        let (object, decl_type): (&'a dyn JsonObject, &'a DeclType) = (*object, *decl_type);
+        let Type::Object(declared) = &decl_type.ty else { return Ok(None) };
         declared.field_at(index, name).map_or(Ok(None), |field| read_field(object, field))
     }
     /// Finds the value of a field or a string key.
@@ -297,27 +297,27 @@ impl<'a> Map<'a> {
     /// # Errors
     /// If a value does not have its declared type.
     pub fn entries(&self) -> Result<Vec<(Key<'a>, Value<'a>)>> {
-        let (object, shape) = match self {
+        let (object, decl_type) = match self {
             Self::Computed(entries) | Self::WithDefault(entries) | Self::Object(_, entries) => {
                 return Ok(entries.iter().map(|(k, v)| (k.clone(), v.clone())).collect());
             }
-            Self::Json(object, shape) => (*object, *shape),
+            Self::Json(object, decl_type) => (*object, *decl_type),
         };
         let mut entries = Vec::with_capacity(object.len());
         for (name, json) in object.fields() {
-            let entry = match shape {
+            let entry = match decl_type {
                 Some(DeclType { ty: Type::Object(declared), .. }) => {
                     let escaped = crate::decl_type::escape(name);
                     let field = escaped.as_deref().and_then(|escaped| declared.field(escaped));
                     match (escaped, field) {
                         (Some(escaped), Some(field)) if !matches!(json, Json::Null) => {
-                            (Text::Shared(escaped.into()), Value::read(json, Some(&field.shape))?)
+                            (Text::Shared(escaped.into()), Value::read(json, Some(&field.decl_type))?)
                         }
                         _ => continue,
                     }
                 }
-                shape => {
-                    let element = shape.and_then(DeclType::element).map(|value| &**value);
+                decl_type => {
+                    let element = decl_type.and_then(DeclType::element).map(|value| &**value);
                     (Text::Borrowed(name), Value::read(json, element)?)
                 }
             };
@@ -346,9 +346,13 @@ impl<'a> Map<'a> {
     }
 }
 
-fn find_field<'a>(object: &'a dyn JsonObject, shape: Option<&'a DeclType>, name: &str) -> Result<Option<Value<'a>>> {
-    let Some(DeclType { ty: Type::Object(declared), .. }) = shape else {
-        let element = shape.and_then(DeclType::element).map(|value| &**value);
+fn find_field<'a>(
+    object: &'a dyn JsonObject,
+    decl_type: Option<&'a DeclType>,
+    name: &str,
+) -> Result<Option<Value<'a>>> {
+    let Some(DeclType { ty: Type::Object(declared), .. }) = decl_type else {
+        let element = decl_type.and_then(DeclType::element).map(|value| &**value);
         return object.field(name).map(|json| Value::read(json, element)).transpose();
     };
     declared.field(name).map_or(Ok(None), |field| read_field(object, field))
@@ -357,7 +361,7 @@ fn find_field<'a>(object: &'a dyn JsonObject, shape: Option<&'a DeclType>, name:
 fn read_field<'a>(object: &'a dyn JsonObject, field: &'a DeclField) -> Result<Option<Value<'a>>> {
     match object.field(&field.json_name) {
         None | Some(Json::Null) => Ok(None),
-        Some(json) => Value::read(json, Some(&field.shape)).map(Some),
+        Some(json) => Value::read(json, Some(&field.decl_type)).map(Some),
     }
 }
 

@@ -60,8 +60,8 @@ fn cost_error_message(subject: &str, cost: u64, limit: u64) -> String {
         f => format!("{f:.1}x"),
     };
     format!(
-        "{subject} exceeds budget by factor of {factor_text} (try simplifying the rule, or adding maxItems, maxProperties, and \
-         maxLength where arrays, maps, and strings are declared)"
+        "{subject} exceeds budget by factor of {factor_text} (try simplifying the rule, or adding maxItems, \
+         maxProperties, and maxLength where arrays, maps, and strings are declared)"
     )
 }
 
@@ -119,7 +119,7 @@ impl CostEstimate<'_> {
             return self.causes.push(validations_path.invalid_only(message));
         };
         // Without a limit, the size of a request bounds the number of occurrences.
-        let count = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.shape.min_serialized_size + 1));
+        let count = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.decl_type.min_serialized_size + 1));
         for (index, compiled) in rules.own.iter().enumerate() {
             self.check_rule(compiled, count, parent, &validations_path.index(index));
         }

@@ -494,7 +494,10 @@ mod tests {
 
     #[test]
     fn rules_must_compile_and_be_cheap() {
-        let with_rule = |rule: &str, list: Value| json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {"l": list}});
+        let with_rule = |rule: &str, list: Value| {
+            json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}],
+                "properties": {"l": list}})
+        };
         let string_list = json!({"type": "array", "items": {"type": "string"}});
         let found = error_messages(&with_rule("self.foo == 1", string_list.clone()));
         assert!(found[0].contains("compilation failed: ERROR: <input>:1:5: undefined field 'foo'"), "{found:?}");

@@ -85,14 +85,7 @@ impl<'a> Facts<'a> {
         authorizer: &'a dyn Authorizer,
         request_resource: &'a AccessAttributes,
     ) -> Self {
-        Self {
-            documents,
-            authorizer,
-            request_resource: request_resource,
-            variables: &[],
-            values: Vec::new(),
-            budget: Cell::new(Some(0)),
-        }
+        Self { documents, authorizer, request_resource, variables: &[], values: Vec::new(), budget: Cell::new(Some(0)) }
     }
 
     pub(crate) fn with_variables(self, variables: &'a [Expression]) -> Self {
@@ -113,7 +106,7 @@ impl<'a> Facts<'a> {
             Ok(program) => self
                 .run(program)
                 .map_err(|error| format!("expression '{}' resulted in error: {error}", expression.source.trim())),
-            Err(why) => Err(format!("compilation error: {why}")),
+            Err(error) => Err(format!("compilation error: {error}")),
         };
         let exhausted_message =
             "validation failed due to running out of cost budget, no further validation rules will be run";
