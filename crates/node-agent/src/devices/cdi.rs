@@ -56,10 +56,11 @@ struct SpecMount {
 impl SpecEdits {
     fn to_edits(&self, device: &str) -> Result<ContainerEdits> {
         if !self.hooks.is_empty() {
-            let why = "it needs hooks, which this container runtime does not support; install containerd 1.7 or later";
-            return Err(Error::Pod(format!("cannot use CDI device {device}: {why}")));
+            let reason =
+                "it needs hooks, which this container runtime does not support; install containerd 1.7 or later";
+            return Err(Error::Pod(format!("cannot use CDI device {device}: {reason}")));
         }
-        let or = |text: &String, default: &str| if text.is_empty() { default.to_owned() } else { text.clone() };
+        let or_default = |text: &String, default: &str| if text.is_empty() { default.to_owned() } else { text.clone() };
         let variable = |text: &String| {
             let (name, value) = text.split_once('=')?;
             Some((name.to_owned(), value.to_owned()))
@@ -70,9 +71,9 @@ impl SpecEdits {
             read_only: mount.options.iter().any(|option| option == "ro"),
         };
         let node = |node: &SpecNode| DeviceFile {
-            host_path: or(&node.host_path, &node.path),
+            host_path: or_default(&node.host_path, &node.path),
             container_path: node.path.clone(),
-            permissions: or(&node.permissions, "rwm"),
+            permissions: or_default(&node.permissions, "rwm"),
         };
         Ok(ContainerEdits {
             env: self.env.iter().filter_map(variable).collect(),
@@ -92,18 +93,18 @@ pub fn resolve(dirs: &[PathBuf], devices: &[String]) -> Result<ContainerEdits> {
         return Ok(ContainerEdits::default());
     }
     let specs: Vec<Spec> = dirs.iter().rev().flat_map(|dir| read_specs(dir)).collect();
-    let (mut edits, mut used) = (ContainerEdits::default(), Vec::new());
+    let (mut edits, mut applied_specs) = (ContainerEdits::default(), Vec::new());
     for name in devices {
         let (kind, device) = name.split_once('=').unwrap_or((name, ""));
-        let of_kind = specs.iter().enumerate().filter(|(_, spec)| spec.kind == kind);
-        let mut found = of_kind.flat_map(|(i, spec)| spec.devices.iter().map(move |d| (i, d)));
+        let specs_of_kind = specs.iter().enumerate().filter(|(_, spec)| spec.kind == kind);
+        let mut found = specs_of_kind.flat_map(|(i, spec)| spec.devices.iter().map(move |d| (i, d)));
         let Some((index, found)) = found.find(|(_, d)| d.name == device) else {
             return Err(Error::Pod(format!("unresolvable CDI devices {name}")));
         };
         edits.merge(found.container_edits.to_edits(name)?);
-        if !used.contains(&index) {
+        if !applied_specs.contains(&index) {
             edits.merge(specs[index].container_edits.to_edits(name)?);
-            used.push(index);
+            applied_specs.push(index);
         }
     }
     Ok(edits)
@@ -148,16 +149,16 @@ mod tests {
         write("etc/gpu.yaml", yaml);
         write("etc/other.json", "{");
         write("etc/readme", "x");
-        let of = |names: &[&str]| resolve(&dirs, &names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
-        let edits = of(&["x.com/gpu=a", "x.com/gpu=b"]).unwrap();
+        let edits_for = |names: &[&str]| resolve(&dirs, &names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
+        let edits = edits_for(&["x.com/gpu=a", "x.com/gpu=b"]).unwrap();
         let env = [("A".to_owned(), "b=c".to_owned()), ("ALL".to_owned(), "1".to_owned())];
         assert_eq!(edits.env, env.into());
         let file =
             DeviceFile { host_path: "/dev/a".into(), container_path: "/dev/a".into(), permissions: "rwm".into() };
         assert_eq!(edits.devices, [file]);
         assert_eq!(edits.mounts, [MountEdit { host_path: "/h".into(), container_path: "/c".into(), read_only: true }]);
-        assert_eq!(of(&["x.com/gpu=c"]).unwrap_err().to_string(), "unresolvable CDI devices x.com/gpu=c");
-        assert!(of(&["x.com/gpu=h"]).unwrap_err().to_string().contains("install containerd 1.7"));
-        assert_eq!(of(&[]).unwrap(), ContainerEdits::default());
+        assert_eq!(edits_for(&["x.com/gpu=c"]).unwrap_err().to_string(), "unresolvable CDI devices x.com/gpu=c");
+        assert!(edits_for(&["x.com/gpu=h"]).unwrap_err().to_string().contains("install containerd 1.7"));
+        assert_eq!(edits_for(&[]).unwrap(), ContainerEdits::default());
     }
 }

@@ -68,24 +68,24 @@ impl ContainerEdits {
     }
 
     /// Adds further changes. Of several values for the same variable, path or annotation, the first one stays.
-    pub fn merge(&mut self, more: Self) {
-        for (name, value) in more.env {
+    pub fn merge(&mut self, other: Self) {
+        for (name, value) in other.env {
             self.env.entry(name).or_insert(value);
         }
-        for (name, value) in more.annotations {
+        for (name, value) in other.annotations {
             self.annotations.entry(name).or_insert(value);
         }
-        for mount in more.mounts {
-            if self.mounts.iter().all(|known| known.container_path != mount.container_path) {
+        for mount in other.mounts {
+            if self.mounts.iter().all(|existing| existing.container_path != mount.container_path) {
                 self.mounts.push(mount);
             }
         }
-        for device in more.devices {
-            if self.devices.iter().all(|known| known.container_path != device.container_path) {
+        for device in other.devices {
+            if self.devices.iter().all(|existing| existing.container_path != device.container_path) {
                 self.devices.push(device);
             }
         }
-        for device in more.cdi_devices {
+        for device in other.cdi_devices {
             if !self.cdi_devices.contains(&device) {
                 self.cdi_devices.push(device);
             }

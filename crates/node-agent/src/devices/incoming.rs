@@ -69,14 +69,14 @@ pub(super) fn listen(socket: &Path) -> Result<impl Stream<Item = io::Result<Clie
 #[derive(Debug)]
 pub(super) struct ClientStream {
     stream: UnixStream,
-    requests: Requests,
+    requests: AuthorityRewriter,
     /// Received bytes that the server has not read yet.
     ready: BytesMut,
 }
 
 impl ClientStream {
     fn new(stream: UnixStream) -> Self {
-        Self { stream, requests: Requests::default(), ready: BytesMut::new() }
+        Self { stream, requests: AuthorityRewriter::default(), ready: BytesMut::new() }
     }
 }
 
@@ -127,25 +127,25 @@ impl AsyncWrite for ClientStream {
 
 /// Replaces the authority in the requests of a connection.
 #[derive(Debug)]
-struct Requests {
+struct AuthorityRewriter {
     /// The number of bytes before the next frame. They stay as they are.
     unchanged: usize,
     /// The received part of the next frame.
     frame: Vec<u8>,
 }
 
-impl Default for Requests {
+impl Default for AuthorityRewriter {
     fn default() -> Self {
         Self { unchanged: PREFACE_LENGTH, frame: Vec::new() }
     }
 }
 
-impl Requests {
+impl AuthorityRewriter {
     /// Adds received bytes to those that the server may read, except for an incomplete frame of headers.
     fn receive(&mut self, mut received: &[u8], ready: &mut BytesMut) {
         while !received.is_empty() {
-            let wanted = if self.unchanged > 0 { self.unchanged } else { self.missing() };
-            let (next, rest) = received.split_at(wanted.min(received.len()));
+            let needed = if self.unchanged > 0 { self.unchanged } else { self.missing_bytes() };
+            let (next, rest) = received.split_at(needed.min(received.len()));
             received = rest;
             if self.unchanged > 0 {
                 self.unchanged -= next.len();
@@ -153,10 +153,10 @@ impl Requests {
                 continue;
             }
             self.frame.extend_from_slice(next);
-            if self.missing() > 0 {
+            if self.missing_bytes() > 0 {
                 continue;
             }
-            if self.has_headers() {
+            if self.is_headers_frame() {
                 replace_authority(&mut self.frame);
             } else {
                 self.unchanged = self.payload_length();
@@ -167,13 +167,13 @@ impl Requests {
     }
 
     /// Returns the number of bytes that the next frame needs before the server may read it.
-    fn missing(&self) -> usize {
-        let payload = if self.has_headers() { self.payload_length() } else { 0 };
+    fn missing_bytes(&self) -> usize {
+        let payload = if self.is_headers_frame() { self.payload_length() } else { 0 };
         FRAME_HEADER_LENGTH + payload - self.frame.len()
     }
 
     /// Returns true if the whole frame is needed, because it has headers. The server refuses longer ones.
-    fn has_headers(&self) -> bool {
+    fn is_headers_frame(&self) -> bool {
         self.frame.len() >= FRAME_HEADER_LENGTH && self.frame[3] == HEADERS && self.payload_length() <= PAYLOAD_MAX
     }
 
@@ -186,8 +186,8 @@ impl Requests {
 fn replace_authority(frame: &mut [u8]) -> Option<()> {
     let (head, headers) = frame.split_at_mut(FRAME_HEADER_LENGTH);
     let skipped = usize::from(head[4] & PADDED != 0) + if head[4] & PRIORITY != 0 { 5 } else { 0 };
-    let (mut at, headers) = (0, headers.get_mut(skipped..)?);
-    while let Some(&first) = headers.get(at) {
+    let (mut offset, headers) = (0, headers.get_mut(skipped..)?);
+    while let Some(&first) = headers.get(offset) {
         // See section 6 of RFC 7541.
         let (prefix, has_value) = match first {
             0x80.. => (7, false),
@@ -195,18 +195,18 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
             0x20.. => (5, false),
             _ => (4, true),
         };
-        let index = integer(headers, &mut at, prefix)?;
+        let index = read_integer(headers, &mut offset, prefix)?;
         if !has_value {
             continue;
         }
         if index == 0 {
-            text(headers, &mut at)?;
+            read_string(headers, &mut offset)?;
         }
-        let length_at = at;
-        let value = text(headers, &mut at)?;
+        let length_offset = offset;
+        let value = read_string(headers, &mut offset)?;
         if index == AUTHORITY {
             // The new value is not compressed.
-            headers[length_at] &= 0x7f;
+            headers[length_offset] &= 0x7f;
             headers[value].fill(b'a');
         }
     }
@@ -214,10 +214,10 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
 }
 
 /// Reads a number whose first byte has this many bits for it.
-fn integer(headers: &[u8], at: &mut usize, prefix: u32) -> Option<usize> {
+fn read_integer(headers: &[u8], offset: &mut usize, prefix: u32) -> Option<usize> {
     let mut next = || {
-        let byte = headers.get(*at).copied().map(usize::from);
-        *at += 1;
+        let byte = headers.get(*offset).copied().map(usize::from);
+        *offset += 1;
         byte
     };
     let max = (1 << prefix) - 1;
@@ -236,11 +236,11 @@ fn integer(headers: &[u8], at: &mut usize, prefix: u32) -> Option<usize> {
 }
 
 /// Reads the place of a text, which follows its length.
-fn text(headers: &[u8], at: &mut usize) -> Option<Range<usize>> {
-    let length = integer(headers, at, 7)?;
-    let begin = *at;
-    *at += length;
-    (*at <= headers.len()).then_some(begin..*at)
+fn read_string(headers: &[u8], offset: &mut usize) -> Option<Range<usize>> {
+    let length = read_integer(headers, offset, 7)?;
+    let start = *offset;
+    *offset += length;
+    (*offset <= headers.len()).then_some(start..*offset)
 }
 
 #[cfg(test)]
@@ -275,8 +275,8 @@ pub(super) mod tests {
         // A compressed value.
         let sent = requests(&[0x41, 0x83, 1, 2, 3]);
         for size in [1, 7, sent.len()] {
-            let (mut connection, mut ready) = (Requests::default(), BytesMut::new());
-            sent.chunks(size).for_each(|part| connection.receive(part, &mut ready));
+            let (mut rewriter, mut ready) = (AuthorityRewriter::default(), BytesMut::new());
+            sent.chunks(size).for_each(|part| rewriter.receive(part, &mut ready));
             assert_eq!(ready, requests(&header(1, "aaa")), "{size}");
         }
     }

@@ -70,15 +70,15 @@ impl DeviceInventory {
 
     /// Returns the devices that a container has of a resource.
     pub fn allocation(&self, uid: &str, container: &str, resource: &str) -> Option<&DeviceAllocation> {
-        let of_pod = self.allocations.get(uid)?;
-        of_pod.iter().find(|a| a.container == container && a.resource == resource)
+        let pod_allocations = self.allocations.get(uid)?;
+        pod_allocations.iter().find(|a| a.container == container && a.resource == resource)
     }
 
     /// Takes the devices of a resource back from a container.
     pub fn remove_allocation(&mut self, uid: &str, container: &str, resource: &str) {
-        let Some(of_pod) = self.allocations.get_mut(uid) else { return };
-        of_pod.retain(|a| a.container != container || a.resource != resource);
-        if of_pod.is_empty() {
+        let Some(pod_allocations) = self.allocations.get_mut(uid) else { return };
+        pod_allocations.retain(|a| a.container != container || a.resource != resource);
+        if pod_allocations.is_empty() {
             self.allocations.remove(uid);
         }
     }
@@ -95,14 +95,14 @@ impl DeviceInventory {
     }
 
     fn used_devices(&self, resource: &str) -> BTreeSet<&str> {
-        let of_resource = self.all_allocations().filter(|a| a.resource == resource);
-        of_resource.flat_map(|a| &a.devices).map(String::as_str).collect()
+        let allocations = self.all_allocations().filter(|a| a.resource == resource);
+        allocations.flat_map(|a| &a.devices).map(String::as_str).collect()
     }
 
     /// Returns the devices that init containers leave for the pod's next container.
     fn reusable_devices(&self, uid: &str, resource: &str) -> DeviceIds {
-        let of_pod = self.allocations.get(uid).into_iter().flatten().filter(|a| a.resource == resource);
-        let (init, others): (Vec<_>, Vec<_>) = of_pod.partition(|a| a.is_init);
+        let pod_allocations = self.allocations.get(uid).into_iter().flatten().filter(|a| a.resource == resource);
+        let (init, others): (Vec<_>, Vec<_>) = pod_allocations.partition(|a| a.is_init);
         let is_free = |id: &&String| others.iter().all(|a| !a.devices.contains(*id));
         init.iter().flat_map(|a| &a.devices).filter(is_free).cloned().collect()
     }
@@ -150,30 +150,30 @@ impl DeviceInventory {
                 "requested number of devices unavailable for {resource}. Requested: {missing}, Available: {available}"
             ));
         }
-        let is_near = |d: &Device| nodes.is_some_and(|nodes| d.nodes.intersects(nodes));
-        let (near, mut others): (Vec<_>, Vec<_>) = free.into_iter().partition(|(_, d)| is_near(d));
+        let is_local = |d: &Device| nodes.is_some_and(|nodes| d.nodes.intersects(nodes));
+        let (local, mut others): (Vec<_>, Vec<_>) = free.into_iter().partition(|(_, d)| is_local(d));
         // Devices of other nodes come before those that are not bound to a node.
         others.sort_by_key(|(_, d)| d.nodes.count() == 0);
-        if missing < near.len() {
-            return Ok(DeviceChoice { fixed, missing, candidates: names(near) });
+        if missing < local.len() {
+            return Ok(DeviceChoice { fixed, missing, candidates: device_ids(local) });
         }
-        let missing = missing - near.len();
-        fixed.extend(names(near));
-        Ok(DeviceChoice { fixed, missing, candidates: names(others) })
+        let missing = missing - local.len();
+        fixed.extend(device_ids(local));
+        Ok(DeviceChoice { fixed, missing, candidates: device_ids(others) })
     }
 
     /// Checks that a resource has a plugin with healthy devices, and that these ones are healthy.
     ///
     /// # Errors
     /// The reason why a container cannot get them.
-    pub fn check_health(&self, resource: &str, wanted: &DeviceIds) -> Result<(), String> {
+    pub fn check_health(&self, resource: &str, required: &DeviceIds) -> Result<(), String> {
         let Some(devices) = self.resources.get(resource) else {
             return Err(format!("cannot allocate unregistered device {resource}"));
         };
         if !devices.values().any(|d| d.healthy) {
             return Err(format!("no healthy devices present; cannot allocate unhealthy devices {resource}"));
         }
-        if wanted.iter().any(|id| devices.get(id).is_none_or(|d| !d.healthy)) {
+        if required.iter().any(|id| devices.get(id).is_none_or(|d| !d.healthy)) {
             return Err(format!(
                 "previously allocated devices are no longer healthy; cannot allocate unhealthy devices {resource}"
             ));
@@ -201,21 +201,21 @@ impl DeviceInventory {
             };
             ResourceStatus { name: name.clone(), resources: Some(allocation.devices.iter().map(health).collect()) }
         };
-        let of_pod = self.allocations.get(uid).into_iter().flatten();
-        of_pod.filter(|a| a.container == container).map(status).collect()
+        let pod_allocations = self.allocations.get(uid).into_iter().flatten();
+        pod_allocations.filter(|a| a.container == container).map(status).collect()
     }
 }
 
-fn names(devices: Vec<(&String, Device)>) -> Vec<String> {
+fn device_ids(devices: Vec<(&String, Device)>) -> Vec<String> {
     devices.into_iter().map(|(id, _)| id.clone()).collect()
 }
 
 impl DeviceChoice {
     /// Returns the chosen devices. Those that the plugin prefers come first.
     pub fn select(self, preferred: &[String]) -> DeviceIds {
-        let (liked, others): (Vec<_>, Vec<_>) = self.candidates.into_iter().partition(|id| preferred.contains(id));
+        let (favorites, others): (Vec<_>, Vec<_>) = self.candidates.into_iter().partition(|id| preferred.contains(id));
         let mut chosen = self.fixed;
-        chosen.extend(liked.into_iter().chain(others).take(self.missing));
+        chosen.extend(favorites.into_iter().chain(others).take(self.missing));
         chosen
     }
 }
@@ -246,7 +246,7 @@ mod tests {
         ];
         DeviceInventory { resources: [(GPU.to_owned(), devices.into())].into(), ..DeviceInventory::default() }
     }
-    fn give(inventory: &mut DeviceInventory, uid: &str, container: &str, is_init: bool, devices: &[&str]) {
+    fn allocate(inventory: &mut DeviceInventory, uid: &str, container: &str, is_init: bool, devices: &[&str]) {
         let allocation = DeviceAllocation {
             container: container.into(),
             is_init,
@@ -258,29 +258,29 @@ mod tests {
     }
 
     #[test]
-    fn devices_near_to_the_chosen_nodes_come_first() {
+    fn devices_on_the_chosen_numa_nodes_are_preferred() {
         let mut all = inventory();
         assert_eq!(all.counts()[GPU], (6, 5));
-        let of = |all: &DeviceInventory, count, nodes: Option<&[u32]>, preferred: &[&str]| {
+        let choose = |all: &DeviceInventory, count, nodes: Option<&[u32]>, preferred: &[&str]| {
             let preferred: Vec<String> = preferred.iter().map(|id| (*id).to_owned()).collect();
             all.choose("p", GPU, count, nodes.map(mask)).map(|choice| choice.select(&preferred))
         };
-        assert_eq!(of(&all, 2, None, &[]), Ok(ids(&["a0", "b0"])));
-        assert_eq!(of(&all, 2, None, &["d1", "f0", "e"]), Ok(ids(&["d1", "e"])));
-        assert_eq!(of(&all, 1, Some(&[1]), &["d1", "a0"]), Ok(ids(&["d1"])));
-        assert_eq!(of(&all, 3, Some(&[1]), &["b0"]), Ok(ids(&["b0", "c1", "d1"])));
-        assert_eq!(of(&all, 5, Some(&[1]), &[]), Ok(ids(&["a0", "b0", "c1", "d1", "e"])));
-        give(&mut all, "other", "x", false, &["a0", "c1"]);
-        let few = "requested number of devices unavailable for example.com/gpu. Requested: 4, Available: 3";
-        assert_eq!(of(&all, 4, None, &[]), Err(few.into()));
+        assert_eq!(choose(&all, 2, None, &[]), Ok(ids(&["a0", "b0"])));
+        assert_eq!(choose(&all, 2, None, &["d1", "f0", "e"]), Ok(ids(&["d1", "e"])));
+        assert_eq!(choose(&all, 1, Some(&[1]), &["d1", "a0"]), Ok(ids(&["d1"])));
+        assert_eq!(choose(&all, 3, Some(&[1]), &["b0"]), Ok(ids(&["b0", "c1", "d1"])));
+        assert_eq!(choose(&all, 5, Some(&[1]), &[]), Ok(ids(&["a0", "b0", "c1", "d1", "e"])));
+        allocate(&mut all, "other", "x", false, &["a0", "c1"]);
+        let too_few = "requested number of devices unavailable for example.com/gpu. Requested: 4, Available: 3";
+        assert_eq!(choose(&all, 4, None, &[]), Err(too_few.into()));
         assert_eq!((all.in_use(GPU), all.is_managed("other.com/x")), (2, false));
     }
 
     #[test]
     fn containers_reuse_the_devices_of_init_containers() {
         let mut all = inventory();
-        give(&mut all, "p", "init", true, &["d1", "e"]);
-        give(&mut all, "p", "sidecar", false, &["e"]);
+        allocate(&mut all, "p", "init", true, &["d1", "e"]);
+        allocate(&mut all, "p", "sidecar", false, &["e"]);
         let choice = all.choose("p", GPU, 2, None).unwrap();
         assert_eq!((&choice.fixed, choice.missing), (&ids(&["d1"]), 1));
         assert_eq!(choice.select(&[]), ids(&["a0", "d1"]));
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn only_healthy_devices_are_given_away() {
+    fn only_healthy_devices_are_allocated() {
         let mut all = inventory();
         assert_eq!(all.check_health(GPU, &ids(&["a0"])), Ok(()));
         let message = "previously allocated devices are no longer healthy; cannot allocate unhealthy devices";
@@ -302,19 +302,19 @@ mod tests {
     #[test]
     fn the_health_of_devices_is_shown_for_each_container() {
         let mut all = inventory();
-        give(&mut all, "p", "c", false, &["a0", "f0", "gone"]);
-        let shown = |status: &[ResourceStatus]| {
+        allocate(&mut all, "p", "c", false, &["a0", "f0", "gone"]);
+        let summary = |status: &[ResourceStatus]| {
             let devices = status.iter().flat_map(|s| s.resources.iter().flatten());
             devices.map(|d| format!("{} {}", d.resource_id, d.health.as_deref().unwrap())).collect::<Vec<_>>()
         };
-        let now = all.statuses("p", "c", &[]);
-        assert_eq!(shown(&now), ["a0 Healthy", "f0 Unhealthy", "gone Unknown"]);
-        assert!(now[0].name == GPU && all.statuses("p", "other", &[]).is_empty());
+        let current = all.statuses("p", "c", &[]);
+        assert_eq!(summary(&current), ["a0 Healthy", "f0 Unhealthy", "gone Unknown"]);
+        assert!(current[0].name == GPU && all.statuses("p", "other", &[]).is_empty());
         all.resources.insert(GPU.into(), BTreeMap::new());
-        assert_eq!(all.statuses("p", "c", &now), now, "the plugin has not registered again");
-        assert_eq!(shown(&all.statuses("p", "c", &[])), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
+        assert_eq!(all.statuses("p", "c", &current), current, "the plugin has not registered again");
+        assert_eq!(summary(&all.statuses("p", "c", &[])), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
         all.resources.clear();
-        assert_eq!(shown(&all.statuses("p", "c", &now)), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
+        assert_eq!(summary(&all.statuses("p", "c", &current)), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
     }
 
     #[test]
@@ -327,7 +327,7 @@ mod tests {
         };
         assert_eq!(nodes(&all, 2), Some(vec![mask(&[0]), mask(&[1])]));
         assert_eq!(nodes(&all, 3), Some(vec![]), "node 0 has three devices, but one is broken");
-        give(&mut all, "other", "x", false, &["a0"]);
+        allocate(&mut all, "other", "x", false, &["a0"]);
         assert_eq!(nodes(&all, 2), Some(vec![mask(&[1])]));
         all.resources.insert(GPU.into(), [("g".to_owned(), Device::default())].into());
         assert_eq!(nodes(&all, 1), None);

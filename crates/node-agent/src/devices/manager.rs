@@ -44,7 +44,7 @@ struct State {
     plugins: HashMap<String, PluginConnection>,
     /// Resources whose plugin has been away for too long.
     removed: BTreeSet<String>,
-    connections: u64,
+    last_connection_id: u64,
 }
 
 /// The devices of the node's plugins.
@@ -133,8 +133,8 @@ impl DeviceManager {
     pub(super) async fn connect(self: &Arc<Self>, plugin: &Plugin) -> Result<()> {
         let id = {
             let mut state = self.state.lock();
-            state.connections += 1;
-            state.connections
+            state.last_connection_id += 1;
+            state.last_connection_id
         };
         let client = PluginClient::connect(&plugin.endpoint).await?;
         let resource = &plugin.name;
@@ -153,7 +153,7 @@ impl DeviceManager {
 
     /// Changes the devices of a resource if this connection is the latest, and notifies the pods that use them.
     fn change(&self, resource: &str, connection: u64, change: impl FnOnce(&mut State)) {
-        let (users, is_new) = {
+        let (affected_pods, is_added_or_removed) = {
             let mut state = self.state.lock();
             if state.plugins.get(resource).is_none_or(|plugin| plugin.id != connection) {
                 return;
@@ -165,21 +165,21 @@ impl DeviceManager {
             }
             self.publish_counts(&state);
             let uses = |allocations: &Vec<DeviceAllocation>| allocations.iter().any(|a| a.resource == resource);
-            let users = state.inventory.allocations.iter().filter(|(_, a)| uses(a)).map(|(uid, _)| uid.clone());
-            (users.collect::<Vec<_>>(), before.is_some() != state.inventory.resources.contains_key(resource))
+            let affected_pods = state.inventory.allocations.iter().filter(|(_, a)| uses(a)).map(|(uid, _)| uid.clone());
+            (affected_pods.collect::<Vec<_>>(), before.is_some() != state.inventory.resources.contains_key(resource))
         };
-        if is_new {
+        if is_added_or_removed {
             self.save();
         }
-        self.pods.notify(users);
+        self.pods.notify(affected_pods);
     }
 
     fn publish_counts(&self, state: &State) {
         let mut counts = state.inventory.counts();
         counts.extend(state.removed.iter().map(|resource| (resource.clone(), (0, 0))));
-        self.counts.send_if_modified(|known| {
-            let is_changed = *known != counts;
-            *known = counts;
+        self.counts.send_if_modified(|published| {
+            let is_changed = *published != counts;
+            *published = counts;
             is_changed
         });
     }
@@ -231,7 +231,7 @@ impl DeviceManager {
     /// Ends the connection to a plugin that has removed its registration, unless another one has replaced it.
     pub(super) fn disconnect(&self, plugin: &Plugin) {
         let state = self.state.lock();
-        let connection = state.plugins.get(&plugin.name).filter(|known| known.registration == plugin.socket);
+        let connection = state.plugins.get(&plugin.name).filter(|current| current.registration == plugin.socket);
         if let Some(connection) = connection {
             connection.deregistered.cancel();
         }
@@ -254,12 +254,12 @@ impl DeviceManager {
     /// When there are not enough healthy devices, or the plugin refuses.
     pub async fn allocate(&self, request: DeviceRequest<'_>) -> Result<()> {
         let is_new = self.reserve(request, None).await?;
-        let prepared = self.prepare(request).await;
-        if prepared.is_err() && is_new {
+        let result = self.prepare(request).await;
+        if result.is_err() && is_new {
             let DeviceRequest { uid, container, resource, .. } = request;
             self.state.lock().inventory.remove_allocation(uid, container, resource);
         }
-        prepared
+        result
     }
 
     /// Chooses the devices of a container, near to these NUMA nodes if possible. Returns false if the container has
@@ -270,10 +270,15 @@ impl DeviceManager {
     pub async fn reserve(&self, request: DeviceRequest<'_>, nodes: Option<NodeMask>) -> Result<bool> {
         let DeviceRequest { uid, container, is_init, resource, .. } = request;
         let count = usize::try_from(request.count).unwrap_or(usize::MAX);
-        let known = self.state.lock().inventory.allocation(uid, container, resource).map(|own| own.devices.len());
-        if let Some(known) = known {
-            if known != count {
-                let change = format!("from {known} to {count}");
+        let allocated_count = self
+            .state
+            .lock()
+            .inventory
+            .allocation(uid, container, resource)
+            .map(|allocation_entry| allocation_entry.devices.len());
+        if let Some(allocated_count) = allocated_count {
+            if allocated_count != count {
+                let change = format!("from {allocated_count} to {count}");
                 return Err(Error::Pod(format!(
                     "pod {uid:?} container {container:?} changed request for resource {resource:?} {change}"
                 )));
@@ -307,10 +312,13 @@ impl DeviceManager {
         let DeviceRequest { uid, container, resource, .. } = request;
         let devices = {
             let state = self.state.lock();
-            let own = state.inventory.allocation(uid, container, resource).filter(|own| own.edits.is_none());
-            let Some(own) = own else { return Ok(()) };
-            state.inventory.check_health(resource, &own.devices).map_err(Error::Pod)?;
-            own.devices.clone()
+            let allocation_entry = state
+                .inventory
+                .allocation(uid, container, resource)
+                .filter(|allocation_entry| allocation_entry.edits.is_none());
+            let Some(allocation_entry) = allocation_entry else { return Ok(()) };
+            state.inventory.check_health(resource, &allocation_entry.devices).map_err(Error::Pod)?;
+            allocation_entry.devices.clone()
         };
         self.call_allocate(&self.plugin(resource)?, request, devices).await
     }
@@ -320,10 +328,11 @@ impl DeviceManager {
         let edits = ContainerEdits::from_response(response, &self.paths);
         {
             let mut state = self.state.lock();
-            let of_pod = state.inventory.allocations.get_mut(request.uid).into_iter().flatten();
-            let mut own = of_pod.filter(|a| a.container == request.container && a.resource == request.resource);
+            let pod_allocations = state.inventory.allocations.get_mut(request.uid).into_iter().flatten();
+            let mut allocation_entry =
+                pod_allocations.filter(|a| a.container == request.container && a.resource == request.resource);
             // The pod may have been removed meanwhile.
-            if let Some(allocation) = own.next() {
+            if let Some(allocation) = allocation_entry.next() {
                 allocation.edits = Some(edits);
             }
         }
@@ -346,12 +355,15 @@ impl DeviceManager {
         for request in requests.iter().filter(|request| self.is_managed(request.resource)) {
             self.allocate(*request).await?;
             let DeviceRequest { uid, container, resource, .. } = *request;
-            let Some(own) = self.state.lock().inventory.allocation(uid, container, resource).cloned() else { continue };
+            let Some(allocation_entry) = self.state.lock().inventory.allocation(uid, container, resource).cloned()
+            else {
+                continue;
+            };
             let plugin = self.state.lock().plugins.get(resource).map(|plugin| plugin.client.clone());
             if let Some(plugin) = plugin {
-                plugin.prepare_start(own.devices.into_iter().collect()).await?;
+                plugin.prepare_start(allocation_entry.devices.into_iter().collect()).await?;
             }
-            edits.merge(own.edits.unwrap_or_default());
+            edits.merge(allocation_entry.edits.unwrap_or_default());
         }
         Ok(edits)
     }

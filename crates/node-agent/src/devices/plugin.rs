@@ -56,14 +56,14 @@ impl PluginClient {
     /// Connects to a plugin's socket, and asks for the plugin's options.
     pub(super) async fn connect(socket: &Path) -> Result<Self> {
         let mut client = DevicePluginClient::new(channel(socket)?);
-        let begin = tokio::time::Instant::now();
+        let start = tokio::time::Instant::now();
         loop {
             match call(CALL_TIMEOUT, client.get_device_plugin_options(pb::Empty {})).await {
                 Ok(options) => return Ok(Self { client, options }),
-                Err(Error::Plugin { code: Code::Unavailable, .. }) if begin.elapsed() < CONNECT_TIMEOUT => {
+                Err(Error::Plugin { code: Code::Unavailable, .. }) if start.elapsed() < CONNECT_TIMEOUT => {
                     tokio::time::sleep(CONNECT_INTERVAL).await;
                 }
-                Err(e) => return Err(failed("GetDevicePluginOptions", &e)),
+                Err(e) => return Err(rpc_error("GetDevicePluginOptions", &e)),
             }
         }
     }
@@ -84,9 +84,9 @@ impl PluginClient {
             allocation_size: i32::try_from(count).unwrap_or(i32::MAX),
         };
         let request = pb::PreferredAllocationRequest { container_requests: vec![request] };
-        let answer = call(CALL_TIMEOUT, self.client.clone().get_preferred_allocation(request)).await;
-        let answer = answer.map_err(|e| failed("GetPreferredAllocation", &e))?;
-        Ok(answer.container_responses.into_iter().next().map(|first| first.device_ids).unwrap_or_default())
+        let response = call(CALL_TIMEOUT, self.client.clone().get_preferred_allocation(request)).await;
+        let response = response.map_err(|e| rpc_error("GetPreferredAllocation", &e))?;
+        Ok(response.container_responses.into_iter().next().map(|first| first.device_ids).unwrap_or_default())
     }
 
     /// Returns what a container needs to use these devices. A plugin may reset them first, which can take minutes, so
@@ -96,16 +96,16 @@ impl PluginClient {
         let request =
             pb::AllocateRequest { container_requests: vec![pb::ContainerAllocateRequest { device_ids: devices }] };
         let mut client = self.client.clone();
-        let mut answer = std::pin::pin!(client.allocate(request));
-        let answer = match tokio::time::timeout(SLOW_ALLOCATION, &mut answer).await {
-            Ok(answer) => answer,
+        let mut response = std::pin::pin!(client.allocate(request));
+        let response = match tokio::time::timeout(SLOW_ALLOCATION, &mut response).await {
+            Ok(response) => response,
             Err(_) => {
                 tracing::warn!(devices = names, "a device plugin takes long to allocate devices; a pod waits for it");
-                answer.await
+                response.await
             }
         };
-        let answer = answer.map_err(|status| Error::plugin(&status))?.into_inner();
-        let first = answer.container_responses.into_iter().next();
+        let response = response.map_err(|status| Error::plugin(&status))?.into_inner();
+        let first = response.container_responses.into_iter().next();
         first.ok_or_else(|| Error::Pod("no containers return in allocation response".into()))
     }
 
@@ -115,12 +115,12 @@ impl PluginClient {
             return Ok(());
         }
         let request = pb::PreStartContainerRequest { device_ids: devices };
-        let answer = call(PREPARE_TIMEOUT, self.client.clone().pre_start_container(request)).await;
-        answer.map(drop).map_err(|e| failed("PreStartContainer", &e))
+        let response = call(PREPARE_TIMEOUT, self.client.clone().pre_start_container(request)).await;
+        response.map(drop).map_err(|e| rpc_error("PreStartContainer", &e))
     }
 }
 
-fn failed(method: &str, error: &Error) -> Error {
+fn rpc_error(method: &str, error: &Error) -> Error {
     Error::Pod(format!("device plugin {method} rpc failed with err: {error}"))
 }
 
@@ -144,7 +144,7 @@ struct PluginWatch {
 impl PluginWatch {
     async fn run(self, client: DevicePluginClient<Channel>, deregistered: CancellationToken) {
         let resource = &self.resource;
-        deregistered.run_until_cancelled(self.follow(client)).await;
+        deregistered.run_until_cancelled(self.watch_devices(client)).await;
         tracing::warn!(resource, "a device plugin is gone");
         self.mark_unhealthy();
         tokio::time::sleep(GRACE_PERIOD).await;
@@ -160,12 +160,13 @@ impl PluginWatch {
     }
 
     /// Keeps the devices up to date until the plugin no longer answers.
-    async fn follow(&self, client: DevicePluginClient<Channel>) {
+    async fn watch_devices(&self, client: DevicePluginClient<Channel>) {
         let mut backoff = MIN_BACKOFF;
         while backoff <= MAX_BACKOFF {
-            let end = self.update_devices(client.clone(), &mut backoff).await;
-            let why = end.map_or_else(|status| Error::plugin(&status).to_string(), |()| "it has ended".to_owned());
-            tracing::warn!(resource = self.resource, why, "a device plugin does not list its devices; retrying");
+            let result = self.update_devices(client.clone(), &mut backoff).await;
+            let reason =
+                result.map_or_else(|status| Error::plugin(&status).to_string(), |()| "it has ended".to_owned());
+            tracing::warn!(resource = self.resource, reason, "a device plugin does not list its devices; retrying");
             self.mark_unhealthy();
             tokio::time::sleep(backoff).await;
             backoff *= 2;
@@ -180,10 +181,10 @@ impl PluginWatch {
         backoff: &mut Duration,
     ) -> std::result::Result<(), Status> {
         let mut devices = client.list_and_watch(pb::Empty {}).await?.into_inner();
-        while let Some(all) = devices.message().await? {
+        while let Some(response) = devices.message().await? {
             *backoff = MIN_BACKOFF;
             let Some(manager) = self.manager.upgrade() else { break };
-            manager.update_devices(&self.resource, self.id, &all.devices);
+            manager.update_devices(&self.resource, self.id, &response.devices);
         }
         Ok(())
     }

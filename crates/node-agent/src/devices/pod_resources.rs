@@ -46,7 +46,7 @@ impl PodResourcesServer {
             Err(error) => return tracing::error!(%error, "cannot serve the pod-resources API"),
         };
         let service = PodResourcesListerServer::new(self);
-        let server = Server::builder().add_service(service.clone()).add_service(FirstVersion(service));
+        let server = Server::builder().add_service(service.clone()).add_service(V1Alpha1Service(service));
         if let Some(Err(error)) = cancel.run_until_cancelled(server.serve_with_incoming(listener)).await {
             tracing::error!(%error, "the pod-resources API has ended");
         }
@@ -56,13 +56,13 @@ impl PodResourcesServer {
 /// The API under its first name, which some monitoring agents still use. It only has `List`, whose answer has since got
 /// more fields.
 #[derive(Clone)]
-struct FirstVersion(PodResourcesListerServer<PodResourcesServer>);
+struct V1Alpha1Service(PodResourcesListerServer<PodResourcesServer>);
 
-impl NamedService for FirstVersion {
+impl NamedService for V1Alpha1Service {
     const NAME: &'static str = "v1alpha1.PodResourcesLister";
 }
 
-impl Service<http::Request<Body>> for FirstVersion {
+impl Service<http::Request<Body>> for V1Alpha1Service {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -85,9 +85,9 @@ impl PodResourcesLister for PodResourcesServer {
         &self,
         _: Request<pb::ListPodResourcesRequest>,
     ) -> Result<Response<pb::ListPodResourcesResponse>, Status> {
-        let used = UsedResources::of(&self.resources);
+        let used = UsedResources::snapshot(&self.resources);
         let pods = self.pods.list();
-        let pod_resources = pods.iter().filter_map(|pod| used.of_object(&pod.object)).collect();
+        let pod_resources = pods.iter().filter_map(|pod| used.for_object(&pod.object)).collect();
         Ok(Response::new(pb::ListPodResourcesResponse { pod_resources }))
     }
 
@@ -121,9 +121,9 @@ impl PodResourcesLister for PodResourcesServer {
     ) -> Result<Response<pb::GetPodResourcesResponse>, Status> {
         let pb::GetPodResourcesRequest { pod_name, pod_namespace } = request.into_inner();
         let found = self.pods.get(&NamespacedName::new(&*pod_namespace, &*pod_name));
-        let pod = found.and_then(|pod| UsedResources::of(&self.resources).of_object(&pod.object));
-        let missing = || Status::unknown(format!("pod {pod_name} in namespace {pod_namespace} not found"));
-        Ok(Response::new(pb::GetPodResourcesResponse { pod_resources: Some(pod.ok_or_else(missing)?) }))
+        let pod = found.and_then(|pod| UsedResources::snapshot(&self.resources).for_object(&pod.object));
+        let not_found = || Status::unknown(format!("pod {pod_name} in namespace {pod_namespace} not found"));
+        Ok(Response::new(pb::GetPodResourcesResponse { pod_resources: Some(pod.ok_or_else(not_found)?) }))
     }
 }
 
@@ -135,7 +135,7 @@ struct UsedResources {
 }
 
 impl UsedResources {
-    fn of(resources: &ResourceManagers) -> Self {
+    fn snapshot(resources: &ResourceManagers) -> Self {
         Self {
             devices: resources.devices.inventory(),
             claims: resources.claims.as_ref().map(|claims| claims.claims()).unwrap_or_default(),
@@ -144,12 +144,12 @@ impl UsedResources {
     }
 
     /// Returns the resources of a pod in the API. None if the pod has ended.
-    fn of_object(&self, pod: &Object) -> Option<pb::PodResources> {
-        self.of_pod(pod.deserialize().ok()?, mirrored_uid(pod))
+    fn for_object(&self, pod: &Object) -> Option<pb::PodResources> {
+        self.for_pod(pod.deserialize().ok()?, mirrored_uid(pod))
     }
 
     /// Returns the resources of a pod. None if the pod has ended. A static pod has another uid than its mirror pod.
-    fn of_pod(&self, mut pod: Pod, static_uid: Option<String>) -> Option<pb::PodResources> {
+    fn for_pod(&self, mut pod: Pod, static_uid: Option<String>) -> Option<pb::PodResources> {
         if matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed")) {
             return None;
         }
@@ -166,8 +166,11 @@ impl UsedResources {
         let allocations = self.devices.allocations.get(uid).into_iter().flatten();
         let devices = allocations.filter(|a| a.container == container.name).flat_map(|allocation| {
             let resource = &allocation.resource;
-            let known = self.devices.resources.get(resource);
-            allocation.devices.iter().map(move |id| container_device(resource, id, known.and_then(|all| all.get(id))))
+            let resource_devices = self.devices.resources.get(resource);
+            allocation
+                .devices
+                .iter()
+                .map(move |id| container_device(resource, id, resource_devices.and_then(|all| all.get(id))))
         });
         let assignment = self.assignments.of_container(uid, &container.name);
         let memory = assignment.iter().flat_map(|a| &a.memory).map(|block| pb::ContainerMemory {
@@ -229,26 +232,26 @@ mod tests {
     use tonic_prost::ProstCodec;
 
     #[tokio::test]
-    async fn the_pods_are_listed_under_both_names_of_the_api() {
+    async fn pods_are_listed_in_both_api_versions() {
         let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
         let pod = json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": [{"name": "c"}]}});
-        let at = ObjectPath { resource: &pods, namespace: "ns", name: "", subresource: "" };
-        Writer::new(api.clone(), "test", 0).create(at, &pod).await.unwrap();
+        let object_path = ObjectPath { resource: &pods, namespace: "ns", name: "", subresource: "" };
+        Writer::new(api.clone(), "test", 0).create(object_path, &pod).await.unwrap();
         let pods = Informer::start(api, pods, Selection::default(), None, CancellationToken::new());
         pods.wait_for_sync().await;
         let server = PodResourcesServer { pods, resources: Arc::default() };
-        let mut client = Grpc::new(FirstVersion(PodResourcesListerServer::new(server)));
+        let mut client = Grpc::new(V1Alpha1Service(PodResourcesListerServer::new(server)));
         for version in ["v1alpha1", "v1"] {
             let path = PathAndQuery::try_from(format!("/{version}.PodResourcesLister/List")).unwrap();
             let request = Request::new(pb::ListPodResourcesRequest {});
-            let answer = client.unary(request, path, ProstCodec::default()).await.unwrap();
-            let answer: pb::ListPodResourcesResponse = answer.into_inner();
-            assert_eq!(answer.pod_resources[0].name, "p");
+            let response = client.unary(request, path, ProstCodec::default()).await.unwrap();
+            let response: pb::ListPodResourcesResponse = response.into_inner();
+            assert_eq!(response.pod_resources[0].name, "p");
         }
     }
 
     #[test]
-    fn a_pods_containers_are_listed_with_what_they_have() {
+    fn containers_are_listed_with_their_resources() {
         let device = Device { healthy: true, nodes: [1].into_iter().collect() };
         let allocation = DeviceAllocation {
             container: "c".into(),
@@ -292,7 +295,7 @@ mod tests {
             let metadata = json!({"name": "p", "namespace": "ns", "uid": "mirror"});
             serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})).unwrap()
         };
-        let found = used.of_pod(pod("Running"), Some("static".into())).unwrap();
+        let found = used.for_pod(pod("Running"), Some("static".into())).unwrap();
         let names: Vec<&str> = found.containers.iter().map(|c| c.name.as_str()).collect();
         assert_eq!((found.name.as_str(), names), ("p", vec!["sidecar", "c"]));
         let container = &found.containers[1];
@@ -305,7 +308,7 @@ mod tests {
         assert_eq!(nodes(&container.memory[0].topology), [0, 1]);
         let claim = &container.dynamic_resources[0];
         assert_eq!((claim.claim_name.as_str(), claim.claim_resources[0].driver_name.as_str()), ("claim", "x.com"));
-        assert!(used.of_pod(pod("Succeeded"), None).is_none());
-        assert!(used.of_pod(pod("Running"), None).unwrap().containers[1].devices.is_empty());
+        assert!(used.for_pod(pod("Succeeded"), None).is_none());
+        assert!(used.for_pod(pod("Running"), None).unwrap().containers[1].devices.is_empty());
     }
 }

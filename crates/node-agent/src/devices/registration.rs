@@ -58,19 +58,19 @@ impl Registration for RegistrationService {
     ) -> std::result::Result<Response<pb::Empty>, Status> {
         // The options are those of the plugin's service.
         let pb::RegisterRequest { version, endpoint, resource_name, .. } = request.into_inner();
-        let is_name = Path::new(&endpoint).file_name().is_some_and(|name| name == endpoint.as_str());
+        let is_file_name = Path::new(&endpoint).file_name().is_some_and(|name| name == endpoint.as_str());
         let socket = self.0.paths.device_plugins().join(&endpoint);
         let versions = vec![version];
         let plugin = Plugin { name: resource_name, endpoint: socket.clone(), versions, socket };
-        let registered = match DeviceManager::check_registration(&plugin.versions, &plugin.name) {
-            Ok(()) if !is_name => Err(format!("the endpoint {endpoint:?} is not the name of a socket")),
+        let result = match DeviceManager::check_registration(&plugin.versions, &plugin.name) {
+            Ok(()) if !is_file_name => Err(format!("the endpoint {endpoint:?} is not the name of a socket")),
             // Plugins register again or end if this fails, so they must know.
             Ok(()) => self.0.connect(&plugin).await.map_err(|e| e.to_string()),
-            refused => refused,
+            rejected => rejected,
         };
-        registered.map(|()| Response::new(pb::Empty {})).map_err(|why| {
-            tracing::warn!(resource = plugin.name, why, "a device plugin cannot register");
-            Status::unknown(why)
+        result.map(|()| Response::new(pb::Empty {})).map_err(|reason| {
+            tracing::warn!(resource = plugin.name, reason, "a device plugin cannot register");
+            Status::unknown(reason)
         })
     }
 }

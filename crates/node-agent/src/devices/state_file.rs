@@ -13,13 +13,13 @@ use std::path::{Path, PathBuf};
 pub struct StateFile {
     path: Option<PathBuf>,
     /// Held during a write, so that the latest state is written last.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 impl StateFile {
     /// Uses the file with this path. It need not exist.
     pub fn new(path: &Path) -> Self {
-        Self { path: Some(path.to_owned()), writing: Mutex::default() }
+        Self { path: Some(path.to_owned()), write_lock: Mutex::default() }
     }
 
     /// Reads the state. Returns the default if there is none, or it is damaged.
@@ -39,7 +39,7 @@ impl StateFile {
     /// Replaces the state. An error is logged, because the node can continue without the file.
     pub fn save<T: Serialize>(&self, state: impl FnOnce() -> T) {
         let Some(path) = &self.path else { return };
-        let _writing = self.writing.lock();
+        let _guard = self.write_lock.lock();
         if let Err(error) = write(path, &state()) {
             tracing::error!(%error, "cannot store the resources of containers; the next agent will not know them");
         }

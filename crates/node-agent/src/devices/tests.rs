@@ -39,7 +39,7 @@ use tonic::{Code, Request, Response, Status};
 
 const GPU: &str = "example.com/gpu";
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// A plugin that prefers its last devices.
 struct FakePlugin {
@@ -56,11 +56,11 @@ struct FakePlugin {
 impl DevicePlugin for FakePlugin {
     type ListAndWatchStream = BoxStream<'static, Result<pb::ListAndWatchResponse, Status>>;
 
-    async fn get_device_plugin_options(&self, _: Request<pb::Empty>) -> Answer<pb::DevicePluginOptions> {
+    async fn get_device_plugin_options(&self, _: Request<pb::Empty>) -> RpcResult<pb::DevicePluginOptions> {
         let options = pb::DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true };
         Ok(Response::new(options))
     }
-    async fn list_and_watch(&self, _: Request<pb::Empty>) -> Answer<Self::ListAndWatchStream> {
+    async fn list_and_watch(&self, _: Request<pb::Empty>) -> RpcResult<Self::ListAndWatchStream> {
         if self.devices.has_changed().is_err() {
             return Err(Status::unavailable("the plugin has ended"));
         }
@@ -70,7 +70,7 @@ impl DevicePlugin for FakePlugin {
     async fn get_preferred_allocation(
         &self,
         request: Request<pb::PreferredAllocationRequest>,
-    ) -> Answer<pb::PreferredAllocationResponse> {
+    ) -> RpcResult<pb::PreferredAllocationResponse> {
         let prefer = |request: pb::ContainerPreferredAllocationRequest| {
             let size = usize::try_from(request.allocation_size).unwrap();
             let device_ids = request.available_device_ids.into_iter().rev().take(size).collect();
@@ -79,7 +79,7 @@ impl DevicePlugin for FakePlugin {
         let container_responses = request.into_inner().container_requests.into_iter().map(prefer).collect();
         Ok(Response::new(pb::PreferredAllocationResponse { container_responses }))
     }
-    async fn allocate(&self, request: Request<pb::AllocateRequest>) -> Answer<pb::AllocateResponse> {
+    async fn allocate(&self, request: Request<pb::AllocateRequest>) -> RpcResult<pb::AllocateResponse> {
         let allocate = |request: pb::ContainerAllocateRequest| {
             let devices = request.device_ids.join(",");
             self.calls.lock().push(format!("allocate {devices}"));
@@ -96,7 +96,7 @@ impl DevicePlugin for FakePlugin {
     async fn pre_start_container(
         &self,
         request: Request<pb::PreStartContainerRequest>,
-    ) -> Answer<pb::PreStartContainerResponse> {
+    ) -> RpcResult<pb::PreStartContainerResponse> {
         self.calls.lock().push(format!("prepare {}", request.into_inner().device_ids.join(",")));
         Ok(Response::new(pb::PreStartContainerResponse {}))
     }
@@ -108,7 +108,7 @@ struct RunningPlugin {
     interrupted: Arc<Notify>,
     calls: Arc<Mutex<Vec<String>>>,
     resets: Arc<Semaphore>,
-    _serving: AbortOnDropHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 /// The manager of a node with its directory.
@@ -126,19 +126,19 @@ impl TestNode {
         let (sender, commands) = mpsc::channel(8);
         let file = StateFile::new(&paths.device_state());
         let manager = Arc::new(DeviceManager::new(paths.clone(), file, PodNotifier::new(sender)));
-        let running = tokio::spawn(manager.clone().run(CancellationToken::new()));
+        let task = tokio::spawn(manager.clone().run(CancellationToken::new()));
         let counts = manager.counts();
-        Self { paths, manager, counts, commands, _manager: AbortOnDropHandle::new(running) }
+        Self { paths, manager, counts, commands, _manager: AbortOnDropHandle::new(task) }
     }
 
     /// Registers as soon as the manager listens.
     async fn register(&self, request: pb::RegisterRequest) -> Result<(), Status> {
         let socket = self.paths.device_plugins().join("kubelet.sock");
         loop {
-            let registered = RegistrationClient::new(channel(&socket).unwrap()).register(request.clone()).await;
-            match registered {
+            let result = RegistrationClient::new(channel(&socket).unwrap()).register(request.clone()).await;
+            match result {
                 Err(status) if status.code() == Code::Unavailable => tokio::task::yield_now().await,
-                registered => return registered.map(drop),
+                result => return result.map(drop),
             }
         }
     }
@@ -161,7 +161,7 @@ impl TestNode {
             calls: calls.clone(),
             resets: resets.clone(),
         };
-        let serving = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let (service, sockets) = (DevicePluginServer::new(plugin), UnixListenerStream::new(listener));
             Server::builder().add_service(service).serve_with_incoming(sockets).await.unwrap();
         });
@@ -173,7 +173,7 @@ impl TestNode {
         };
         self.register(request).await.unwrap();
         self.wait_for_counts((devices.len(), devices.len())).await;
-        RunningPlugin { devices: sender, interrupted, calls, resets, _serving: AbortOnDropHandle::new(serving) }
+        RunningPlugin { devices: sender, interrupted, calls, resets, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Waits until the node has these numbers of devices: all, and healthy ones.
@@ -211,20 +211,20 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
     node.manager.allocate(request("p", 2)).await.unwrap();
     assert_eq!(devices(&node.manager, request("p", 2)).await, "b,c");
     assert_eq!(*plugin.calls.lock(), ["allocate b,c", "prepare b,c"]);
-    let refused = node.manager.allocate(request("q", 2)).await.unwrap_err().to_string();
-    assert_eq!(refused, format!("requested number of devices unavailable for {GPU}. Requested: 2, Available: 1"));
+    let error = node.manager.allocate(request("q", 2)).await.unwrap_err().to_string();
+    assert_eq!(error, format!("requested number of devices unavailable for {GPU}. Requested: 2, Available: 1"));
 
     drop(node);
     let mut node = TestNode::start(&dir);
     assert!(node.manager.is_managed(GPU) && node.counts.borrow()[GPU] == (0, 0));
     assert_eq!(devices(&node.manager, request("p", 2)).await, "b,c", "the plugin is not necessary");
-    let refused = node.manager.allocate(request("q", 1)).await.unwrap_err().to_string();
-    assert_eq!(refused, format!("no healthy devices present; cannot allocate unhealthy devices {GPU}"));
+    let error = node.manager.allocate(request("q", 1)).await.unwrap_err().to_string();
+    assert_eq!(error, format!("no healthy devices present; cannot allocate unhealthy devices {GPU}"));
     // The socket of the old plugin has been removed, so the plugin registers again.
-    let again = node.start_plugin(&["a", "b", "c"]).await;
+    let restarted_plugin = node.start_plugin(&["a", "b", "c"]).await;
     node.manager.allocate(request("q", 1)).await.unwrap();
     assert_eq!(devices(&node.manager, request("q", 1)).await, "a");
-    assert_eq!(*again.calls.lock(), ["allocate a", "prepare a"]);
+    assert_eq!(*restarted_plugin.calls.lock(), ["allocate a", "prepare a"]);
     node.manager.release("p");
     node.manager.allocate(request("r", 2)).await.unwrap();
     assert_eq!(devices(&node.manager, request("r", 2)).await, "b,c");
@@ -253,7 +253,7 @@ async fn the_sockets_of_another_kubelet_stay_while_it_runs() {
 
 /// Resetting a device may take minutes.
 #[tokio::test]
-async fn a_slow_plugin_only_delays_the_pod_of_the_device() {
+async fn a_slow_allocation_only_delays_its_own_pod() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = TestNode::start(&dir);
     let plugin = node.start_plugin(&["fast", "slow"]).await;
@@ -306,7 +306,7 @@ async fn pods_are_notified_when_their_devices_break() {
 }
 
 #[tokio::test]
-async fn devices_return_with_the_next_list() {
+async fn devices_become_healthy_again_when_list_and_watch_reconnects() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = TestNode::start(&dir);
     let plugin = node.start_plugin(&["a", "b"]).await;
@@ -317,10 +317,10 @@ async fn devices_return_with_the_next_list() {
 }
 
 #[tokio::test]
-async fn a_replaced_plugin_does_not_take_its_successors_devices() {
+async fn deregistering_a_replaced_plugin_keeps_the_new_plugins_devices() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = TestNode::start(&dir);
-    let running = node.start_plugin(&["a"]).await;
+    let running_plugin = node.start_plugin(&["a"]).await;
     let endpoint = node.paths.device_plugins().join("gpu.sock");
     let plugin = |socket: &str| Plugin {
         name: GPU.into(),
@@ -332,14 +332,14 @@ async fn a_replaced_plugin_does_not_take_its_successors_devices() {
     handler.register(&plugin("old.sock")).await.unwrap();
     handler.register(&plugin("new.sock")).await.unwrap();
     handler.deregister(&plugin("old.sock"));
-    running.devices.send_replace(vec![device("a", true), device("b", true)]);
+    running_plugin.devices.send_replace(vec![device("a", true), device("b", true)]);
     node.wait_for_counts((2, 2)).await;
     handler.deregister(&plugin("new.sock"));
     node.wait_for_counts((2, 0)).await;
 }
 
 #[tokio::test]
-async fn invalid_registrations_are_refused() {
+async fn invalid_registrations_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let node = TestNode::start(&dir);
     for (version, endpoint, resource, expected) in [
@@ -353,8 +353,8 @@ async fn invalid_registrations_are_refused() {
             resource_name: resource.into(),
             options: None,
         };
-        let refused = node.register(request).await.unwrap_err();
-        assert!(refused.message().starts_with(expected), "{refused:?}");
+        let error = node.register(request).await.unwrap_err();
+        assert!(error.message().starts_with(expected), "{error:?}");
     }
 }
 
@@ -377,7 +377,7 @@ async fn requests_may_have_the_path_of_the_socket_as_their_authority() {
     settings[8] = 0;
     let request = [frame(1, 0x4, &headers.concat()), frame(0, 0x1, &[0; 5])].concat();
     connection.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &request].concat()).await.unwrap();
-    let answer = loop {
+    let frame_type = loop {
         let mut head = [0; 9];
         connection.read_exact(&mut head).await.unwrap();
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
@@ -387,5 +387,5 @@ async fn requests_may_have_the_path_of_the_socket_as_their_authority() {
         }
     };
     // Headers, and not the reset of the stream.
-    assert_eq!(answer, 1);
+    assert_eq!(frame_type, 1);
 }

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// The directories that the manifests of plugins expect.
 const SUBDIRECTORIES: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 /// The file that marks a directory as Kybern's own.
-const MARK: &str = ".kybern";
+const MARKER_FILE: &str = ".kybern";
 /// The permissions are the kubelet's: the files in volumes may be readable for everybody.
 const MODE: u32 = 0o750;
 
@@ -32,19 +32,19 @@ pub(crate) fn prepare(paths: &Paths) -> Result<()> {
     for path in SUBDIRECTORIES.map(|name| dir.join(name)) {
         DirBuilder::new().recursive(true).mode(MODE).create(&path).map_err(Error::file("create", &path))?;
     }
-    let real = std::fs::canonicalize(dir).map_err(Error::file("find", dir))?;
-    if is_shared(&read_mount_table()?, &real) {
+    let canonical = std::fs::canonicalize(dir).map_err(Error::file("find", dir))?;
+    if is_shared(&read_mount_table()?, &canonical) {
         return Ok(());
     }
-    let (mounts, nothing) = (count_mounts(&real)?, None::<&str>);
-    let failed = |e: Errno| Error::file("share the mounts below", dir)(e.into());
+    let (mounts, none) = (count_mounts(&canonical)?, None::<&str>);
+    let mount_error = |e: Errno| Error::file("share the mounts below", dir)(e.into());
     // An earlier agent may have ended before the last step.
     if mounts_before(paths).is_none_or(|before| mounts <= before) {
         let record = paths.kubelet_mount();
         std::fs::write(&record, mounts.to_string()).map_err(Error::file("write", &record))?;
-        mount(Some(&real), &real, nothing, MsFlags::MS_BIND | MsFlags::MS_REC, nothing).map_err(failed)?;
+        mount(Some(&canonical), &canonical, none, MsFlags::MS_BIND | MsFlags::MS_REC, none).map_err(mount_error)?;
     }
-    mount(nothing, &real, nothing, MsFlags::MS_SHARED, nothing).map_err(failed)
+    mount(none, &canonical, none, MsFlags::MS_SHARED, none).map_err(mount_error)
 }
 
 /// Creates the directory and its mark, unless it exists.
@@ -54,19 +54,21 @@ fn create(dir: &Path) -> Result<()> {
     }
     match DirBuilder::new().mode(MODE).create(dir) {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => return Ok(()),
-        created => created.map_err(Error::file("create", dir))?,
+        result => result.map_err(Error::file("create", dir))?,
     }
-    let (mark, text) = (dir.join(MARK), "Kybern has created this directory, and `kybern uninstall` deletes it.\n");
-    std::fs::write(&mark, text).map_err(Error::file("write", &mark))
+    let (marker, text) =
+        (dir.join(MARKER_FILE), "Kybern has created this directory, and `kybern uninstall` deletes it.\n");
+    std::fs::write(&marker, text).map_err(Error::file("write", &marker))
 }
 
 /// Returns true if Kybern has created the directory, and nobody else uses it.
 pub fn is_own(dir: &Path) -> bool {
     // A kubelet has files beside these directories. `seccomp` has the profiles of pods.
-    let known = [MARK, "seccomp"];
-    let is_known = |name: &OsStr| known.iter().chain(&SUBDIRECTORIES).any(|known| name == *known);
-    let is_used_alone = |mut entries: ReadDir| entries.all(|entry| entry.is_ok_and(|e| is_known(&e.file_name())));
-    dir.join(MARK).is_file() && std::fs::read_dir(dir).is_ok_and(is_used_alone)
+    let expected = [MARKER_FILE, "seccomp"];
+    let is_expected = |name: &OsStr| expected.iter().chain(&SUBDIRECTORIES).any(|expected| name == *expected);
+    let has_only_expected =
+        |mut entries: ReadDir| entries.all(|entry| entry.is_ok_and(|e| is_expected(&e.file_name())));
+    dir.join(MARKER_FILE).is_file() && std::fs::read_dir(dir).is_ok_and(has_only_expected)
 }
 
 /// Returns the number of mounts that the directory had before [`prepare`] added one. None if it has added none.
@@ -103,14 +105,14 @@ pub(crate) fn unmount(paths: &Paths) -> Result<()> {
 /// # Errors
 /// When something is still mounted there, or a file cannot be removed.
 pub fn remove(dir: &Path) -> Result<()> {
-    let real = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-    if !is_own(&real) {
+    let canonical = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
+    if !is_own(&canonical) {
         return Ok(());
     }
-    if let Some(mounted) = mounts_below(&[&real])?.first() {
+    if let Some(mounted) = mounts_below(&[&canonical])?.first() {
         return Err(Error::file("remove", mounted)(ErrorKind::ResourceBusy.into()));
     }
-    std::fs::remove_dir_all(&real).map_err(Error::file("remove", &real))?;
+    std::fs::remove_dir_all(&canonical).map_err(Error::file("remove", &canonical))?;
     // It may have been a symbolic link.
     std::fs::remove_file(dir).ok();
     Ok(())
@@ -136,7 +138,7 @@ mod tests {
     use tempfile::TempDir;
 
     #[test]
-    fn the_mount_of_a_directory_is_found() {
+    fn shared_mounts_are_detected_in_mountinfo() {
         let table = "22 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
                      30 22 8:1 /a /var/lib/kubelet rw,noatime - ext4 /dev/sda1 rw\n\
                      31 30 8:1 /a /var/lib/kubelet rw,noatime shared:5 master:2 - ext4 /dev/sda1 rw\n\
@@ -154,15 +156,15 @@ mod tests {
 
     /// Returns a node on a file system that does not share its mounts.
     fn node() -> (TempDir, Paths) {
-        let (dir, nothing) = (tempfile::tempdir().unwrap(), None::<&str>);
-        mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), nothing).unwrap();
-        mount(nothing, dir.path(), nothing, MsFlags::MS_PRIVATE, nothing).unwrap();
+        let (dir, none) = (tempfile::tempdir().unwrap(), None::<&str>);
+        mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), none).unwrap();
+        mount(none, dir.path(), none, MsFlags::MS_PRIVATE, none).unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("kubelet"));
         (dir, paths)
     }
 
     #[test]
-    fn an_own_directory_is_shared_once_and_removed() {
+    fn a_directory_created_by_kybern_is_mounted_once_and_can_be_removed() {
         let (dir, paths) = node();
         let kubelet = paths.kubelet_dir();
         prepare(&paths).unwrap();
@@ -193,8 +195,8 @@ mod tests {
         let (dir, paths) = node();
         let kubelet = paths.kubelet_dir();
         std::fs::create_dir(kubelet).unwrap();
-        let nothing = None::<&str>;
-        mount(Some(kubelet), kubelet, nothing, MsFlags::MS_BIND, nothing).unwrap();
+        let none = None::<&str>;
+        mount(Some(kubelet), kubelet, none, MsFlags::MS_BIND, none).unwrap();
         prepare(&paths).unwrap();
         assert_eq!(count_mounts(kubelet).unwrap(), 2);
         unmount(&paths).unwrap();

@@ -59,12 +59,12 @@ pub trait PluginHandler: Send + Sync + 'static {
 
 /// Waits for a plugin's answer within a time limit.
 pub(crate) async fn call<T>(
-    limit: Duration,
-    answer: impl Future<Output = std::result::Result<Response<T>, Status>>,
+    timeout: Duration,
+    response: impl Future<Output = std::result::Result<Response<T>, Status>>,
 ) -> Result<T> {
-    let late = |_| Status::deadline_exceeded("context deadline exceeded");
-    let answer = tokio::time::timeout(limit, answer).await.map_err(late).flatten();
-    answer.map(Response::into_inner).map_err(|status| Error::plugin(&status))
+    let timed_out = |_| Status::deadline_exceeded("context deadline exceeded");
+    let response = tokio::time::timeout(timeout, response).await.map_err(timed_out).flatten();
+    response.map(Response::into_inner).map_err(|status| Error::plugin(&status))
 }
 
 /// A socket in the directory, and the task that registers its plugin.
@@ -107,13 +107,13 @@ impl PluginManager {
 
     async fn watch(&mut self) -> Result<()> {
         let dir = self.dir.clone();
-        let failed = || Error::file("watch", &dir);
+        let watch_error = || Error::file("watch", &dir);
         std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
-        let mut events = FileEvents::new().map_err(failed())?;
-        events.watch(&dir, ADDED | REMOVED).map_err(failed())?;
+        let mut events = FileEvents::new().map_err(watch_error())?;
+        events.watch(&dir, ADDED | REMOVED).map_err(watch_error())?;
         self.rescan(&events);
         loop {
-            let batch = events.next().await.map_err(failed())?;
+            let batch = events.next().await.map_err(watch_error())?;
             batch.iter().for_each(|event| self.handle_event(&events, event));
         }
     }
@@ -146,8 +146,8 @@ impl PluginManager {
     }
 
     /// Watches a directory and those below it, and adds their sockets.
-    fn scan(&mut self, events: &FileEvents, top: PathBuf) {
-        let mut todo = vec![top];
+    fn scan(&mut self, events: &FileEvents, root: PathBuf) {
+        let mut todo = vec![root];
         while let Some(dir) = todo.pop() {
             if is_hidden(&dir) {
                 continue;

@@ -58,18 +58,19 @@ impl Registrar {
         let Some(info) = removed.run_until_cancelled(info).await else { return Ok(()) };
         let info = info?;
         let Some(handler) = self.handlers.iter().find(|h| h.plugin_type() == info.r#type) else {
-            let why = format!("no handler registered for plugin type: {} at socket {}", info.r#type, socket.display());
-            notify(&mut client, &why).await?;
-            return Err(Error::Pod(why));
+            let message =
+                format!("no handler registered for plugin type: {} at socket {}", info.r#type, socket.display());
+            notify(&mut client, &message).await?;
+            return Err(Error::Pod(message));
         };
         let plugin = self.plugin(info, socket);
-        let handled = tokio::time::timeout(HANDLER_TIMEOUT, handler.register(&plugin));
-        let Some(handled) = removed.run_until_cancelled(handled).await else {
+        let result = tokio::time::timeout(HANDLER_TIMEOUT, handler.register(&plugin));
+        let Some(result) = removed.run_until_cancelled(result).await else {
             handler.deregister(&plugin);
             return Ok(());
         };
         let late = |_| Error::Pod(format!("the registration took longer than {} s", HANDLER_TIMEOUT.as_secs()));
-        if let Err(e) = handled.map_err(late).flatten() {
+        if let Err(e) = result.map_err(late).flatten() {
             handler.deregister(&plugin);
             notify(&mut client, &format!("RegisterPlugin error -- plugin registration failed with err: {e}")).await?;
             return Err(e);

@@ -44,7 +44,7 @@ impl PluginHandler for RecordingHandler {
     async fn register(&self, plugin: &Plugin) -> Result<()> {
         let (endpoint, versions) = (plugin.endpoint.display(), plugin.versions.join(","));
         self.calls.send(format!("register {} {endpoint} {versions}", plugin.name)).ok();
-        self.errors.lock().pop().map_or(Ok(()), |why| Err(Error::Pod(why)))
+        self.errors.lock().pop().map_or(Ok(()), |message| Err(Error::Pod(message)))
     }
     fn deregister(&self, plugin: &Plugin) {
         self.calls.send(format!("deregister {}", plugin.name)).ok();
@@ -62,12 +62,12 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Starts a manager. `before` may put plugins into its directory first.
-    fn start(before: impl FnOnce(&Paths)) -> Self {
+    /// Starts a manager. `set_up` may put plugins into its directory first.
+    fn start(set_up: impl FnOnce(&Paths)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
         std::fs::create_dir_all(paths.plugin_registry()).unwrap();
-        before(&paths);
+        set_up(&paths);
         let (sender, calls) = mpsc::unbounded_channel();
         let handler = Arc::new(RecordingHandler { calls: sender, errors: Mutex::default() });
         let (command_sender, commands) = mpsc::channel(4);
@@ -84,7 +84,7 @@ impl Fixture {
 struct RunningPlugin {
     socket: PathBuf,
     results: mpsc::UnboundedReceiver<pb::RegistrationStatus>,
-    serving: AbortOnDropHandle<()>,
+    task: AbortOnDropHandle<()>,
 }
 
 fn start_plugin(paths: &Paths, file: &str, kind: &str, name: &str) -> RunningPlugin {
@@ -95,10 +95,10 @@ fn start_plugin(paths: &Paths, file: &str, kind: &str, name: &str) -> RunningPlu
     let info =
         pb::PluginInfo { r#type: kind.into(), name: name.into(), endpoint, supported_versions: vec!["1.0.0".into()] };
     let service = RegistrationServer::new(FakePlugin { info, results: sender });
-    let serving = tokio::spawn(async move {
+    let task = tokio::spawn(async move {
         Server::builder().add_service(service).serve_with_incoming(UnixListenerStream::new(listener)).await.unwrap();
     });
-    RunningPlugin { socket, results, serving: AbortOnDropHandle::new(serving) }
+    RunningPlugin { socket, results, task: AbortOnDropHandle::new(task) }
 }
 
 #[tokio::test]
@@ -120,7 +120,7 @@ async fn plugins_are_registered_until_their_socket_is_removed() {
     assert_eq!(node.next_call().await, "deregister b");
 
     // The plugin has crashed. Its successor replaces the socket.
-    drop(first.serving);
+    drop(first.task);
     std::fs::remove_file(&first.socket).unwrap();
     let _successor = start_plugin(&node.paths, "a.sock", "CSIPlugin", "a");
     assert_eq!(node.next_call().await, "deregister a");
@@ -128,7 +128,7 @@ async fn plugins_are_registered_until_their_socket_is_removed() {
 }
 
 #[tokio::test]
-async fn plugins_in_directories_of_their_own_are_registered() {
+async fn plugins_in_subdirectories_are_registered() {
     let mut first = None;
     let mut node = Fixture::start(|paths| {
         std::fs::create_dir_all(paths.plugin_registry().join("vendor/one")).unwrap();
@@ -149,20 +149,20 @@ async fn plugins_in_directories_of_their_own_are_registered() {
 }
 
 #[tokio::test]
-async fn plugins_get_the_reason_why_they_are_not_registered() {
+async fn registration_errors_are_reported_to_the_plugin() {
     let mut node = Fixture::start(|_| {});
-    let mut unknown = start_plugin(&node.paths, "x.sock", "OtherPlugin", "x");
-    let result = unknown.results.recv().await.unwrap();
+    let mut unknown_plugin = start_plugin(&node.paths, "x.sock", "OtherPlugin", "x");
+    let result = unknown_plugin.results.recv().await.unwrap();
     assert!(!result.plugin_registered);
-    let why = "no handler registered for plugin type: OtherPlugin at socket ";
-    assert!(result.error.starts_with(why), "{}", result.error);
+    let message = "no handler registered for plugin type: OtherPlugin at socket ";
+    assert!(result.error.starts_with(message), "{}", result.error);
 
     node.handler.errors.lock().push("registration refused".into());
-    let mut refused = start_plugin(&node.paths, "y.sock", "CSIPlugin", "y");
-    let result = refused.results.recv().await.unwrap();
+    let mut rejected_plugin = start_plugin(&node.paths, "y.sock", "CSIPlugin", "y");
+    let result = rejected_plugin.results.recv().await.unwrap();
     assert!(!result.plugin_registered && result.error.ends_with("registration refused"), "{}", result.error);
     // The next attempt succeeds.
-    assert!(refused.results.recv().await.unwrap().plugin_registered);
+    assert!(rejected_plugin.results.recv().await.unwrap().plugin_registered);
     for expected in ["register y", "deregister y", "register y"] {
         let call = node.next_call().await;
         assert!(call.starts_with(expected), "{call}");

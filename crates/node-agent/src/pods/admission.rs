@@ -19,44 +19,44 @@ impl PodWorker {
             self.apply(StateEvent::Completed);
             return Ok(());
         }
-        let shared = self.context.clone();
+        let ctx = self.context.clone();
         // After a restart of the agent, a static pod has no status yet, so the runtime is asked.
-        let runs = context::was_started(pod)
-            || self.is_static && !shared.runtime.sandboxes(Some(&self.involved_object.uid)).await?.is_empty();
-        if pod.metadata.deletion_timestamp.is_some() && !runs {
+        let is_running = context::was_started(pod)
+            || self.is_static && !ctx.runtime.sandboxes(Some(&self.involved_object.uid)).await?.is_empty();
+        if pod.metadata.deletion_timestamp.is_some() && !is_running {
             // The pod will not start, so no other one has to make room for it.
             self.apply(StateEvent::Deleted);
             return Ok(());
         }
-        let now = admit::NodeConditions {
-            shutting_down: *shared.shutting_down.borrow(),
-            pressures: &shared.pressures.borrow().clone(),
+        let conditions = admit::NodeConditions {
+            shutting_down: *ctx.shutting_down.borrow(),
+            pressures: &ctx.pressures.borrow().clone(),
         };
-        let unable = || {
-            let timely = || if self.is_static { None } else { admit::node_state_rejection(pod, &now) };
-            admit::feature_rejection(pod, &shared.features).or_else(timely)
+        let find_rejection = || {
+            let node_state = || if self.is_static { None } else { admit::node_state_rejection(pod, &conditions) };
+            admit::feature_rejection(pod, &ctx.features).or_else(node_state)
         };
-        let mut able = if runs { None } else { unable() }.map_or(Ok(()), Err);
-        if able.is_ok() && !runs {
-            able = tokio::select! {
-                allocated = shared.resources.allocate(pod) => allocated,
+        let mut admission = if is_running { None } else { find_rejection() }.map_or(Ok(()), Err);
+        if admission.is_ok() && !is_running {
+            admission = tokio::select! {
+                allocated = ctx.resources.allocate(pod) => allocated,
                 // A device plugin may take long or hang.
                 () = self.wait_for_termination() => {
-                    shared.resources.release(&self.involved_object.uid);
+                    ctx.resources.release(&self.involved_object.uid);
                     return Ok(());
                 }
             };
         }
-        match able.and_then(|()| shared.admit_pod(pod, runs, self.is_static, &self.resources)) {
+        match admission.and_then(|()| ctx.admit_pod(pod, is_running, self.is_static, &self.resources)) {
             Ok(preempted) => {
                 self.preempt(&preempted).await;
                 self.apply(StateEvent::Admitted);
             }
-            Err(refused) => {
-                shared.resources.release(&self.involved_object.uid);
-                shared.events.warn(&self.involved_object, &refused.reason, refused.message.clone());
-                let message = format!("Pod was rejected: {}", refused.message);
-                self.apply(StateEvent::Rejected(Termination { message, ..refused }));
+            Err(rejection) => {
+                ctx.resources.release(&self.involved_object.uid);
+                ctx.events.warn(&self.involved_object, &rejection.reason, rejection.message.clone());
+                let message = format!("Pod was rejected: {}", rejection.message);
+                self.apply(StateEvent::Rejected(Termination { message, ..rejection }));
             }
         }
         Ok(())

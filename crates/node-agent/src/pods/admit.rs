@@ -76,22 +76,22 @@ const SAFE_SYSCTLS: [&str; 12] = [
 
 /// Returns the reason to reject a pod because of a feature that the node lacks. None if it is admitted. The message
 /// is the event's; the pod's status has a prefix that says that the pod was rejected.
-pub fn feature_rejection(pod: &Pod, abilities: &RuntimeFeatures) -> Option<Termination> {
+pub fn feature_rejection(pod: &Pod, features: &RuntimeFeatures) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
-    let refused =
+    let reject =
         |reason: &str, message: String| Some(Termination { reason: reason.into(), message, ..Termination::default() });
-    if let Some(message) = forbidden_sysctl(spec, abilities) {
-        return refused("SysctlForbidden", message);
+    if let Some(message) = forbidden_sysctl(spec, features) {
+        return reject("SysctlForbidden", message);
     }
-    if !abilities.apparmor && requests_apparmor(spec) {
-        return refused("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host".into());
+    if !features.apparmor && requests_apparmor(spec) {
+        return reject("AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host".into());
     }
     let context = spec.security_context.as_ref();
-    if !abilities.supplemental_groups_policy
+    if !features.supplemental_groups_policy
         && context.and_then(|c| c.supplemental_groups_policy.as_deref()) == Some("Strict")
     {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node".into();
-        return refused("SupplementalGroupsPolicyNotSupported", message);
+        return reject("SupplementalGroupsPolicyNotSupported", message);
     }
     None
 }
@@ -106,11 +106,11 @@ pub struct NodeConditions<'a> {
 }
 
 /// Returns the reason to reject a pod because of the node's present state. None if it is admitted.
-pub fn node_state_rejection(pod: &Pod, now: &NodeConditions<'_>) -> Option<Termination> {
-    let refused =
+pub fn node_state_rejection(pod: &Pod, conditions: &NodeConditions<'_>) -> Option<Termination> {
+    let reject =
         |reason: &str, message: String| Some(Termination { reason: reason.into(), message, ..Termination::default() });
-    if now.shutting_down {
-        return refused("NodeShutdown", "Pod was rejected as the node is shutting down.".into());
+    if conditions.shutting_down {
+        return reject("NodeShutdown", "Pod was rejected as the node is shutting down.".into());
     }
     let spec = pod.spec.as_ref()?;
     let critical = spec.priority.unwrap_or(0) >= spec::SYSTEM_CRITICAL_PRIORITY;
@@ -118,11 +118,11 @@ pub fn node_state_rejection(pod: &Pod, now: &NodeConditions<'_>) -> Option<Termi
         let key = t.key.as_deref().unwrap_or_default();
         key == MEMORY_TAINT || key.is_empty() && t.operator.as_deref() == Some("Exists")
     });
-    if pressure::admits_pod(now.pressures, resources::qos_class(pod), critical, tolerates) {
+    if pressure::admits_pod(conditions.pressures, resources::qos_class(pod), critical, tolerates) {
         return None;
     }
-    let names: Vec<&str> = now.pressures.iter().map(|p| p.as_str()).collect();
-    refused("Evicted", format!("The node had condition: [{}]. ", names.join(" ")))
+    let names: Vec<&str> = conditions.pressures.iter().map(|p| p.as_str()).collect();
+    reject("Evicted", format!("The node had condition: [{}]. ", names.join(" ")))
 }
 
 /// The node that a pod is checked against.
@@ -142,42 +142,42 @@ pub struct AdmissionNode<'a> {
 /// apply to static pods.
 pub fn fit_rejection(
     pod: &Pod,
-    demand: &PodRequests,
-    place: &AdmissionNode<'_>,
+    requests: &PodRequests,
+    target: &AdmissionNode<'_>,
     is_static: bool,
 ) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
-    let refused = |reason: String, message: String| Some(Termination { reason, message, ..Termination::default() });
-    let failed =
-        |predicate: &str, why: &str| refused(predicate.to_owned(), format!("Predicate {predicate} failed: {why}"));
+    let reject = |reason: String, message: String| Some(Termination { reason, message, ..Termination::default() });
+    let predicate_failed =
+        |predicate: &str, detail: &str| reject(predicate.to_owned(), format!("Predicate {predicate} failed: {detail}"));
     if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS".to_owned();
-        return refused("PodOSNotSupported".into(), message);
+        return reject("PodOSNotSupported".into(), message);
     }
-    if let Some(lack) = admitted_pods::insufficient_resources(demand, place.others, place.allocatable).next() {
-        let admitted_pods::InsufficientResource { resource, requested, used, capacity } = lack;
+    if let Some(shortage) = admitted_pods::insufficient_resources(requests, target.others, target.allocatable).next() {
+        let admitted_pods::InsufficientResource { resource, requested, used, capacity } = shortage;
         let message = format!(
             "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
         );
-        return refused(format!("OutOf{resource}"), message);
+        return reject(format!("OutOf{resource}"), message);
     }
-    let label = |key: &str| place.node?.metadata.labels.as_ref()?.get(key).map(String::as_str);
-    if place.node.is_some() && !matches_node_affinity(spec, place.name, label) {
-        return failed("NodeAffinity", "node(s) didn't match Pod's node affinity/selector");
+    let label = |key: &str| target.node?.metadata.labels.as_ref()?.get(key).map(String::as_str);
+    if target.node.is_some() && !matches_node_affinity(spec, target.name, label) {
+        return predicate_failed("NodeAffinity", "node(s) didn't match Pod's node affinity/selector");
     }
-    if admitted_pods::has_port_conflict(demand, place.others) {
-        return failed("NodePorts", "node(s) didn't have free ports for the requested pod ports");
+    if admitted_pods::has_port_conflict(requests, target.others) {
+        return predicate_failed("NodePorts", "node(s) didn't have free ports for the requested pod ports");
     }
-    let taints = place.node.and_then(|n| n.spec.as_ref()?.taints.as_deref()).unwrap_or_default();
+    let taints = target.node.and_then(|n| n.spec.as_ref()?.taints.as_deref()).unwrap_or_default();
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     if !is_static && find_untolerated_taint(taints, tolerations, &[NO_EXECUTE]).is_some() {
-        return failed("TaintToleration", "node(s) had taints that the pod didn't tolerate");
+        return predicate_failed("TaintToleration", "node(s) had taints that the pod didn't tolerate");
     }
     None
 }
 
-fn forbidden_sysctl(spec: &PodSpec, abilities: &RuntimeFeatures) -> Option<String> {
-    let yes = |o: Option<bool>| o.unwrap_or(false);
+fn forbidden_sysctl(spec: &PodSpec, features: &RuntimeFeatures) -> Option<String> {
+    let is_set = |o: Option<bool>| o.unwrap_or(false);
     for sysctl in spec.security_context.iter().flat_map(|c| c.sysctls.iter().flatten()) {
         // Both separators are valid in sysctl names.
         let name = sysctl.name.replace('/', ".");
@@ -185,14 +185,14 @@ fn forbidden_sysctl(spec: &PodSpec, abilities: &RuntimeFeatures) -> Option<Strin
             Some(prefix) => name.starts_with(prefix),
             None => *pattern == name,
         };
-        if !SAFE_SYSCTLS.contains(&name.as_str()) && !abilities.unsafe_sysctls.iter().any(matches) {
+        if !SAFE_SYSCTLS.contains(&name.as_str()) && !features.unsafe_sysctls.iter().any(matches) {
             return Some(format!("forbidden sysctl: {:?} not allowlisted", sysctl.name));
         }
-        if name.starts_with("net.") && yes(spec.host_network) {
+        if name.starts_with("net.") && is_set(spec.host_network) {
             return Some(format!("forbidden sysctl: {:?} not allowed with host net enabled", sysctl.name));
         }
-        let of_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."].iter().any(|p| name.starts_with(p));
-        if of_ipc && yes(spec.host_ipc) {
+        let is_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."].iter().any(|p| name.starts_with(p));
+        if is_ipc && is_set(spec.host_ipc) {
             return Some(format!("forbidden sysctl: {:?} not allowed with host ipc enabled", sysctl.name));
         }
     }
@@ -200,9 +200,9 @@ fn forbidden_sysctl(spec: &PodSpec, abilities: &RuntimeFeatures) -> Option<Strin
 }
 
 fn requests_apparmor(spec: &PodSpec) -> bool {
-    let of_pod = spec.security_context.iter().filter_map(|c| c.app_armor_profile.as_ref());
+    let pod_level = spec.security_context.iter().filter_map(|c| c.app_armor_profile.as_ref());
     let containers = spec::declared(spec).filter_map(|(c, _)| c.security_context.as_ref()?.app_armor_profile.as_ref());
-    of_pod.chain(containers).any(|profile| profile.type_ != "Unconfined")
+    pod_level.chain(containers).any(|profile| profile.type_ != "Unconfined")
 }
 
 #[cfg(test)]
@@ -243,27 +243,36 @@ mod tests {
                 "SupplementalGroupsPolicy=Strict is not supported in this node",
             ),
         ];
-        let abilities = RuntimeFeatures { unsafe_sysctls: vec!["kernel.msg*".into()], ..RuntimeFeatures::default() };
+        let features = RuntimeFeatures { unsafe_sysctls: vec!["kernel.msg*".into()], ..RuntimeFeatures::default() };
         for (spec, reason, message) in cases {
             let spec = with(spec, json!({"containers": []}));
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
-            let ending = feature_rejection(&pod, &abilities).unwrap_or_default();
-            assert_eq!((ending.reason.as_str(), ending.message.as_str()), (reason, message), "{pod:?}");
+            let termination = feature_rejection(&pod, &features).unwrap_or_default();
+            assert_eq!((termination.reason.as_str(), termination.message.as_str()), (reason, message), "{pod:?}");
         }
     }
 
     #[test]
     fn features_follow_the_runtimes_version() {
-        let can = |name: &str, version: &str| RuntimeFeatures::default().with_version(name, version).image_volumes;
-        assert!(!can("containerd", "1.6.20~ds1") && !can("containerd", "v2.0.5") && !can("containerd", ""));
-        assert!(can("containerd", "v2.1.0-rc.1") && can("containerd", "10.0.0") && can("cri-o", "1.33.1"));
-        assert!(!can("other", "99.0"));
+        let has_image_volumes =
+            |name: &str, version: &str| RuntimeFeatures::default().with_version(name, version).image_volumes;
+        assert!(
+            !has_image_volumes("containerd", "1.6.20~ds1")
+                && !has_image_volumes("containerd", "v2.0.5")
+                && !has_image_volumes("containerd", "")
+        );
+        assert!(
+            has_image_volumes("containerd", "v2.1.0-rc.1")
+                && has_image_volumes("containerd", "10.0.0")
+                && has_image_volumes("cri-o", "1.33.1")
+        );
+        assert!(!has_image_volumes("other", "99.0"));
         let cdi = |name: &str, version: &str| RuntimeFeatures::default().with_version(name, version).cdi;
         assert!(cdi("containerd", "1.7.0") && !cdi("containerd", "1.6.20~ds1") && !cdi("other", "99.0"));
     }
 
     #[test]
-    fn features_are_those_that_the_runtime_reports() {
+    fn features_are_read_from_the_runtime_status() {
         let supported = pb::RuntimeHandlerFeatures { user_namespaces: true, recursive_read_only_mounts: true };
         let handler = |name: &str, features| pb::RuntimeHandler { name: name.into(), features };
         let status = pb::StatusResponse {
@@ -282,40 +291,43 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_does_not_fit_is_rejected_as_by_the_kubelet() {
+    fn a_pod_that_does_not_fit_is_rejected_with_the_kubelets_reasons() {
         let node: Node = serde_json::from_value(json!({
             "metadata": {"name": "n1", "labels": {"disk": "ssd"}},
             "spec": {"taints": [{"key": "k", "effect": "NoExecute"}, {"key": "later", "effect": "NoSchedule"}]},
         }))
         .unwrap();
-        let tolerant = json!([{"key": "k", "operator": "Exists"}]);
+        let tolerations = json!([{"key": "k", "operator": "Exists"}]);
         let pod = |spec: serde_json::Value| -> Pod {
-            let mut all = json!({"containers": [{"name": "a", "ports": [{"containerPort": 1, "hostPort": 80}],
-                "resources": {"requests": {"cpu": "1"}}}], "tolerations": tolerant});
-            all.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
-            serde_json::from_value(json!({"metadata": {}, "spec": all})).unwrap()
+            let mut merged = json!({"containers": [{"name": "a", "ports": [{"containerPort": 1, "hostPort": 80}],
+                "resources": {"requests": {"cpu": "1"}}}], "tolerations": tolerations});
+            merged.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+            serde_json::from_value(json!({"metadata": {}, "spec": merged})).unwrap()
         };
-        let held = PodRequests::from_pod(&pod(json!({})));
-        let said = |spec: serde_json::Value, cpu: i64, others: &[&PodRequests], is_static: bool| {
+        let other_pod = PodRequests::from_pod(&pod(json!({})));
+        let rejection = |spec: serde_json::Value, cpu: i64, others: &[&PodRequests], is_static: bool| {
             let pod = pod(spec);
             let allocatable = [("cpu", cpu), (admitted_pods::PODS, 9)].map(|(k, v)| (k.to_owned(), v)).into();
-            let place = AdmissionNode { name: "n1", node: Some(&node), allocatable: &allocatable, others };
-            let ending = fit_rejection(&pod, &PodRequests::from_pod(&pod), &place, is_static).unwrap_or_default();
-            (ending.reason, ending.message)
+            let target = AdmissionNode { name: "n1", node: Some(&node), allocatable: &allocatable, others };
+            let termination = fit_rejection(&pod, &PodRequests::from_pod(&pod), &target, is_static).unwrap_or_default();
+            (termination.reason, termination.message)
         };
-        let refused = |reason: &str, message: &str| (reason.to_owned(), message.to_owned());
-        assert_eq!(said(json!({}), 1000, &[], false), refused("", ""));
-        let lack = "Node didn't have enough resource: cpu, requested: 1000, used: 1000, capacity: 1500";
-        assert_eq!(said(json!({}), 1500, &[&held], false), refused("OutOfcpu", lack));
+        let reject = |reason: &str, message: &str| (reason.to_owned(), message.to_owned());
+        assert_eq!(rejection(json!({}), 1000, &[], false), reject("", ""));
+        let shortage = "Node didn't have enough resource: cpu, requested: 1000, used: 1000, capacity: 1500";
+        assert_eq!(rejection(json!({}), 1500, &[&other_pod], false), reject("OutOfcpu", shortage));
         let ports = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-        assert_eq!(said(json!({}), 2000, &[&held], false), refused("NodePorts", ports));
+        assert_eq!(rejection(json!({}), 2000, &[&other_pod], false), reject("NodePorts", ports));
         let affinity = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-        assert_eq!(said(json!({"nodeSelector": {"disk": "hdd"}}), 2000, &[], false), refused("NodeAffinity", affinity));
-        assert_eq!(said(json!({"nodeSelector": {"disk": "ssd"}}), 2000, &[], false), refused("", ""));
+        assert_eq!(
+            rejection(json!({"nodeSelector": {"disk": "hdd"}}), 2000, &[], false),
+            reject("NodeAffinity", affinity)
+        );
+        assert_eq!(rejection(json!({"nodeSelector": {"disk": "ssd"}}), 2000, &[], false), reject("", ""));
         let taints = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
-        assert_eq!(said(json!({"tolerations": []}), 2000, &[], false), refused("TaintToleration", taints));
-        assert_eq!(said(json!({"tolerations": []}), 2000, &[], true), refused("", ""));
-        assert_eq!(said(json!({"os": {"name": "windows"}}), 2000, &[], false).0, "PodOSNotSupported");
+        assert_eq!(rejection(json!({"tolerations": []}), 2000, &[], false), reject("TaintToleration", taints));
+        assert_eq!(rejection(json!({"tolerations": []}), 2000, &[], true), reject("", ""));
+        assert_eq!(rejection(json!({"os": {"name": "windows"}}), 2000, &[], false).0, "PodOSNotSupported");
     }
 
     #[test]
@@ -323,11 +335,11 @@ mod tests {
         let pod =
             |spec: serde_json::Value| -> Pod { serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap() };
         let best_effort = pod(json!({"containers": [{"name": "a"}]}));
-        let said = |pod: &Pod, leaving, pressures: &[Pressure]| {
-            node_state_rejection(pod, &NodeConditions { shutting_down: leaving, pressures }).map(|e| e.reason)
+        let rejection = |pod: &Pod, shutting_down, pressures: &[Pressure]| {
+            node_state_rejection(pod, &NodeConditions { shutting_down, pressures }).map(|e| e.reason)
         };
-        assert_eq!(said(&best_effort, false, &[]), None);
-        assert_eq!(said(&best_effort, true, &[]).as_deref(), Some("NodeShutdown"));
+        assert_eq!(rejection(&best_effort, false, &[]), None);
+        assert_eq!(rejection(&best_effort, true, &[]).as_deref(), Some("NodeShutdown"));
         let memory = node_state_rejection(
             &best_effort,
             &NodeConditions { shutting_down: false, pressures: &[Pressure::Memory] },
@@ -337,10 +349,10 @@ mod tests {
             (memory.reason.as_str(), memory.message.as_str()),
             ("Evicted", "The node had condition: [MemoryPressure]. ")
         );
-        let asks = pod(json!({"containers": [{"name": "a", "resources": {"requests": {"memory": "1Mi"}}}]}));
-        assert_eq!(said(&asks, false, &[Pressure::Memory]), None);
-        assert_eq!(said(&asks, false, &[Pressure::Disk]).as_deref(), Some("Evicted"));
+        let burstable = pod(json!({"containers": [{"name": "a", "resources": {"requests": {"memory": "1Mi"}}}]}));
+        assert_eq!(rejection(&burstable, false, &[Pressure::Memory]), None);
+        assert_eq!(rejection(&burstable, false, &[Pressure::Disk]).as_deref(), Some("Evicted"));
         let critical = pod(json!({"priority": 2_000_000_001, "containers": [{"name": "a"}]}));
-        assert_eq!(said(&critical, false, &[Pressure::Disk]), None);
+        assert_eq!(rejection(&critical, false, &[Pressure::Disk]), None);
     }
 }

@@ -26,9 +26,9 @@ pub struct HostPort {
 
 impl HostPort {
     fn conflicts_with(&self, other: &Self) -> bool {
-        let any = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
+        let is_wildcard = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
         (self.port, &self.protocol) == (other.port, &other.protocol)
-            && (self.ip == other.ip || any(&self.ip) || any(&other.ip))
+            && (self.ip == other.ip || is_wildcard(&self.ip) || is_wildcard(&other.ip))
     }
 }
 
@@ -55,15 +55,16 @@ pub struct PreemptionRank {
 impl PodRequests {
     /// Returns the requests in a pod's spec.
     pub fn from_pod(pod: &Pod) -> Self {
-        let tree = serde_json::to_value(&pod.spec).unwrap_or_default();
-        let requests = quota::pod::pod_resources(&tree, "requests").into_iter();
+        let spec_json = serde_json::to_value(&pod.spec).unwrap_or_default();
+        let requests = quota::pod::pod_resources(&spec_json, "requests").into_iter();
         let mut amounts: ResourceList = requests
             .map(|(name, q)| (name.to_string(), if name == "cpu" { q.milli() } else { q.value() }))
             .filter(|(_, amount)| *amount > 0)
             .collect();
-        if let Some(claimed) = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref()) {
+        if let Some(claim_status) = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref()) {
             // The devices of claims are not counted by the node.
-            amounts.retain(|name, _| claimed.request_mappings.iter().all(|mapping| mapping.resource_name != *name));
+            amounts
+                .retain(|name, _| claim_status.request_mappings.iter().all(|mapping| mapping.resource_name != *name));
         }
         amounts.insert(PODS.into(), 1);
         let priority = pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
@@ -114,8 +115,8 @@ pub struct AdmittedPods {
 
 impl AdmittedPods {
     /// Sets the requests of a pod.
-    pub fn insert(&mut self, uid: &str, demand: PodRequests) {
-        self.requests.insert(uid.to_owned(), demand);
+    pub fn insert(&mut self, uid: &str, requests: PodRequests) {
+        self.requests.insert(uid.to_owned(), requests);
     }
     /// Removes a pod that has ended.
     pub fn remove(&mut self, uid: &str) {
@@ -137,38 +138,38 @@ impl AdmittedPods {
     }
     /// Returns the uids and requests of all pods but this one.
     pub fn others<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = (&'a str, &'a PodRequests)> {
-        self.requests.iter().filter(move |(other, _)| *other != uid).map(|(uid, demand)| (uid.as_str(), demand))
+        self.requests.iter().filter(move |(other, _)| *other != uid).map(|(uid, requests)| (uid.as_str(), requests))
     }
 }
 
 /// Returns the sum of these pods' requests for a resource.
-pub fn sum_requests<'a>(of: impl IntoIterator<Item = &'a PodRequests>, resource: &str) -> i64 {
-    of.into_iter().map(|d| d.request(resource)).fold(0, i64::saturating_add)
+pub fn sum_requests<'a>(pods: impl IntoIterator<Item = &'a PodRequests>, resource: &str) -> i64 {
+    pods.into_iter().map(|d| d.request(resource)).fold(0, i64::saturating_add)
 }
 
 /// Returns the resources that are insufficient for a pod, in the order in which they are reported. Extended resources
 /// that the node does not have are ignored.
 pub fn insufficient_resources(
-    demand: &PodRequests,
+    pod: &PodRequests,
     others: &[&PodRequests],
     allocatable: &ResourceList,
 ) -> impl Iterator<Item = InsufficientResource> {
-    let rest = demand.requests.keys().map(String::as_str).filter(|name| !RESOURCE_ORDER.contains(name));
+    let rest = pod.requests.keys().map(String::as_str).filter(|name| !RESOURCE_ORDER.contains(name));
     RESOURCE_ORDER.into_iter().chain(rest).filter_map(move |resource| {
-        let (requested, used) = (demand.request(resource), sum_requests(others.iter().copied(), resource));
+        let (requested, used) = (pod.request(resource), sum_requests(others.iter().copied(), resource));
         let capacity = match allocatable.get(resource) {
             Some(capacity) => *capacity,
             None if resource.contains('/') => return None,
             None => 0,
         };
-        let short = requested > 0 && requested.saturating_add(used) > capacity;
-        short.then(|| InsufficientResource { resource: resource.to_owned(), requested, used, capacity })
+        let is_insufficient = requested > 0 && requested.saturating_add(used) > capacity;
+        is_insufficient.then(|| InsufficientResource { resource: resource.to_owned(), requested, used, capacity })
     })
 }
 
 /// Returns true if another pod uses one of the pod's host ports.
-pub fn has_port_conflict(demand: &PodRequests, others: &[&PodRequests]) -> bool {
-    demand.ports.iter().any(|port| others.iter().any(|o| o.ports.iter().any(|taken| port.conflicts_with(taken))))
+pub fn has_port_conflict(pod: &PodRequests, others: &[&PodRequests]) -> bool {
+    pod.ports.iter().any(|port| others.iter().any(|o| o.ports.iter().any(|taken| port.conflicts_with(taken))))
 }
 
 #[cfg(test)]
@@ -176,12 +177,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn demand(containers: serde_json::Value) -> PodRequests {
+    fn pod_requests(containers: serde_json::Value) -> PodRequests {
         let pod = json!({"metadata": {}, "spec": {"containers": containers}});
         PodRequests::from_pod(&serde_json::from_value(pod).unwrap())
     }
-    fn asking(requests: serde_json::Value) -> PodRequests {
-        demand(json!([{"name": "a", "resources": {"requests": requests}}]))
+    fn requesting(requests: serde_json::Value) -> PodRequests {
+        pod_requests(json!([{"name": "a", "resources": {"requests": requests}}]))
     }
     fn node() -> ResourceList {
         [(PODS, 3), ("cpu", 2000), ("memory", 1 << 30)].map(|(k, v)| (k.to_owned(), v)).into()
@@ -189,70 +190,77 @@ mod tests {
 
     #[test]
     fn the_first_insufficient_resource_is_reported() {
-        let held = asking(json!({"cpu": "1500m", "memory": "1Gi"}));
-        let lacks = |wanted: &PodRequests, others: &[&PodRequests]| {
-            super::insufficient_resources(wanted, others, &node()).next()
-        };
-        assert_eq!(lacks(&asking(json!({"cpu": "2"})), &[]), None);
-        let short = lacks(&asking(json!({"cpu": "600m", "memory": "1"})), &[&held]).unwrap();
-        assert_eq!(short, InsufficientResource { resource: "cpu".into(), requested: 600, used: 1500, capacity: 2000 });
-        assert_eq!(lacks(&asking(json!({"memory": "1"})), &[&held]).unwrap().resource, "memory");
-        let none = asking(json!({}));
-        assert_eq!(lacks(&none, &[&held]), None, "a pod without requests fits");
-        assert_eq!(lacks(&none, &[&held, &none, &none]).unwrap().resource, PODS);
+        let other = requesting(json!({"cpu": "1500m", "memory": "1Gi"}));
+        let first_shortage =
+            |pod: &PodRequests, others: &[&PodRequests]| super::insufficient_resources(pod, others, &node()).next();
+        assert_eq!(first_shortage(&requesting(json!({"cpu": "2"})), &[]), None);
+        let shortage = first_shortage(&requesting(json!({"cpu": "600m", "memory": "1"})), &[&other]).unwrap();
+        assert_eq!(
+            shortage,
+            InsufficientResource { resource: "cpu".into(), requested: 600, used: 1500, capacity: 2000 }
+        );
+        assert_eq!(first_shortage(&requesting(json!({"memory": "1"})), &[&other]).unwrap().resource, "memory");
+        let none = requesting(json!({}));
+        assert_eq!(first_shortage(&none, &[&other]), None, "a pod without requests fits");
+        assert_eq!(first_shortage(&none, &[&other, &none, &none]).unwrap().resource, PODS);
         // The node has no huge pages. Unknown extended resources are ignored.
-        assert_eq!(lacks(&asking(json!({"hugepages-2Mi": "2Mi"})), &[]).unwrap().resource, "hugepages-2Mi");
-        assert_eq!(lacks(&asking(json!({"example.com/gpu": "1"})), &[]), None);
+        assert_eq!(
+            first_shortage(&requesting(json!({"hugepages-2Mi": "2Mi"})), &[]).unwrap().resource,
+            "hugepages-2Mi"
+        );
+        assert_eq!(first_shortage(&requesting(json!({"example.com/gpu": "1"})), &[]), None);
     }
 
     #[test]
     fn devices_of_claims_are_not_counted() {
         let mappings = json!([{"containerName": "a", "resourceName": "example.com/gpu", "requestName": "r"}]);
-        let claimed = json!({"resourceClaimName": "c", "requestMappings": mappings});
+        let claim_status = json!({"resourceClaimName": "c", "requestMappings": mappings});
         let containers = json!([{"name": "a", "resources": {"requests": {"example.com/gpu": "1", "x.com/y": "2"}}}]);
         let pod = json!({"metadata": {}, "spec": {"containers": containers},
-            "status": {"extendedResourceClaimStatus": claimed}});
-        let demand = PodRequests::from_pod(&serde_json::from_value(pod).unwrap());
-        assert_eq!((demand.request("example.com/gpu"), demand.request("x.com/y")), (0, 2));
+            "status": {"extendedResourceClaimStatus": claim_status}});
+        let requests = PodRequests::from_pod(&serde_json::from_value(pod).unwrap());
+        assert_eq!((requests.request("example.com/gpu"), requests.request("x.com/y")), (0, 2));
     }
 
     #[test]
     fn host_ports_conflict_by_protocol_and_address() {
-        let with = |port: i32, protocol: &str, ip: &str| {
+        let with_port = |port: i32, protocol: &str, ip: &str| {
             let port = json!({"containerPort": 1, "hostPort": port, "protocol": protocol, "hostIP": ip});
-            demand(json!([{"name": "a", "ports": [port]}]))
+            pod_requests(json!([{"name": "a", "ports": [port]}]))
         };
-        let taken = with(80, "TCP", "192.0.2.1");
-        assert!(has_port_conflict(&with(80, "TCP", "192.0.2.1"), &[&taken]));
+        let taken = with_port(80, "TCP", "192.0.2.1");
+        assert!(has_port_conflict(&with_port(80, "TCP", "192.0.2.1"), &[&taken]));
         assert!(
-            has_port_conflict(&with(80, "TCP", ""), &[&taken])
-                && has_port_conflict(&with(80, "TCP", "0.0.0.0"), &[&taken])
+            has_port_conflict(&with_port(80, "TCP", ""), &[&taken])
+                && has_port_conflict(&with_port(80, "TCP", "0.0.0.0"), &[&taken])
         );
-        assert!(!has_port_conflict(&with(80, "TCP", "192.0.2.2"), &[&taken]));
+        assert!(!has_port_conflict(&with_port(80, "TCP", "192.0.2.2"), &[&taken]));
         assert!(
-            !has_port_conflict(&with(80, "UDP", ""), &[&taken]) && !has_port_conflict(&with(81, "TCP", ""), &[&taken])
+            !has_port_conflict(&with_port(80, "UDP", ""), &[&taken])
+                && !has_port_conflict(&with_port(81, "TCP", ""), &[&taken])
         );
     }
 
     #[test]
     fn removed_pods_do_not_count() {
-        let mut ledger = AdmittedPods::default();
-        ledger.insert("a", asking(json!({"cpu": "1"})));
-        ledger.insert("b", asking(json!({"cpu": "2"})));
-        let held = |ledger: &AdmittedPods, but: &str| sum_requests(ledger.others(but).map(|(_, d)| d), "cpu");
-        assert_eq!((held(&ledger, "c"), held(&ledger, "a")), (3000, 2000));
-        ledger.remove("b");
-        assert_eq!((held(&ledger, "a"), ledger.contains("b")), (0, false));
+        let mut admitted = AdmittedPods::default();
+        admitted.insert("a", requesting(json!({"cpu": "1"})));
+        admitted.insert("b", requesting(json!({"cpu": "2"})));
+        let other_cpu =
+            |admitted: &AdmittedPods, except: &str| sum_requests(admitted.others(except).map(|(_, d)| d), "cpu");
+        assert_eq!((other_cpu(&admitted, "c"), other_cpu(&admitted, "a")), (3000, 2000));
+        admitted.remove("b");
+        assert_eq!((other_cpu(&admitted, "a"), admitted.contains("b")), (0, false));
     }
 
     #[test]
     fn a_preempted_pod_has_no_requests_but_stays_known() {
-        let mut ledger = AdmittedPods::default();
-        ledger.insert("a", asking(json!({"cpu": "1"})));
-        ledger.mark_preempted("a");
-        assert_eq!(ledger.others("b").count(), 0);
-        assert!(ledger.contains("a") && ledger.is_preempted("a"));
-        ledger.remove("a");
-        assert!(!ledger.contains("a") && !ledger.is_preempted("a"));
+        let mut admitted = AdmittedPods::default();
+        admitted.insert("a", requesting(json!({"cpu": "1"})));
+        admitted.mark_preempted("a");
+        assert_eq!(admitted.others("b").count(), 0);
+        assert!(admitted.contains("a") && admitted.is_preempted("a"));
+        admitted.remove("a");
+        assert!(!admitted.contains("a") && !admitted.is_preempted("a"));
     }
 }

@@ -17,14 +17,14 @@ impl PodWorker {
         let before = self.resources.clone();
         {
             // The lock prevents two pods from getting the same free resources.
-            let mut ledger = self.context.admitted_pods.lock();
+            let mut admitted = self.context.admitted_pods.lock();
             self.pending_resize = resize::allocate_resources(&mut self.resources, pod, || {
-                self.context.available_resources(&ledger, &self.involved_object.uid)
+                self.context.available_resources(&admitted, &self.involved_object.uid)
             });
             if self.resources != before {
-                let mut demand = PodRequests::from_pod(&resize::with_allocated_resources(pod, &self.resources));
-                demand.rank.critical |= self.is_static;
-                ledger.insert(&self.involved_object.uid, demand);
+                let mut requests = PodRequests::from_pod(&resize::with_allocated_resources(pod, &self.resources));
+                requests.rank.critical |= self.is_static;
+                admitted.insert(&self.involved_object.uid, requests);
             }
         }
         if self.resources != before {
@@ -42,8 +42,8 @@ impl PodWorker {
         let (cgroup, limits) = self.pod_limits(pod);
         self.check_pod_memory_usage(&cgroup, &limits)?;
         self.raise_pod_limits(pod)?;
-        let wanted = resources::linux_resources(pod, &c, self.context.node_resources(&cgroup));
-        self.context.runtime.update_container(id, wanted).await?;
+        let desired = resources::linux_resources(pod, &c, self.context.node_resources(&cgroup));
+        self.context.runtime.update_container(id, desired).await?;
         self.apply_pod_limits(pod, name)?;
         self.record_applied_resources(pod, &c)?;
         let message = format!("Container {name} has been resized");
@@ -74,14 +74,14 @@ impl PodWorker {
     /// Raises the limits of the pod's cgroup to the allocated ones, but lowers none. This has to precede a change of a
     /// container, because version 1 refuses a container's CPU limit above that of its pod.
     pub(super) fn raise_pod_limits(&self, pod: &Pod) -> Result<()> {
-        let (cgroup, wanted) = self.pod_limits(pod);
-        let present = self.context.cgroups.limits(&cgroup);
-        let larger = |present: Option<i64>, wanted: Option<i64>| present.map(|p| wanted.map_or(p, |w| w.max(p)));
-        let (quota, memory) = (larger(present.quota, wanted.quota), larger(present.memory, wanted.memory));
-        if (quota, memory) == (present.quota, present.memory) {
+        let (cgroup, desired) = self.pod_limits(pod);
+        let current = self.context.cgroups.limits(&cgroup);
+        let larger = |current: Option<i64>, desired: Option<i64>| current.map(|p| desired.map_or(p, |w| w.max(p)));
+        let (quota, memory) = (larger(current.quota, desired.quota), larger(current.memory, desired.memory));
+        if (quota, memory) == (current.quota, current.memory) {
             return Ok(());
         }
-        self.context.cgroups.ensure(&cgroup, &Limits { quota, memory, ..wanted })
+        self.context.cgroups.ensure(&cgroup, &Limits { quota, memory, ..desired })
     }
 
     /// Applies the allocated limits to the pod's cgroup after a change of the container `changed`. Other containers may
@@ -90,24 +90,24 @@ impl PodWorker {
     pub(super) fn apply_pod_limits(&self, pod: &Pod, changed: &str) -> Result<()> {
         let (cgroup, mut limits) = self.pod_limits(pod);
         let others = self.resources.applied.iter().filter(|(name, _)| *name != changed && self.is_running(name));
-        let quota = others.filter_map(|(_, applied)| {
+        let container_quotas = others.filter_map(|(_, applied)| {
             let limit = applied.limits.as_ref()?.get("cpu")?.0.parse::<Quantity>().ok()?;
             Some(cgroup::cpu_quota(limit.milli()))
         });
-        limits.quota = limits.quota.map(|own| quota.fold(own, i64::max));
+        limits.quota = limits.quota.map(|pod_quota| container_quotas.fold(pod_quota, i64::max));
         self.context.cgroups.ensure(&cgroup, &limits)
     }
 
     /// Refuses a lower memory limit of the pod below its current usage, because its containers would be killed.
     fn check_pod_memory_usage(&self, cgroup: &str, limits: &Limits) -> Result<()> {
         let cgroups = &self.context.cgroups;
-        let Some(wanted) = limits.memory else { return Ok(()) };
-        if cgroups.memory_limit(cgroup).is_some_and(|limit| limit <= wanted) {
+        let Some(desired) = limits.memory else { return Ok(()) };
+        if cgroups.memory_limit(cgroup).is_some_and(|limit| limit <= desired) {
             return Ok(());
         }
-        match cgroups.memory_usage(cgroup).filter(|used| *used >= wanted) {
+        match cgroups.memory_usage(cgroup).filter(|used| *used >= desired) {
             Some(used) => Err(Error::Pod(format!(
-                "cannot decrease memory limits: attempting to set pod memory limit ({wanted}) below current usage \
+                "cannot decrease memory limits: attempting to set pod memory limit ({desired}) below current usage \
                  ({used})"
             ))),
             None => Ok(()),
@@ -117,28 +117,28 @@ impl PodWorker {
     /// Refuses a memory limit below the container's current usage, because the container would be killed.
     async fn check_memory_usage(&self, pod: &Pod, id: &str, c: &Container) -> Result<()> {
         let limit = resources::limit(c, "memory").or_else(|| resources::pod_level_limit(pod, "memory"));
-        let Some(wanted) = limit.map(Quantity::value) else { return Ok(()) };
+        let Some(desired) = limit.map(Quantity::value) else { return Ok(()) };
         let applied = self.resources.applied.get(&c.name).and_then(|r| r.limits.as_ref()?.get("memory"));
-        let had = applied.and_then(|q| q.0.parse::<Quantity>().ok()).map_or(i64::MAX, Quantity::value);
-        if wanted >= had {
+        let current_limit = applied.and_then(|q| q.0.parse::<Quantity>().ok()).map_or(i64::MAX, Quantity::value);
+        if desired >= current_limit {
             return Ok(());
         }
         let stats = self.context.runtime.container_stats().await?;
-        let own = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == id));
-        let used = own.and_then(|s| s.memory.as_ref()?.working_set_bytes).map_or(0, |v| v.value);
-        if used <= wanted.unsigned_abs() {
+        let container_stats = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == id));
+        let used = container_stats.and_then(|s| s.memory.as_ref()?.working_set_bytes).map_or(0, |v| v.value);
+        if used <= desired.unsigned_abs() {
             return Ok(());
         }
         let name = &c.name;
         Err(Error::Pod(format!(
-            "attempting to set container {name:?} memory limit ({wanted}) below current usage ({used})"
+            "attempting to set container {name:?} memory limit ({desired}) below current usage ({used})"
         )))
     }
 
     /// Records the resources of a container as applied.
     pub(super) fn record_applied_resources(&mut self, pod: &Pod, c: &Container) -> Result<()> {
-        let of_pod = pod.spec.as_ref().and_then(|s| s.resources.clone()).unwrap_or_default();
-        let applied = resize::with_inherited_limits(&c.resources.clone().unwrap_or_default(), &of_pod);
+        let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone()).unwrap_or_default();
+        let applied = resize::with_inherited_limits(&c.resources.clone().unwrap_or_default(), &pod_level);
         self.resources.applied.insert(c.name.clone(), applied);
         self.resources.save(&self.context.paths.pod(&self.involved_object.uid))
     }

@@ -12,7 +12,7 @@ type ConditionResult = Result<(), (&'static str, String)>;
 
 /// Returns the pod's conditions. Conditions set by others are kept.
 pub(super) fn conditions(
-    facts: &StatusContext<'_>,
+    ctx: &StatusContext<'_>,
     old: &PodStatus,
     spec: &PodSpec,
     phase: &str,
@@ -20,14 +20,15 @@ pub(super) fn conditions(
 ) -> Vec<PodCondition> {
     let sidecars = spec::sidecars(spec);
     let is_sidecar = |s: &&ContainerStatus| sidecars.contains(&s.name.as_str());
-    let sandbox = facts.observed.sandbox.as_ref().is_some_and(|s| s.ready && (facts.host_network || !s.ips.is_empty()));
+    let is_sandbox_ready =
+        ctx.observed.sandbox.as_ref().is_some_and(|s| s.ready && (ctx.host_network || !s.ips.is_empty()));
     let uninitialized: Vec<&str> = init
         .iter()
         .filter(|s| if is_sidecar(s) { s.started != Some(true) } else { !s.ready })
         .map(|s| s.name.as_str())
         .collect();
-    let any_main = spec.containers.iter().any(|c| facts.observed.latest(&c.name).is_some());
-    let initialized: ConditionResult = if phase == "Succeeded" || any_main || uninitialized.is_empty() {
+    let has_app_container = spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some());
+    let initialized: ConditionResult = if phase == "Succeeded" || has_app_container || uninitialized.is_empty() {
         Ok(())
     } else {
         Err(("ContainersNotInitialized", format!("containers with incomplete status: [{}]", uninitialized.join(" "))))
@@ -42,54 +43,60 @@ pub(super) fn conditions(
     };
     let ready = containers_ready.clone().and_then(|()| check_readiness_gates(spec, old));
     let mut out = old.conditions.clone().unwrap_or_default();
-    let verdicts: [(&str, ConditionResult); 4] = [
-        ("PodReadyToStartContainers", if sandbox { Ok(()) } else { Err(("", String::new())) }),
+    let results: [(&str, ConditionResult); 4] = [
+        ("PodReadyToStartContainers", if is_sandbox_ready { Ok(()) } else { Err(("", String::new())) }),
         ("Initialized", initialized),
         ("Ready", ready),
         ("ContainersReady", containers_ready),
     ];
-    for (kind, verdict) in verdicts {
-        set_condition(&mut out, kind, verdict, facts);
+    for (kind, result) in results {
+        set_condition(&mut out, kind, result, ctx);
     }
     if spec::declared(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
-        set_restarting(&mut out, phase, facts);
+        set_restarting(&mut out, phase, ctx);
     }
-    if facts.termination.is_some_and(|e| e.disruption) {
-        let reason = facts.termination.map(|e| e.message.clone()).unwrap_or_default();
-        set_if_true(&mut out, "DisruptionTarget", Some(("TerminationByKubelet", reason)), facts);
+    if ctx.termination.is_some_and(|e| e.disruption) {
+        let reason = ctx.termination.map(|e| e.message.clone()).unwrap_or_default();
+        set_if_true(&mut out, "DisruptionTarget", Some(("TerminationByKubelet", reason)), ctx);
     }
-    let pending = facts.pending_resize.map(|p| (p.reason.as_str(), p.message.clone()));
-    set_if_true(&mut out, "PodResizePending", pending, facts);
-    let running = |name: &str| facts.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
-    let under_way = resize::is_in_progress(facts.resources, running).then(|| ("", String::new()));
+    let pending = ctx.pending_resize.map(|p| (p.reason.as_str(), p.message.clone()));
+    set_if_true(&mut out, "PodResizePending", pending, ctx);
+    let running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
+    let in_progress = resize::is_in_progress(ctx.resources, running).then(|| ("", String::new()));
     set_if_true(
         &mut out,
         "PodResizeInProgress",
-        facts.resize_error.map(|why| ("Error", why.to_owned())).or(under_way),
-        facts,
+        ctx.resize_error.map(|error| ("Error", error.to_owned())).or(in_progress),
+        ctx,
     );
     out
 }
 
 /// Sets the condition of a pod whose containers can restart together.
-fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, facts: &StatusContext<'_>) {
+fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusContext<'_>) {
     const KIND: &str = "AllContainersRestarting";
     let reason = match phase {
         "Succeeded" => "PodCompleted",
         "Failed" => "PodFailed",
-        _ if plan::find_trigger(facts.pod, facts.observed).is_some() => {
-            let why = ("RestartAllContainersStarted", "container exited with restart policy rule".to_owned());
-            return set_if_true(conditions, KIND, Some(why), facts);
+        _ if plan::find_trigger(ctx.pod, ctx.observed).is_some() => {
+            let reason_and_message =
+                ("RestartAllContainersStarted", "container exited with restart policy rule".to_owned());
+            return set_if_true(conditions, KIND, Some(reason_and_message), ctx);
         }
         _ => "",
     };
-    set_condition(conditions, KIND, Err((reason, String::new())), facts);
+    set_condition(conditions, KIND, Err((reason, String::new())), ctx);
 }
 
 /// Sets a condition that only exists while it is true.
-fn set_if_true(conditions: &mut Vec<PodCondition>, kind: &str, why: Option<(&str, String)>, facts: &StatusContext<'_>) {
-    let Some((reason, message)) = why else { return conditions.retain(|c| c.type_ != kind) };
-    set_condition(conditions, kind, Ok(()), facts);
+fn set_if_true(
+    conditions: &mut Vec<PodCondition>,
+    kind: &str,
+    reason_and_message: Option<(&str, String)>,
+    ctx: &StatusContext<'_>,
+) {
+    let Some((reason, message)) = reason_and_message else { return conditions.retain(|c| c.type_ != kind) };
+    set_condition(conditions, kind, Ok(()), ctx);
     if let Some(c) = conditions.iter_mut().find(|c| c.type_ == kind) {
         c.reason = (!reason.is_empty()).then(|| reason.to_owned());
         c.message = (!message.is_empty()).then_some(message);
@@ -108,24 +115,24 @@ fn check_readiness_gates(spec: &PodSpec, old: &PodStatus) -> ConditionResult {
     Ok(())
 }
 
-fn set_condition(conditions: &mut Vec<PodCondition>, kind: &str, verdict: ConditionResult, facts: &StatusContext<'_>) {
-    let (status, reason, message) = match verdict {
+fn set_condition(conditions: &mut Vec<PodCondition>, kind: &str, result: ConditionResult, ctx: &StatusContext<'_>) {
+    let (status, reason, message) = match result {
         Ok(()) => ("True", None, None),
         Err((reason, message)) => {
-            let some = |s: String| (!s.is_empty()).then_some(s);
-            ("False", some(reason.to_owned()), some(message))
+            let non_empty = |s: String| (!s.is_empty()).then_some(s);
+            ("False", non_empty(reason.to_owned()), non_empty(message))
         }
     };
     let old = conditions.iter().position(|c| c.type_ == kind);
     let unchanged = old.and_then(|i| conditions.get(i)).filter(|c| c.status == status);
-    let since = unchanged.and_then(|c| c.last_transition_time.clone()).or(Some(to_time(facts.now)));
+    let since = unchanged.and_then(|c| c.last_transition_time.clone()).or(Some(to_time(ctx.now)));
     let condition = PodCondition {
         type_: kind.to_owned(),
         status: status.to_owned(),
         reason,
         message,
         last_transition_time: since,
-        observed_generation: facts.pod.metadata.generation,
+        observed_generation: ctx.pod.metadata.generation,
         ..Default::default()
     };
     match old {

@@ -45,8 +45,8 @@ pub fn identity(pod: &Pod) -> (&str, &str, &str) {
 
 fn labels(pod: &Pod) -> HashMap<String, String> {
     let (namespace, name, uid) = identity(pod);
-    let own = [(POD_NAME, name), (POD_NAMESPACE, namespace), (POD_UID, uid)];
-    own.map(|(k, v)| (k.to_owned(), v.to_owned())).into()
+    let labels = [(POD_NAME, name), (POD_NAMESPACE, namespace), (POD_UID, uid)];
+    labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into()
 }
 
 /// Returns the configuration of a pod's sandbox, and the messages about omitted DNS settings.
@@ -62,9 +62,9 @@ pub fn sandbox_config(
 ) -> Result<(pb::PodSandboxConfig, Vec<String>)> {
     let (namespace, name, uid) = identity(pod);
     let spec = pod.spec.clone().unwrap_or_default();
-    let resolution = dns::pod_dns_config(config, pod, &spec, &kybern_node_network::dns::resolv_conf());
-    let mut all = labels(pod);
-    all.extend(pod.metadata.labels.clone().unwrap_or_default());
+    let pod_dns = dns::pod_dns_config(config, pod, &spec, &kybern_node_network::dns::resolv_conf());
+    let mut sandbox_labels = labels(pod);
+    sandbox_labels.extend(pod.metadata.labels.clone().unwrap_or_default());
     let sandbox = pb::PodSandboxConfig {
         metadata: Some(pb::PodSandboxMetadata {
             name: name.into(),
@@ -75,9 +75,9 @@ pub fn sandbox_config(
         // With the node's network, the pod also has the node's host name.
         hostname: if host_network(pod) { String::new() } else { kernel_hostname(config, pod)? },
         log_directory: config.paths().pod_logs(namespace, name, uid).display().to_string(),
-        dns_config: Some(resolution.config),
+        dns_config: Some(pod_dns.config),
         port_mappings: port_mappings(&spec),
-        labels: all,
+        labels: sandbox_labels,
         annotations: pod.metadata.annotations.clone().unwrap_or_default().into_iter().collect(),
         linux: Some(pb::LinuxPodSandboxConfig {
             cgroup_parent: cgroup.into(),
@@ -86,13 +86,13 @@ pub fn sandbox_config(
             resources: None,
         }),
     };
-    Ok((sandbox, resolution.omitted))
+    Ok((sandbox, pod_dns.omitted))
 }
 
 /// Returns the host name of the pod's kernel: the short one, or the FQDN with `setHostnameAsFQDN`.
 fn kernel_hostname(config: &Config, pod: &Pod) -> Result<String> {
-    let full = pod.spec.as_ref().is_some_and(|s| s.set_hostname_as_fqdn == Some(true));
-    let Some(name) = fqdn(config, pod).filter(|_| full) else { return Ok(hostname(config, pod)) };
+    let as_fqdn = pod.spec.as_ref().is_some_and(|s| s.set_hostname_as_fqdn == Some(true));
+    let Some(name) = fqdn(config, pod).filter(|_| as_fqdn) else { return Ok(hostname(config, pod)) };
     if name.len() > MAX_FQDN {
         return Err(Error::Pod(format!(
             "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long ({MAX_FQDN} \
@@ -110,8 +110,8 @@ pub fn hostname(config: &Config, pod: &Pod) -> String {
     }
     let spec = pod.spec.as_ref();
     let overridden = spec.and_then(|s| s.hostname_override.clone().filter(|h| !h.is_empty()));
-    let written = overridden.or_else(|| spec.and_then(|s| s.hostname.clone()).filter(|h| !h.is_empty()));
-    let mut name = written.or(pod.metadata.name.clone()).unwrap_or_default();
+    let configured = overridden.or_else(|| spec.and_then(|s| s.hostname.clone()).filter(|h| !h.is_empty()));
+    let mut name = configured.or(pod.metadata.name.clone()).unwrap_or_default();
     name.truncate(MAX_HOSTNAME);
     name.trim_end_matches(['-', '.']).to_owned()
 }
@@ -145,8 +145,8 @@ fn port_mappings(spec: &PodSpec) -> Vec<pb::PortMapping> {
 /// Returns the content of a pod's /etc/hosts.
 pub fn etc_hosts(config: &Config, pod: &Pod, ips: &[String]) -> String {
     let mut text = if host_network(pod) {
-        let own = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
-        format!("# Kubernetes-managed hosts file (host network).\n{own}")
+        let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+        format!("# Kubernetes-managed hosts file (host network).\n{node_hosts}")
     } else {
         let mut text = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost \
                         ip6-loopback\nfe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\n\
@@ -205,7 +205,7 @@ pub struct SubPath {
     volume: PathBuf,
     path: String,
     /// The place from which the runtime mounts it.
-    place: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl SubPath {
@@ -214,7 +214,7 @@ impl SubPath {
     /// # Errors
     /// When the path leads out of the volume.
     pub fn bind(&self) -> Result<()> {
-        sub_path::bind(&self.volume, &self.path, &self.place)
+        sub_path::bind(&self.volume, &self.path, &self.mount_point)
     }
 }
 
@@ -224,46 +224,46 @@ impl SubPath {
 /// # Errors
 /// When the spec cannot be fulfilled, for example because of an unknown volume, or a container that must not run as
 /// root.
-pub fn container_config(making: &ContainerParams<'_>) -> Result<(pb::ContainerConfig, Vec<SubPath>)> {
-    let ContainerParams { pod, container: c, .. } = *making;
-    let (mounts, sub_paths) = mounts(making)?;
-    let (command, args) = env::command(c, making.vars);
+pub fn container_config(params: &ContainerParams<'_>) -> Result<(pb::ContainerConfig, Vec<SubPath>)> {
+    let ContainerParams { pod, container: c, .. } = *params;
+    let (mounts, sub_paths) = mounts(params)?;
+    let (command, args) = env::command(c, params.vars);
     let mut labels = labels(pod);
     labels.insert(CONTAINER_NAME.into(), c.name.clone());
     let config = pb::ContainerConfig {
-        metadata: Some(pb::ContainerMetadata { name: c.name.clone(), attempt: making.attempt }),
-        image: Some(pb::ImageSpec { image: making.image.id.clone(), ..Default::default() }),
+        metadata: Some(pb::ContainerMetadata { name: c.name.clone(), attempt: params.attempt }),
+        image: Some(pb::ImageSpec { image: params.image.id.clone(), ..Default::default() }),
         command,
         args,
         working_dir: c.working_dir.clone().unwrap_or_default(),
-        envs: making
+        envs: params
             .vars
             .iter()
             .map(|(k, v)| pb::KeyValue { key: k.clone(), value: v.clone().into_bytes().into() })
             .collect(),
         mounts,
-        devices: volume_devices(making)?,
+        devices: volume_devices(params)?,
         // The devices of plugins and claims are added when they have been prepared.
         cdi_devices: Vec::new(),
         labels,
         annotations: HashMap::from([
-            (BACKOFF_STEP.to_owned(), making.backoff_step.to_string()),
+            (BACKOFF_STEP.to_owned(), params.backoff_step.to_string()),
             (REQUESTED_IMAGE.to_owned(), c.image.clone().unwrap_or_default()),
         ]),
-        log_path: log_path(&c.name, making.attempt),
+        log_path: log_path(&c.name, params.attempt),
         stdin: c.stdin.unwrap_or(false),
         stdin_once: c.stdin_once.unwrap_or(false),
         tty: c.tty.unwrap_or(false),
         stop_signal: stop_signal(c),
         linux: Some(pb::LinuxContainerConfig {
-            resources: Some(resources::linux_resources(pod, c, making.node_resources)),
+            resources: Some(resources::linux_resources(pod, c, params.node_resources)),
             security_context: Some(security::container_security_context(&security::SecurityContextParams {
                 pod,
                 container: c,
-                image: making.image,
-                target: making.target,
-                seccomp: making.seccomp,
-                paths: making.paths,
+                image: params.image,
+                target: params.target,
+                seccomp: params.seccomp,
+                paths: params.paths,
             })?),
         }),
     };
@@ -275,22 +275,22 @@ fn stop_signal(c: &Container) -> i32 {
     c.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).map_or(0, signals::runtime_number)
 }
 
-fn mounts(making: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)> {
-    let c = making.container;
+fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)> {
+    let c = params.container;
     let (mut mounts, mut sub_paths) = (Vec::new(), Vec::new());
     for (index, m) in c.volume_mounts.iter().flatten().enumerate() {
-        let (mount, sub_path) = volume_mount(making, index, m)?;
+        let (mount, sub_path) = volume_mount(params, index, m)?;
         mounts.push(mount);
         sub_paths.extend(sub_path);
     }
-    let taken = |mounts: &[pb::Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
-    let (_, _, uid) = identity(making.pod);
-    if !taken(&mounts, "/etc/hosts") {
-        let hosts = making.paths.pod(uid).join("etc-hosts");
+    let is_mounted = |mounts: &[pb::Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
+    let (_, _, uid) = identity(params.pod);
+    if !is_mounted(&mounts, "/etc/hosts") {
+        let hosts = params.paths.pod(uid).join("etc-hosts");
         mounts.push(bind_mount("/etc/hosts", &hosts, false));
     }
     let log = c.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
-    let file = termination_log(making.paths, uid, &c.name, making.attempt);
+    let file = termination_log(params.paths, uid, &c.name, params.attempt);
     let parent = file.parent().unwrap_or(&file);
     std::fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
     std::fs::write(&file, "").map_err(Error::file("create", &file))?;
@@ -301,36 +301,37 @@ fn mounts(making: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
     Ok((mounts, sub_paths))
 }
 
-fn volume_mount(making: &ContainerParams<'_>, index: usize, m: &VolumeMount) -> Result<(pb::Mount, Option<SubPath>)> {
+fn volume_mount(params: &ContainerParams<'_>, index: usize, m: &VolumeMount) -> Result<(pb::Mount, Option<SubPath>)> {
     let sub = match (m.sub_path.as_deref(), m.sub_path_expr.as_deref()) {
         (Some(s), _) if !s.is_empty() => s.to_owned(),
         (_, Some(e)) if !e.is_empty() => {
-            super::expand::expand(e, |n| making.vars.iter().find(|(k, _)| k == n).map(|(_, v)| v.clone()))
+            super::expand::expand(e, |n| params.vars.iter().find(|(k, _)| k == n).map(|(_, v)| v.clone()))
         }
         _ => String::new(),
     };
-    if let Some(id) = making.volumes.images.get(&m.name) {
+    if let Some(id) = params.volumes.images.get(&m.name) {
         let image = Some(pb::ImageSpec { image: id.clone(), ..Default::default() });
         let container_path = m.mount_path.clone();
         let mount = pb::Mount { container_path, readonly: true, image, image_sub_path: sub, ..Default::default() };
         return Ok((mount, None));
     }
-    let volume = making.volumes.paths.get(&m.name).ok_or_else(|| {
-        Error::Pod(format!("cannot find volume {:?} to mount into container {:?}", m.name, making.container.name))
+    let volume = params.volumes.paths.get(&m.name).ok_or_else(|| {
+        Error::Pod(format!("cannot find volume {:?} to mount into container {:?}", m.name, params.container.name))
     })?;
     let sub_path = (!sub.is_empty()).then(|| {
-        let (_, _, uid) = identity(making.pod);
-        let place = making.paths.sub_paths(uid).join(&m.name).join(&making.container.name).join(index.to_string());
-        SubPath { volume: volume.clone(), path: sub, place }
+        let (_, _, uid) = identity(params.pod);
+        let mount_point =
+            params.paths.sub_paths(uid).join(&m.name).join(&params.container.name).join(index.to_string());
+        SubPath { volume: volume.clone(), path: sub, mount_point }
     });
-    let host = sub_path.as_ref().map_or(volume, |part| &part.place);
+    let host = sub_path.as_ref().map_or(volume, |p| &p.mount_point);
     let propagation = match m.mount_propagation.as_deref() {
         Some("HostToContainer") => pb::MountPropagation::PropagationHostToContainer,
         Some("Bidirectional") => pb::MountPropagation::PropagationBidirectional,
         _ => pb::MountPropagation::PropagationPrivate,
     };
-    let read_only = m.read_only.unwrap_or(false) || making.volumes.read_only.contains(&m.name);
-    let recursive_read_only = is_recursive_read_only(m, making.recursive_read_only)?;
+    let read_only = m.read_only.unwrap_or(false) || params.volumes.read_only.contains(&m.name);
+    let recursive_read_only = is_recursive_read_only(m, params.recursive_read_only)?;
     let mount = bind_mount(&m.mount_path, host, read_only);
     Ok((pb::Mount { propagation: propagation.into(), recursive_read_only, ..mount }, sub_path))
 }
@@ -338,27 +339,27 @@ fn volume_mount(making: &ContainerParams<'_>, index: usize, m: &VolumeMount) -> 
 /// Returns true if the mounts below a read-only volume are to be read-only, too.
 fn is_recursive_read_only(m: &VolumeMount, is_supported: bool) -> Result<bool> {
     let name = &m.name;
-    let refused = |why| Err(Error::Pod(format!("volume {name:?} requested recursive read-only mode, but {why}")));
+    let reject = |reason| Err(Error::Pod(format!("volume {name:?} requested recursive read-only mode, but {reason}")));
     match m.recursive_read_only.as_deref() {
         None | Some("Disabled") => Ok(false),
-        _ if m.read_only != Some(true) => refused("it is not read-only"),
+        _ if m.read_only != Some(true) => reject("it is not read-only"),
         Some("IfPossible") => Ok(is_supported),
-        _ if !is_supported => refused("it is not supported by the runtime"),
+        _ if !is_supported => reject("it is not supported by the runtime"),
         _ => Ok(true),
     }
 }
 
 /// Returns the volumes that the container uses as raw block devices.
-fn volume_devices(making: &ContainerParams<'_>) -> Result<Vec<pb::Device>> {
+fn volume_devices(params: &ContainerParams<'_>) -> Result<Vec<pb::Device>> {
     let device = |d: &VolumeDevice| {
-        let host = making.volumes.paths.get(&d.name).ok_or_else(|| {
-            Error::Pod(format!("cannot find volume {:?} to pass into container {:?}", d.name, making.container.name))
+        let host = params.volumes.paths.get(&d.name).ok_or_else(|| {
+            Error::Pod(format!("cannot find volume {:?} to pass into container {:?}", d.name, params.container.name))
         })?;
-        let permissions = if making.volumes.read_only.contains(&d.name) { "r" } else { "mrw" };
+        let permissions = if params.volumes.read_only.contains(&d.name) { "r" } else { "mrw" };
         let (container_path, host_path) = (d.device_path.clone(), host.display().to_string());
         Ok(pb::Device { container_path, host_path, permissions: permissions.into() })
     };
-    making.container.volume_devices.iter().flatten().map(device).collect()
+    params.container.volume_devices.iter().flatten().map(device).collect()
 }
 
 fn bind_mount(container: &str, host: &Path, readonly: bool) -> pb::Mount {
@@ -386,8 +387,8 @@ mod tests {
         let short = pod(json!({"containers": [], "subdomain": "web"}));
         assert_eq!(kernel_hostname(&config(), &short).unwrap(), "web-0");
         let long = pod(json!({"containers": [], "subdomain": "w".repeat(50), "setHostnameAsFQDN": true}));
-        let refused = kernel_hostname(&config(), &long).unwrap_err().to_string();
-        assert!(refused.ends_with("is too long (64 characters is the max, 77 characters requested)"), "{refused}");
+        let error = kernel_hostname(&config(), &long).unwrap_err().to_string();
+        assert!(error.ends_with("is too long (64 characters is the max, 77 characters requested)"), "{error}");
     }
 
     #[test]
@@ -398,7 +399,7 @@ mod tests {
         let paths = ["v", "w"].map(|n| (n.to_owned(), PathBuf::from("/host").join(n))).into();
         let volumes = MountedVolumes { paths, read_only: ["v".to_owned()].into(), ..MountedVolumes::default() };
         let container = &pod.spec.as_ref().unwrap().containers[0];
-        let making = ContainerParams {
+        let params = ContainerParams {
             pod: &pod,
             container,
             attempt: 0,
@@ -412,15 +413,15 @@ mod tests {
             seccomp: false,
             recursive_read_only: false,
         };
-        let mounts = container.volume_mounts.iter().flatten().map(|m| volume_mount(&making, 0, m).unwrap().0.readonly);
+        let mounts = container.volume_mounts.iter().flatten().map(|m| volume_mount(&params, 0, m).unwrap().0.readonly);
         assert_eq!(mounts.collect::<Vec<_>>(), [true, false, true]);
         // The volume is not touched, because its file server may not answer.
-        let part = VolumeMount { name: "w".into(), sub_path: Some("sub".into()), ..VolumeMount::default() };
-        let (mount, part) = volume_mount(&making, 3, &part).unwrap();
-        let place = PathBuf::from("/d/pods/u/sub-paths/w/a/3");
-        assert_eq!(mount.host_path, place.display().to_string());
-        assert_eq!(part, Some(SubPath { volume: "/host/w".into(), path: "sub".into(), place }));
-        let devices = volume_devices(&making).unwrap().into_iter();
+        let sub_path = VolumeMount { name: "w".into(), sub_path: Some("sub".into()), ..VolumeMount::default() };
+        let (mount, sub_path) = volume_mount(&params, 3, &sub_path).unwrap();
+        let mount_point = PathBuf::from("/d/pods/u/sub-paths/w/a/3");
+        assert_eq!(mount.host_path, mount_point.display().to_string());
+        assert_eq!(sub_path, Some(SubPath { volume: "/host/w".into(), path: "sub".into(), mount_point }));
+        let devices = volume_devices(&params).unwrap().into_iter();
         let devices = devices.map(|d| (d.container_path, d.host_path, d.permissions));
         let device =
             |name: &str, permissions: &str| (format!("/dev/{name}"), format!("/host/{name}"), permissions.to_owned());
@@ -428,17 +429,20 @@ mod tests {
     }
 
     #[test]
-    fn mounts_below_a_volume_are_read_only_if_the_runtime_can_do_it() {
+    fn recursive_read_only_mounts_need_runtime_support() {
         let mode = |read_only, mode: &str, is_supported| {
             let recursive_read_only = Some(mode.to_owned());
             let mount = VolumeMount { name: "v".into(), read_only, recursive_read_only, ..VolumeMount::default() };
             is_recursive_read_only(&mount, is_supported).map_err(|e| e.to_string())
         };
-        let refused = |why: &str| Err(format!("volume \"v\" requested recursive read-only mode, but {why}"));
+        let rejected = |reason: &str| Err(format!("volume \"v\" requested recursive read-only mode, but {reason}"));
         assert_eq!(mode(Some(true), "Enabled", true), Ok(true));
-        assert_eq!(mode(Some(true), "Enabled", false), refused("it is not supported by the runtime"));
-        assert_eq!(mode(None, "Enabled", true), refused("it is not read-only"));
-        assert_eq!([true, false].map(|can| mode(Some(true), "IfPossible", can)), [Ok(true), Ok(false)]);
+        assert_eq!(mode(Some(true), "Enabled", false), rejected("it is not supported by the runtime"));
+        assert_eq!(mode(None, "Enabled", true), rejected("it is not read-only"));
+        assert_eq!(
+            [true, false].map(|is_supported_by_runtime| mode(Some(true), "IfPossible", is_supported_by_runtime)),
+            [Ok(true), Ok(false)]
+        );
         assert_eq!(mode(Some(true), "Disabled", true), Ok(false));
     }
 

@@ -150,12 +150,12 @@ impl PodContext {
     /// `before`.
     pub(super) fn register_containers(&self, observed: &ObservedPod, before: &ObservedPod, notify: &Arc<Notify>) {
         let ids = observed.sandbox.iter().map(|s| &s.id).chain(observed.containers.iter().map(|c| &c.id));
-        let mut known = self.notifiers.lock();
+        let mut notifiers = self.notifiers.lock();
         for id in before.ids().filter(|id| !observed.contains(id)) {
-            known.remove(id);
+            notifiers.remove(id);
         }
         for id in ids {
-            known.insert(id.clone(), notify.clone());
+            notifiers.insert(id.clone(), notify.clone());
         }
     }
     pub(super) fn register_container(&self, id: &str, notify: &Arc<Notify>) {
@@ -176,59 +176,59 @@ impl PodContext {
     /// Returns the resources available to pods: those that the agent measures, its devices, and other extended ones
     /// from the node's object.
     pub(super) fn allocatable_resources(&self, node: Option<&Node>) -> ResourceList {
-        let added = node.and_then(|n| n.status.as_ref()?.allocatable.as_ref()).into_iter().flatten();
-        let added = added.filter_map(|(name, q)| Some((name.clone(), q.0.parse::<Quantity>().ok()?.value())));
-        let own = self.allocatable.resource_list(self.config.max_pods);
-        added.chain(own).chain(self.resources.devices.allocatable()).collect()
+        let from_node = node.and_then(|n| n.status.as_ref()?.allocatable.as_ref()).into_iter().flatten();
+        let from_node = from_node.filter_map(|(name, q)| Some((name.clone(), q.0.parse::<Quantity>().ok()?.value())));
+        let measured = self.allocatable.resource_list(self.config.max_pods);
+        from_node.chain(measured).chain(self.resources.devices.allocatable()).collect()
     }
     /// Returns the pods that a previous agent admitted, and that this one has not processed yet.
-    fn previously_admitted(&self, ledger: &AdmittedPods, but: &str) -> Vec<(String, PodRequests)> {
-        let strange = |i: &&Item| i.object.metadata.uid != but && !ledger.contains(&i.object.metadata.uid);
+    fn previously_admitted(&self, admitted: &AdmittedPods, except: &str) -> Vec<(String, PodRequests)> {
+        let is_untracked = |i: &&Item| i.object.metadata.uid != except && !admitted.contains(&i.object.metadata.uid);
         let store = self.node_pods.store();
         // A pod that cannot be decoded does not run either.
-        let pods = store.iter().filter(strange).filter_map(|i| i.object.deserialize::<Pod>().ok());
+        let pods = store.iter().filter(is_untracked).filter_map(|i| i.object.deserialize::<Pod>().ok());
         pods.filter(was_admitted)
             .map(|pod| (pod.metadata.uid.clone().unwrap_or_default(), PodRequests::from_pod(&pod)))
             .collect()
     }
     /// Admits a pod and returns the uids of the pods to preempt, or the reason for its rejection. A pod that already
-    /// `runs` is always admitted.
+    /// `is_running` is always admitted.
     pub(super) fn admit_pod(
         &self,
         pod: &Pod,
-        runs: bool,
+        is_running: bool,
         is_static: bool,
-        granted: &PodResourceState,
+        resource_state: &PodResourceState,
     ) -> Result<Vec<String>, Termination> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let mut demand = PodRequests::from_pod(&resize::with_allocated_resources(pod, granted));
-        demand.rank.critical |= is_static;
+        let mut requests = PodRequests::from_pod(&resize::with_allocated_resources(pod, resource_state));
+        requests.rank.critical |= is_static;
         let node = self.own_node();
         let allocatable = self.allocatable_resources(node.as_ref());
-        let mut ledger = self.admitted_pods.lock();
-        let inherited = self.previously_admitted(&ledger, uid);
-        let mut gone: Vec<String> = Vec::new();
-        if !runs {
+        let mut admitted = self.admitted_pods.lock();
+        let untracked = self.previously_admitted(&admitted, uid);
+        let mut preempted: Vec<String> = Vec::new();
+        if !is_running {
             let others: Vec<OtherPod<'_>> =
-                ledger.others(uid).chain(inherited.iter().map(|(uid, d)| (uid.as_str(), d))).collect();
+                admitted.others(uid).chain(untracked.iter().map(|(uid, d)| (uid.as_str(), d))).collect();
             let victims =
-                demand.rank.critical.then(|| preempt::pods_to_preempt(&demand, &others, &allocatable)).flatten();
-            gone.extend(victims.unwrap_or_default().into_iter().map(str::to_owned));
-            let stay = |(uid, _): &&OtherPod<'_>| !gone.iter().any(|g| g == uid);
-            let others: Vec<&PodRequests> = others.iter().filter(stay).map(|(_, d)| *d).collect();
-            let place = AdmissionNode {
+                requests.rank.critical.then(|| preempt::pods_to_preempt(&requests, &others, &allocatable)).flatten();
+            preempted.extend(victims.unwrap_or_default().into_iter().map(str::to_owned));
+            let remains = |(uid, _): &&OtherPod<'_>| !preempted.iter().any(|g| g == uid);
+            let others: Vec<&PodRequests> = others.iter().filter(remains).map(|(_, d)| *d).collect();
+            let target = AdmissionNode {
                 name: &self.config.name,
                 node: node.as_ref(),
                 allocatable: &allocatable,
                 others: &others,
             };
-            if let Some(refused) = admit::fit_rejection(pod, &demand, &place, is_static) {
-                return Err(refused);
+            if let Some(rejection) = admit::fit_rejection(pod, &requests, &target, is_static) {
+                return Err(rejection);
             }
         }
-        gone.iter().for_each(|g| ledger.mark_preempted(g));
-        ledger.insert(uid, demand);
-        Ok(gone)
+        preempted.iter().for_each(|g| admitted.mark_preempted(g));
+        admitted.insert(uid, requests);
+        Ok(preempted)
     }
     /// Releases the resources of a pod.
     pub(super) fn release_pod(&self, uid: &str) {
@@ -238,19 +238,19 @@ impl PodContext {
     /// Waits until a preempted pod has terminated.
     pub(super) async fn wait_for_release(&self, uid: &str) {
         loop {
-            let mut left = std::pin::pin!(self.pod_released.notified());
-            left.as_mut().enable();
+            let mut released = std::pin::pin!(self.pod_released.notified());
+            released.as_mut().enable();
             if !self.admitted_pods.lock().is_preempted(uid) {
                 return;
             }
-            left.await;
+            released.await;
         }
     }
     /// Returns the resources that the node's other pods leave for this one.
-    pub(super) fn available_resources(&self, ledger: &AdmittedPods, uid: &str) -> AvailableResources {
-        let inherited = self.previously_admitted(ledger, uid);
+    pub(super) fn available_resources(&self, admitted: &AdmittedPods, uid: &str) -> AvailableResources {
+        let untracked = self.previously_admitted(admitted, uid);
         let others: Vec<&PodRequests> =
-            ledger.others(uid).map(|(_, d)| d).chain(inherited.iter().map(|(_, d)| d)).collect();
+            admitted.others(uid).map(|(_, d)| d).chain(untracked.iter().map(|(_, d)| d)).collect();
         let taken = |resource: &str| admitted_pods::sum_requests(others.iter().copied(), resource);
         let allocatable = (self.allocatable.cpu_milli, self.allocatable.memory);
         let requested = (taken("cpu"), taken("memory"));

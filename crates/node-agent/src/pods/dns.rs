@@ -35,10 +35,10 @@ pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node: &str) ->
         }
         _ => parse_resolv_conf(node),
     };
-    if let Some(more) = spec.dns_config.clone() {
-        append_unique(&mut out.servers, more.nameservers.unwrap_or_default());
-        append_unique(&mut out.searches, more.searches.unwrap_or_default());
-        for option in more.options.unwrap_or_default() {
+    if let Some(overrides) = spec.dns_config.clone() {
+        append_unique(&mut out.servers, overrides.nameservers.unwrap_or_default());
+        append_unique(&mut out.searches, overrides.searches.unwrap_or_default());
+        for option in overrides.options.unwrap_or_default() {
             let name = option.name.unwrap_or_default();
             out.options.retain(|o| o.split(':').next() != Some(name.as_str()));
             out.options.push(option.value.map_or(name.clone(), |v| format!("{name}:{v}")));
@@ -47,8 +47,8 @@ pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node: &str) ->
     apply_limits(out)
 }
 
-fn append_unique(list: &mut Vec<String>, more: Vec<String>) {
-    for entry in more {
+fn append_unique(list: &mut Vec<String>, additions: Vec<String>) {
+    for entry in additions {
         if !list.contains(&entry) {
             list.push(entry);
         }
@@ -101,7 +101,7 @@ mod tests {
 
     const NODE: &str = "search old.example\nnameserver 192.0.2.53\nsearch corp.example .\noptions edns0 ndots:2\n# x\n";
 
-    fn of(mut spec: serde_json::Value) -> PodDnsConfig {
+    fn dns_for(mut spec: serde_json::Value) -> PodDnsConfig {
         spec["containers"] = json!([]);
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"name": "web-0", "namespace": "ns"}, "spec": spec})).unwrap();
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn policies_and_additional_settings_are_applied() {
-        let cluster = of(json!({})).config;
+        let cluster = dns_for(json!({})).config;
         assert_eq!(cluster.servers, ["10.43.0.10"]);
         assert_eq!(cluster.searches, ["ns.svc.cluster.local", "svc.cluster.local", "cluster.local"]);
         assert_eq!(cluster.options, ["ndots:5"]);
@@ -120,15 +120,16 @@ mod tests {
             searches: vec!["corp.example".into()],
             options: vec!["edns0".into(), "ndots:2".into()],
         };
-        assert_eq!(of(json!({"dnsPolicy": "Default"})).config, node);
-        assert_eq!(of(json!({"hostNetwork": true})).config, node);
-        assert_eq!(of(json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"})).config, cluster);
-        let own = of(json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": ["x.y"]}}));
+        assert_eq!(dns_for(json!({"dnsPolicy": "Default"})).config, node);
+        assert_eq!(dns_for(json!({"hostNetwork": true})).config, node);
+        assert_eq!(dns_for(json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"})).config, cluster);
+        let custom =
+            dns_for(json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": ["x.y"]}}));
         assert_eq!(
-            (own.config.servers.as_slice(), own.config.searches.as_slice()),
+            (custom.config.servers.as_slice(), custom.config.searches.as_slice()),
             (&["1.1.1.1".to_owned()][..], &["x.y".to_owned()][..])
         );
-        let option = of(json!({"dnsConfig": {"options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}));
+        let option = dns_for(json!({"dnsConfig": {"options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}));
         assert_eq!(option.config.options, ["ndots:2", "edns0"]);
     }
 
@@ -136,8 +137,8 @@ mod tests {
     fn entries_beyond_the_limits_are_omitted_and_reported() {
         let servers: Vec<String> = (1..5).map(|n| format!("192.0.2.{n}")).collect();
         let searches: Vec<String> = (0..40).map(|n| format!("d{n}.example")).collect();
-        let made = of(json!({"dnsConfig": {"nameservers": servers, "searches": searches}}));
-        assert_eq!((made.config.servers.len(), made.config.searches.len(), made.omitted.len()), (3, 32, 2));
-        assert!(made.omitted[0].ends_with("line is: 10.43.0.10 192.0.2.1 192.0.2.2"), "{}", made.omitted[0]);
+        let dns = dns_for(json!({"dnsConfig": {"nameservers": servers, "searches": searches}}));
+        assert_eq!((dns.config.servers.len(), dns.config.searches.len(), dns.omitted.len()), (3, 32, 2));
+        assert!(dns.omitted[0].ends_with("line is: 10.43.0.10 192.0.2.1 192.0.2.2"), "{}", dns.omitted[0]);
     }
 }

@@ -34,12 +34,13 @@ pub fn environment(sources: &EnvSources<'_>, container: &Container) -> Result<Ve
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         let values = if let Some(r) = &from.config_map_ref {
-            sources.read_texts("configmap", &r.name, r.optional, |l, ns, n| {
+            sources.read_entries("configmap", &r.name, r.optional, |l, ns, n| {
                 l.config_map(ns, n).map(|m| m.data.unwrap_or_default())
             })?
         } else if let Some(r) = &from.secret_ref {
-            sources
-                .read_texts("secret", &r.name, r.optional, |l, ns, n| l.secret(ns, n).map(|s| secret_texts(s.data)))?
+            sources.read_entries("secret", &r.name, r.optional, |l, ns, n| {
+                l.secret(ns, n).map(|s| secret_entries(s.data))
+            })?
         } else {
             BTreeMap::new()
         };
@@ -62,8 +63,9 @@ pub fn environment(sources: &EnvSources<'_>, container: &Container) -> Result<Ve
 
 /// Returns the command and arguments with `$(NAME)` expanded.
 pub fn command(container: &Container, vars: &[(String, String)]) -> (Vec<String>, Vec<String>) {
-    let each = |list: &Option<Vec<String>>| list.iter().flatten().map(|t| expand(t, |n| find_var(vars, n))).collect();
-    (each(&container.command), each(&container.args))
+    let expand_all =
+        |list: &Option<Vec<String>>| list.iter().flatten().map(|t| expand(t, |n| find_var(vars, n))).collect();
+    (expand_all(&container.command), expand_all(&container.args))
 }
 
 fn find_var(vars: &[(String, String)], name: &str) -> Option<String> {
@@ -77,7 +79,7 @@ fn set_var(vars: &mut Vec<(String, String)>, name: String, value: String) {
     }
 }
 
-fn secret_texts(data: Option<BTreeMap<String, k8s_openapi::ByteString>>) -> BTreeMap<String, String> {
+fn secret_entries(data: Option<BTreeMap<String, k8s_openapi::ByteString>>) -> BTreeMap<String, String> {
     data.unwrap_or_default().into_iter().map(|(k, v)| (k, String::from_utf8_lossy(&v.0).into_owned())).collect()
 }
 
@@ -87,17 +89,17 @@ impl EnvSources<'_> {
     }
 
     /// Returns all entries of a ConfigMap or Secret. Empty if it is missing and optional.
-    fn read_texts(
+    fn read_entries(
         &self,
-        what: &str,
+        kind: &str,
         name: &str,
         optional: Option<bool>,
         read: impl Fn(&dyn ObjectLookup, &str, &str) -> Option<BTreeMap<String, String>>,
     ) -> Result<BTreeMap<String, String>> {
         match read(self.lookup, self.namespace(), name) {
-            Some(texts) => Ok(texts),
+            Some(entries) => Ok(entries),
             None if optional == Some(true) => Ok(BTreeMap::new()),
-            None => Err(Error::Pod(format!("{what} {name:?} not found"))),
+            None => Err(Error::Pod(format!("{kind} {name:?} not found"))),
         }
     }
 
@@ -125,28 +127,29 @@ impl EnvSources<'_> {
             let spec = self.pod.spec.as_ref();
             let named = r.container_name.as_deref().filter(|n| !n.is_empty());
             let other = named.and_then(|n| super::spec::find(spec?, n));
-            let of = other.as_ref().map_or(container, |(c, _)| c);
-            return fields::resource_value(of, self.context, r).map(Some);
+            let target = other.as_ref().map_or(container, |(c, _)| c);
+            return fields::resource_value(target, self.context, r).map(Some);
         }
         if let Some(r) = &source.file_key_ref {
             return self.file_value(r);
         }
-        let (what, name, key, optional, texts) = if let Some(r) = &source.config_map_key_ref {
-            let texts = self.read_texts("configmap", &r.name, r.optional, |l, ns, n| {
+        let (kind, name, key, optional, entries) = if let Some(r) = &source.config_map_key_ref {
+            let entries = self.read_entries("configmap", &r.name, r.optional, |l, ns, n| {
                 l.config_map(ns, n).map(|m| m.data.unwrap_or_default())
             })?;
-            ("ConfigMap", &r.name, &r.key, r.optional, texts)
+            ("ConfigMap", &r.name, &r.key, r.optional, entries)
         } else if let Some(r) = &source.secret_key_ref {
-            let texts = self
-                .read_texts("secret", &r.name, r.optional, |l, ns, n| l.secret(ns, n).map(|s| secret_texts(s.data)))?;
-            ("Secret", &r.name, &r.key, r.optional, texts)
+            let entries = self.read_entries("secret", &r.name, r.optional, |l, ns, n| {
+                l.secret(ns, n).map(|s| secret_entries(s.data))
+            })?;
+            ("Secret", &r.name, &r.key, r.optional, entries)
         } else {
             return Ok(None);
         };
-        match texts.get(key) {
+        match entries.get(key) {
             Some(v) => Ok(Some(v.clone())),
             None if optional == Some(true) => Ok(None),
-            None => Err(Error::Pod(format!("couldn't find key {key} in {what} {}/{name}", self.namespace()))),
+            None => Err(Error::Pod(format!("couldn't find key {key} in {kind} {}/{name}", self.namespace()))),
         }
     }
 }
@@ -159,8 +162,8 @@ fn service_variables(sources: &EnvSources<'_>) -> Vec<(String, String)> {
     for service in sources.services {
         let name = service.metadata.name.as_deref().unwrap_or_default();
         let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
-        let api = namespace == "default" && name == "kubernetes";
-        if api || (links && namespace == sources.namespace()) {
+        let is_api = namespace == "default" && name == "kubernetes";
+        if is_api || (links && namespace == sources.namespace()) {
             add_service_variables(service, name, &mut vars);
         }
     }
@@ -210,7 +213,7 @@ mod tests {
         }
     }
 
-    fn made(container: serde_json::Value) -> Result<Vec<(String, String)>> {
+    fn environment_for(container: serde_json::Value) -> Result<Vec<(String, String)>> {
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": []}}))
                 .unwrap();
@@ -220,16 +223,16 @@ mod tests {
             {"metadata": {"name": "headless", "namespace": "n"}, "spec": {"clusterIP": "None", "ports": [{"port": 1}]}},
         ]))
         .unwrap();
-        let around = FieldContext { pod_ips: vec!["10.42.0.5".into()], ..Default::default() };
+        let context = FieldContext { pod_ips: vec!["10.42.0.5".into()], ..Default::default() };
         let volumes = BTreeMap::from([("v".to_owned(), PathBuf::from("/nonexistent"))]);
         let sources =
-            EnvSources { pod: &pod, context: &around, lookup: &Objects, services: &services, volumes: &volumes };
+            EnvSources { pod: &pod, context: &context, lookup: &Objects, services: &services, volumes: &volumes };
         environment(&sources, &serde_json::from_value(container).unwrap())
     }
 
     #[test]
     fn values_come_from_all_sources() {
-        let vars = made(json!({"name": "c",
+        let vars = environment_for(json!({"name": "c",
         "envFrom": [{"prefix": "X_", "configMapRef": {"name": "cm"}}, {"secretRef": {"name": "s"}}],
         "env": [
             {"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
@@ -238,26 +241,27 @@ mod tests {
             {"name": "MAYBE", "valueFrom": {"configMapKeyRef": {"name": "gone", "key": "k", "optional": true}}},
         ]}))
         .unwrap();
-        let of = |n: &str| find_var(&vars, n);
-        assert_eq!(of("URL").as_deref(), Some("http://10.42.0.5/v/$(NOPE)"));
-        assert_eq!((of("p").as_deref(), of("MAYBE")), (Some("over"), None));
-        assert_eq!(of("MY_DB_SERVICE_PORT_PG").as_deref(), Some("5432"));
-        assert_eq!(of("MY_DB_PORT_5432_TCP").as_deref(), Some("tcp://10.43.0.7:5432"));
-        assert!(of("OTHER_SERVICE_HOST").is_none() && of("HEADLESS_SERVICE_HOST").is_none());
+        let var = |n: &str| find_var(&vars, n);
+        assert_eq!(var("URL").as_deref(), Some("http://10.42.0.5/v/$(NOPE)"));
+        assert_eq!((var("p").as_deref(), var("MAYBE")), (Some("over"), None));
+        assert_eq!(var("MY_DB_SERVICE_PORT_PG").as_deref(), Some("5432"));
+        assert_eq!(var("MY_DB_PORT_5432_TCP").as_deref(), Some("tcp://10.43.0.7:5432"));
+        assert!(var("OTHER_SERVICE_HOST").is_none() && var("HEADLESS_SERVICE_HOST").is_none());
     }
 
     #[test]
     fn missing_values_are_errors() {
-        let e = made(
+        let e = environment_for(
             json!({"name": "c", "env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": "q"}}}]}),
         );
         assert_eq!(e.unwrap_err().to_string(), "couldn't find key q in Secret n/s");
-        let e = made(json!({"name": "c", "envFrom": [{"configMapRef": {"name": "gone"}}]}));
+        let e = environment_for(json!({"name": "c", "envFrom": [{"configMapRef": {"name": "gone"}}]}));
         assert_eq!(e.unwrap_err().to_string(), "configmap \"gone\" not found");
         let file = |optional: bool| json!({"volumeName": "v", "path": "env", "key": "k", "optional": optional});
-        let of =
-            |optional| made(json!({"name": "c", "env": [{"name": "A", "valueFrom": {"fileKeyRef": file(optional)}}]}));
+        let from_file = |optional| {
+            environment_for(json!({"name": "c", "env": [{"name": "A", "valueFrom": {"fileKeyRef": file(optional)}}]}))
+        };
         let missing = "environment variable key \"k\" not found in file \"env\"";
-        assert_eq!((of(false).unwrap_err().to_string().as_str(), of(true).is_ok()), (missing, true));
+        assert_eq!((from_file(false).unwrap_err().to_string().as_str(), from_file(true).is_ok()), (missing, true));
     }
 }

@@ -18,12 +18,12 @@ const BLANK: [char; 2] = [' ', '\t'];
 /// # Errors
 /// When the file cannot be read, or has another format.
 pub fn read_value(volume: &Path, path: &str, key: &str) -> Result<Option<String>> {
-    let failed = |why: String| Error::Pod(format!("couldn't parse env file {path:?}: {why}"));
+    let parse_error = |reason: String| Error::Pod(format!("couldn't parse env file {path:?}: {reason}"));
     let text = match sub_path::read_file(volume, path, MAX_FILE_SIZE) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(|e| failed(e.to_string()))?,
+        text => text.map_err(|e| parse_error(e.to_string()))?,
     };
-    let found = find_value(&text, key).map_err(failed)?;
+    let found = find_value(&text, key).map_err(parse_error)?;
     Ok(found.filter(|v| !v.is_empty()).map(str::to_owned))
 }
 
@@ -36,22 +36,23 @@ fn find_value<'a>(text: &'a str, key: &str) -> std::result::Result<Option<&'a st
             rest = &rest[line.len()..];
             continue;
         }
-        let number = text[..text.len() - rest.len()].matches('\n').count() + 1;
-        let wrong = |why: &str| format!("invalid environment variable format at line {number}: {why}");
-        let (name, _) = line.split_once('=').ok_or_else(|| wrong("missing '='"))?;
+        let line_number = text[..text.len() - rest.len()].matches('\n').count() + 1;
+        let syntax_error =
+            |reason: &str| format!("invalid environment variable format at line {line_number}: {reason}");
+        let (name, _) = line.split_once('=').ok_or_else(|| syntax_error("missing '='"))?;
         if name.is_empty() || name.ends_with(BLANK) {
-            return Err(wrong("there must be a name right before '='"));
+            return Err(syntax_error("there must be a name right before '='"));
         }
-        let given = &rest[name.len() + 1..];
-        let (value, after) = match given.strip_prefix('\'') {
-            Some(quoted) => quoted.split_once('\'').ok_or_else(|| wrong("unclosed single quote"))?,
+        let raw_value = &rest[name.len() + 1..];
+        let (value, after) = match raw_value.strip_prefix('\'') {
+            Some(quoted) => quoted.split_once('\'').ok_or_else(|| syntax_error("unclosed single quote"))?,
             // To a shell, the variable is then empty, and the rest of the line is a command.
-            None if given.starts_with(BLANK) => ("", &rest[line.len()..]),
-            None => return Err(wrong("value must be enclosed in single quotes")),
+            None if raw_value.starts_with(BLANK) => ("", &rest[line.len()..]),
+            None => return Err(syntax_error("value must be enclosed in single quotes")),
         };
         let (tail, next) = after.split_once('\n').unwrap_or((after, ""));
         if !matches!(tail.trim_start().chars().next(), None | Some('#')) {
-            return Err(wrong("unexpected content after closing quote"));
+            return Err(syntax_error("unexpected content after closing quote"));
         }
         if name == key {
             return Ok(Some(value));
@@ -85,9 +86,9 @@ mod tests {
         std::fs::write(volume.join("env"), "A='1'\nB=''\n").unwrap();
         std::fs::write(dir.path().join("out"), "A='1'\n").unwrap();
         std::os::unix::fs::symlink("../out", volume.join("link")).unwrap();
-        let of = |path: &str, key: &str| read_value(&volume, path, key);
-        assert_eq!(of("env", "A").unwrap().as_deref(), Some("1"));
-        assert!([("env", "B"), ("env", "X"), ("none", "A")].iter().all(|(p, k)| of(p, k).unwrap().is_none()));
-        assert!(["link", "../out", "."].iter().all(|p| of(p, "A").is_err()));
+        let read = |path: &str, key: &str| read_value(&volume, path, key);
+        assert_eq!(read("env", "A").unwrap().as_deref(), Some("1"));
+        assert!([("env", "B"), ("env", "X"), ("none", "A")].iter().all(|(p, k)| read(p, k).unwrap().is_none()));
+        assert!(["link", "../out", "."].iter().all(|p| read(p, "A").is_err()));
     }
 }

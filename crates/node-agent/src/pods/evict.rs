@@ -23,19 +23,20 @@ pub struct DiskUsage {
 /// Returns true if the pod has limits of ephemeral storage. Others need not be measured.
 pub fn has_disk_limits(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
-    let limited = spec::declared(spec).any(|(c, _)| resources::limit(c, EPHEMERAL_STORAGE).is_some());
-    let sized = |v: &k8s_openapi::api::core::v1::Volume| v.empty_dir.as_ref().is_some_and(|e| e.size_limit.is_some());
-    limited || spec.volumes.iter().flatten().any(sized)
+    let has_container_limit = spec::declared(spec).any(|(c, _)| resources::limit(c, EPHEMERAL_STORAGE).is_some());
+    let has_size_limit =
+        |v: &k8s_openapi::api::core::v1::Volume| v.empty_dir.as_ref().is_some_and(|e| e.size_limit.is_some());
+    has_container_limit || spec.volumes.iter().flatten().any(has_size_limit)
 }
 
 /// Returns the eviction for an exceeded limit. None if the pod is within its limits.
-pub fn limit_violation(pod: &Pod, used: &DiskUsage) -> Option<Termination> {
+pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
     let evicted =
         |message: String| Some(Termination { reason: "Evicted".into(), message, grace: Some(1), disruption: true });
     for volume in spec.volumes.iter().flatten() {
         let limit = volume.empty_dir.as_ref().and_then(|e| e.size_limit.as_ref()?.0.parse::<Quantity>().ok());
-        let size = used.volumes.get(&volume.name).copied().unwrap_or(0);
+        let size = usage.volumes.get(&volume.name).copied().unwrap_or(0);
         if let Some(limit) = limit.filter(|l| !l.is_zero() && size > l.value()) {
             return evicted(format!("Usage of EmptyDir volume \"{}\" exceeds the limit \"{limit}\". ", volume.name));
         }
@@ -43,12 +44,12 @@ pub fn limit_violation(pod: &Pod, used: &DiskUsage) -> Option<Termination> {
     let limits = quota::pod::pod_resources(&serde_json::to_value(spec).unwrap_or_default(), "limits");
     // The sum of the containers' limits applies to the whole pod, including its volumes.
     if let Some(total) = limits.get(EPHEMERAL_STORAGE)
-        && used.containers.values().chain(used.volumes.values()).sum::<i64>() + used.files > total.value()
+        && usage.containers.values().chain(usage.volumes.values()).sum::<i64>() + usage.files > total.value()
     {
         return evicted(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
     }
     for c in &spec.containers {
-        let size = used.containers.get(&c.name).copied().unwrap_or(0);
+        let size = usage.containers.get(&c.name).copied().unwrap_or(0);
         let limit = resources::limit(c, EPHEMERAL_STORAGE);
         if let Some(limit) = limit.filter(|l| !l.is_zero() && size > l.value()) {
             return evicted(format!("Container {} exceeded its local ephemeral storage limit \"{limit}\". ", c.name));
@@ -75,25 +76,28 @@ mod tests {
 
     #[test]
     fn limits_of_volumes_pods_and_containers_are_checked() {
-        let used = DiskUsage {
+        let usage = DiskUsage {
             containers: [("a".to_owned(), 600), ("b".to_owned(), 10)].into(),
             volumes: [("v".to_owned(), 500)].into(),
             files: 0,
         };
-        let said = |pod: &Pod| limit_violation(pod, &used).map(|e| e.message).unwrap_or_default();
-        assert_eq!(said(&pod([None, None], None)), "");
-        assert_eq!(said(&pod([None, None], Some("500"))), "");
-        assert_eq!(said(&pod([None, None], Some("499"))), "Usage of EmptyDir volume \"v\" exceeds the limit \"499\". ");
+        let message = |pod: &Pod| limit_violation(pod, &usage).map(|e| e.message).unwrap_or_default();
+        assert_eq!(message(&pod([None, None], None)), "");
+        assert_eq!(message(&pod([None, None], Some("500"))), "");
         assert_eq!(
-            said(&pod([Some("500"), Some("500")], None)),
+            message(&pod([None, None], Some("499"))),
+            "Usage of EmptyDir volume \"v\" exceeds the limit \"499\". "
+        );
+        assert_eq!(
+            message(&pod([Some("500"), Some("500")], None)),
             "Pod ephemeral local storage usage exceeds the total limit of containers 1k. "
         );
         assert_eq!(
-            said(&pod([Some("1109"), None], None)),
+            message(&pod([Some("1109"), None], None)),
             "Pod ephemeral local storage usage exceeds the total limit of containers 1109. "
         );
         assert_eq!(
-            said(&pod([Some("500"), Some("900")], None)),
+            message(&pod([Some("500"), Some("900")], None)),
             "Container a exceeded its local ephemeral storage limit \"500\". "
         );
         let files = DiskUsage { files: 2000, ..DiskUsage::default() };
@@ -109,8 +113,9 @@ mod tests {
             "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": limited("800")}],
             "containers": [{"name": "a", "resources": limited("200")}]}}))
         .unwrap();
-        let of_sidecar = |size: i64| DiskUsage { containers: [("s".to_owned(), size)].into(), ..DiskUsage::default() };
-        assert_eq!(limit_violation(&pod, &of_sidecar(1000)), None);
-        assert!(limit_violation(&pod, &of_sidecar(1001)).is_some());
+        let sidecar_usage =
+            |size: i64| DiskUsage { containers: [("s".to_owned(), size)].into(), ..DiskUsage::default() };
+        assert_eq!(limit_violation(&pod, &sidecar_usage(1000)), None);
+        assert!(limit_violation(&pod, &sidecar_usage(1001)).is_some());
     }
 }

@@ -17,13 +17,13 @@ impl PodWorker {
     /// Runs the planned actions. Returns false if the pod can only wait.
     pub(super) async fn run_plan(&mut self, pod: &Pod, observed: &ObservedPod, plan: &PodActions) -> Result<bool> {
         let mut acted = false;
-        let planned: Vec<&str> = plan
+        let starting: Vec<&str> = plan
             .actions
             .iter()
             .filter_map(|a| if let Action::Start { name, .. } = a { Some(name.as_str()) } else { None })
             .collect();
         self.waiting_containers
-            .retain(|name, _| planned.contains(&name.as_str()) || plan.backing_off.contains_key(name));
+            .retain(|name, _| starting.contains(&name.as_str()) || plan.backing_off.contains_key(name));
         for (name, seconds) in &plan.backing_off {
             self.report_backoff(pod, name, *seconds, plan.requeue_at);
         }
@@ -60,23 +60,23 @@ impl PodWorker {
         match action {
             Action::CreateSandbox(attempt) => return sandbox::create_sandbox(self, pod, *attempt).await,
             Action::StopSandbox(id) => {
-                let stopped = runtime.stop_sandbox(id).await;
-                if let Err(e) = &stopped
+                let result = runtime.stop_sandbox(id).await;
+                if let Err(e) = &result
                     && !e.is_unavailable()
                 {
                     self.context.events.warn(&self.involved_object, "FailedKillPod", format!("error killing pod: {e}"));
                 }
-                stopped?;
+                result?;
             }
             Action::RemoveSandbox(id) => self.record_removal_failure(id, runtime.remove_sandbox(id).await)?,
             Action::Remove(id) => self.record_removal_failure(id, runtime.remove_container(id).await)?,
             Action::Resize { id, name } => {
-                let resized = self.resize_container(pod, id, name).await;
-                return Ok(self.record_resize(resized));
+                let result = self.resize_container(pod, id, name).await;
+                return Ok(self.record_resize(result));
             }
             Action::ResizePod => {
-                let resized = self.resize_pod(pod);
-                return Ok(self.record_resize(resized));
+                let result = self.resize_pod(pod);
+                return Ok(self.record_resize(result));
             }
             Action::Start { name, attempt, step } => {
                 return start::start_container(self, pod, observed, name, *attempt, *step).await;
@@ -93,34 +93,34 @@ impl PodWorker {
     }
 
     /// Records the error of a resize, which is retried later. Returns true if there is none.
-    fn record_resize(&mut self, resized: Result<()>) -> bool {
-        let Err(e) = resized else { return true };
+    fn record_resize(&mut self, result: Result<()>) -> bool {
+        let Err(e) = result else { return true };
         self.resize_error = Some(e.to_string());
         self.refresh_at = Some(self.context.clock.now() + RETRY_DELAY * 5);
         false
     }
 
     /// Records a failed removal. It does not hold up the pod.
-    fn record_removal_failure(&self, id: &str, removed: Result<()>) -> Result<()> {
-        match removed {
+    fn record_removal_failure(&self, id: &str, result: Result<()>) -> Result<()> {
+        match result {
             Err(e) if !e.is_unavailable() => {
                 tracing::warn!(pod = %self.involved_object, id, error = %e, "cannot remove a sandbox or container");
                 self.flags.lock().failed_removals.insert(id.to_owned(), self.context.clock.now() + REMOVAL_RETRY_DELAY);
                 Ok(())
             }
-            removed => removed,
+            result => result,
         }
     }
 
     /// Shortens the running stops if the pod is deleted again with a shorter grace period, or if the node now stops it.
     fn shorten_grace_period(&mut self, pod: &Pod, observed: &ObservedPod) {
-        let by_node = self.state.termination().and_then(|termination| termination.grace);
-        let Some(grace) = plan::requested_grace_period(pod, by_node) else { return };
+        let node_grace = self.state.termination().and_then(|termination| termination.grace);
+        let Some(grace) = plan::requested_grace_period(pod, node_grace) else { return };
         for c in observed.running() {
-            if let Some(given) = self.stop_grace_periods.get_mut(&c.id)
-                && grace < *given
+            if let Some(current) = self.stop_grace_periods.get_mut(&c.id)
+                && grace < *current
             {
-                *given = grace;
+                *current = grace;
                 stop::shorten_stop(&self.context, &c.id, grace);
             }
         }

@@ -24,7 +24,7 @@ pub struct FieldContext {
 ///
 /// # Errors
 /// When the field is not available to containers.
-pub fn field_value(pod: &Pod, around: &FieldContext, path: &str) -> Result<String> {
+pub fn field_value(pod: &Pod, context: &FieldContext, path: &str) -> Result<String> {
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
     if let Some((map, key)) = subscript(path) {
@@ -43,10 +43,10 @@ pub fn field_value(pod: &Pod, around: &FieldContext, path: &str) -> Result<Strin
         "metadata.annotations" => format_map(meta.annotations.as_ref()),
         "spec.nodeName" => spec.and_then(|s| s.node_name.clone()).unwrap_or_default(),
         "spec.serviceAccountName" => spec.and_then(|s| s.service_account_name.clone()).unwrap_or_default(),
-        "status.hostIP" => around.host_ips.first().cloned().unwrap_or_default(),
-        "status.hostIPs" => around.host_ips.join(","),
-        "status.podIP" => around.pod_ips.first().cloned().unwrap_or_default(),
-        "status.podIPs" => around.pod_ips.join(","),
+        "status.hostIP" => context.host_ips.first().cloned().unwrap_or_default(),
+        "status.hostIPs" => context.host_ips.join(","),
+        "status.podIP" => context.pod_ips.first().cloned().unwrap_or_default(),
+        "status.podIPs" => context.pod_ips.join(","),
         _ => return Err(unsupported(path)),
     })
 }
@@ -74,7 +74,7 @@ fn format_map(map: Option<&BTreeMap<String, String>>) -> String {
 /// When the resource or the divisor is invalid.
 pub fn resource_value(
     container: &Container,
-    around: &FieldContext,
+    context: &FieldContext,
     selector: &ResourceFieldSelector,
 ) -> Result<String> {
     let (kind, name) = selector
@@ -87,12 +87,12 @@ pub fn resource_value(
         _ => return Err(Error::Pod(format!("unsupported container resource: {}", selector.resource))),
     };
     let amount = amount.unwrap_or_else(|| match (kind, name) {
-        ("limits", "cpu") => Quantity::from_milli(around.cpu_milli),
-        ("limits", "memory") => Quantity::from_bytes(around.memory),
+        ("limits", "cpu") => Quantity::from_milli(context.cpu_milli),
+        ("limits", "memory") => Quantity::from_bytes(context.memory),
         _ => Quantity::ZERO,
     });
-    let written = selector.divisor.as_ref().map(|d| d.0.as_str()).filter(|d| !d.is_empty() && *d != "0");
-    let divisor = match written {
+    let divisor_text = selector.divisor.as_ref().map(|d| d.0.as_str()).filter(|d| !d.is_empty() && *d != "0");
+    let divisor = match divisor_text {
         Some(d) => Quantity::from_str(d).map_err(|e| Error::Pod(e.to_string()))?,
         None => Quantity::from_int(1),
     };
@@ -114,14 +114,14 @@ mod tests {
             "metadata": {"name": "p", "labels": {"b": "2", "a": "1"}}, "spec": {"containers": [], "nodeName": "n"},
         }))
         .unwrap();
-        let around = FieldContext { pod_ips: vec!["1.2.3.4".into()], ..Default::default() };
-        let f = |path: &str| field_value(&pod, &around, path).unwrap();
+        let context = FieldContext { pod_ips: vec!["1.2.3.4".into()], ..Default::default() };
+        let f = |path: &str| field_value(&pod, &context, path).unwrap();
         assert_eq!(f("metadata.labels"), "a=\"1\"\nb=\"2\"");
         assert_eq!(
             (f("metadata.labels['b']"), f("status.podIP"), f("spec.nodeName")),
             ("2".into(), "1.2.3.4".into(), "n".into())
         );
-        assert!(field_value(&pod, &around, "spec.containers").is_err());
+        assert!(field_value(&pod, &context, "spec.containers").is_err());
     }
 
     #[test]
@@ -130,10 +130,10 @@ mod tests {
             "name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "100Mi"}},
         }))
         .unwrap();
-        let around = FieldContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
+        let context = FieldContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
         let r = |resource: &str, divisor: &str| {
             let s = serde_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
-            resource_of(&c, &around, &s)
+            resource_of(&c, &context, &s)
         };
         assert_eq!(r("limits.cpu", "0"), "2");
         assert_eq!(r("limits.cpu", "1m"), "1500");
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(r("requests.memory", "1"), (100 << 20).to_string());
     }
 
-    fn resource_of(c: &Container, around: &FieldContext, s: &ResourceFieldSelector) -> String {
-        resource_value(c, around, s).unwrap()
+    fn resource_of(c: &Container, context: &FieldContext, s: &ResourceFieldSelector) -> String {
+        resource_value(c, context, s).unwrap()
     }
 }

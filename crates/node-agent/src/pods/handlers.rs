@@ -25,8 +25,8 @@ pub enum HandlerError {
 }
 
 impl From<String> for HandlerError {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
     }
 }
 
@@ -54,11 +54,11 @@ impl HandlerTarget {
                 .map(|p| p.container_port)
                 .or_else(|| name.parse().ok()),
         };
-        let unknown = || match port {
+        let invalid_port = || match port {
             IntOrString::Int(n) => format!("invalid port number: {n}"),
             IntOrString::String(name) => format!("strconv.Atoi: parsing {name:?}: invalid syntax"),
         };
-        number.and_then(|n| u16::try_from(n).ok()).ok_or_else(|| HandlerError::Errored(unknown()))
+        number.and_then(|n| u16::try_from(n).ok()).ok_or_else(|| HandlerError::Errored(invalid_port()))
     }
 }
 
@@ -70,21 +70,21 @@ pub async fn exec(
     runtime: &dyn Runtime,
     target: &HandlerTarget,
     action: &ExecAction,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), HandlerError> {
     let command = action.command.clone().unwrap_or_default();
-    let answer = runtime.exec_sync(&target.id, &command, limit).await.map_err(|e| match e {
+    let response = runtime.exec_sync(&target.id, &command, timeout).await.map_err(|e| match e {
         Error::Runtime { code: tonic::Code::DeadlineExceeded, .. } => {
             let command = command.join(" ");
-            HandlerError::Failed(format!("command timed out: {command:?} timed out after {limit:?}"))
+            HandlerError::Failed(format!("command timed out: {command:?} timed out after {timeout:?}"))
         }
         e if e.is_unavailable() => HandlerError::RuntimeUnavailable(e.to_string()),
         e => HandlerError::Errored(e.to_string()),
     })?;
-    if answer.exit_code == 0 {
+    if response.exit_code == 0 {
         return Ok(());
     }
-    let output = [&answer.stdout[..], &answer.stderr[..]].concat();
+    let output = [&response.stdout[..], &response.stderr[..]].concat();
     Err(HandlerError::Failed(String::from_utf8_lossy(&output).chars().take(MAX_OUTPUT).collect()))
 }
 
@@ -110,20 +110,20 @@ const SERVING: i32 = 1;
 ///
 /// # Errors
 /// Returns the failure.
-pub async fn grpc(target: &HandlerTarget, action: &GRPCAction, limit: Duration) -> Result<(), HandlerError> {
+pub async fn grpc(target: &HandlerTarget, action: &GRPCAction, timeout: Duration) -> Result<(), HandlerError> {
     let port = u16::try_from(action.port).map_err(|_| format!("invalid port number: {}", action.port))?;
     let address = std::net::SocketAddr::new(target.ip.parse().map_err(|_| "the pod has no address".to_owned())?, port);
     let call = async {
         let endpoint =
             tonic::transport::Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
-        let unconnected = format!("timeout: failed to connect service \"{address}\" within {limit:?}");
-        let channel = endpoint.connect().await.map_err(|e| format!("{unconnected}: {e}"))?;
+        let connect_error = format!("timeout: failed to connect service \"{address}\" within {timeout:?}");
+        let channel = endpoint.connect().await.map_err(|e| format!("{connect_error}: {e}"))?;
         let mut client = tonic::client::Grpc::new(channel);
         client.ready().await.map_err(|e| e.to_string())?;
         let request = tonic::Request::new(HealthCheckRequest { service: action.service.clone().unwrap_or_default() });
         let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");
         let codec = tonic_prost::ProstCodec::<HealthCheckRequest, HealthCheckResponse>::default();
-        let answer = client.unary(request, path, codec).await.map_err(|e| match e.code() {
+        let response = client.unary(request, path, codec).await.map_err(|e| match e.code() {
             tonic::Code::Unimplemented => {
                 format!(
                     "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}",
@@ -132,30 +132,30 @@ pub async fn grpc(target: &HandlerTarget, action: &GRPCAction, limit: Duration) 
             }
             _ => format!("service unhealthy (responded with {:?}): {}", e.code(), e.message()),
         })?;
-        let status = answer.into_inner().status;
-        let word = usize::try_from(status).ok().and_then(|s| STATUS_NAMES.get(s)).unwrap_or(&"UNKNOWN");
-        if status == SERVING { Ok(()) } else { Err(format!("service unhealthy (responded with \"{word}\")")) }
+        let status = response.into_inner().status;
+        let status_name = usize::try_from(status).ok().and_then(|s| STATUS_NAMES.get(s)).unwrap_or(&"UNKNOWN");
+        if status == SERVING { Ok(()) } else { Err(format!("service unhealthy (responded with \"{status_name}\")")) }
     };
-    let answer = tokio::time::timeout(limit, call).await;
-    Ok(answer.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))?)
+    let response = tokio::time::timeout(timeout, call).await;
+    Ok(response.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))?)
 }
 
 /// Opens a TCP connection to the container.
 ///
 /// # Errors
 /// Returns the failure.
-pub async fn tcp(target: &HandlerTarget, action: &TCPSocketAction, limit: Duration) -> Result<(), HandlerError> {
+pub async fn tcp(target: &HandlerTarget, action: &TCPSocketAction, timeout: Duration) -> Result<(), HandlerError> {
     let port = target.port(&action.port)?;
     let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(&target.ip);
-    let late = format!("dial tcp {host}:{port}: i/o timeout");
-    Ok(tokio::time::timeout(limit, dial(host, port)).await.unwrap_or(Err(late)).map(drop)?)
+    let timeout_message = format!("dial tcp {host}:{port}: i/o timeout");
+    Ok(tokio::time::timeout(timeout, dial(host, port)).await.unwrap_or(Err(timeout_message)).map(drop)?)
 }
 
 /// Opens a TCP connection. Errors contain the address and have the format of Go's errors, as in Kubernetes.
 pub(super) async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
     TcpStream::connect((host, port)).await.map_err(|e| {
         let text = e.to_string();
-        let why = text.split(" (os error").next().unwrap_or_default().to_lowercase();
-        format!("dial tcp {host}:{port}: connect: {why}")
+        let reason = text.split(" (os error").next().unwrap_or_default().to_lowercase();
+        format!("dial tcp {host}:{port}: connect: {reason}")
     })
 }

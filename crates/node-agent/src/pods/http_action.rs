@@ -46,92 +46,92 @@ enum HttpOutcome {
 ///
 /// # Errors
 /// Returns the failure.
-pub async fn get(target: &HandlerTarget, action: &HTTPGetAction, limit: Duration) -> Result<(), HandlerError> {
-    let address = ProbeUrl {
+pub async fn get(target: &HandlerTarget, action: &HTTPGetAction, timeout: Duration) -> Result<(), HandlerError> {
+    let url = ProbeUrl {
         tls: action.scheme.as_deref() == Some("HTTPS"),
         host: action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(&target.ip).to_owned(),
         port: target.port(&action.port)?,
         path: absolute_path(action.path.as_deref().unwrap_or_default()),
     };
-    let late = request_error(&address, TIMEOUT_MESSAGE);
-    Ok(tokio::time::timeout(limit, follow_redirects(address, action)).await.unwrap_or(Err(late))?)
+    let timeout_error = request_error(&url, TIMEOUT_MESSAGE);
+    Ok(tokio::time::timeout(timeout, follow_redirects(url, action)).await.unwrap_or(Err(timeout_error))?)
 }
 
 /// Returns the error for a request without a response.
-fn request_error(address: &ProbeUrl, why: &str) -> String {
-    format!("Get \"{address}\": {why}")
+fn request_error(url: &ProbeUrl, reason: &str) -> String {
+    format!("Get \"{url}\": {reason}")
 }
 
-async fn follow_redirects(mut address: ProbeUrl, action: &HTTPGetAction) -> Result<(), String> {
+async fn follow_redirects(mut url: ProbeUrl, action: &HTTPGetAction) -> Result<(), String> {
     for _ in 0..=MAX_REDIRECTS {
-        match send_request(&address, action).await.map_err(|why| request_error(&address, &why))? {
+        match send_request(&url, action).await.map_err(|reason| request_error(&url, &reason))? {
             HttpOutcome::Success => return Ok(()),
             HttpOutcome::Failure(status) => return Err(format!("HTTP probe failed with statuscode: {status}")),
-            HttpOutcome::Redirect(next) if next.host != address.host => return Ok(()),
-            HttpOutcome::Redirect(next) => address = next,
+            HttpOutcome::Redirect(next) if next.host != url.host => return Ok(()),
+            HttpOutcome::Redirect(next) => url = next,
         }
     }
-    Err(request_error(&address, &format!("stopped after {MAX_REDIRECTS} redirects")))
+    Err(request_error(&url, &format!("stopped after {MAX_REDIRECTS} redirects")))
 }
 
 fn absolute_path(text: &str) -> String {
     if text.starts_with('/') { text.to_owned() } else { format!("/{text}") }
 }
 
-fn request(address: &ProbeUrl, action: &HTTPGetAction) -> Result<http::Request<Empty<bytes::Bytes>>, String> {
-    let mut request = http::Request::get(&address.path);
+fn request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<http::Request<Empty<bytes::Bytes>>, String> {
+    let mut request = http::Request::get(&url.path);
     let headers = || action.http_headers.iter().flatten();
     for h in headers() {
         request = request.header(&h.name, &h.value);
     }
-    let named = |name: &str| headers().any(|h| h.name.eq_ignore_ascii_case(name));
-    if !named("host") {
-        request = request.header("Host", format!("{}:{}", address.host, address.port));
+    let has_header = |name: &str| headers().any(|h| h.name.eq_ignore_ascii_case(name));
+    if !has_header("host") {
+        request = request.header("Host", format!("{}:{}", url.host, url.port));
     }
-    if !named("user-agent") {
+    if !has_header("user-agent") {
         request = request.header("User-Agent", USER_AGENT);
     }
-    if !named("accept") {
+    if !has_header("accept") {
         request = request.header("Accept", "*/*");
     }
     request.header("Connection", "close").body(Empty::new()).map_err(|e| e.to_string())
 }
 
-async fn send_request(address: &ProbeUrl, action: &HTTPGetAction) -> Result<HttpOutcome, String> {
-    let request = request(address, action)?;
-    let tcp = dial(&address.host, address.port).await?;
-    if !address.tls {
-        return send_over(tcp, request, address).await;
+async fn send_request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<HttpOutcome, String> {
+    let request = request(url, action)?;
+    let tcp = dial(&url.host, url.port).await?;
+    if !url.tls {
+        return send_over(tcp, request, url).await;
     }
-    let name = ServerName::try_from(address.host.clone()).map_err(|e| e.to_string())?;
+    let name = ServerName::try_from(url.host.clone()).map_err(|e| e.to_string())?;
     let tls = TlsConnector::from(ANY_CERTIFICATE.clone()).connect(name, tcp).await.map_err(|e| e.to_string())?;
-    send_over(tls, request, address).await
+    send_over(tls, request, url).await
 }
 
 async fn send_over(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: http::Request<Empty<bytes::Bytes>>,
-    address: &ProbeUrl,
+    url: &ProbeUrl,
 ) -> Result<HttpOutcome, String> {
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|e| e.to_string())?;
     // The connection's task is aborted on drop, also when the probe times out.
     let _driver = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
-    let answer = sender.send_request(request).await;
-    let answer = answer.map_err(|e| if e.is_incomplete_message() { "EOF".into() } else { e.to_string() })?;
-    let verdict = classify_response(answer.status().as_u16(), answer.headers().get(http::header::LOCATION), address);
+    let response = sender.send_request(request).await;
+    let response = response.map_err(|e| if e.is_incomplete_message() { "EOF".into() } else { e.to_string() })?;
+    let outcome = classify_response(response.status().as_u16(), response.headers().get(http::header::LOCATION), url);
     // Reading a part of the body avoids a connection reset that the server could report as an error.
-    let _ = answer.into_body().frame().await;
-    Ok(verdict)
+    let _ = response.into_body().frame().await;
+    Ok(outcome)
 }
 
-fn classify_response(status: u16, location: Option<&http::HeaderValue>, address: &ProbeUrl) -> HttpOutcome {
+fn classify_response(status: u16, location: Option<&http::HeaderValue>, url: &ProbeUrl) -> HttpOutcome {
     if !(200..400).contains(&status) {
         return HttpOutcome::Failure(status);
     }
     let redirected = matches!(status, 301 | 302 | 303 | 307 | 308);
     let location = location.filter(|_| redirected).and_then(|l| l.to_str().ok());
-    match location.and_then(|l| resolve_location(l, address)) {
+    match location.and_then(|l| resolve_location(l, url)) {
         Some(next) => HttpOutcome::Redirect(next),
         None => HttpOutcome::Success,
     }
@@ -157,44 +157,44 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    fn address() -> ProbeUrl {
+    fn probe_url() -> ProbeUrl {
         ProbeUrl { tls: false, host: "10.0.0.1".into(), port: 80, path: "/".into() }
     }
 
     #[test]
     fn responses_are_classified() {
-        let at = |l: &'static str| Some(http::HeaderValue::from_static(l));
+        let header = |l: &'static str| Some(http::HeaderValue::from_static(l));
         for (status, location, expected) in [
             (200, None, HttpOutcome::Success),
             (399, None, HttpOutcome::Success),
             (400, None, HttpOutcome::Failure(400)),
-            (503, at("/x"), HttpOutcome::Failure(503)),
+            (503, header("/x"), HttpOutcome::Failure(503)),
             (302, None, HttpOutcome::Success),
-            (302, at("/next?a=b"), HttpOutcome::Redirect(ProbeUrl { path: "/next?a=b".into(), ..address() })),
+            (302, header("/next?a=b"), HttpOutcome::Redirect(ProbeUrl { path: "/next?a=b".into(), ..probe_url() })),
             (
                 301,
-                at("https://other/"),
+                header("https://other/"),
                 HttpOutcome::Redirect(ProbeUrl { tls: true, host: "other".into(), port: 443, path: "/".into() }),
             ),
         ] {
-            assert_eq!(classify_response(status, location.as_ref(), &address()), expected, "{status} {location:?}");
+            assert_eq!(classify_response(status, location.as_ref(), &probe_url()), expected, "{status} {location:?}");
         }
     }
 
     /// Starts a server that answers each connection with the next response, and returns the requests.
-    async fn server(answers: Vec<&'static str>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
+    async fn server(responses: Vec<&'static str>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let task = tokio::spawn(async move {
-            let mut asked = Vec::new();
-            for answer in answers {
+            let mut requests = Vec::new();
+            for response in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut buffer = [0; 2048];
                 let n = stream.read(&mut buffer).await.unwrap();
-                asked.push(String::from_utf8_lossy(&buffer[..n]).into_owned());
-                stream.write_all(format!("HTTP/1.1 {answer}\r\nContent-Length: 0\r\n\r\n").as_bytes()).await.unwrap();
+                requests.push(String::from_utf8_lossy(&buffer[..n]).into_owned());
+                stream.write_all(format!("HTTP/1.1 {response}\r\nContent-Length: 0\r\n\r\n").as_bytes()).await.unwrap();
             }
-            asked
+            requests
         });
         (port, task)
     }
@@ -206,14 +206,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_redirection_on_the_same_host_is_followed() {
-        let (port, asked) = server(vec!["302 Found\r\nLocation: /next", "500 Sorry"]).await;
+    async fn a_redirect_on_the_same_host_is_followed() {
+        let (port, requests) = server(vec!["302 Found\r\nLocation: /next", "500 Sorry"]).await;
         let (target, action) = target(port);
-        let failed = get(&target, &action, Duration::from_secs(5)).await.unwrap_err();
-        assert_eq!(failed.to_string(), "HTTP probe failed with statuscode: 500");
-        let asked = asked.await.unwrap();
-        assert!(asked[0].starts_with("GET /p HTTP/1.1\r\n") && asked[1].starts_with("GET /next HTTP/1.1\r\n"));
-        let first = asked[0].to_ascii_lowercase();
+        let error = get(&target, &action, Duration::from_secs(5)).await.unwrap_err();
+        assert_eq!(error.to_string(), "HTTP probe failed with statuscode: 500");
+        let requests = requests.await.unwrap();
+        assert!(requests[0].starts_with("GET /p HTTP/1.1\r\n") && requests[1].starts_with("GET /next HTTP/1.1\r\n"));
+        let first = requests[0].to_ascii_lowercase();
         assert!(first.contains("x-a: b\r\n") && first.contains("user-agent: kube-probe/1.36\r\n"), "{first}");
     }
 
@@ -222,16 +222,19 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (target, action) = target(port);
-        let asked = format!("Get \"http://127.0.0.1:{port}/p\"");
-        let late = get(&target, &action, Duration::from_millis(50)).await.unwrap_err();
-        assert_eq!(late.to_string(), format!("{asked}: {TIMEOUT_MESSAGE}"));
+        let prefix = format!("Get \"http://127.0.0.1:{port}/p\"");
+        let timeout_error = get(&target, &action, Duration::from_millis(50)).await.unwrap_err();
+        assert_eq!(timeout_error.to_string(), format!("{prefix}: {TIMEOUT_MESSAGE}"));
         // The port is bound but not listening. A released port could be reused by another test.
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let port = closed.local_addr().unwrap().port();
         let (target, action) = self::target(port);
-        let asked = format!("Get \"http://127.0.0.1:{port}/p\"");
-        let refused = get(&target, &action, Duration::from_secs(5)).await.unwrap_err();
-        assert_eq!(refused.to_string(), format!("{asked}: dial tcp 127.0.0.1:{port}: connect: connection refused"));
+        let prefix = format!("Get \"http://127.0.0.1:{port}/p\"");
+        let connect_error = get(&target, &action, Duration::from_secs(5)).await.unwrap_err();
+        assert_eq!(
+            connect_error.to_string(),
+            format!("{prefix}: dial tcp 127.0.0.1:{port}: connect: connection refused")
+        );
     }
 }

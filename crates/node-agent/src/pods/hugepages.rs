@@ -61,23 +61,24 @@ pub fn container_requests(c: &Container) -> BTreeMap<i64, i64> {
 /// When the page size is ambiguous, or no container requests such pages.
 pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
     let Some(suffix) = medium.strip_prefix(MEDIUM) else { return Ok(None) };
-    let named = suffix.strip_prefix('-').map(|size| size.parse::<Quantity>().map(Quantity::value));
-    let named = named.transpose().map_err(|_| Error::Pod(format!("medium {medium} has no valid page size")))?;
+    let medium_size = suffix.strip_prefix('-').map(|size| size.parse::<Quantity>().map(Quantity::value));
+    let medium_size =
+        medium_size.transpose().map_err(|_| Error::Pod(format!("medium {medium} has no valid page size")))?;
     let containers = pod.spec.iter().flat_map(|s| spec::declared(s).map(|(c, _)| c));
     let mut sizes: BTreeSet<i64> = containers.flat_map(|c| container_requests(c).into_keys()).collect();
-    if let Some(named) = named {
-        sizes.retain(|size| *size == named);
+    if let Some(medium_size) = medium_size {
+        sizes.retain(|size| *size == medium_size);
     }
     let mut sizes = sizes.into_iter();
     match (sizes.next(), sizes.next()) {
         (Some(size), None) => Ok(Some(format!("pagesize={}", kernel_name(size).trim_end_matches('B')))),
         (Some(_), Some(_)) => {
-            let why = format!("medium: {medium} can't be used if container requests multiple huge page sizes");
-            Err(Error::Pod(why))
+            let message = format!("medium: {medium} can't be used if container requests multiple huge page sizes");
+            Err(Error::Pod(message))
         }
         (None, _) => {
-            let lack = "hugePages storage requested, but there is no resource request for huge pages";
-            Err(Error::Pod(format!("medium {medium}: {lack}")))
+            let detail = "hugePages storage requested, but there is no resource request for huge pages";
+            Err(Error::Pod(format!("medium {medium}: {detail}")))
         }
     }
 }
@@ -129,9 +130,9 @@ mod tests {
         assert_eq!(option("HugePages", &small), ok("pagesize=2M"));
         assert_eq!(option("HugePages-1Gi", &both), ok("pagesize=1G"));
         assert_eq!(option("Memory", &small), Ok(None));
-        let why = option("HugePages", &both).unwrap_err();
-        assert_eq!(why, "medium: HugePages can't be used if container requests multiple huge page sizes");
-        let none = "hugePages storage requested, but there is no resource request for huge pages";
-        assert_eq!(option("HugePages-1Gi", &small).unwrap_err(), format!("medium HugePages-1Gi: {none}"));
+        let message = option("HugePages", &both).unwrap_err();
+        assert_eq!(message, "medium: HugePages can't be used if container requests multiple huge page sizes");
+        let no_request = "hugePages storage requested, but there is no resource request for huge pages";
+        assert_eq!(option("HugePages-1Gi", &small).unwrap_err(), format!("medium HugePages-1Gi: {no_request}"));
     }
 }

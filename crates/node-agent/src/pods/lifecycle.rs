@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The time limit of hooks without a limit of their own. Otherwise such a container could never be stopped.
 const MAX_DURATION: Duration = Duration::from_secs(3600);
 
-/// Runs a hook for at most `limit`.
+/// Runs a hook for at most `timeout`.
 ///
 /// # Errors
 /// Returns the failure.
@@ -17,20 +17,20 @@ pub async fn run_hook(
     runtime: &dyn Runtime,
     target: &HandlerTarget,
     hook: &LifecycleHandler,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(), HandlerError> {
-    let limit = limit.min(MAX_DURATION);
+    let timeout = timeout.min(MAX_DURATION);
     if let Some(a) = &hook.exec {
         // A runtime that does not answer must not delay the container's termination.
-        let ran = tokio::time::timeout(limit, handlers::exec(runtime, target, a, limit)).await;
-        ran.unwrap_or_else(|_| Err("context deadline exceeded".to_owned().into()))
+        let result = tokio::time::timeout(timeout, handlers::exec(runtime, target, a, timeout)).await;
+        result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned().into()))
     } else if let Some(a) = &hook.http_get {
-        http_action::get(target, a, limit).await
+        http_action::get(target, a, timeout).await
     } else if hook.tcp_socket.is_some() {
         // The API only keeps this field for old objects. It never had an effect.
         Err("invalid handler: tcpSocket is not supported in lifecycle hooks".to_owned().into())
     } else if let Some(a) = &hook.sleep {
-        tokio::time::sleep(Duration::from_secs(a.seconds.max(0).unsigned_abs()).min(limit)).await;
+        tokio::time::sleep(Duration::from_secs(a.seconds.max(0).unsigned_abs()).min(timeout)).await;
         Ok(())
     } else {
         Ok(())

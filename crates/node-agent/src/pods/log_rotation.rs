@@ -19,7 +19,7 @@ const MAX_FILES: usize = 5;
 /// # Errors
 /// When the runtime's containers cannot be listed. Errors with a single log are logged, and the rotation is retried
 /// later.
-pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, stamp: &str) -> Result<()> {
+pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, timestamp: &str) -> Result<()> {
     for c in runtime.containers(None).await? {
         if c.state() != pb::ContainerState::ContainerRunning {
             continue;
@@ -28,10 +28,10 @@ pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, stamp: &str) -> R
         let attempt = c.metadata.as_ref().map_or(0, |m| m.attempt);
         let dir = paths.pod_logs(label(POD_NAMESPACE), label(POD_NAME), label(POD_UID));
         let log = dir.join(super::config::log_path(label(CONTAINER_NAME), attempt));
-        if !is_long(&log) {
+        if !needs_rotation(&log) {
             continue;
         }
-        if let Err(e) = rotate_log(runtime, &c.id, log.clone(), stamp).await {
+        if let Err(e) = rotate_log(runtime, &c.id, log.clone(), timestamp).await {
             tracing::warn!(log = %log.display(), error = %e, "cannot rotate a container's log");
         }
     }
@@ -39,17 +39,17 @@ pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, stamp: &str) -> R
 }
 
 /// Symbolic links are not followed, because the runtime creates logs as regular files.
-fn is_long(log: &Path) -> bool {
+fn needs_rotation(log: &Path) -> bool {
     std::fs::symlink_metadata(log).is_ok_and(|m| m.is_file() && m.len() > MAX_SIZE)
 }
 
-async fn rotate_log(runtime: &dyn Runtime, id: &str, log: PathBuf, stamp: &str) -> Result<()> {
-    let tidied = tokio::task::spawn_blocking({
+async fn rotate_log(runtime: &dyn Runtime, id: &str, log: PathBuf, timestamp: &str) -> Result<()> {
+    let cleanup = tokio::task::spawn_blocking({
         let log = log.clone();
         move || clean_rotated_logs(&log)
     });
-    tidied.await.map_err(|e| Error::file("rotate", &log)(e.into()))??;
-    let rotated = with_suffix(&log, stamp);
+    cleanup.await.map_err(|e| Error::file("rotate", &log)(e.into()))??;
+    let rotated = with_suffix(&log, timestamp);
     std::fs::rename(&log, &rotated).map_err(Error::file("rename", &log))?;
     if let Err(e) = runtime.reopen_log(id).await {
         // The runtime continues to write to the open file, so that gets its name back.
@@ -113,11 +113,11 @@ pub(super) fn remove_old_logs(dir: &Path, first: u32) {
 }
 
 fn compress(path: &Path) -> std::io::Result<()> {
-    let (partial, whole) = (with_suffix(path, "tmp"), with_suffix(path, "gz"));
+    let (partial, compressed) = (with_suffix(path, "tmp"), with_suffix(path, "gz"));
     let mut encoder = GzEncoder::new(std::fs::File::create(&partial)?, Compression::fast());
     std::io::copy(&mut std::fs::File::open(path)?, &mut encoder)?;
     encoder.finish()?;
-    std::fs::rename(&partial, &whole)?;
+    std::fs::rename(&partial, &compressed)?;
     std::fs::remove_file(path)
 }
 

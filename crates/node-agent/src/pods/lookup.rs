@@ -76,9 +76,10 @@ impl RuntimeContainerLookup {
     /// Returns the runtime id in a container's `lastState`.
     fn last_terminated_id(&self, namespace: &str, pod: &str, container: &str) -> Option<String> {
         let status = self.pods.get(&NamespacedName::new(namespace, pod))?.object.deserialize::<Pod>().ok()?.status?;
-        let all = [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
-        let mut named = all.into_iter().flatten().flatten().filter(|s| container.is_empty() || s.name == container);
-        let id = named.next()?.last_state?.terminated?.container_id?;
+        let statuses = [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
+        let mut matching =
+            statuses.into_iter().flatten().flatten().filter(|s| container.is_empty() || s.name == container);
+        let id = matching.next()?.last_state?.terminated?.container_id?;
         id.split_once("://").map(|(_, id)| id.to_owned())
     }
 }
@@ -107,20 +108,21 @@ impl ContainerLookup for RuntimeContainerLookup {
         container: &str,
         previous: bool,
     ) -> Result<ContainerRef, Status> {
-        let of_pod = Some(uid).filter(|u| !u.is_empty());
-        let mut all = self.runtime.containers(of_pod).await.map_err(internal_error)?;
-        all.retain(|c| belongs_to_pod(&c.labels, namespace, pod, uid));
+        let pod_uid = Some(uid).filter(|u| !u.is_empty());
+        let mut containers = self.runtime.containers(pod_uid).await.map_err(internal_error)?;
+        containers.retain(|c| belongs_to_pod(&c.labels, namespace, pod, uid));
         if !container.is_empty() {
-            all.retain(|c| label(&c.labels, CONTAINER_NAME) == container);
+            containers.retain(|c| label(&c.labels, CONTAINER_NAME) == container);
         }
         if previous {
             let last = self.last_terminated_id(namespace, pod, container);
-            all.retain(|c| last.as_ref() == Some(&c.id));
+            containers.retain(|c| last.as_ref() == Some(&c.id));
         }
-        let latest = all.into_iter().max_by_key(|c| (c.metadata.as_ref().map_or(0, |m| m.attempt), c.created_at));
+        let latest =
+            containers.into_iter().max_by_key(|c| (c.metadata.as_ref().map_or(0, |m| m.attempt), c.created_at));
         let found = latest.ok_or_else(|| {
-            let what = if previous { "previous terminated container" } else { "container" };
-            Status::bad_request(format!("{what} {container:?} in pod {pod:?} not found"))
+            let description = if previous { "previous terminated container" } else { "container" };
+            Status::bad_request(format!("{description} {container:?} in pod {pod:?} not found"))
         })?;
         let name = label(&found.labels, CONTAINER_NAME);
         let attempt = found.metadata.as_ref().map_or(0, |m| m.attempt);
@@ -135,8 +137,8 @@ impl ContainerLookup for RuntimeContainerLookup {
     }
 
     async fn sandbox(&self, namespace: &str, pod: &str, uid: &str) -> Result<String, Status> {
-        let all = self.runtime.sandboxes(Some(uid).filter(|u| !u.is_empty())).await.map_err(internal_error)?;
-        let latest = all
+        let sandboxes = self.runtime.sandboxes(Some(uid).filter(|u| !u.is_empty())).await.map_err(internal_error)?;
+        let latest = sandboxes
             .into_iter()
             .filter(|s| belongs_to_pod(&s.labels, namespace, pod, uid))
             .max_by_key(|s| (s.metadata.as_ref().map_or(0, |m| m.attempt), s.created_at));
@@ -144,9 +146,9 @@ impl ContainerLookup for RuntimeContainerLookup {
     }
 
     async fn sandbox_netns(&self, sandbox: &str) -> Result<PathBuf, Status> {
-        let answer = self.runtime.sandbox_status(sandbox, true).await.map_err(internal_error)?;
+        let response = self.runtime.sandbox_status(sandbox, true).await.map_err(internal_error)?;
         let info: serde_json::Value =
-            answer.info.get("info").and_then(|i| serde_json::from_str(i).ok()).unwrap_or_default();
+            response.info.get("info").and_then(|i| serde_json::from_str(i).ok()).unwrap_or_default();
         netns_path(&info).ok_or_else(|| Status::internal(format!("sandbox {sandbox} is not running")))
     }
 
@@ -162,7 +164,7 @@ pub(crate) fn netns_path(info: &serde_json::Value) -> Option<PathBuf> {
     }
     let namespaces = info.pointer("/runtimeSpec/linux/namespaces")?.as_array()?;
     match namespaces.iter().find(|n| n["type"] == "network") {
-        Some(own) => own["path"].as_str().filter(|path| !path.is_empty()).map(PathBuf::from),
+        Some(namespace) => namespace["path"].as_str().filter(|path| !path.is_empty()).map(PathBuf::from),
         // The sandbox uses the node's network.
         None => Some("/proc/self/ns/net".into()),
     }
@@ -181,13 +183,13 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     /// Returns an informer with the pod `p`, whose container `c` has this `lastState`.
-    async fn pod_informer(last: serde_json::Value) -> Arc<Informer> {
+    async fn pod_informer(last_state: serde_json::Value) -> Arc<Informer> {
         let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
         let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false,
-            "restartCount": 1, "lastState": last}]});
+            "restartCount": 1, "lastState": last_state}]});
         let pod = json!({"metadata": {"name": "p", "namespace": "ns"}, "status": status});
-        let at = ObjectPath { resource: &pods, namespace: "ns", name: "", subresource: "" };
-        Writer::new(api.clone(), "test", 0).create(at, &pod).await.unwrap();
+        let object_path = ObjectPath { resource: &pods, namespace: "ns", name: "", subresource: "" };
+        Writer::new(api.clone(), "test", 0).create(object_path, &pod).await.unwrap();
         let informer = Informer::start(api, pods, Selection::default(), None, CancellationToken::new());
         informer.wait_for_sync().await;
         informer
@@ -198,7 +200,7 @@ mod tests {
         let namespaces = |all| json!({"runtimeSpec": {"linux": {"namespaces": all}}});
         let mut containerd = namespaces(json!([{"type": "network", "path": "/run/netns/a"}]));
         containerd["pid"] = 7.into();
-        for (info, found) in [
+        for (info, expected) in [
             (containerd, Some("/proc/7/ns/net")),
             (namespaces(json!([{"type": "pid"}, {"type": "network", "path": "/run/netns/a"}])), Some("/run/netns/a")),
             (namespaces(json!([{"type": "pid"}])), Some("/proc/self/ns/net")),
@@ -206,7 +208,7 @@ mod tests {
             (json!({"pid": 0}), None),
             (json!({}), None),
         ] {
-            assert_eq!(netns_path(&info), found.map(PathBuf::from), "{info}");
+            assert_eq!(netns_path(&info), expected.map(PathBuf::from), "{info}");
         }
     }
 
@@ -223,17 +225,17 @@ mod tests {
             };
             ids.push(fake.create_container("s", config, pb::PodSandboxConfig::default()).await.unwrap());
         }
-        let of = async |last, container: &str, previous| {
+        let find = async |last, container: &str, previous| {
             let paths = Paths::new(Path::new("/d"), Path::new("/s"));
             let containers = RuntimeContainerLookup::new(fake.clone(), paths, pod_informer(last).await);
             containers.find("ns", "p", "", container, previous).await
         };
         let ended = |id: &str| json!({"terminated": {"exitCode": 1, "containerID": format!("containerd://{id}")}});
-        assert_eq!(of(json!({}), "c", false).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
+        assert_eq!(find(json!({}), "c", false).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
         // The container runs again, or waits for its restart.
-        assert_eq!(of(ended(&ids[0]), "", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/0.log"));
-        assert_eq!(of(ended(&ids[1]), "c", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
-        assert_eq!(of(json!({}), "c", true).await.unwrap_err().code, 400, "the container has not ended yet");
-        assert_eq!(of(json!({}), "x", false).await.unwrap_err().code, 400);
+        assert_eq!(find(ended(&ids[0]), "", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/0.log"));
+        assert_eq!(find(ended(&ids[1]), "c", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
+        assert_eq!(find(json!({}), "c", true).await.unwrap_err().code, 400, "the container has not ended yet");
+        assert_eq!(find(json!({}), "x", false).await.unwrap_err().code, 400);
     }
 }

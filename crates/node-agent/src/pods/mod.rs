@@ -94,7 +94,7 @@ struct PodWorkerHandle {
 
 impl PodWorkerHandle {
     /// Returns true if the pod exists although its worker has removed it.
-    fn has_returned(&self) -> bool {
+    fn is_desired(&self) -> bool {
         self.pod.borrow().as_ref().is_some_and(|pod| pod.metadata.deletion_timestamp.is_none())
     }
 }
@@ -120,9 +120,9 @@ pub struct PodWorkers {
 
 impl PodWorkers {
     /// Creates the workers' manager without pods.
-    pub fn new(shared: Arc<PodContext>) -> Self {
+    pub fn new(context: Arc<PodContext>) -> Self {
         Self {
-            context: shared,
+            context,
             handles: HashMap::new(),
             workers: JoinSet::new(),
             task_uids: HashMap::new(),
@@ -139,13 +139,13 @@ impl PodWorkers {
     /// running. Static pods do not wait for the API.
     pub async fn run(
         mut self,
-        mut statics: watch::Receiver<Vec<Object>>,
+        mut manifests: watch::Receiver<Vec<Object>>,
         mut changes: mpsc::Receiver<ContainerEvent>,
         mut commands: mpsc::Receiver<Command>,
         cancel: CancellationToken,
     ) {
-        let now = statics.borrow_and_update().clone();
-        self.update_static_pods(now);
+        let static_pods = manifests.borrow_and_update().clone();
+        self.update_static_pods(static_pods);
         let pods = self.context.node_pods.clone();
         let mut deltas = pods.subscribe();
         let synced = pods.wait_for_sync();
@@ -153,9 +153,9 @@ impl PodWorkers {
         let mut network = self.context.network_ready.clone();
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
         relist.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let alone = tokio::time::sleep(API_WAIT);
-        tokio::pin!(alone);
-        let mut waits = self.context.checkpoints.is_some();
+        let api_timeout = tokio::time::sleep(API_WAIT);
+        tokio::pin!(api_timeout);
+        let mut may_restore = self.context.checkpoints.is_some();
         loop {
             tokio::select! {
                 () = cancel.cancelled() => break,
@@ -167,13 +167,13 @@ impl PodWorkers {
                     self.reconcile_restored_pods(&pods);
                     relist.reset_immediately();
                 }
-                () = &mut alone, if waits && !self.synced => {
-                    waits = false;
+                () = &mut api_timeout, if may_restore && !self.synced => {
+                    may_restore = false;
                     self.restore_pods();
                 }
-                Ok(()) = statics.changed() => {
-                    let now = statics.borrow_and_update().clone();
-                    self.update_static_pods(now);
+                Ok(()) = manifests.changed() => {
+                    let static_pods = manifests.borrow_and_update().clone();
+                    self.update_static_pods(static_pods);
                 }
                 delta = deltas.recv() => match delta {
                     Some(delta) => self.handle_delta(delta),
@@ -183,7 +183,7 @@ impl PodWorkers {
                 Some(change) = changes.recv() => self.notify_worker(&change.id),
                 Some(ended) = self.workers.join_next_with_id() => self.handle_worker_end(ended),
                 Ok(()) = network.changed() => self.notify_worker(""),
-                _ = relist.tick() => self.measure_relist().await,
+                _ = relist.tick() => self.relist_with_metrics().await,
             }
         }
         self.workers.shutdown().await;
@@ -200,12 +200,12 @@ impl PodWorkers {
 
     /// Terminates restored pods that no longer exist in the API, which can now be reached.
     fn reconcile_restored_pods(&self, pods: &Informer) {
-        let memory = self.context.checkpoints.as_ref().map(|o| o.take_restored()).unwrap_or_default();
+        let restored_uids = self.context.checkpoints.as_ref().map(|o| o.take_restored()).unwrap_or_default();
         let store = pods.store();
-        let is_there = |uid: &String| store.iter().any(|i| i.object.metadata.uid == *uid);
-        for handle in memory.iter().filter_map(|uid| Some((uid, self.handles.get(uid)?))) {
+        let exists = |uid: &String| store.iter().any(|i| i.object.metadata.uid == *uid);
+        for handle in restored_uids.iter().filter_map(|uid| Some((uid, self.handles.get(uid)?))) {
             match handle {
-                (uid, handle) if is_there(uid) => handle.notify.notify_one(),
+                (uid, handle) if exists(uid) => handle.notify.notify_one(),
                 (_, handle) => drop(handle.pod.send_replace(None)),
             }
         }
@@ -236,16 +236,16 @@ impl PodWorkers {
     }
 
     /// Handles the end of a worker. The pod is gone, or the worker panicked and is restarted.
-    fn handle_worker_end(&mut self, ended: std::result::Result<(task::Id, ()), JoinError>) {
-        let id = ended.as_ref().map_or_else(JoinError::id, |(id, ())| *id);
+    fn handle_worker_end(&mut self, result: std::result::Result<(task::Id, ()), JoinError>) {
+        let id = result.as_ref().map_or_else(JoinError::id, |(id, ())| *id);
         let Some(uid) = self.task_uids.remove(&id) else { return };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             let Some(handle) = self.handles.get_mut(&uid) else { return };
-            let pause = handle.panics.record_panic(&handle.involved_object, error);
-            return self.start_worker(&uid, pause);
+            let delay = handle.panics.record_panic(&handle.involved_object, error);
+            return self.start_worker(&uid, delay);
         }
         // For example, the manifest of a static pod may return while the pod terminates.
-        if let Some(handle) = self.handles.get(&uid).filter(|handle| handle.has_returned()) {
+        if let Some(handle) = self.handles.get(&uid).filter(|handle| handle.is_desired()) {
             handle.termination.send_replace(None);
             return self.start_worker(&uid, Duration::ZERO);
         }
@@ -258,18 +258,18 @@ impl PodWorkers {
     }
 
     /// Starts the worker of a pod after a pause.
-    fn start_worker(&mut self, uid: &str, pause: Duration) {
+    fn start_worker(&mut self, uid: &str, delay: Duration) {
         let Some(handle) = self.handles.get(uid) else { return };
-        let (shared, pod) = (self.context.clone(), handle.pod.subscribe());
+        let (context, pod) = (self.context.clone(), handle.pod.subscribe());
         let (involved_object, notify, termination) =
             (handle.involved_object.clone(), handle.notify.clone(), handle.termination.clone());
-        let (is_static, removed) = (handle.is_static, self.orphans.give_up(uid));
+        let (is_static, cleanup_stopped) = (handle.is_static, self.orphans.give_up(uid));
         let task = self.workers.spawn(async move {
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
             }
-            removed.await;
-            PodWorker::new(shared, involved_object, notify, termination, pod, is_static).run().await;
+            cleanup_stopped.await;
+            PodWorker::new(context, involved_object, notify, termination, pod, is_static).run().await;
         });
         self.task_uids.insert(task.id(), uid.to_owned());
     }
@@ -277,8 +277,8 @@ impl PodWorkers {
     /// Applies the current static pods: starts new ones and terminates removed ones.
     fn update_static_pods(&mut self, pods: Vec<Object>) {
         let is_listed = |uid: &str| pods.iter().any(|pod| pod.metadata.uid == uid);
-        for gone in self.static_pods.iter().filter(|pod| !is_listed(&pod.metadata.uid)) {
-            if let Some(handle) = self.handles.get(gone.metadata.uid.as_str()) {
+        for removed in self.static_pods.iter().filter(|pod| !is_listed(&pod.metadata.uid)) {
+            if let Some(handle) = self.handles.get(removed.metadata.uid.as_str()) {
                 handle.pod.send_replace(None);
             }
         }
@@ -302,16 +302,16 @@ impl PodWorkers {
     }
 
     /// Stores the mirror pod of a static pod. Deletes the mirror if the static pod no longer exists.
-    fn handle_mirror_pod(&mut self, of: String, mirror: Option<Object>) {
-        let handle = self.handles.get(&of);
+    fn handle_mirror_pod(&mut self, static_uid: String, mirror: Option<Object>) {
+        let handle = self.handles.get(&static_uid);
         match (mirror, handle) {
             (Some(mirror), Some(handle)) => {
-                self.context.mirror_pods.lock().insert(of, mirror);
+                self.context.mirror_pods.lock().insert(static_uid, mirror);
                 handle.notify.notify_one();
             }
             (Some(mirror), None) => drop(tokio::spawn(delete_mirror_pod(self.context.clone(), mirror))),
             (None, handle) => {
-                self.context.mirror_pods.lock().remove(&of);
+                self.context.mirror_pods.lock().remove(&static_uid);
                 if let Some(handle) = handle {
                     handle.notify.notify_one();
                 }
@@ -320,9 +320,9 @@ impl PodWorkers {
     }
 
     fn handle_delta(&mut self, delta: Delta) {
-        let of = |i: &kybern_client::store::Item| static_pods::mirrored_uid(&i.object);
-        if let Some(of) = delta.new.as_ref().or(delta.old.as_ref()).and_then(of) {
-            return self.handle_mirror_pod(of, delta.new.map(|n| n.object));
+        let static_uid = |i: &kybern_client::store::Item| static_pods::mirrored_uid(&i.object);
+        if let Some(static_uid) = delta.new.as_ref().or(delta.old.as_ref()).and_then(static_uid) {
+            return self.handle_mirror_pod(static_uid, delta.new.map(|n| n.object));
         }
         let uid = |i: &kybern_client::store::Item| i.object.metadata.uid.to_string();
         if let Some(old) = &delta.old
@@ -356,14 +356,14 @@ impl PodWorkers {
         self.start_worker(&uid, Duration::ZERO);
     }
 
-    async fn measure_relist(&mut self) {
-        let begun = Instant::now();
-        if let Some(last) = self.last_relist.replace(begun) {
-            RELIST_INTERVALS.observe("", begun - last, true);
+    async fn relist_with_metrics(&mut self) {
+        let start = Instant::now();
+        if let Some(last) = self.last_relist.replace(start) {
+            RELIST_INTERVALS.observe("", start - last, true);
         }
-        let listed = self.relist().await;
-        RELISTS.observe("", begun.elapsed(), listed.is_ok());
-        if let Err(e) = listed {
+        let result = self.relist().await;
+        RELISTS.observe("", start.elapsed(), result.is_ok());
+        if let Err(e) = result {
             tracing::warn!(error = %e, "cannot list the runtime's sandboxes and containers");
         }
     }
@@ -380,24 +380,24 @@ impl PodWorkers {
             .iter()
             .map(|s| (s.id.clone(), s.state, owner(&s.labels)))
             .chain(containers.iter().map(|c| (c.id.clone(), c.state, owner(&c.labels))));
-        let mut now = HashMap::new();
+        let mut current_states = HashMap::new();
         for (id, state, uid) in states {
             if self.last_states.get(&id) != Some(&state)
                 && let Some(handle) = self.handles.get(&uid)
             {
                 handle.notify.notify_one();
             }
-            now.insert(id, state);
+            current_states.insert(id, state);
         }
-        self.last_states = now;
+        self.last_states = current_states;
         // Until the API's pods are known, any pod may still exist.
         if self.synced {
-            let left = sandboxes.iter().map(|s| owner(&s.labels)).chain(self.pod_directories());
-            let left = left.chain(self.context.resources.pods()).chain(self.orphans.pending());
+            let orphaned = sandboxes.iter().map(|s| owner(&s.labels)).chain(self.pod_directories());
+            let orphaned = orphaned.chain(self.context.resources.pods()).chain(self.orphans.pending());
             // Other programs may have made sandboxes without a pod.
-            let left: BTreeSet<String> =
-                left.filter(|uid| !uid.is_empty() && !self.handles.contains_key(uid)).collect();
-            self.orphans.remove(&self.context, left);
+            let orphaned: BTreeSet<String> =
+                orphaned.filter(|uid| !uid.is_empty() && !self.handles.contains_key(uid)).collect();
+            self.orphans.remove(&self.context, orphaned);
         }
         Ok(())
     }
@@ -418,21 +418,21 @@ impl PodWorkers {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
             entries.map(|e| e.file_name().to_string_lossy().into_owned())
         };
-        let logged = names(self.context.paths.logs()).filter_map(|dir| Some(dir.rsplit_once('_')?.1.to_owned()));
-        names(self.context.paths.pods()).chain(logged).chain(self.context.csi.pods()).collect()
+        let with_logs = names(self.context.paths.logs()).filter_map(|dir| Some(dir.rsplit_once('_')?.1.to_owned()));
+        names(self.context.paths.pods()).chain(with_logs).chain(self.context.csi.pods()).collect()
     }
 }
 
 /// Deletes a mirror pod from the API.
-async fn delete_mirror_pod(shared: Arc<PodContext>, mirror: Object) {
-    let at = ObjectPath {
-        resource: &shared.pod_resource,
+async fn delete_mirror_pod(context: Arc<PodContext>, mirror: Object) {
+    let path = ObjectPath {
+        resource: &context.pod_resource,
         namespace: &mirror.metadata.namespace,
         name: &mirror.metadata.name,
         subresource: "",
     };
     let options = DeleteOptions { uid: Some(mirror.metadata.uid.to_string()), grace: Some(0), ..Default::default() };
-    if let Err(e) = shared.writer.delete(at, &options).await {
+    if let Err(e) = context.writer.delete(path, &options).await {
         tracing::debug!(pod = %mirror.metadata.key(), error = %e, "cannot delete a mirror pod");
     }
 }
@@ -440,7 +440,7 @@ async fn delete_mirror_pod(shared: Arc<PodContext>, mirror: Object) {
 /// Notifies a pod when CRI reports the end of a container. CRI updates its state shortly after the event and sends
 /// none itself, so this polls with growing pauses. After the last attempt, the relist finds the change.
 async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<Notify>) {
-    let (mut pause, mut is_sandbox) = (Duration::from_millis(5), false);
+    let (mut delay, mut is_sandbox) = (Duration::from_millis(5), false);
     for _ in 0..9 {
         let container = if is_sandbox { None } else { Some(runtime.container_status(&id).await) };
         let running = match container {
@@ -448,15 +448,15 @@ async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<No
             Some(Err(e)) if !e.is_not_found() => false,
             _ => {
                 is_sandbox = true;
-                let answer = runtime.sandbox_status(&id, false).await;
-                answer.is_ok_and(|a| a.status.is_some_and(|s| s.state() == pb::PodSandboxState::SandboxReady))
+                let response = runtime.sandbox_status(&id, false).await;
+                response.is_ok_and(|a| a.status.is_some_and(|s| s.state() == pb::PodSandboxState::SandboxReady))
             }
         };
         if !running {
             break;
         }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
+        tokio::time::sleep(delay).await;
+        delay *= 2;
     }
     notify.notify_one();
 }

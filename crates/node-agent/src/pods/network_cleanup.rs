@@ -74,8 +74,8 @@ impl NetworkCleanup {
         let paths = paths.clone();
         // An error does not stop the remaining removals.
         let remove_all = move || stale.iter().map(|resource| remove(&paths, resource)).fold(Ok(()), io::Result::and);
-        let removed = tokio::task::spawn_blocking(remove_all).await;
-        removed.map_err(io::Error::other).flatten().map_err(Error::file("clean up", Path::new("pod network")))
+        let result = tokio::task::spawn_blocking(remove_all).await;
+        result.map_err(io::Error::other).flatten().map_err(Error::file("clean up", Path::new("pod network")))
     }
 
     /// Returns the network namespaces that no sandbox uses.
@@ -112,11 +112,11 @@ impl NetworkCleanup {
         unowned: BTreeSet<SandboxResource>,
         oldest_creation: Option<Instant>,
     ) -> Vec<SandboxResource> {
-        let (now, known) = (Instant::now(), std::mem::take(&mut self.suspects));
+        let (now, previous) = (Instant::now(), std::mem::take(&mut self.suspects));
         let check = |resource: SandboxResource| {
-            let suspect = match known.get(&resource) {
+            let suspect = match previous.get(&resource) {
                 // Creations that began later have made other resources.
-                Some(s) if oldest_creation.is_none_or(|begun| begun > s.first_seen) => {
+                Some(s) if oldest_creation.is_none_or(|started| started > s.first_seen) => {
                     Suspect { unused_since: s.unused_since.or(Some(now)), ..*s }
                 }
                 Some(s) => Suspect { unused_since: None, ..*s },
@@ -133,26 +133,26 @@ impl NetworkCleanup {
 /// Returns the addresses that belong to none of these sandboxes.
 fn find_unowned_addresses(paths: &Paths, sandboxes: &BTreeSet<&str>) -> Result<BTreeSet<SandboxResource>> {
     let addresses = paths.pod_addresses();
-    let held = match ipam::allocations(&ipam::store_dir(&addresses)) {
+    let allocations = match ipam::allocations(&ipam::store_dir(&addresses)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Default::default(),
-        held => held.map_err(Error::file("list", &addresses))?,
+        allocations => allocations.map_err(Error::file("list", &addresses))?,
     };
     let is_owned = |owner: &str| owner.split('\n').next().is_some_and(|id| sandboxes.contains(id));
-    let unowned = held.into_values().filter(|h| h.pod != ipam::NODE_PSEUDO_POD && !is_owned(&h.owner));
+    let unowned = allocations.into_values().filter(|h| h.pod != ipam::NODE_PSEUDO_POD && !is_owned(&h.owner));
     Ok(unowned.map(|h| SandboxResource::Address(h.owner)).collect())
 }
 
 /// Returns the network namespace of a sandbox. None if it uses the node's.
 async fn sandbox_netns_name(runtime: &dyn Runtime, sandbox: &str) -> Result<Option<OsString>> {
-    let answer = match runtime.sandbox_status(sandbox, true).await {
+    let response = match runtime.sandbox_status(sandbox, true).await {
         Err(e) if e.is_not_found() => return Ok(None),
-        answer => answer?,
+        response => response?,
     };
-    let info = answer.info.get("info").map(String::as_str).unwrap_or_default();
+    let info = response.info.get("info").map(String::as_str).unwrap_or_default();
     let info: serde_json::Value =
         serde_json::from_str(info).map_err(|source| Error::Decode { what: "PodSandboxStatus", source })?;
-    let all = info.pointer("/runtimeSpec/linux/namespaces").and_then(|n| n.as_array()).into_iter().flatten();
-    let path = all.filter(|n| n["type"] == "network").find_map(|n| n["path"].as_str());
+    let namespaces = info.pointer("/runtimeSpec/linux/namespaces").and_then(|n| n.as_array()).into_iter().flatten();
+    let path = namespaces.filter(|n| n["type"] == "network").find_map(|n| n["path"].as_str());
     Ok(path.and_then(|p| Path::new(p).file_name()).map(OsString::from))
 }
 
@@ -235,9 +235,9 @@ mod tests {
         }
 
         /// Returns the owners of the addresses and the names of the namespaces.
-        fn left(&self) -> (Vec<String>, Vec<String>) {
-            let held = ipam::allocations(&ipam::store_dir(&self.paths.pod_addresses())).unwrap();
-            let owners = held.into_values().map(|h| h.owner.trim_end_matches("\neth0").to_owned()).collect();
+        fn remaining(&self) -> (Vec<String>, Vec<String>) {
+            let allocations = ipam::allocations(&ipam::store_dir(&self.paths.pod_addresses())).unwrap();
+            let owners = allocations.into_values().map(|h| h.owner.trim_end_matches("\neth0").to_owned()).collect();
             let entries = std::fs::read_dir(self.paths.sandbox_netns_dir()).unwrap().flatten();
             let names: BTreeSet<String> = entries.map(|e| e.file_name().into_string().unwrap()).collect();
             (owners, names.into_iter().collect())
@@ -254,27 +254,27 @@ mod tests {
         let mut node = TestNode::new();
         node.add_network("dead");
         node.check(2).await.unwrap();
-        assert_eq!(node.left().0, ["s1", "check", "dead"], "the sandbox may still be in creation");
+        assert_eq!(node.remaining().0, ["s1", "check", "dead"], "the sandbox may still be in creation");
         node.add_network("late");
         node.check(1).await.unwrap();
-        assert_eq!(node.left(), (list(&["s1", "check", "late"]), list(&["cni-late", "cni-s1"])));
+        assert_eq!(node.remaining(), (list(&["s1", "check", "late"]), list(&["cni-late", "cni-s1"])));
         node.check(2).await.unwrap();
-        assert_eq!(node.left(), (list(&["s1", "check"]), list(&["cni-s1"])));
+        assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-s1"])));
     }
 
     /// For example, containerd ignores errors of the plugin if the sandbox was never complete.
     #[tokio::test(start_paused = true)]
-    async fn the_network_of_a_sandbox_that_was_removed_without_it_is_removed() {
+    async fn network_leaked_by_a_removed_sandbox_is_removed() {
         let mut node = TestNode::new();
         node.check(4).await.unwrap();
-        assert_eq!(node.left(), (list(&["s1", "check"]), list(&["cni-s1"])));
+        assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-s1"])));
         node.runtime.state.lock().sandboxes.clear();
         node.check(3).await.unwrap();
-        assert_eq!(node.left(), (list(&["check"]), Vec::new()));
+        assert_eq!(node.remaining(), (list(&["check"]), Vec::new()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_sandbox_in_creation_keeps_its_network() {
+    async fn a_sandbox_being_created_keeps_its_network() {
         let mut node = TestNode::new();
         let (slow, failed) = (node.creations.register(), node.creations.register());
         node.add_network("slow");
@@ -282,15 +282,19 @@ mod tests {
         node.check(4).await.unwrap();
         drop(failed);
         node.check(4).await.unwrap();
-        assert_eq!(node.left().0, ["s1", "check", "slow", "failed"], "each may belong to the remaining creation");
+        assert_eq!(node.remaining().0, ["s1", "check", "slow", "failed"], "each may belong to the remaining creation");
         node.add_sandbox("slow");
         drop(slow);
         // Later creations do not delay the removal.
         let _later = node.creations.register();
         node.check(1).await.unwrap();
-        assert_eq!(node.left().0, ["s1", "check", "slow", "failed"], "the runtime may not have ended the creation");
+        assert_eq!(
+            node.remaining().0,
+            ["s1", "check", "slow", "failed"],
+            "the runtime may not have ended the creation"
+        );
         node.check(1).await.unwrap();
-        assert_eq!(node.left(), (list(&["s1", "check", "slow"]), list(&["cni-s1", "cni-slow"])));
+        assert_eq!(node.remaining(), (list(&["s1", "check", "slow"]), list(&["cni-s1", "cni-slow"])));
     }
 
     /// The plugin was killed before it had written the owner, or the machine lost power.
@@ -299,7 +303,7 @@ mod tests {
         let mut node = TestNode::new();
         std::fs::write(ipam::store_dir(&node.paths.pod_addresses()).join("10.42.9.77"), "").unwrap();
         node.check(3).await.unwrap();
-        assert_eq!(node.left().0, ["s1", "check"]);
+        assert_eq!(node.remaining().0, ["s1", "check"]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -309,7 +313,7 @@ mod tests {
         std::fs::create_dir(node.namespace("a")).unwrap();
         node.add_network("dead");
         node.check(3).await.unwrap_err();
-        assert_eq!(node.left(), (list(&["s1", "check"]), list(&["cni-a", "cni-s1"])));
+        assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-a", "cni-s1"])));
         std::fs::remove_dir(node.namespace("a")).unwrap();
         node.check(1).await.unwrap();
     }

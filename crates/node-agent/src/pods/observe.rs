@@ -126,7 +126,7 @@ impl ObservedPod {
     }
     /// Returns true if the id belongs to one of the pod's sandboxes or containers.
     pub fn contains(&self, id: &str) -> bool {
-        self.ids().any(|own| own == id)
+        self.ids().any(|other| other == id)
     }
     /// Returns the running containers.
     pub fn running(&self) -> impl Iterator<Item = &ObservedContainer> {
@@ -166,8 +166,8 @@ async fn observe_container(
     c: pb::Container,
     before: &ObservedPod,
 ) -> Result<Option<ObservedContainer>> {
-    if let Some(known) = before.running().find(|b| b.id == c.id && c.state() == pb::ContainerState::ContainerRunning) {
-        return Ok(Some(known.clone()));
+    if let Some(cached) = before.running().find(|b| b.id == c.id && c.state() == pb::ContainerState::ContainerRunning) {
+        return Ok(Some(cached.clone()));
     }
     match runtime.container_status(&c.id).await {
         Ok(status) => Ok(Some(observed_container(status, c.pod_sandbox_id))),
@@ -178,21 +178,21 @@ async fn observe_container(
 
 async fn observe_sandbox(runtime: &dyn Runtime, s: pb::PodSandbox, before: &ObservedPod) -> Result<Option<Sandbox>> {
     let ready = |state: i32| state == i32::from(pb::PodSandboxState::SandboxReady);
-    if let Some(known) = before.sandbox.as_ref().filter(|b| b.id == s.id && b.ready && ready(s.state)) {
-        return Ok(Some(known.clone()));
+    if let Some(cached) = before.sandbox.as_ref().filter(|b| b.id == s.id && b.ready && ready(s.state)) {
+        return Ok(Some(cached.clone()));
     }
     let status = match runtime.sandbox_status(&s.id, false).await {
-        Ok(answer) => answer.status.unwrap_or_default(),
+        Ok(response) => response.status.unwrap_or_default(),
         Err(e) if e.is_not_found() => return Ok(None),
         Err(e) => return Err(e),
     };
     let network = status.network.unwrap_or_default();
-    let all = std::iter::once(network.ip).chain(network.additional_ips.into_iter().map(|i| i.ip));
+    let ips = std::iter::once(network.ip).chain(network.additional_ips.into_iter().map(|i| i.ip));
     Ok(Some(Sandbox {
         id: s.id,
         ready: ready(status.state),
         attempt: s.metadata.map_or(0, |m| m.attempt),
-        ips: all.filter(|ip| !ip.is_empty()).collect(),
+        ips: ips.filter(|ip| !ip.is_empty()).collect(),
         handler: status.runtime_handler,
     }))
 }

@@ -24,7 +24,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(600);
 struct Removal {
     /// The time of the next attempt, unless the current one succeeds.
     next_attempt: Instant,
-    pause: Duration,
+    backoff: Duration,
     /// Locked during an attempt.
     lock: Arc<tokio::sync::Mutex<()>>,
 }
@@ -38,14 +38,14 @@ pub(super) struct OrphanCleanup {
 
 impl OrphanCleanup {
     /// Removes what is left of these pods if an attempt is due.
-    pub(super) fn remove(&mut self, shared: &Arc<PodContext>, uids: impl IntoIterator<Item = String>) {
+    pub(super) fn remove(&mut self, context: &Arc<PodContext>, uids: impl IntoIterator<Item = String>) {
         while self.tasks.try_join_next().is_some() {}
         for uid in uids {
-            let Some((under_way, is_first)) = self.start_attempt(&uid) else { continue };
-            let (shared, removals) = (shared.clone(), self.removals.clone());
+            let Some((guard, is_first)) = self.start_attempt(&uid) else { continue };
+            let (context, removals) = (context.clone(), self.removals.clone());
             self.tasks.spawn(async move {
-                let _under_way = under_way;
-                match remove(&shared, &uid).await {
+                let _guard = guard;
+                match remove(&context, &uid).await {
                     Ok(()) => drop(removals.lock().remove(&uid)),
                     Err(e) if is_first => {
                         tracing::warn!(uid, error = %e, "cannot remove everything of a deleted pod; retrying");
@@ -57,9 +57,9 @@ impl OrphanCleanup {
     }
 
     /// Retries all removals that have failed, because their reason may be gone.
-    pub(super) fn retry(&mut self, shared: &Arc<PodContext>) {
+    pub(super) fn retry(&mut self, context: &Arc<PodContext>) {
         self.make_due();
-        self.remove(shared, self.pending());
+        self.remove(context, self.pending());
     }
 
     /// Returns the pods whose removal has not succeeded yet. There may be nothing left of them but a cgroup.
@@ -74,10 +74,10 @@ impl OrphanCleanup {
 
     /// Cancels the removal of a pod that exists again, as static pods may, and waits for a running attempt.
     pub(super) fn give_up(&self, uid: &str) -> impl Future<Output = ()> + use<> {
-        let under_way = self.removals.lock().remove(uid).map(|r| r.lock);
+        let lock = self.removals.lock().remove(uid).map(|r| r.lock);
         async move {
-            if let Some(under_way) = under_way {
-                drop(under_way.lock().await);
+            if let Some(lock) = lock {
+                drop(lock.lock().await);
             }
         }
     }
@@ -88,44 +88,44 @@ impl OrphanCleanup {
         let is_first = !removals.contains_key(uid);
         let removal = removals.entry(uid.to_owned()).or_insert_with(|| Removal {
             next_attempt: now,
-            pause: MIN_BACKOFF,
+            backoff: MIN_BACKOFF,
             lock: Arc::default(),
         });
         if now < removal.next_attempt {
             return None;
         }
-        let under_way = removal.lock.clone().try_lock_owned().ok()?;
-        removal.next_attempt = now + removal.pause;
-        removal.pause = (removal.pause * 2).min(MAX_BACKOFF);
+        let guard = removal.lock.clone().try_lock_owned().ok()?;
+        removal.next_attempt = now + removal.backoff;
+        removal.backoff = (removal.backoff * 2).min(MAX_BACKOFF);
         if is_first {
             tracing::info!(uid, "removing the remains of a deleted pod");
         }
-        Some((under_way, is_first))
+        Some((guard, is_first))
     }
 }
 
 /// Removes everything of a pod. An error does not stop the remaining steps, but the containers must have stopped
 /// first.
-async fn remove(shared: &PodContext, uid: &str) -> Result<()> {
-    let mut removed = stop_containers(shared, uid).await;
-    for sandbox in shared.runtime.sandboxes(Some(uid)).await? {
-        shared.runtime.stop_sandbox(&sandbox.id).await?;
-        removed = removed.and(shared.runtime.remove_sandbox(&sandbox.id).await);
+async fn remove(context: &PodContext, uid: &str) -> Result<()> {
+    let mut result = stop_containers(context, uid).await;
+    for sandbox in context.runtime.sandboxes(Some(uid)).await? {
+        context.runtime.stop_sandbox(&sandbox.id).await?;
+        result = result.and(context.runtime.remove_sandbox(&sandbox.id).await);
     }
-    removed = removed.and(shared.resources.release_all(uid).await);
-    removed = removed.and(shared.csi.unmount_pod(uid).await);
-    removed = removed.and(volumes::tear_down(&shared.paths, uid).await).and(shared.paths.remove_logs(uid));
+    result = result.and(context.resources.release_all(uid).await);
+    result = result.and(context.csi.unmount_pod(uid).await);
+    result = result.and(volumes::tear_down(&context.paths, uid).await).and(context.paths.remove_logs(uid));
     for qos in [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort] {
-        removed = removed.and(shared.cgroups.remove(&shared.cgroups.pod_cgroup(qos, uid)));
+        result = result.and(context.cgroups.remove(&context.cgroups.pod_cgroup(qos, uid)));
     }
-    removed
+    result
 }
 
 /// Stops a pod's containers. A sandbox that is stopped kills them without a signal.
-async fn stop_containers(shared: &PodContext, uid: &str) -> Result<()> {
-    let containers = shared.runtime.containers(Some(uid)).await?;
+async fn stop_containers(context: &PodContext, uid: &str) -> Result<()> {
+    let containers = context.runtime.containers(Some(uid)).await?;
     let running = containers.iter().filter(|c| c.state() == pb::ContainerState::ContainerRunning);
-    try_join_all(running.map(|c| shared.runtime.stop_container(&c.id, MIN_GRACE_PERIOD))).await.map(drop)
+    try_join_all(running.map(|c| context.runtime.stop_container(&c.id, MIN_GRACE_PERIOD))).await.map(drop)
 }
 
 #[cfg(test)]

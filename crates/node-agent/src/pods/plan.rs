@@ -160,23 +160,23 @@ impl PlanInput<'_> {
 }
 
 /// Computes the next actions for a pod.
-pub fn compute_pod_actions(world: &PlanInput<'_>) -> PodActions {
-    let Some(spec) = &world.pod.spec else { return PodActions::default() };
-    let phase = world.pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
+pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
+    let Some(spec) = &input.pod.spec else { return PodActions::default() };
+    let phase = input.pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
     let ended = matches!(phase, "Succeeded" | "Failed");
-    if world.pod.metadata.deletion_timestamp.is_some() || ended || world.terminating || is_completed(world, spec) {
-        return plan_termination(world, spec);
+    if input.pod.metadata.deletion_timestamp.is_some() || ended || input.terminating || is_completed(input, spec) {
+        return plan_termination(input, spec);
     }
     let mut out = PodActions::default();
-    let ready = world.observed.sandbox.as_ref().filter(|s| s.ready);
-    match (ready, &world.observed.sandbox) {
-        (Some(_), _) if restart_all::plan_restart_all(world, spec, &mut out) => {}
+    let ready = input.observed.sandbox.as_ref().filter(|s| s.ready);
+    match (ready, &input.observed.sandbox) {
+        (Some(_), _) if restart_all::plan_restart_all(input, spec, &mut out) => {}
         (Some(sandbox), _) => {
-            plan_containers(world, spec, &sandbox.id, &mut out);
-            let stopping = |c: &&ObservedContainer| world.flags.stopping.contains(&c.id);
-            let running = world.observed.running().filter(|c| !stopping(c));
+            plan_containers(input, spec, &sandbox.id, &mut out);
+            let stopping = |c: &&ObservedContainer| input.flags.stopping.contains(&c.id);
+            let running = input.observed.running().filter(|c| !stopping(c));
             let running: Vec<(&str, &str)> = running.map(|c| (c.name.as_str(), c.id.as_str())).collect();
-            resize::plan_resizes(world.pod, world.resources, &running, grace_period(world, spec), &mut out);
+            resize::plan_resizes(input.pod, input.resources, &running, grace_period(input, spec), &mut out);
         }
         (None, Some(dead)) => {
             out.actions.push(Action::StopSandbox(dead.id.clone()));
@@ -203,83 +203,83 @@ pub(super) fn should_restart(
     observed: &ObservedPod,
     c: &core::Container,
     role: ContainerType,
-    ended: &ObservedContainer,
+    instance: &ObservedContainer,
     code: i32,
 ) -> bool {
-    matches!(role, ContainerType::Main | ContainerType::Sidecar) && ended.is_outdated(c)
+    matches!(role, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(c)
         || spec::is_restartable(pod, c, role, code)
-        || role != ContainerType::Ephemeral && restart_all::is_interrupted(pod, observed, ended)
+        || role != ContainerType::Ephemeral && restart_all::is_interrupted(pod, observed, instance)
 }
 
 /// Returns the final instance of a container and its exit code. None if the container has not ended for good.
 fn final_instance<'a>(
-    world: &PlanInput<'a>,
+    input: &PlanInput<'a>,
     c: &core::Container,
     role: ContainerType,
 ) -> Option<(&'a ObservedContainer, i32)> {
-    let latest = world.observed.latest(&c.name)?;
+    let latest = input.observed.latest(&c.name)?;
     let code = exit_code(latest)?;
-    (!should_restart(world.pod, world.observed, c, role, latest, code)).then_some((latest, code))
+    (!should_restart(input.pod, input.observed, c, role, latest, code)).then_some((latest, code))
 }
 
 /// Returns true if all containers have ended for good.
-fn is_completed(world: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
-    let started = spec.containers.iter().any(|c| world.observed.latest(&c.name).is_some());
+fn is_completed(input: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
+    let started = spec.containers.iter().any(|c| input.observed.latest(&c.name).is_some());
     let mut init = spec::declared(spec).filter(|(_, role)| *role == ContainerType::Init);
     let init_failed =
-        !started && init.any(|(c, role)| final_instance(world, c, role).is_some_and(|(_, code)| code != 0));
+        !started && init.any(|(c, role)| final_instance(input, c, role).is_some_and(|(_, code)| code != 0));
     init_failed
         || (!spec.containers.is_empty()
-            && spec.containers.iter().all(|c| final_instance(world, c, ContainerType::Main).is_some()))
+            && spec.containers.iter().all(|c| final_instance(input, c, ContainerType::Main).is_some()))
 }
 
 /// Returns the grace period of the pod's containers in seconds.
-fn grace_period(world: &PlanInput<'_>, spec: &core::PodSpec) -> i64 {
-    let own = spec.termination_grace_period_seconds.unwrap_or(30);
-    let requested = requested_grace_period(world.pod, world.grace_override.filter(|_| world.terminating));
-    requested.unwrap_or(own).max(0)
+fn grace_period(input: &PlanInput<'_>, spec: &core::PodSpec) -> i64 {
+    let from_spec = spec.termination_grace_period_seconds.unwrap_or(30);
+    let requested = requested_grace_period(input.pod, input.grace_override.filter(|_| input.terminating));
+    requested.unwrap_or(from_spec).max(0)
 }
 
 /// Returns the grace period in seconds with which the pod was deleted or with which the node stops it, whichever is
 /// shorter.
-pub(super) fn requested_grace_period(pod: &Pod, by_node: Option<i64>) -> Option<i64> {
-    [pod.metadata.deletion_grace_period_seconds, by_node].into_iter().flatten().min()
+pub(super) fn requested_grace_period(pod: &Pod, node_grace: Option<i64>) -> Option<i64> {
+    [pod.metadata.deletion_grace_period_seconds, node_grace].into_iter().flatten().min()
 }
 
 /// Terminates the pod. All containers are stopped at once, except that sidecars wait for the others and stop in
 /// reverse order. The sandbox follows. A deleted pod is removed completely; one that only ended keeps its containers
 /// for their logs.
-fn plan_termination(world: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
+fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
     let mut out = PodActions::default();
     let sidecars = spec::sidecars(spec);
     let position = |c: &ObservedContainer| sidecars.iter().position(|n| *n == c.name);
-    let debugging = |c: &ObservedContainer| spec.ephemeral_containers.iter().flatten().any(|e| e.name == c.name);
-    let running: Vec<&ObservedContainer> = world.observed.running().collect();
-    for c in running.iter().filter(|c| !world.flags.stopping.contains(&c.id)) {
+    let is_ephemeral = |c: &ObservedContainer| spec.ephemeral_containers.iter().flatten().any(|e| e.name == c.name);
+    let running: Vec<&ObservedContainer> = input.observed.running().collect();
+    for c in running.iter().filter(|c| !input.flags.stopping.contains(&c.id)) {
         let after = match position(c) {
             None => Vec::new(),
-            Some(own) => {
-                let before = running.iter().filter(|o| !debugging(o) && position(o).is_none_or(|p| p > own));
-                before.map(|o| o.id.clone()).collect()
+            Some(index) => {
+                let stop_first = running.iter().filter(|o| !is_ephemeral(o) && position(o).is_none_or(|p| p > index));
+                stop_first.map(|o| o.id.clone()).collect()
             }
         };
         let why = format!("Stopping container {}", c.name);
-        let (id, name, grace) = (c.id.clone(), c.name.clone(), grace_period(world, spec));
+        let (id, name, grace) = (c.id.clone(), c.name.clone(), grace_period(input, spec));
         out.actions.push(Action::Stop { id, name, grace, why, after });
     }
     if !running.is_empty() {
         return out;
     }
-    let deleting = world.pod.metadata.deletion_timestamp.is_some();
-    if let Some(sandbox) = &world.observed.sandbox {
+    let deleting = input.pod.metadata.deletion_timestamp.is_some();
+    if let Some(sandbox) = &input.observed.sandbox {
         if sandbox.ready {
             out.actions.push(Action::StopSandbox(sandbox.id.clone()));
         }
-        if deleting && !world.is_removal_deferred(&sandbox.id) {
+        if deleting && !input.is_removal_deferred(&sandbox.id) {
             out.actions.push(Action::RemoveSandbox(sandbox.id.clone()));
         }
     }
-    for old in world.observed.old_sandboxes.iter().filter(|old| deleting && !world.is_removal_deferred(old)) {
+    for old in input.observed.old_sandboxes.iter().filter(|old| deleting && !input.is_removal_deferred(old)) {
         out.actions.push(Action::RemoveSandbox(old.clone()));
     }
     out.finished = out.actions.is_empty();
@@ -287,55 +287,56 @@ fn plan_termination(world: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
 }
 
 /// Plans the ephemeral containers, then the init containers in order, then the main containers.
-fn plan_containers(world: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, out: &mut PodActions) {
-    let here = |name: &str| world.observed.latest(name).filter(|c| c.sandbox == sandbox);
+fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, out: &mut PodActions) {
+    let in_sandbox = |name: &str| input.observed.latest(name).filter(|c| c.sandbox == sandbox);
     // Ended init containers may have been removed already. A main container proves that they have finished.
-    let initialized = spec.containers.iter().any(|c| here(&c.name).is_some());
+    let initialized = spec.containers.iter().any(|c| in_sandbox(&c.name).is_some());
     // A main container that had ended for good before the sandbox was lost must not run again. Its old sandbox is
     // kept as the record of that.
-    let ended = |c: &core::Container| final_instance(world, c, ContainerType::Main).map(|(instance, _)| instance);
-    let is_needed = |old: &str| spec.containers.iter().filter_map(ended).any(|c| c.sandbox == old);
-    for old in world.observed.old_sandboxes.iter().filter(|old| !is_needed(old) && !world.is_removal_deferred(old)) {
+    let finished_instance =
+        |c: &core::Container| final_instance(input, c, ContainerType::Main).map(|(instance, _)| instance);
+    let is_needed = |old: &str| spec.containers.iter().filter_map(finished_instance).any(|c| c.sandbox == old);
+    for old in input.observed.old_sandboxes.iter().filter(|old| !is_needed(old) && !input.is_removal_deferred(old)) {
         out.actions.push(Action::RemoveSandbox(old.clone()));
     }
-    plan_garbage_collection(world, sandbox, out);
-    for c in spec::ephemeral(spec).filter(|c| world.observed.latest(&c.name).is_none()) {
+    plan_garbage_collection(input, sandbox, out);
+    for c in spec::ephemeral(spec).filter(|c| input.observed.latest(&c.name).is_none()) {
         out.actions.push(Action::Start { name: c.name, attempt: 0, step: 0 });
     }
     for (c, role) in spec::declared(spec) {
-        let latest = here(&c.name).or_else(|| ended(c).filter(|_| role == ContainerType::Main));
-        let passed = match role {
-            ContainerType::Sidecar => initialized || latest.is_some_and(|l| world.flags.started.contains(&l.id)),
+        let latest = in_sandbox(&c.name).or_else(|| finished_instance(c).filter(|_| role == ContainerType::Main));
+        let can_continue = match role {
+            ContainerType::Sidecar => initialized || latest.is_some_and(|l| input.flags.started.contains(&l.id)),
             ContainerType::Init => initialized || latest.is_some_and(|l| exit_code(l) == Some(0)),
-            ContainerType::Main | ContainerType::Ephemeral => !waits_for_post_start(world, c, latest),
+            ContainerType::Main | ContainerType::Ephemeral => !waits_for_post_start(input, c, latest),
         };
-        if role != ContainerType::Init || !passed {
-            plan_container(world, spec, c, role, latest, out);
+        if role != ContainerType::Init || !can_continue {
+            plan_container(input, spec, c, role, latest, out);
         }
-        if !passed {
+        if !can_continue {
             return;
         }
     }
 }
 
 /// Returns true if later containers must wait for this one's postStart hook.
-fn waits_for_post_start(world: &PlanInput<'_>, c: &core::Container, latest: Option<&ObservedContainer>) -> bool {
-    let hooked = c.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
-    hooked && latest.is_none_or(|l| world.flags.post_start_running.contains(&l.id))
+fn waits_for_post_start(input: &PlanInput<'_>, c: &core::Container, latest: Option<&ObservedContainer>) -> bool {
+    let has_hook = c.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
+    has_hook && latest.is_none_or(|l| input.flags.post_start_running.contains(&l.id))
 }
 
 /// Plans a container that should run: starts it, stops it, or leaves it as it is.
 fn plan_container(
-    world: &PlanInput<'_>,
+    input: &PlanInput<'_>,
     spec: &core::PodSpec,
     c: &core::Container,
     role: ContainerType,
-    here: Option<&ObservedContainer>,
+    instance: Option<&ObservedContainer>,
     out: &mut PodActions,
 ) {
-    let Some(latest) = here else {
-        let attempt = next_attempt(world, &c.name);
-        let removed = world.flags.removed.get(&c.name).filter(|removed| removed.attempt + 1 == attempt);
+    let Some(latest) = instance else {
+        let attempt = next_attempt(input, &c.name);
+        let removed = input.flags.removed.get(&c.name).filter(|removed| removed.attempt + 1 == attempt);
         let step = removed.map_or(0, |removed| removed.step);
         out.actions.push(Action::Start { name: c.name.clone(), attempt, step });
         return;
@@ -346,8 +347,8 @@ fn plan_container(
                 why: format!("Container {} definition changed, will be restarted", c.name),
                 grace: None,
             });
-            let why = world.flags.unhealthy.get(&latest.id).cloned().or(changed);
-            if let Some(Unhealthy { why, grace }) = why.filter(|_| !world.flags.stopping.contains(&latest.id)) {
+            let why = input.flags.unhealthy.get(&latest.id).cloned().or(changed);
+            if let Some(Unhealthy { why, grace }) = why.filter(|_| !input.flags.stopping.contains(&latest.id)) {
                 let grace = grace.or(spec.termination_grace_period_seconds).unwrap_or(30);
                 let (id, name) = (latest.id.clone(), c.name.clone());
                 out.actions.push(Action::Stop { id, name, grace, why, after: Vec::new() });
@@ -356,25 +357,25 @@ fn plan_container(
         // A failed or interrupted start leaves a container in this state.
         RuntimeState::Created => {
             out.actions.push(Action::Remove(latest.id.clone()));
-            plan_restart(world, c, latest, out);
+            plan_restart(input, c, latest, out);
         }
-        RuntimeState::Unknown if should_restart(world.pod, world.observed, c, role, latest, UNKNOWN_EXIT_CODE) => {
+        RuntimeState::Unknown if should_restart(input.pod, input.observed, c, role, latest, UNKNOWN_EXIT_CODE) => {
             out.actions.push(Action::Remove(latest.id.clone()));
-            plan_restart(world, c, latest, out);
+            plan_restart(input, c, latest, out);
         }
-        RuntimeState::Exited if should_restart(world.pod, world.observed, c, role, latest, latest.exit_code) => {
-            plan_restart(world, c, latest, out)
+        RuntimeState::Exited if should_restart(input.pod, input.observed, c, role, latest, latest.exit_code) => {
+            plan_restart(input, c, latest, out)
         }
         RuntimeState::Exited | RuntimeState::Unknown => {}
     }
 }
 
-fn plan_restart(world: &PlanInput<'_>, c: &core::Container, latest: &ObservedContainer, out: &mut PodActions) {
+fn plan_restart(input: &PlanInput<'_>, c: &core::Container, latest: &ObservedContainer, out: &mut PodActions) {
     let step = if resets_backoff(latest) || latest.is_outdated(c) { 0 } else { latest.backoff_step };
-    if is_backing_off(world, latest, step, out) {
+    if is_backing_off(input, latest, step, out) {
         return;
     }
-    let attempt = next_attempt(world, &c.name);
+    let attempt = next_attempt(input, &c.name);
     out.actions.push(Action::Start { name: c.name.clone(), attempt, step: step + 1 });
 }
 
@@ -385,23 +386,23 @@ fn resets_backoff(c: &ObservedContainer) -> bool {
 
 /// Returns true if an ended container is in restart backoff. A container without an end time has never failed and
 /// need not wait.
-fn is_backing_off(world: &PlanInput<'_>, ended: &ObservedContainer, step: u32, out: &mut PodActions) -> bool {
-    let due = ended.finished.map_or(world.now, |end| end + backoff(step));
-    if world.now < due {
-        out.backing_off.insert(ended.name.clone(), backoff(step).as_secs());
+fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32, out: &mut PodActions) -> bool {
+    let due = instance.finished.map_or(input.now, |end| end + backoff(step));
+    if input.now < due {
+        out.backing_off.insert(instance.name.clone(), backoff(step).as_secs());
         out.schedule_requeue(due);
     }
-    world.now < due
+    input.now < due
 }
 
 /// Returns the next restart count, based on the runtime's containers or, if these are lost, on the reported status. The
 /// status may be older than a container that was removed.
-fn next_attempt(world: &PlanInput<'_>, name: &str) -> u32 {
-    if let Some(latest) = world.observed.latest(name) {
+fn next_attempt(input: &PlanInput<'_>, name: &str) -> u32 {
+    if let Some(latest) = input.observed.latest(name) {
         return latest.attempt + 1;
     }
-    let removed = world.flags.removed.get(name).map_or(0, |removed| removed.attempt + 1);
-    let status = world.pod.status.as_ref();
+    let removed = input.flags.removed.get(name).map_or(0, |removed| removed.attempt + 1);
+    let status = input.pod.status.as_ref();
     let reported = status
         .into_iter()
         .flat_map(|s| s.container_statuses.iter().flatten().chain(s.init_container_statuses.iter().flatten()))
@@ -411,17 +412,17 @@ fn next_attempt(world: &PlanInput<'_>, name: &str) -> u32 {
 
 /// Returns the restart count after the reported one. If there was no instance yet, the reported count applies.
 pub(super) fn next_restart_count(reported: &ContainerStatus) -> i32 {
-    let was_there = reported.container_id.as_deref().is_some_and(|id| !id.is_empty());
-    reported.restart_count.saturating_add(i32::from(was_there))
+    let had_instance = reported.container_id.as_deref().is_some_and(|id| !id.is_empty());
+    reported.restart_count.saturating_add(i32::from(had_instance))
 }
 
 /// Keeps the latest two instances of each container. The older one is for `kubectl logs --previous`.
-fn plan_garbage_collection(world: &PlanInput<'_>, sandbox: &str, out: &mut PodActions) {
+fn plan_garbage_collection(input: &PlanInput<'_>, sandbox: &str, out: &mut PodActions) {
     let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
-    for c in world.observed.containers.iter().filter(|c| c.sandbox == sandbox) {
+    for c in input.observed.containers.iter().filter(|c| c.sandbox == sandbox) {
         let count = seen.entry(&c.name).or_default();
         *count += 1;
-        if *count > 2 && c.state != RuntimeState::Running && !world.is_removal_deferred(&c.id) {
+        if *count > 2 && c.state != RuntimeState::Running && !input.is_removal_deferred(&c.id) {
             out.actions.push(Action::Remove(c.id.clone()));
         }
     }
@@ -453,7 +454,7 @@ mod tests {
         hurry: Option<i64>,
     }
 
-    fn line(action: &Action) -> String {
+    fn describe(action: &Action) -> String {
         match action {
             Action::CreateSandbox(n) => format!("create sandbox {n}"),
             Action::StopSandbox(id) => format!("stop sandbox {id}"),
@@ -474,7 +475,7 @@ mod tests {
         assert!(cases.len() > 10);
         for case in cases {
             let pod: Pod = serde_json::from_value(case.pod).expect(&case.name);
-            let world = PlanInput {
+            let input = PlanInput {
                 pod: &pod,
                 observed: &case.observed,
                 flags: &case.flags,
@@ -483,7 +484,7 @@ mod tests {
                 resources: &case.resources,
                 now: case.now,
             };
-            let out = compute_pod_actions(&world);
+            let out = compute_pod_actions(&input);
             let lines: Vec<String> = out.actions.iter().map(line).collect();
             assert_eq!(lines, case.expect, "{}", case.name);
             assert_eq!(out.requeue_at, case.wake, "{}: wake", case.name);

@@ -10,19 +10,19 @@ pub type OtherPod<'a> = (&'a str, &'a PodRequests);
 /// Returns the pods to preempt so that this one fits. None if that is impossible. As few pods of the higher QoS
 /// classes as possible are chosen.
 pub fn pods_to_preempt<'a>(
-    demand: &PodRequests,
+    pod: &PodRequests,
     others: &[OtherPod<'a>],
     allocatable: &ResourceList,
 ) -> Option<Vec<&'a str>> {
-    let held: Vec<&PodRequests> = others.iter().map(|(_, d)| *d).collect();
-    let missing: MissingResources = admitted_pods::insufficient_resources(demand, &held, allocatable)
+    let other_requests: Vec<&PodRequests> = others.iter().map(|(_, d)| *d).collect();
+    let missing: MissingResources = admitted_pods::insufficient_resources(pod, &other_requests, allocatable)
         .map(|l| (l.resource, l.requested.saturating_add(l.used).saturating_sub(l.capacity)))
         .collect();
-    let of = |qos: QosClass| -> Vec<OtherPod<'a>> {
-        others.iter().filter(|(_, d)| d.rank.qos == qos && is_preemptible(demand.rank, d.rank)).copied().collect()
+    let candidates = |qos: QosClass| -> Vec<OtherPod<'a>> {
+        others.iter().filter(|(_, d)| d.rank.qos == qos && is_preemptible(pod.rank, d.rank)).copied().collect()
     };
     let (best_effort, burstable, guaranteed) =
-        (of(QosClass::BestEffort), of(QosClass::Burstable), of(QosClass::Guaranteed));
+        (candidates(QosClass::BestEffort), candidates(QosClass::Burstable), candidates(QosClass::Guaranteed));
     // Each class only provides what the lower classes cannot provide together.
     let guaranteed =
         select_by_distance(guaranteed, subtract_requests(&subtract_requests(&missing, &best_effort), &burstable))?;
@@ -47,21 +47,21 @@ pub fn preemption() -> Termination {
 type MissingResources = Vec<(String, i64)>;
 
 /// Returns true if a pod can be preempted for another.
-fn is_preemptible(to: PreemptionRank, pod: PreemptionRank) -> bool {
-    to.critical && !pod.critical || to.priority > pod.priority
+fn is_preemptible(preemptor: PreemptionRank, pod: PreemptionRank) -> bool {
+    preemptor.critical && !pod.critical || preemptor.priority > pod.priority
 }
 
-fn subtract_requests(missing: &MissingResources, without: &[OtherPod<'_>]) -> MissingResources {
-    let rest = |(resource, amount): &(String, i64)| {
-        let freed = admitted_pods::sum_requests(without.iter().map(|(_, d)| *d), resource);
+fn subtract_requests(missing: &MissingResources, pods: &[OtherPod<'_>]) -> MissingResources {
+    let remaining = |(resource, amount): &(String, i64)| {
+        let freed = admitted_pods::sum_requests(pods.iter().map(|(_, d)| *d), resource);
         (resource.clone(), amount.saturating_sub(freed))
     };
-    missing.iter().map(rest).filter(|(_, amount)| *amount > 0).collect()
+    missing.iter().map(remaining).filter(|(_, amount)| *amount > 0).collect()
 }
 
 /// Selects pods until nothing is missing. Each time, it takes the one that comes closest to the missing amounts.
 fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResources) -> Option<Vec<OtherPod<'a>>> {
-    let mut taken = Vec::new();
+    let mut selected = Vec::new();
     while !missing.is_empty() {
         let key = |(_, d): &OtherPod<'_>| (distance(&missing, d), d.request("memory"), d.request("cpu"));
         let best = (0..pods.len()).min_by(|a, b| {
@@ -70,15 +70,15 @@ fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResou
         })?;
         let chosen = pods.swap_remove(best);
         missing = subtract_requests(&missing, &[chosen]);
-        taken.push(chosen);
+        selected.push(chosen);
     }
-    Some(taken)
+    Some(selected)
 }
 
 /// Returns the distance between a pod's requests and the missing amounts: the sum of the squared missing shares.
-fn distance(missing: &MissingResources, demand: &PodRequests) -> f64 {
+fn distance(missing: &MissingResources, pod: &PodRequests) -> f64 {
     let share = |(resource, amount): &(String, i64)| {
-        let rest = amount.saturating_sub(demand.request(resource)).max(0);
+        let rest = amount.saturating_sub(pod.request(resource)).max(0);
         // The shares are only compared with each other, so rounding does not matter.
         #[expect(clippy::cast_precision_loss, reason = "the precision of a float is enough for a share")]
         let share = rest as f64 / *amount as f64;
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn demand(cpu: &str, qos: &str, priority: i32) -> PodRequests {
+    fn requests(cpu: &str, qos: &str, priority: i32) -> PodRequests {
         let c = json!({"name": "a", "resources": {"requests": {"cpu": cpu}}});
         let pod =
             json!({"metadata": {}, "spec": {"containers": [c], "priority": priority}, "status": {"qosClass": qos}});
@@ -100,28 +100,28 @@ mod tests {
     }
     const CRITICAL: i32 = 2_000_000_000;
 
-    fn chosen(cpu: &str, priority: i32, others: &[(&str, PodRequests)]) -> Option<Vec<String>> {
+    fn victims(cpu: &str, priority: i32, others: &[(&str, PodRequests)]) -> Option<Vec<String>> {
         let others: Vec<OtherPod<'_>> = others.iter().map(|(uid, d)| (*uid, d)).collect();
         let node = [("cpu", 4000), (admitted_pods::PODS, 10)].map(|(k, v)| (k.to_owned(), v)).into();
-        let found = pods_to_preempt(&demand(cpu, "Burstable", priority), &others, &node)?;
+        let found = pods_to_preempt(&requests(cpu, "Burstable", priority), &others, &node)?;
         Some(found.into_iter().map(str::to_owned).collect())
     }
 
     #[test]
     fn few_pods_of_the_lowest_class_are_preempted() {
         let others = [
-            ("small", demand("500m", "Burstable", 0)),
-            ("large", demand("1500m", "Burstable", 0)),
-            ("sure", demand("1500m", "Guaranteed", 0)),
-            ("vital", demand("500m", "Burstable", CRITICAL)),
+            ("small", requests("500m", "Burstable", 0)),
+            ("large", requests("1500m", "Burstable", 0)),
+            ("sure", requests("1500m", "Guaranteed", 0)),
+            ("vital", requests("500m", "Burstable", CRITICAL)),
         ];
-        let of = |cpu: &str| chosen(cpu, CRITICAL, &others);
-        assert_eq!(of("500m").unwrap(), ["small"]);
-        assert_eq!(of("1").unwrap(), ["large"], "one large pod instead of two");
-        assert_eq!(of("1800m").unwrap(), ["large", "small"]);
-        assert_eq!(of("3").unwrap(), ["large", "sure"], "a guaranteed one only for what the others lack");
-        assert_eq!(of("3800m"), None, "critical pods stay");
-        assert_eq!(chosen("500m", 0, &others), None, "an ordinary pod preempts none");
-        assert_eq!(chosen("500m", 5, &others).unwrap(), ["small"], "a pod with a higher priority preempts others");
+        let victims_for = |cpu: &str| victims(cpu, CRITICAL, &others);
+        assert_eq!(victims_for("500m").unwrap(), ["small"]);
+        assert_eq!(victims_for("1").unwrap(), ["large"], "one large pod instead of two");
+        assert_eq!(victims_for("1800m").unwrap(), ["large", "small"]);
+        assert_eq!(victims_for("3").unwrap(), ["large", "sure"], "a guaranteed one only for what the others lack");
+        assert_eq!(victims_for("3800m"), None, "critical pods stay");
+        assert_eq!(victims("500m", 0, &others), None, "an ordinary pod preempts none");
+        assert_eq!(victims("500m", 5, &others).unwrap(), ["small"], "a pod with a higher priority preempts others");
     }
 }

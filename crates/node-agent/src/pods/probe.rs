@@ -57,12 +57,12 @@ impl ProbeWorker {
     /// Runs until the task is aborted after the container's end. After a panic, it continues with the flags as they
     /// are.
     pub async fn run(mut self) {
-        let mut pause = MIN_BACKOFF;
+        let mut backoff = MIN_BACKOFF;
         while catch_panic("probes", self.run_probes()).await.is_none() {
             let container = &self.target.container.name;
-            tracing::error!(pod = %self.involved_object, container, ?pause, "the probes panicked; restarting them");
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_BACKOFF);
+            tracing::error!(pod = %self.involved_object, container, ?backoff, "the probes panicked; restarting them");
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
@@ -71,15 +71,15 @@ impl ProbeWorker {
             return;
         }
         let c = &self.target.container;
-        self.set_flag(|m, id| m.post_start_running.remove(&id));
+        self.set_flag(|flags_mut, id| flags_mut.post_start_running.remove(&id));
         // A container that has already started skips its startup probe when the agent restarts.
-        if let Some(startup) = c.startup_probe.as_ref().filter(|_| !self.has_flag(|m| &m.started))
+        if let Some(startup) = c.startup_probe.as_ref().filter(|_| !self.has_flag(|flags_mut| &flags_mut.started))
             && !self.wait_for_startup(startup).await
         {
-            let why = format!("Container {} failed startup probe, will be restarted", c.name);
-            return self.mark_unhealthy(why, startup.termination_grace_period_seconds);
+            let message = format!("Container {} failed startup probe, will be restarted", c.name);
+            return self.mark_unhealthy(message, startup.termination_grace_period_seconds);
         }
-        self.set_flag(|m, id| m.started.insert(id));
+        self.set_flag(|flags_mut, id| flags_mut.started.insert(id));
         tokio::join!(
             self.run_readiness_probe(c.readiness_probe.as_ref()),
             self.run_liveness_probe(c.liveness_probe.as_ref())
@@ -90,15 +90,15 @@ impl ProbeWorker {
     async fn run_post_start(&self) -> bool {
         let lifecycle = self.target.container.lifecycle.as_ref();
         let Some(hook) = lifecycle.and_then(|l| l.post_start.as_ref()) else { return true };
-        let Err(why) = lifecycle::run_hook(&*self.runtime, &self.target, hook, Duration::MAX).await else {
+        let Err(error) = lifecycle::run_hook(&*self.runtime, &self.target, hook, Duration::MAX).await else {
             return true;
         };
         if self.is_stopping() {
             return false;
         }
-        self.events.warn(&self.involved_object, "FailedPostStartHook", format!("PostStartHook failed: {why}"));
+        self.events.warn(&self.involved_object, "FailedPostStartHook", format!("PostStartHook failed: {error}"));
         // If the runtime does not answer, it cannot stop the container either, so that keeps running.
-        let is_failure = !matches!(why, HandlerError::RuntimeUnavailable(_));
+        let is_failure = !matches!(error, HandlerError::RuntimeUnavailable(_));
         if is_failure {
             self.mark_unhealthy("FailedPostStartHook".into(), None);
         }
@@ -111,8 +111,8 @@ impl ProbeWorker {
         }
     }
     /// Marks the container to be stopped, with the probe's grace period or the pod's.
-    fn mark_unhealthy(&self, why: String, grace: Option<i64>) {
-        self.set_flag(|m, id| m.unhealthy.insert(id, Unhealthy { why, grace }).is_none());
+    fn mark_unhealthy(&self, message: String, grace: Option<i64>) {
+        self.set_flag(|flags_mut, id| flags_mut.unhealthy.insert(id, Unhealthy { why: message, grace }).is_none());
     }
 
     fn has_flag(&self, set: impl FnOnce(&ContainerFlags) -> &BTreeSet<String>) -> bool {
@@ -120,44 +120,44 @@ impl ProbeWorker {
     }
 
     fn is_stopping(&self) -> bool {
-        self.has_flag(|m| &m.stopping)
+        self.has_flag(|flags_mut| &flags_mut.stopping)
     }
 
     /// Runs a probe once.
     async fn run_probe(&self, probe: &Probe) -> Result<(), HandlerError> {
-        let limit = duration_or(probe.timeout_seconds, 1);
+        let timeout = duration_or(probe.timeout_seconds, 1);
         if let Some(a) = &probe.exec {
-            handlers::exec(&*self.runtime, &self.target, a, limit).await
+            handlers::exec(&*self.runtime, &self.target, a, timeout).await
         } else if let Some(a) = &probe.http_get {
-            http_action::get(&self.target, a, limit).await
+            http_action::get(&self.target, a, timeout).await
         } else if let Some(a) = &probe.tcp_socket {
-            handlers::tcp(&self.target, a, limit).await
+            handlers::tcp(&self.target, a, timeout).await
         } else if let Some(a) = &probe.grpc {
-            handlers::grpc(&self.target, a, limit).await
+            handlers::grpc(&self.target, a, timeout).await
         } else {
             Ok(())
         }
     }
 
-    /// Runs a probe periodically until `over` returns true. `over` gets the numbers of consecutive successes and
+    /// Runs a probe periodically until `is_done` returns true. `is_done` gets the numbers of consecutive successes and
     /// failures. While a container is being stopped, only its readiness probe continues, because it may still serve
     /// requests.
-    async fn repeat_probe(&self, kind: &str, probe: &Probe, mut over: impl FnMut(u32, u32) -> bool) {
+    async fn repeat_probe(&self, kind: &str, probe: &Probe, mut is_done: impl FnMut(u32, u32) -> bool) {
         let delay = Duration::from_secs(probe.initial_delay_seconds.map_or(0, |s| s.max(0).unsigned_abs().into()));
         tokio::time::sleep_until(self.started_at + delay).await;
         let mut ticks = tokio::time::interval(duration_or(probe.period_seconds, 10));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut good, mut bad) = (0u32, 0u32);
+        let (mut successes, mut failures) = (0u32, 0u32);
         loop {
             ticks.tick().await;
             if kind != "Readiness" && self.is_stopping() {
                 return;
             }
             match self.run_probe(probe).await {
-                Ok(()) => (good, bad) = (good.saturating_add(1), 0),
-                Err(HandlerError::Failed(why)) => {
-                    (good, bad) = (0, bad.saturating_add(1));
-                    self.events.warn(&self.involved_object, "Unhealthy", format!("{kind} probe failed: {why}"));
+                Ok(()) => (successes, failures) = (successes.saturating_add(1), 0),
+                Err(HandlerError::Failed(error)) => {
+                    (successes, failures) = (0, failures.saturating_add(1));
+                    self.events.warn(&self.involved_object, "Unhealthy", format!("{kind} probe failed: {error}"));
                 }
                 // There is no result, so the previous one stays.
                 Err(e) => {
@@ -166,34 +166,35 @@ impl ProbeWorker {
                     continue;
                 }
             }
-            if over(good, bad) {
+            if is_done(successes, failures) {
                 return;
             }
         }
     }
 
     async fn wait_for_startup(&self, probe: &Probe) -> bool {
-        let limit = threshold(probe.failure_threshold, 3);
+        let failure_threshold = threshold(probe.failure_threshold, 3);
         let mut passed = false;
-        self.repeat_probe("Startup", probe, |good, bad| {
-            passed = good > 0;
-            passed || bad >= limit
+        self.repeat_probe("Startup", probe, |successes, failures| {
+            passed = successes > 0;
+            passed || failures >= failure_threshold
         })
         .await;
         passed
     }
 
     async fn run_readiness_probe(&self, probe: Option<&Probe>) {
-        let Some(probe) = probe else { return self.set_flag(|m, id| m.ready.insert(id)) };
-        let (up, down) = (threshold(probe.success_threshold, 1), threshold(probe.failure_threshold, 3));
-        let mut ready = self.has_flag(|m| &m.ready);
-        self.repeat_probe("Readiness", probe, |good, bad| {
-            if !ready && good >= up {
+        let Some(probe) = probe else { return self.set_flag(|flags_mut, id| flags_mut.ready.insert(id)) };
+        let (success_threshold, failure_threshold) =
+            (threshold(probe.success_threshold, 1), threshold(probe.failure_threshold, 3));
+        let mut ready = self.has_flag(|flags_mut| &flags_mut.ready);
+        self.repeat_probe("Readiness", probe, |successes, failures| {
+            if !ready && successes >= success_threshold {
                 ready = true;
-                self.set_flag(|m, id| m.ready.insert(id));
-            } else if ready && bad >= down {
+                self.set_flag(|flags_mut, id| flags_mut.ready.insert(id));
+            } else if ready && failures >= failure_threshold {
                 ready = false;
-                self.set_flag(|m, id| m.ready.remove(&id));
+                self.set_flag(|flags_mut, id| flags_mut.ready.remove(&id));
             }
             false
         })
@@ -202,10 +203,10 @@ impl ProbeWorker {
 
     async fn run_liveness_probe(&self, probe: Option<&Probe>) {
         let Some(probe) = probe else { return };
-        let limit = threshold(probe.failure_threshold, 3);
-        self.repeat_probe("Liveness", probe, |_, bad| bad >= limit).await;
-        let why = format!("Container {} failed liveness probe, will be restarted", self.target.container.name);
-        self.mark_unhealthy(why, probe.termination_grace_period_seconds);
+        let failure_threshold = threshold(probe.failure_threshold, 3);
+        self.repeat_probe("Liveness", probe, |_, failures| failures >= failure_threshold).await;
+        let message = format!("Container {} failed liveness probe, will be restarted", self.target.container.name);
+        self.mark_unhealthy(message, probe.termination_grace_period_seconds);
     }
 }
 
@@ -215,12 +216,12 @@ mod tests {
     use crate::runtime::fake::FakeRuntime;
     use serde_json::json;
 
-    fn watched(
+    fn probe_worker(
         fake: &Arc<FakeRuntime>,
         container: serde_json::Value,
     ) -> (ProbeWorker, Arc<Mutex<ContainerFlags>>, Arc<Notify>) {
         let (flags, notify) = (Arc::new(Mutex::new(ContainerFlags::default())), Arc::new(Notify::new()));
-        let watched = ProbeWorker {
+        let worker = ProbeWorker {
             runtime: fake.clone(),
             target: HandlerTarget {
                 id: "c1".into(),
@@ -234,17 +235,17 @@ mod tests {
             is_new: true,
             started_at: Instant::now(),
         };
-        (watched, flags, notify)
+        (worker, flags, notify)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn readiness_comes_and_goes_with_its_thresholds() {
+    async fn readiness_follows_the_thresholds() {
         let fake = Arc::new(FakeRuntime::default());
         fake.state.lock().exec_code = 1;
         let probe =
             json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 2, "successThreshold": 1});
-        let (w, flags, _) = watched(&fake, json!({"name": "a", "readinessProbe": probe}));
-        let task = tokio::spawn(w.run());
+        let (worker, flags, _) = probe_worker(&fake, json!({"name": "a", "readinessProbe": probe}));
+        let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(3500)).await;
         assert!(flags.lock().started.contains("c1") && !flags.lock().ready.contains("c1"));
         fake.state.lock().exec_code = 0;
@@ -260,36 +261,37 @@ mod tests {
 
     /// An error of the runtime is no result, whether the runtime does not answer or cannot run the probe.
     #[tokio::test(start_paused = true)]
-    async fn a_runtime_error_is_no_result() {
-        for is_away in [true, false] {
+    async fn a_runtime_error_does_not_change_the_probe_result() {
+        for is_unavailable in [true, false] {
             let fake = Arc::new(FakeRuntime::default());
             let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 1});
-            let (w, flags, _) = watched(&fake, json!({"name": "a", "livenessProbe": probe, "readinessProbe": probe}));
-            let task = tokio::spawn(w.run());
+            let (worker, flags, _) =
+                probe_worker(&fake, json!({"name": "a", "livenessProbe": probe, "readinessProbe": probe}));
+            let task = tokio::spawn(worker.run());
             tokio::time::sleep(Duration::from_millis(1500)).await;
             assert!(flags.lock().ready.contains("c1"));
             {
                 let mut state = fake.state.lock();
-                state.is_unavailable = is_away;
+                state.is_unavailable = is_unavailable;
                 state.failing.insert("ExecSync", "OCI runtime exec failed".into());
             }
             tokio::time::sleep(Duration::from_secs(30)).await;
-            assert!(flags.lock().ready.contains("c1") && flags.lock().unhealthy.is_empty(), "away: {is_away}");
+            assert!(flags.lock().ready.contains("c1") && flags.lock().unhealthy.is_empty(), "away: {is_unavailable}");
             task.abort();
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_failed_hook_ends_the_container_unless_the_runtime_is_away() {
+    async fn a_failed_hook_stops_the_container_unless_the_runtime_is_unavailable() {
         let hook = json!({"name": "a", "lifecycle": {"postStart": {"exec": {"command": ["x"]}}}});
-        for (is_away, is_unhealthy) in [(true, false), (false, true)] {
+        for (is_unavailable, is_unhealthy) in [(true, false), (false, true)] {
             let fake = Arc::new(FakeRuntime::default());
-            fake.state.lock().is_unavailable = is_away;
+            fake.state.lock().is_unavailable = is_unavailable;
             fake.state.lock().failing.insert("ExecSync", "OCI runtime exec failed".into());
-            let (w, flags, _) = watched(&fake, hook.clone());
-            let task = tokio::spawn(w.run());
+            let (worker, flags, _) = probe_worker(&fake, hook.clone());
+            let task = tokio::spawn(worker.run());
             tokio::time::sleep(Duration::from_secs(1)).await;
-            assert_eq!(flags.lock().unhealthy.contains_key("c1"), is_unhealthy, "away: {is_away}");
+            assert_eq!(flags.lock().unhealthy.contains_key("c1"), is_unhealthy, "away: {is_unavailable}");
             assert_eq!(flags.lock().started.contains("c1"), !is_unhealthy);
             task.abort();
         }
@@ -300,10 +302,10 @@ mod tests {
         let fake = Arc::new(FakeRuntime::default());
         fake.state.lock().exec_code = 1;
         let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 1});
-        let (mut w, flags, _) = watched(&fake, json!({"name": "a", "startupProbe": probe}));
-        w.is_new = false;
+        let (mut worker, flags, _) = probe_worker(&fake, json!({"name": "a", "startupProbe": probe}));
+        worker.is_new = false;
         flags.lock().started.insert("c1".into());
-        let task = tokio::spawn(w.run());
+        let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert!(flags.lock().unhealthy.is_empty());
         task.abort();
@@ -314,8 +316,8 @@ mod tests {
         let fake = Arc::new(FakeRuntime::default());
         fake.state.lock().panicking.insert("ExecSync", 1);
         let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1});
-        let (w, flags, _) = watched(&fake, json!({"name": "a", "readinessProbe": probe}));
-        let task = tokio::spawn(w.run());
+        let (worker, flags, _) = probe_worker(&fake, json!({"name": "a", "readinessProbe": probe}));
+        let task = tokio::spawn(worker.run());
         tokio::time::sleep(MIN_BACKOFF * 3).await;
         assert!(flags.lock().ready.contains("c1"));
         task.abort();
@@ -325,8 +327,9 @@ mod tests {
     async fn the_readiness_probe_continues_while_a_container_stops() {
         let fake = Arc::new(FakeRuntime::default());
         let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 1});
-        let (w, flags, _) = watched(&fake, json!({"name": "a", "livenessProbe": probe, "readinessProbe": probe}));
-        let task = tokio::spawn(w.run());
+        let (worker, flags, _) =
+            probe_worker(&fake, json!({"name": "a", "livenessProbe": probe, "readinessProbe": probe}));
+        let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(1500)).await;
         flags.lock().stopping.insert("c1".into());
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -338,14 +341,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn initial_delays_begin_with_the_container() {
+    async fn initial_delays_count_from_the_container_start() {
         let fake = Arc::new(FakeRuntime::default());
         fake.state.lock().exec_code = 1;
         let probe = |delay: i32| json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "initialDelaySeconds": delay});
         let mut startup = probe(0);
         startup["failureThreshold"] = 100.into();
-        let (w, flags, _) = watched(&fake, json!({"name": "a", "startupProbe": startup, "readinessProbe": probe(5)}));
-        let task = tokio::spawn(w.run());
+        let (worker, flags, _) =
+            probe_worker(&fake, json!({"name": "a", "startupProbe": startup, "readinessProbe": probe(5)}));
+        let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(9500)).await;
         fake.state.lock().exec_code = 0;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -359,8 +363,9 @@ mod tests {
         fake.state.lock().exec_code = 1;
         let probe =
             |failures: i32| json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": failures});
-        let (w, flags, _) = watched(&fake, json!({"name": "a", "livenessProbe": probe(1), "startupProbe": probe(60)}));
-        let task = tokio::spawn(w.run());
+        let (worker, flags, _) =
+            probe_worker(&fake, json!({"name": "a", "livenessProbe": probe(1), "startupProbe": probe(60)}));
+        let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(10_500)).await;
         assert!(flags.lock().unhealthy.is_empty() && flags.lock().started.is_empty());
         fake.state.lock().exec_code = 0;

@@ -94,14 +94,17 @@ fn is_any_resized(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
 
 /// Returns a container's resources as they are applied. A container without a limit for CPU or memory has that of the
 /// pod.
-pub fn with_inherited_limits(own: &ResourceRequirements, of_pod: &ResourceRequirements) -> ResourceRequirements {
-    let mut all = own.clone();
+pub fn with_inherited_limits(
+    container: &ResourceRequirements,
+    pod_level: &ResourceRequirements,
+) -> ResourceRequirements {
+    let mut effective = container.clone();
     for name in RESIZABLE {
-        if let Some(limit) = of_pod.limits.as_ref().and_then(|limits| limits.get(name)) {
-            all.limits.get_or_insert_default().entry(name.to_owned()).or_insert_with(|| limit.clone());
+        if let Some(limit) = pod_level.limits.as_ref().and_then(|limits| limits.get(name)) {
+            effective.limits.get_or_insert_default().entry(name.to_owned()).or_insert_with(|| limit.clone());
         }
     }
-    all
+    effective
 }
 
 /// Returns the containers that can be resized: all but ephemeral ones.
@@ -112,50 +115,50 @@ fn resizable(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 /// Allocates the resources in the spec if the node has them. Otherwise returns the reason. The first allocation of a
 /// pod is always accepted, because the scheduler has checked it.
 pub fn allocate_resources(
-    granted: &mut PodResourceState,
+    state: &mut PodResourceState,
     pod: &Pod,
-    room: impl FnOnce() -> AvailableResources,
+    available: impl FnOnce() -> AvailableResources,
 ) -> Option<PendingResize> {
     let spec = pod.spec.as_ref()?;
-    let wanted: BTreeMap<String, ResourceRequirements> =
+    let desired: BTreeMap<String, ResourceRequirements> =
         resizable(spec).map(|c| (c.name.clone(), container_resources(c))).collect();
-    let of_pod = spec.resources.clone().unwrap_or_default();
-    if granted.pod_allocated.is_none() {
+    let pod_level = spec.resources.clone().unwrap_or_default();
+    if state.pod_allocated.is_none() {
         // The pod is new, or an older agent has allocated its resources. That did not apply the pod's limits to the
         // containers, which get these when they restart.
-        granted.applied.values_mut().for_each(|r| *r = with_inherited_limits(r, &of_pod));
+        state.applied.values_mut().for_each(|r| *r = with_inherited_limits(r, &pod_level));
         // The pod's cgroup is created with the first allocation.
-        granted.pod_applied = Some(of_pod.clone());
-        granted.pod_allocated = Some(of_pod.clone());
+        state.pod_applied = Some(pod_level.clone());
+        state.pod_allocated = Some(pod_level.clone());
     }
     let changed = |old: Option<&ResourceRequirements>, new: &ResourceRequirements| {
         old.is_some_and(|old| is_any_resized(old, new))
     };
-    if !changed(granted.pod_allocated.as_ref(), &of_pod)
-        && !wanted.iter().any(|(name, r)| changed(granted.allocated.get(name), r))
+    if !changed(state.pod_allocated.as_ref(), &pod_level)
+        && !desired.iter().any(|(name, r)| changed(state.allocated.get(name), r))
     {
-        for (name, r) in wanted {
-            granted.allocated.entry(name).or_insert(r);
+        for (name, r) in desired {
+            state.allocated.entry(name).or_insert(r);
         }
         return None;
     }
-    let (asked, room) = (resources::pod_requests(pod), room());
-    if let Some(policy) = room.static_policy.filter(|_| resources::qos_class(pod) == QosClass::Guaranteed) {
+    let (pod_requests, available) = (resources::pod_requests(pod), available());
+    if let Some(policy) = available.static_policy.filter(|_| resources::qos_class(pod) == QosClass::Guaranteed) {
         let message = format!("Resize is infeasible for Guaranteed Pods alongside {policy}");
         return Some(PendingResize { reason: "Infeasible".into(), message });
     }
-    let names = [
-        ("cpu", asked.0, room.allocatable.0, room.requested.0),
-        ("memory", asked.1, room.allocatable.1, room.requested.1),
+    let amounts = [
+        ("cpu", pod_requests.0, available.allocatable.0, available.requested.0),
+        ("memory", pod_requests.1, available.allocatable.1, available.requested.1),
     ];
-    for (name, requested, capacity, _) in names {
+    for (name, requested, capacity, _) in amounts {
         if requested > capacity {
             let message =
                 format!("Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}");
             return Some(PendingResize { reason: "Infeasible".into(), message });
         }
     }
-    for (name, requested, capacity, used) in names {
+    for (name, requested, capacity, used) in amounts {
         if requested + used > capacity {
             let message = format!(
                 "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
@@ -163,20 +166,20 @@ pub fn allocate_resources(
             return Some(PendingResize { reason: "Deferred".into(), message });
         }
     }
-    granted.allocated = wanted;
-    granted.pod_allocated = Some(of_pod);
+    state.allocated = desired;
+    state.pod_allocated = Some(pod_level);
     None
 }
 
 /// Returns the pod with its allocated resources.
-pub fn with_allocated_resources(pod: &Pod, granted: &PodResourceState) -> Pod {
+pub fn with_allocated_resources(pod: &Pod, state: &PodResourceState) -> Pod {
     let mut pod = pod.clone();
     if let Some(spec) = &mut pod.spec {
-        if let Some(of_pod) = &granted.pod_allocated {
-            spec.resources = (*of_pod != ResourceRequirements::default()).then(|| of_pod.clone());
+        if let Some(pod_level) = &state.pod_allocated {
+            spec.resources = (*pod_level != ResourceRequirements::default()).then(|| pod_level.clone());
         }
         for c in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
-            if let Some(r) = granted.allocated.get(&c.name) {
+            if let Some(r) = state.allocated.get(&c.name) {
                 c.resources = Some(r.clone());
             }
         }
@@ -193,17 +196,17 @@ fn needs_restart(c: &Container, changed: &[&str]) -> bool {
 }
 
 /// Returns true if the pod's cgroup does not have the allocated pod-level resources yet.
-fn is_pod_outdated(granted: &PodResourceState) -> bool {
-    let states = granted.pod_applied.as_ref().zip(granted.pod_allocated.as_ref());
+fn is_pod_outdated(state: &PodResourceState) -> bool {
+    let states = state.pod_applied.as_ref().zip(state.pod_allocated.as_ref());
     states.is_some_and(|(applied, allocated)| is_any_resized(applied, allocated))
 }
 
 /// Returns true if a running container, or its pod, does not have the allocated resources yet.
-pub fn is_in_progress(granted: &PodResourceState, is_running: impl Fn(&str) -> bool) -> bool {
-    let of_pod = granted.pod_allocated.clone().unwrap_or_default();
-    granted.applied.iter().filter(|(name, _)| is_running(name)).any(|(name, applied)| {
-        let wanted = granted.allocated.get(name).map(|own| with_inherited_limits(own, &of_pod));
-        is_pod_outdated(granted) || wanted.is_some_and(|wanted| is_any_resized(applied, &wanted))
+pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> bool) -> bool {
+    let pod_level = state.pod_allocated.clone().unwrap_or_default();
+    state.applied.iter().filter(|(name, _)| is_running(name)).any(|(name, applied)| {
+        let desired = state.allocated.get(name).map(|container| with_inherited_limits(container, &pod_level));
+        is_pod_outdated(state) || desired.is_some_and(|desired| is_any_resized(applied, &desired))
     })
 }
 
@@ -220,19 +223,19 @@ pub fn total(pod: &Pod, list: &str) -> Option<BTreeMap<String, ApiQuantity>> {
 /// CPU and memory are limited only if the pod or all of its containers have limits.
 pub fn applied_resources(
     pod: &Pod,
-    granted: &PodResourceState,
+    state: &PodResourceState,
     is_running: impl Fn(&str) -> bool,
 ) -> Option<ResourceRequirements> {
-    let before = is_in_progress(granted, &is_running).then(|| {
-        let running = granted.applied.iter().filter(|(name, _)| is_running(name));
+    let before_resize = is_in_progress(state, &is_running).then(|| {
+        let running = state.applied.iter().filter(|(name, _)| is_running(name));
         let applied = PodResourceState {
             allocated: running.map(|(name, r)| (name.clone(), r.clone())).collect(),
-            pod_allocated: granted.pod_applied.clone(),
+            pod_allocated: state.pod_applied.clone(),
             ..PodResourceState::default()
         };
         with_allocated_resources(pod, &applied)
     });
-    let pod = before.as_ref().unwrap_or(pod);
+    let pod = before_resize.as_ref().unwrap_or(pod);
     let cgroup = resources::pod_limits(pod, &[]);
     let list = |list: &str, (cpu, memory): (bool, bool)| {
         let mut amounts = total(pod, list).unwrap_or_default();
@@ -253,14 +256,14 @@ pub fn applied_resources(
 
 /// Plans the actions that apply the allocated resources to running containers and their pod. `pod` has its allocated
 /// resources, and `running` lists the containers' names and runtime ids.
-pub fn plan_resizes(pod: &Pod, granted: &PodResourceState, running: &[(&str, &str)], grace: i64, out: &mut PodActions) {
+pub fn plan_resizes(pod: &Pod, state: &PodResourceState, running: &[(&str, &str)], grace: i64, out: &mut PodActions) {
     let Some(spec) = &pod.spec else { return };
-    let of_pod = spec.resources.clone().unwrap_or_default();
+    let pod_level = spec.resources.clone().unwrap_or_default();
     for c in resizable(spec) {
         let Some((_, id)) = running.iter().find(|(name, _)| *name == c.name) else { continue };
-        let Some(applied) = granted.applied.get(&c.name) else { continue };
-        let wanted = with_inherited_limits(&container_resources(c), &of_pod);
-        let changed: Vec<&str> = RESIZABLE.into_iter().filter(|n| is_resized(applied, &wanted, n)).collect();
+        let Some(applied) = state.applied.get(&c.name) else { continue };
+        let desired = with_inherited_limits(&container_resources(c), &pod_level);
+        let changed: Vec<&str> = RESIZABLE.into_iter().filter(|n| is_resized(applied, &desired, n)).collect();
         if changed.is_empty() {
             continue;
         }
@@ -272,7 +275,7 @@ pub fn plan_resizes(pod: &Pod, granted: &PodResourceState, running: &[(&str, &st
             Action::Resize { id, name }
         });
     }
-    if is_pod_outdated(granted) && !running.is_empty() {
+    if is_pod_outdated(state) && !running.is_empty() {
         out.actions.push(Action::ResizePod);
     }
 }
@@ -287,70 +290,70 @@ mod tests {
             {"name": "a", "resources": {"requests": {"cpu": cpu, "memory": "64Mi"}}, "resizePolicy": policy}]}}))
         .unwrap()
     }
-    const ROOM: AvailableResources =
+    const AVAILABLE: AvailableResources =
         AvailableResources { allocatable: (2000, 1 << 30), requested: (500, 0), static_policy: None };
 
-    fn granted(cpu: &str) -> PodResourceState {
-        let mut granted = PodResourceState::default();
-        assert_eq!(allocate_resources(&mut granted, &pod(cpu, json!([])), || ROOM), None);
-        granted.applied = granted.allocated.clone();
-        granted
+    fn applied_state(cpu: &str) -> PodResourceState {
+        let mut state = PodResourceState::default();
+        assert_eq!(allocate_resources(&mut state, &pod(cpu, json!([])), || AVAILABLE), None);
+        state.applied = state.allocated.clone();
+        state
     }
 
-    fn planned(granted: &PodResourceState, pod: &Pod) -> Vec<Action> {
+    fn planned(state: &PodResourceState, pod: &Pod) -> Vec<Action> {
         let mut out = PodActions::default();
-        plan_resizes(&with_allocated_resources(pod, granted), granted, &[("a", "a0")], 7, &mut out);
+        plan_resizes(&with_allocated_resources(pod, state), state, &[("a", "a0")], 7, &mut out);
         out.actions
     }
 
     #[test]
     fn a_resize_that_fits_is_allocated_and_applied() {
-        let mut granted = granted("1");
+        let mut state = applied_state("1");
         let same = pod("1000m", json!([]));
         assert_eq!(
-            (allocate_resources(&mut granted, &same, || ROOM), planned(&granted, &same)),
+            (allocate_resources(&mut state, &same, || AVAILABLE), planned(&state, &same)),
             (None, vec![]),
             "the same amount in another unit"
         );
         let more = pod("1500m", json!([]));
-        assert_eq!(allocate_resources(&mut granted, &more, || ROOM), None);
-        assert_eq!(planned(&granted, &more), [Action::Resize { id: "a0".into(), name: "a".into() }]);
-        granted.applied = granted.allocated.clone();
-        assert_eq!(planned(&granted, &more), []);
+        assert_eq!(allocate_resources(&mut state, &more, || AVAILABLE), None);
+        assert_eq!(planned(&state, &more), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        state.applied = state.allocated.clone();
+        assert_eq!(planned(&state, &more), []);
     }
 
     #[test]
     fn a_resize_that_does_not_fit_is_pending() {
-        let mut granted = granted("1");
-        let before = granted.clone();
-        let later = allocate_resources(&mut granted, &pod("1600m", json!([])), || ROOM).unwrap();
-        assert_eq!(later.reason, "Deferred");
-        let never = allocate_resources(&mut granted, &pod("3", json!([])), || ROOM).unwrap();
-        assert_eq!(never.reason, "Infeasible");
-        assert_eq!(never.message, "Node didn't have enough capacity: cpu, requested: 3000, capacity: 2000");
-        assert_eq!((&granted, planned(&granted, &pod("3", json!([])))), (&before, vec![]));
+        let mut state = applied_state("1");
+        let before = state.clone();
+        let deferred = allocate_resources(&mut state, &pod("1600m", json!([])), || AVAILABLE).unwrap();
+        assert_eq!(deferred.reason, "Deferred");
+        let infeasible = allocate_resources(&mut state, &pod("3", json!([])), || AVAILABLE).unwrap();
+        assert_eq!(infeasible.reason, "Infeasible");
+        assert_eq!(infeasible.message, "Node didn't have enough capacity: cpu, requested: 3000, capacity: 2000");
+        assert_eq!((&state, planned(&state, &pod("3", json!([])))), (&before, vec![]));
     }
 
     #[test]
     fn guaranteed_pods_keep_their_resources_with_a_static_policy() {
-        let room = || AvailableResources { static_policy: Some("CPU Manager policy \"static\""), ..ROOM };
+        let available = || AvailableResources { static_policy: Some("CPU Manager policy \"static\""), ..AVAILABLE };
         let mut guaranteed = pod("500m", json!([]));
         guaranteed.status = serde_json::from_value(json!({"qosClass": "Guaranteed"})).unwrap();
-        let pending = allocate_resources(&mut granted("1"), &guaranteed, room).unwrap();
+        let pending = allocate_resources(&mut applied_state("1"), &guaranteed, available).unwrap();
         let message = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
         assert_eq!((pending.reason.as_str(), pending.message.as_str()), ("Infeasible", message));
-        assert_eq!(allocate_resources(&mut granted("1"), &pod("500m", json!([])), room), None);
+        assert_eq!(allocate_resources(&mut applied_state("1"), &pod("500m", json!([])), available), None);
     }
 
     #[test]
     fn the_resize_policy_may_require_a_restart() {
-        let mut granted = granted("1");
+        let mut state = applied_state("1");
         let restart = pod("500m", json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]));
-        assert_eq!(allocate_resources(&mut granted, &restart, || ROOM), None);
-        assert!(matches!(&planned(&granted, &restart)[..], [Action::Stop { grace: 7, .. }]));
+        assert_eq!(allocate_resources(&mut state, &restart, || AVAILABLE), None);
+        assert!(matches!(&planned(&state, &restart)[..], [Action::Stop { grace: 7, .. }]));
         let other = pod("400m", json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]));
-        assert_eq!(allocate_resources(&mut granted, &other, || ROOM), None);
-        assert!(matches!(&planned(&granted, &other)[..], [Action::Resize { .. }]));
+        assert_eq!(allocate_resources(&mut state, &other, || AVAILABLE), None);
+        assert!(matches!(&planned(&state, &other)[..], [Action::Resize { .. }]));
     }
 
     #[test]
@@ -361,20 +364,20 @@ mod tests {
             serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
         };
         let resources = |pod: Pod| pod.spec.unwrap().resources;
-        let mut granted = PodResourceState::default();
-        assert_eq!(allocate_resources(&mut granted, &pod("1"), || ROOM), None);
-        assert_eq!(planned(&granted, &pod("1")), []);
-        assert_eq!(allocate_resources(&mut granted, &pod("1600m"), || ROOM).unwrap().reason, "Deferred");
-        assert_eq!(resources(with_allocated_resources(&pod("1600m"), &granted)), resources(pod("1")));
-        assert_eq!(allocate_resources(&mut granted, &pod("1500m"), || ROOM), None);
-        assert_eq!(planned(&granted, &pod("1500m")), [Action::ResizePod]);
-        granted.pod_applied = granted.pod_allocated.clone();
-        assert_eq!(planned(&granted, &pod("1500m")), []);
+        let mut state = PodResourceState::default();
+        assert_eq!(allocate_resources(&mut state, &pod("1"), || AVAILABLE), None);
+        assert_eq!(planned(&state, &pod("1")), []);
+        assert_eq!(allocate_resources(&mut state, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
+        assert_eq!(resources(with_allocated_resources(&pod("1600m"), &state)), resources(pod("1")));
+        assert_eq!(allocate_resources(&mut state, &pod("1500m"), || AVAILABLE), None);
+        assert_eq!(planned(&state, &pod("1500m")), [Action::ResizePod]);
+        state.pod_applied = state.pod_allocated.clone();
+        assert_eq!(planned(&state, &pod("1500m")), []);
     }
 
     /// An older agent has stored neither the pod's resources nor the limits that containers inherit.
     #[test]
-    fn the_state_of_an_older_agent_is_completed() {
+    fn state_saved_by_an_older_version_is_upgraded() {
         let pod = |cpu: &str| -> Pod {
             let containers = json!([{"name": "a", "resources": {"requests": {"cpu": cpu}}}]);
             let spec = json!({"resources": {"limits": {"memory": "1Gi"}}, "containers": containers});
@@ -382,11 +385,11 @@ mod tests {
         };
         let containers = json!({"a": {"requests": {"cpu": "1"}}});
         let state = json!({"allocated": containers, "applied": containers});
-        let mut granted: PodResourceState = serde_json::from_value(state).unwrap();
-        assert_eq!(allocate_resources(&mut granted, &pod("1600m"), || ROOM).unwrap().reason, "Deferred");
-        assert_eq!(planned(&granted, &pod("1600m")), []);
-        assert_eq!(allocate_resources(&mut granted, &pod("1500m"), || ROOM), None);
-        assert_eq!(planned(&granted, &pod("1500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        let mut restored: PodResourceState = serde_json::from_value(state).unwrap();
+        assert_eq!(allocate_resources(&mut restored, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
+        assert_eq!(planned(&restored, &pod("1600m")), []);
+        assert_eq!(allocate_resources(&mut restored, &pod("1500m"), || AVAILABLE), None);
+        assert_eq!(planned(&restored, &pod("1500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
     }
 
     #[test]
@@ -395,20 +398,20 @@ mod tests {
             let init = json!([{"name": "a", "resources": {"requests": {"cpu": cpu}}}]);
             serde_json::from_value(json!({"metadata": {}, "spec": {"initContainers": init, "containers": []}})).unwrap()
         };
-        let mut granted = PodResourceState::default();
-        assert_eq!(allocate_resources(&mut granted, &pod("1"), || ROOM), None);
-        granted.applied = granted.allocated.clone();
-        assert_eq!(allocate_resources(&mut granted, &pod("1600m"), || ROOM).unwrap().reason, "Deferred");
-        assert_eq!(allocate_resources(&mut granted, &pod("500m"), || ROOM), None);
-        assert_eq!(planned(&granted, &pod("500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        let mut state = PodResourceState::default();
+        assert_eq!(allocate_resources(&mut state, &pod("1"), || AVAILABLE), None);
+        state.applied = state.allocated.clone();
+        assert_eq!(allocate_resources(&mut state, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
+        assert_eq!(allocate_resources(&mut state, &pod("500m"), || AVAILABLE), None);
+        assert_eq!(planned(&state, &pod("500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
     }
 
     #[test]
     fn the_state_is_stored() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = granted("1");
-        kept.save(&dir.path().join("pod")).unwrap();
-        assert_eq!(PodResourceState::load(&dir.path().join("pod")), kept);
+        let state = applied_state("1");
+        state.save(&dir.path().join("pod")).unwrap();
+        assert_eq!(PodResourceState::load(&dir.path().join("pod")), state);
         assert_eq!(PodResourceState::load(dir.path()), PodResourceState::default());
     }
 }

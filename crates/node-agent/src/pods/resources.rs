@@ -44,20 +44,21 @@ pub fn pod_requests(pod: &Pod) -> (i64, i64) {
     let Some(spec) = &pod.spec else { return (0, 0) };
     let overhead =
         |name: &str| spec.overhead.as_ref().and_then(|o| o.get(name)).and_then(|q| Quantity::from_str(&q.0).ok());
-    let of = |name: &str| -> Quantity {
-        let own = spec.resources.as_ref().and_then(|r| r.requests.as_ref()?.get(name)).and_then(|q| q.0.parse().ok());
-        let asked = |c: &Container| request(c, name).unwrap_or(Quantity::ZERO);
+    let total_request = |name: &str| -> Quantity {
+        let pod_level =
+            spec.resources.as_ref().and_then(|r| r.requests.as_ref()?.get(name)).and_then(|q| q.0.parse().ok());
+        let container_request = |c: &Container| request(c, name).unwrap_or(Quantity::ZERO);
         let mut running = Quantity::ZERO;
-        let mut most = Quantity::ZERO;
+        let mut init_peak = Quantity::ZERO;
         for (c, role) in spec::declared(spec) {
             match role {
-                ContainerType::Init => most = most.max(running + asked(c)),
-                _ => running = running + asked(c),
+                ContainerType::Init => init_peak = init_peak.max(running + container_request(c)),
+                _ => running = running + container_request(c),
             }
         }
-        own.unwrap_or_else(|| running.max(most)) + overhead(name).unwrap_or(Quantity::ZERO)
+        pod_level.unwrap_or_else(|| running.max(init_peak)) + overhead(name).unwrap_or(Quantity::ZERO)
     };
-    (of("cpu").milli(), of("memory").value())
+    (total_request("cpu").milli(), total_request("memory").value())
 }
 
 /// Returns the pod's QoS class from its status or, if that has none, from its spec.
@@ -69,15 +70,18 @@ pub fn qos_class(pod: &Pod) -> QosClass {
         _ => {}
     }
     // Pod-level resources take precedence over those of the containers.
-    let own = pod.spec.as_ref().and_then(|s| s.resources.clone());
-    let own = own.map(|resources| Container { resources: Some(resources), ..Container::default() });
-    let considered: Vec<&Container> = own.as_ref().map_or_else(|| containers(pod).collect(), |own| vec![own]);
+    let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone());
+    let pod_level = pod_level.map(|resources| Container { resources: Some(resources), ..Container::default() });
+    let considered: Vec<&Container> =
+        pod_level.as_ref().map_or_else(|| containers(pod).collect(), |pod_level| vec![pod_level]);
     let nonzero = |q: Option<Quantity>| q.is_some_and(|q| !q.is_zero());
-    let asks = |c: &Container| ["cpu", "memory"].iter().any(|r| nonzero(request(c, r)) || nonzero(limit(c, r)));
-    let fixed = |c: &Container| ["cpu", "memory"].iter().all(|r| nonzero(limit(c, r)) && request(c, r) == limit(c, r));
-    if !considered.iter().copied().any(asks) {
+    let has_resources =
+        |c: &Container| ["cpu", "memory"].iter().any(|r| nonzero(request(c, r)) || nonzero(limit(c, r)));
+    let is_guaranteed =
+        |c: &Container| ["cpu", "memory"].iter().all(|r| nonzero(limit(c, r)) && request(c, r) == limit(c, r));
+    if !considered.iter().copied().any(has_resources) {
         QosClass::BestEffort
-    } else if considered.iter().copied().all(fixed) {
+    } else if considered.iter().copied().all(is_guaranteed) {
         QosClass::Guaranteed
     } else {
         QosClass::Burstable
@@ -85,34 +89,36 @@ pub fn qos_class(pod: &Pod) -> QosClass {
 }
 
 /// Returns the limits of the pod's cgroup: the pod-level limits, or the sum of the containers' limits if all of them
-/// have one. The overhead is added. Huge pages of the sizes `huge` are limited to the requests.
-pub fn pod_limits(pod: &Pod, huge: &[i64]) -> Limits {
+/// have one. The overhead is added. Huge pages of the sizes `huge_page_sizes` are limited to the requests.
+pub fn pod_limits(pod: &Pod, huge_page_sizes: &[i64]) -> Limits {
     let Some(spec) = &pod.spec else { return Limits::default() };
     let overhead = |name: &str| {
         let q = spec.overhead.as_ref().and_then(|o| o.get(name)).and_then(|q| Quantity::from_str(&q.0).ok());
         q.unwrap_or(Quantity::ZERO)
     };
-    let all = |name: &str| -> Option<Quantity> {
-        let limited = |wanted: ContainerType| {
-            spec::declared(spec).filter(move |(_, role)| *role == wanted).map(|(c, _)| limit(c, name))
+    let from_containers = |name: &str| -> Option<Quantity> {
+        let limits_by_type = |container_type: ContainerType| {
+            spec::declared(spec).filter(move |(_, role)| *role == container_type).map(|(c, _)| limit(c, name))
         };
-        let sum = limited(ContainerType::Main).chain(limited(ContainerType::Sidecar)).sum::<OptionalSum>().0?;
-        let most = limited(ContainerType::Init).collect::<Option<Vec<_>>>()?.into_iter().max();
-        Some(most.map_or(sum, |m| sum.max(m)))
+        let sum =
+            limits_by_type(ContainerType::Main).chain(limits_by_type(ContainerType::Sidecar)).sum::<OptionalSum>().0?;
+        let init_max = limits_by_type(ContainerType::Init).collect::<Option<Vec<_>>>()?.into_iter().max();
+        Some(init_max.map_or(sum, |m| sum.max(m)))
     };
-    let limit_of = |name: &str| pod_level_limit(pod, name).or_else(|| all(name)).map(|q| q + overhead(name));
+    let limit_of =
+        |name: &str| pod_level_limit(pod, name).or_else(|| from_containers(name)).map(|q| q + overhead(name));
     Limits {
         shares: Some(cgroup::cpu_shares(pod_requests(pod).0)),
         quota: limit_of("cpu").map(|q| cgroup::cpu_quota(q.milli())),
         memory: limit_of("memory").map(Quantity::value),
-        huge_pages: huge_page_limits(huge, |name| PodRequests::from_pod(pod).request(name)),
+        huge_pages: huge_page_limits(huge_page_sizes, |name| PodRequests::from_pod(pod).request(name)),
     }
 }
 
 /// Returns the limits of huge pages in bytes, by the kernel's name of their size. Sizes without requests are limited
 /// to zero.
-fn huge_page_limits(sizes: &[i64], of: impl Fn(&str) -> i64) -> BTreeMap<String, i64> {
-    sizes.iter().map(|size| (hugepages::kernel_name(*size), of(&hugepages::resource_name(*size)))).collect()
+fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<String, i64> {
+    sizes.iter().map(|size| (hugepages::kernel_name(*size), requested(&hugepages::resource_name(*size)))).collect()
 }
 
 /// A sum that is None if one of its parts is.
@@ -138,8 +144,9 @@ pub struct NodeResources<'a> {
 /// Returns a container's resources in CRI's format. A container without a limit for CPU or memory has that of the pod.
 pub fn linux_resources(pod: &Pod, container: &Container, machine: NodeResources<'_>) -> pb::LinuxContainerResources {
     let limit_of = |name: &str| limit(container, name).or_else(|| pod_level_limit(pod, name));
-    let huge = huge_page_limits(machine.huge_page_sizes, |name| request(container, name).map_or(0, Quantity::value));
-    let huge = huge
+    let huge_pages =
+        huge_page_limits(machine.huge_page_sizes, |name| request(container, name).map_or(0, Quantity::value));
+    let huge_pages = huge_pages
         .into_iter()
         .map(|(page_size, limit)| pb::HugepageLimit { page_size, limit: u64::try_from(limit).unwrap_or(0) });
     let requested = request(container, "cpu").or_else(|| limit_of("cpu")).map_or(0, Quantity::milli);
@@ -149,16 +156,16 @@ pub fn linux_resources(pod: &Pod, container: &Container, machine: NodeResources<
     // restricted.
     let no_swap = machine.memory_control.swap == SwapControl::Separate;
     let files = [("memory.oom.group", "1", machine.memory_control.oom_group), ("memory.swap.max", "0", no_swap)];
-    let offered = files.into_iter().filter(|(_, _, is_offered)| *is_offered);
+    let supported = files.into_iter().filter(|(_, _, is_supported)| *is_supported);
     pb::LinuxContainerResources {
         cpu_shares: cgroup::cpu_shares(requested),
         cpu_period: if quota.is_some() { cgroup::CPU_PERIOD } else { 0 },
         cpu_quota: quota.unwrap_or(0),
         memory_limit_in_bytes: memory,
         memory_swap_limit_in_bytes: if machine.memory_control.swap == SwapControl::WithMemory { memory } else { 0 },
-        unified: offered.map(|(file, value, _)| (file.to_owned(), value.to_owned())).collect(),
+        unified: supported.map(|(file, value, _)| (file.to_owned(), value.to_owned())).collect(),
         oom_score_adj: oom_score_adj(container, qos_class(pod), machine.memory),
-        hugepage_limits: huge.collect(),
+        hugepage_limits: huge_pages.collect(),
         ..Default::default()
     }
 }
@@ -187,16 +194,16 @@ mod tests {
 
     #[test]
     fn qos_classes_follow_the_spec() {
-        let of = |c| qos_class(&pod(c));
-        assert_eq!(of(json!([{"name": "a"}])), QosClass::BestEffort);
-        assert_eq!(of(json!([{"name": "a", "resources": {"requests": {"cpu": "1"}}}])), QosClass::Burstable);
+        let class = |c| qos_class(&pod(c));
+        assert_eq!(class(json!([{"name": "a"}])), QosClass::BestEffort);
+        assert_eq!(class(json!([{"name": "a", "resources": {"requests": {"cpu": "1"}}}])), QosClass::Burstable);
         let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
-        assert_eq!(of(json!([{"name": "a", "resources": full}])), QosClass::Guaranteed);
-        assert_eq!(of(json!([{"name": "a", "resources": full}, {"name": "b"}])), QosClass::Burstable);
+        assert_eq!(class(json!([{"name": "a", "resources": full}])), QosClass::Guaranteed);
+        assert_eq!(class(json!([{"name": "a", "resources": full}, {"name": "b"}])), QosClass::Burstable);
     }
 
     #[test]
-    fn a_pod_has_limits_if_all_its_containers_have() {
+    fn a_pod_has_limits_only_if_all_its_containers_do() {
         let half = json!({"limits": {"cpu": "500m", "memory": "64Mi"}});
         let both = pod_limits(&pod(json!([{"name": "a", "resources": half}, {"name": "b", "resources": half}])), &[]);
         assert_eq!((both.quota, both.memory), (Some(100_000), Some(128 << 20)));
@@ -207,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_pods_requests_include_init_containers_and_overhead() {
-        let of = |spec: serde_json::Value| {
+        let cpu_request = |spec: serde_json::Value| {
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             pod_requests(&pod).0
         };
@@ -218,10 +225,10 @@ mod tests {
         };
         let (plain, sidecar) = (json!({}), json!({"restartPolicy": "Always"}));
         let mains = json!([c("a", "1", plain.clone()), c("b", "1", plain.clone())]);
-        assert_eq!(of(json!({"containers": mains, "overhead": {"cpu": "100m"}})), 2100);
+        assert_eq!(cpu_request(json!({"containers": mains, "overhead": {"cpu": "100m"}})), 2100);
         let init = json!([c("s", "500m", sidecar), c("i", "2", plain)]);
-        assert_eq!(of(json!({"containers": mains, "initContainers": init})), 2500);
-        assert_eq!(of(json!({"containers": mains, "resources": {"requests": {"cpu": "3"}}})), 3000);
+        assert_eq!(cpu_request(json!({"containers": mains, "initContainers": init})), 2500);
+        assert_eq!(cpu_request(json!({"containers": mains, "resources": {"requests": {"cpu": "3"}}})), 3000);
     }
 
     #[test]
@@ -232,47 +239,50 @@ mod tests {
         assert_eq!(pod_limits(&both, &sizes).huge_pages, [("2MB".to_owned(), 8 << 20), ("1GB".to_owned(), 0)].into());
         let machine =
             NodeResources { memory: 1 << 30, huge_page_sizes: &sizes, memory_control: MemoryControl::default() };
-        let of = |c: usize| {
-            let made = linux_resources(&both, &both.spec.as_ref().unwrap().containers[c], machine);
-            made.hugepage_limits.into_iter().map(|l| (l.page_size, l.limit)).collect::<Vec<_>>()
+        let limits = |c: usize| {
+            let resources = linux_resources(&both, &both.spec.as_ref().unwrap().containers[c], machine);
+            resources.hugepage_limits.into_iter().map(|l| (l.page_size, l.limit)).collect::<Vec<_>>()
         };
-        assert_eq!(of(0), [("1GB".to_owned(), 0), ("2MB".to_owned(), 4 << 20)]);
-        assert_eq!(of(2), [("1GB".to_owned(), 0), ("2MB".to_owned(), 0)]);
+        assert_eq!(limits(0), [("1GB".to_owned(), 0), ("2MB".to_owned(), 4 << 20)]);
+        assert_eq!(limits(2), [("1GB".to_owned(), 0), ("2MB".to_owned(), 0)]);
     }
 
     #[test]
     fn containers_have_oom_groups_and_no_swap() {
         let pod = pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi"}}}, {"name": "b"}]));
-        let of = |c: usize, control: MemoryControl| {
+        let settings = |c: usize, control: MemoryControl| {
             let machine = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: control };
-            let made = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], machine);
-            let unified: BTreeMap<String, String> = made.unified.into_iter().collect();
-            (made.memory_swap_limit_in_bytes, unified.into_iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>())
+            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], machine);
+            let unified: BTreeMap<String, String> = resources.unified.into_iter().collect();
+            (
+                resources.memory_swap_limit_in_bytes,
+                unified.into_iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>(),
+            )
         };
-        let (first, second) = (SwapControl::WithMemory, SwapControl::Separate);
-        assert_eq!(of(0, MemoryControl::default()), (0, vec![]));
-        assert_eq!(of(0, MemoryControl { oom_group: false, swap: first }), (1 << 20, vec![]));
-        assert_eq!(of(1, MemoryControl { oom_group: false, swap: first }), (0, vec![]));
+        let (v1, v2) = (SwapControl::WithMemory, SwapControl::Separate);
+        assert_eq!(settings(0, MemoryControl::default()), (0, vec![]));
+        assert_eq!(settings(0, MemoryControl { oom_group: false, swap: v1 }), (1 << 20, vec![]));
+        assert_eq!(settings(1, MemoryControl { oom_group: false, swap: v1 }), (0, vec![]));
         let files = vec!["memory.oom.group=1".to_owned(), "memory.swap.max=0".to_owned()];
-        assert_eq!(of(0, MemoryControl { oom_group: true, swap: second }), (0, files.clone()));
-        assert_eq!(of(1, MemoryControl { oom_group: true, swap: second }), (0, files));
+        assert_eq!(settings(0, MemoryControl { oom_group: true, swap: v2 }), (0, files.clone()));
+        assert_eq!(settings(1, MemoryControl { oom_group: true, swap: v2 }), (0, files));
     }
 
     #[test]
-    fn containers_without_limits_have_those_of_the_pod() {
-        let own = json!({"limits": {"cpu": "500m", "memory": "1Mi"}});
+    fn containers_without_limits_inherit_the_pod_level_limits() {
+        let container_level = json!({"limits": {"cpu": "500m", "memory": "1Mi"}});
         let spec = json!({
             "resources": {"limits": {"cpu": "1", "memory": "2Mi"}, "requests": {"cpu": "1", "memory": "2Mi"}},
-            "containers": [{"name": "a"}, {"name": "b", "resources": own}],
+            "containers": [{"name": "a"}, {"name": "b", "resources": container_level}],
         });
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         assert_eq!(qos_class(&pod), QosClass::Guaranteed);
         let machine = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: MemoryControl::default() };
-        let of = |c: usize| {
-            let made = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], machine);
-            (made.cpu_quota, made.memory_limit_in_bytes)
+        let limits = |c: usize| {
+            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], machine);
+            (resources.cpu_quota, resources.memory_limit_in_bytes)
         };
-        assert_eq!([of(0), of(1)], [(100_000, 2 << 20), (50_000, 1 << 20)]);
+        assert_eq!([limits(0), limits(1)], [(100_000, 2 << 20), (50_000, 1 << 20)]);
     }
 
     #[test]

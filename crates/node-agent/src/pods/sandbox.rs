@@ -19,93 +19,96 @@ const CLAIM_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// Creates a sandbox. Returns false if the pod has to wait. Errors are recorded as events.
 pub(super) async fn create_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<bool> {
-    let shared = worker.context.clone();
-    if !config::host_network(pod) && !*shared.network_ready.borrow() {
+    let context = worker.context.clone();
+    if !config::host_network(pod) && !*context.network_ready.borrow() {
         // All pods are notified when the network becomes ready.
         if !std::mem::replace(&mut worker.network_wait_reported, true) {
             let message = "network is not ready: container runtime network not ready: waiting for the pod network";
-            shared.events.warn(&worker.involved_object, "NetworkNotReady", message.into());
+            context.events.warn(&worker.involved_object, "NetworkNotReady", message.into());
         }
         return Ok(false);
     }
-    if let Some(why) = volumes::unsupported(pod, shared.features.image_volumes) {
-        let now = shared.clock.now();
+    if let Some(reason) = volumes::unsupported(pod, context.features.image_volumes) {
+        let now = context.clock.now();
         if worker.refresh_at.is_none_or(|due| due <= now) {
-            shared.events.warn(&worker.involved_object, "FailedMount", why.to_string());
+            context.events.warn(&worker.involved_object, "FailedMount", reason.to_string());
             worker.refresh_at = Some(now + EVENT_INTERVAL);
         }
         return Ok(false);
     }
-    if let Err(e) = shared.resources.prepare_claims(pod).await {
+    if let Err(e) = context.resources.prepare_claims(pod).await {
         let message = format!("Failed to prepare dynamic resources: {e}");
-        shared.events.warn(&worker.involved_object, "FailedPrepareDynamicResources", message);
-        worker.refresh_at = Some(shared.clock.now() + CLAIM_RETRY_DELAY);
+        context.events.warn(&worker.involved_object, "FailedPrepareDynamicResources", message);
+        worker.refresh_at = Some(context.clock.now() + CLAIM_RETRY_DELAY);
         return Ok(false);
     }
-    let made = run_sandbox(worker, pod, attempt).await;
-    if let Err(e) = &made {
+    let result = run_sandbox(worker, pod, attempt).await;
+    if let Err(e) = &result {
         let message = format!("Failed to create pod sandbox: {e}");
-        shared.events.warn(&worker.involved_object, "FailedCreatePodSandBox", message);
+        context.events.warn(&worker.involved_object, "FailedCreatePodSandBox", message);
     }
-    made
+    result
 }
 
 async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<bool> {
-    let shared = worker.context.clone();
-    let handler = runtime_handler(&shared, pod).await?;
-    if user_namespaces::is_wanted(pod) && !shared.features.handler(&handler).user_namespaces {
-        let who = if handler.is_empty() { "runtime".into() } else { format!("RuntimeClass handler {handler:?}") };
-        return Err(Error::Pod(format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces")));
+    let context = worker.context.clone();
+    let handler = runtime_handler(&context, pod).await?;
+    if user_namespaces::is_wanted(pod) && !context.features.handler(&handler).user_namespaces {
+        let subject = if handler.is_empty() { "runtime".into() } else { format!("RuntimeClass handler {handler:?}") };
+        return Err(Error::Pod(format!(
+            "can't set `spec.hostUsers: false`, {subject} does not support user namespaces"
+        )));
     }
     let (cgroup, limits) = worker.pod_limits(pod);
-    shared.cgroups.ensure(&cgroup, &limits)?;
-    let (mut wanted, omitted) = config::sandbox_config(&shared.config, pod, attempt, &cgroup, shared.seccomp)?;
-    if let Some(userns) = shared.user_namespaces.for_pod(&shared.paths, pod)? {
-        user_namespaces::apply_to_sandbox(&userns, &mut wanted);
+    context.cgroups.ensure(&cgroup, &limits)?;
+    let (mut sandbox_config, omitted) =
+        config::sandbox_config(&context.config, pod, attempt, &cgroup, context.seccomp)?;
+    if let Some(userns) = context.user_namespaces.for_pod(&context.paths, pod)? {
+        user_namespaces::apply_to_sandbox(&userns, &mut sandbox_config);
     }
     for text in omitted {
-        shared.events.warn(&worker.involved_object, "DNSConfigForming", text);
+        context.events.warn(&worker.involved_object, "DNSConfigForming", text);
     }
-    let logs = std::path::PathBuf::from(&wanted.log_directory);
+    let logs = std::path::PathBuf::from(&sandbox_config.log_directory);
     std::fs::create_dir_all(&logs).map_err(Error::file("create", &logs))?;
     worker.acquire_start_permit().await;
-    let _creation = shared.sandbox_creations.register();
+    let _creation = context.sandbox_creations.register();
     if worker.is_termination_requested() {
         return Ok(false);
     }
-    let made = shared.runtime.run_sandbox(wanted, &handler);
-    tokio::pin!(made);
-    let made = tokio::select! {
+    let creation = context.runtime.run_sandbox(sandbox_config, &handler);
+    tokio::pin!(creation);
+    let creation = tokio::select! {
         biased;
-        made = &mut made => made,
-        () = set_up_volumes_early(worker, pod) => made.await,
+        creation = &mut creation => creation,
+        () = set_up_volumes_early(worker, pod) => creation.await,
     };
-    made?;
-    if shared.cgroups.uses_systemd() {
-        shared.cgroups.ensure(&cgroup, &limits)?;
+    creation?;
+    if context.cgroups.uses_systemd() {
+        context.cgroups.ensure(&cgroup, &limits)?;
     }
     Ok(true)
 }
 
 /// Sets up the volumes while the sandbox is being created. Creating a container repeats this and reports errors.
 async fn set_up_volumes_early(worker: &PodWorker, pod: &Pod) {
-    let shared = &worker.context;
+    let context = &worker.context;
     wait_for_sync(worker.unsynced_references.clone()).await;
-    let (around, csi, now) = (field_context(shared, pod, &ObservedPod::default()), worker.csi(), shared.clock.now());
-    let made = volumes::set_up(&shared.paths, pod, &around, &shared.references, &shared.tokens, &csi, now).await;
-    if let Err(e) = made {
+    let (fields, csi, now) = (field_context(context, pod, &ObservedPod::default()), worker.csi(), context.clock.now());
+    let result = volumes::set_up(&context.paths, pod, &fields, &context.references, &context.tokens, &csi, now).await;
+    if let Err(e) = result {
         tracing::debug!(pod = worker.involved_object.name, error = %e, "cannot set up the volumes yet");
     }
 }
 
 /// Returns the runtime handler of the pod's RuntimeClass. Empty for the default handler.
-async fn runtime_handler(shared: &PodContext, pod: &Pod) -> Result<String> {
+async fn runtime_handler(context: &PodContext, pod: &Pod) -> Result<String> {
     let Some(class) = pod.spec.as_ref().and_then(|s| s.runtime_class_name.as_deref()).filter(|c| !c.is_empty()) else {
         return Ok(String::new());
     };
     let classes = Resource::new("node.k8s.io", "v1", "runtimeclasses");
-    let unknown = |e| Error::Pod(format!("get runtime handler: {e}"));
-    let found = shared.writer.transport().get(&classes, "", class).await.map_err(unknown)?;
+    let lookup_error = |e| Error::Pod(format!("get runtime handler: {e}"));
+    let found = context.writer.transport().get(&classes, "", class).await.map_err(lookup_error)?;
     let class: RuntimeClass = found.deserialize().map_err(|source| Error::Decode { what: "RuntimeClass", source })?;
     Ok(class.handler)
 }

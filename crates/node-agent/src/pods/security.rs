@@ -29,16 +29,16 @@ const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc
 
 fn namespace_options(spec: &PodSpec) -> pb::NamespaceOption {
     use pb::NamespaceMode::{Container, Node, Pod};
-    let yes = |o: Option<bool>| o.unwrap_or(false);
-    let pid = match (yes(spec.host_pid), yes(spec.share_process_namespace)) {
+    let is_set = |o: Option<bool>| o.unwrap_or(false);
+    let pid = match (is_set(spec.host_pid), is_set(spec.share_process_namespace)) {
         (true, _) => Node,
         (_, true) => Pod,
         _ => Container,
     };
     pb::NamespaceOption {
-        network: if yes(spec.host_network) { Node } else { Pod }.into(),
+        network: if is_set(spec.host_network) { Node } else { Pod }.into(),
         pid: pid.into(),
-        ipc: if yes(spec.host_ipc) { Node } else { Pod }.into(),
+        ipc: if is_set(spec.host_ipc) { Node } else { Pod }.into(),
         // A user namespace of the pod's own is added when it is known.
         ..pb::NamespaceOption::default()
     }
@@ -100,7 +100,7 @@ fn privileged(c: &Container) -> bool {
 }
 
 /// Returns the sandbox's security context.
-pub fn sandbox_security_context(spec: &PodSpec, filters: bool) -> pb::LinuxSandboxSecurityContext {
+pub fn sandbox_security_context(spec: &PodSpec, seccomp_supported: bool) -> pb::LinuxSandboxSecurityContext {
     let pod = spec.security_context.as_ref();
     pb::LinuxSandboxSecurityContext {
         namespace_options: Some(namespace_options(spec)),
@@ -110,7 +110,7 @@ pub fn sandbox_security_context(spec: &PodSpec, filters: bool) -> pb::LinuxSandb
         supplemental_groups_policy: supplemental_groups_policy(pod),
         privileged: spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(privileged),
         // The pod's profile only applies to its containers. It may be too strict for the sandbox itself.
-        seccomp: Some(seccomp_profile(None, filters)),
+        seccomp: Some(seccomp_profile(None, seccomp_supported)),
         ..Default::default()
     }
 }
@@ -142,71 +142,71 @@ pub struct SecurityContextParams<'a> {
 ///
 /// # Errors
 /// When the container would run as root although `runAsNonRoot` is set.
-pub fn container_security_context(asked: &SecurityContextParams<'_>) -> Result<pb::LinuxContainerSecurityContext> {
-    let (c, image) = (asked.container, asked.image);
-    let spec = asked.pod.spec.clone().unwrap_or_default();
+pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<pb::LinuxContainerSecurityContext> {
+    let (c, image) = (params.container, params.image);
+    let spec = params.pod.spec.clone().unwrap_or_default();
     let pod = spec.security_context.as_ref();
-    let own = c.security_context.clone().unwrap_or_default();
-    let user = own.run_as_user.or(pod.and_then(|p| p.run_as_user));
-    let group = own.run_as_group.or(pod.and_then(|p| p.run_as_group));
-    if own.run_as_non_root.or(pod.and_then(|p| p.run_as_non_root)) == Some(true) {
-        check_not_root(asked, user)?;
+    let context = c.security_context.clone().unwrap_or_default();
+    let user = context.run_as_user.or(pod.and_then(|p| p.run_as_user));
+    let group = context.run_as_group.or(pod.and_then(|p| p.run_as_group));
+    if context.run_as_non_root.or(pod.and_then(|p| p.run_as_non_root)) == Some(true) {
+        check_not_root(params, user)?;
     }
     let image_uid = image.uid.as_ref().map(|u| u.value);
     let by_name = user.is_none() && image_uid.is_none() && !image.username.is_empty();
-    let privileged = own.privileged.unwrap_or(false);
-    let unmasked = privileged || own.proc_mount.as_deref() == Some("Unmasked");
+    let privileged = context.privileged.unwrap_or(false);
+    let unmasked = privileged || context.proc_mount.as_deref() == Some("Unmasked");
     let mut namespaces = namespace_options(&spec);
-    if let Some(target) = asked.target {
+    if let Some(target) = params.target {
         namespaces.pid = pb::NamespaceMode::Target.into();
         namespaces.target_id = target.into();
     }
-    let profile = own.seccomp_profile.as_ref().or(pod.and_then(|p| p.seccomp_profile.as_ref()));
-    let armor = own.app_armor_profile.as_ref().or(pod.and_then(|p| p.app_armor_profile.as_ref()));
-    let mut seccomp = seccomp_profile(profile, asked.seccomp);
-    seccomp.localhost_ref = asked.paths.on_machine(Path::new(&seccomp.localhost_ref)).display().to_string();
+    let profile = context.seccomp_profile.as_ref().or(pod.and_then(|p| p.seccomp_profile.as_ref()));
+    let apparmor = context.app_armor_profile.as_ref().or(pod.and_then(|p| p.app_armor_profile.as_ref()));
+    let mut seccomp = seccomp_profile(profile, params.seccomp);
+    seccomp.localhost_ref = params.paths.on_machine(Path::new(&seccomp.localhost_ref)).display().to_string();
     let paths = |list: &[&str]| if unmasked { Vec::new() } else { list.iter().map(|p| (*p).to_owned()).collect() };
     Ok(pb::LinuxContainerSecurityContext {
-        capabilities: Some(capabilities(&own)),
+        capabilities: Some(capabilities(&context)),
         privileged,
         namespace_options: Some(namespaces),
         // CRI requires a user with a group: the image's, or root.
         run_as_user: int64_value(user.or(image_uid).or(group.filter(|_| !by_name).map(|_| 0))),
         run_as_group: int64_value(group),
         run_as_username: if by_name { image.username.clone() } else { String::new() },
-        readonly_rootfs: own.read_only_root_filesystem.unwrap_or(false),
+        readonly_rootfs: context.read_only_root_filesystem.unwrap_or(false),
         supplemental_groups: supplemental_groups(pod),
         supplemental_groups_policy: supplemental_groups_policy(pod),
-        no_new_privs: own.allow_privilege_escalation == Some(false),
+        no_new_privs: context.allow_privilege_escalation == Some(false),
         masked_paths: paths(&MASKED_PATHS),
         readonly_paths: paths(&READ_ONLY_PATHS),
         // Privileged containers are not restricted.
         seccomp: (!privileged).then_some(seccomp),
-        apparmor: apparmor_profile(armor),
+        apparmor: apparmor_profile(apparmor),
     })
 }
 
-fn capabilities(own: &SecurityContext) -> pb::Capability {
-    let written = own.capabilities.clone().unwrap_or_default();
+fn capabilities(context: &SecurityContext) -> pb::Capability {
+    let capabilities = context.capabilities.clone().unwrap_or_default();
     pb::Capability {
-        add_capabilities: written.add.unwrap_or_default(),
-        drop_capabilities: written.drop.unwrap_or_default(),
+        add_capabilities: capabilities.add.unwrap_or_default(),
+        drop_capabilities: capabilities.drop.unwrap_or_default(),
     }
 }
 
-fn check_not_root(asked: &SecurityContextParams<'_>, user: Option<i64>) -> Result<()> {
-    let (namespace, name, uid) = identity(asked.pod);
-    let refuse = |why: &str| {
-        let container = &asked.container.name;
-        Err(Error::Pod(format!("{why} (pod: \"{name}_{namespace}({uid})\", container: {container})")))
+fn check_not_root(params: &SecurityContextParams<'_>, user: Option<i64>) -> Result<()> {
+    let (namespace, name, uid) = identity(params.pod);
+    let reject = |reason: &str| {
+        let container = &params.container.name;
+        Err(Error::Pod(format!("{reason} (pod: \"{name}_{namespace}({uid})\", container: {container})")))
     };
-    let image = asked.image;
+    let image = params.image;
     match (user, image.uid.as_ref().map(|u| u.value), image.username.as_str()) {
-        (Some(0), _, _) => refuse("container's runAsUser breaks non-root policy"),
+        (Some(0), _, _) => reject("container's runAsUser breaks non-root policy"),
         (Some(_), _, _) => Ok(()),
-        (None, Some(0), _) | (None, None, "") => refuse("container has runAsNonRoot and image will run as root"),
+        (None, Some(0), _) | (None, None, "") => reject("container has runAsNonRoot and image will run as root"),
         (None, Some(_), _) => Ok(()),
-        (None, None, name) => refuse(&format!(
+        (None, None, name) => reject(&format!(
             "container has runAsNonRoot and image has non-numeric user ({name}), cannot verify user is non-root"
         )),
     }
@@ -217,15 +217,15 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn made(
+    fn build_context(
         pod: serde_json::Value,
-        own: serde_json::Value,
+        container: serde_json::Value,
         image: pb::Image,
     ) -> Result<pb::LinuxContainerSecurityContext> {
         let spec = json!({"containers": [], "securityContext": pod});
         let pod =
             serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
-        let c = serde_json::from_value(json!({"name": "c", "securityContext": own})).unwrap();
+        let c = serde_json::from_value(json!({"name": "c", "securityContext": container})).unwrap();
         container_security_context(&SecurityContextParams {
             pod: &pod.unwrap(),
             container: &c,
@@ -238,11 +238,11 @@ mod tests {
 
     /// CVE-2023-2431: a localhost profile with an empty name disabled seccomp.
     #[test]
-    fn a_localhost_profile_without_a_name_stays_a_profile() {
+    fn a_localhost_profile_without_a_name_does_not_disable_seccomp() {
         for profile in [json!({"type": "Localhost", "localhostProfile": ""}), json!({"type": "Localhost"})] {
-            let made = made(json!({}), json!({"seccompProfile": profile}), pb::Image::default()).unwrap();
+            let context = build_context(json!({}), json!({"seccompProfile": profile}), pb::Image::default()).unwrap();
             // The runtime cannot load this profile, so it does not create the container.
-            let kind = made.seccomp.unwrap().profile_type();
+            let kind = context.seccomp.unwrap().profile_type();
             assert_eq!(kind, pb::security_profile::ProfileType::Localhost);
         }
     }
@@ -250,49 +250,60 @@ mod tests {
     #[test]
     fn a_localhost_profile_has_its_full_path() {
         let profile = json!({"type": "Localhost", "localhostProfile": "profiles/audit.json"});
-        let made = made(json!({}), json!({"seccompProfile": profile}), pb::Image::default()).unwrap();
-        assert_eq!(made.seccomp.unwrap().localhost_ref, "/var/lib/kubelet/seccomp/profiles/audit.json");
+        let context = build_context(json!({}), json!({"seccompProfile": profile}), pb::Image::default()).unwrap();
+        assert_eq!(context.seccomp.unwrap().localhost_ref, "/var/lib/kubelet/seccomp/profiles/audit.json");
     }
 
     #[test]
     fn container_settings_override_the_pods() {
-        let made =
-            made(json!({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3}), json!({"runAsUser": 9}), pb::Image::default());
-        let made = made.unwrap();
-        assert_eq!((made.run_as_user.unwrap().value, made.run_as_group.unwrap().value), (9, 2));
-        assert_eq!(made.supplemental_groups, [3]);
-        assert_eq!(made.supplemental_groups_policy(), pb::SupplementalGroupsPolicy::Merge);
-        assert!(made.masked_paths.contains(&"/proc/kcore".to_owned()));
+        let context = build_context(
+            json!({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3}),
+            json!({"runAsUser": 9}),
+            pb::Image::default(),
+        );
+        let context = context.unwrap();
+        assert_eq!((context.run_as_user.unwrap().value, context.run_as_group.unwrap().value), (9, 2));
+        assert_eq!(context.supplemental_groups, [3]);
+        assert_eq!(context.supplemental_groups_policy(), pb::SupplementalGroupsPolicy::Merge);
+        assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()));
     }
 
     #[test]
-    fn groups_of_the_image_can_be_left_out() {
-        let made = made(json!({"supplementalGroupsPolicy": "Strict"}), json!({}), pb::Image::default()).unwrap();
-        assert_eq!(made.supplemental_groups_policy(), pb::SupplementalGroupsPolicy::Strict);
+    fn the_strict_supplemental_groups_policy_is_passed_on() {
+        let context =
+            build_context(json!({"supplementalGroupsPolicy": "Strict"}), json!({}), pb::Image::default()).unwrap();
+        assert_eq!(context.supplemental_groups_policy(), pb::SupplementalGroupsPolicy::Strict);
     }
 
     #[test]
     fn non_root_is_enforced() {
-        let named = pb::Image { username: "app".into(), ..Default::default() };
-        let numbered = pb::Image { uid: Some(pb::Int64Value { value: 7 }), ..Default::default() };
+        let named_user = pb::Image { username: "app".into(), ..Default::default() };
+        let numeric_user = pb::Image { uid: Some(pb::Int64Value { value: 7 }), ..Default::default() };
         let strict = || json!({"runAsNonRoot": true});
         assert_eq!(
-            made(strict(), json!({}), pb::Image::default()).unwrap_err().to_string(),
+            build_context(strict(), json!({}), pb::Image::default()).unwrap_err().to_string(),
             "container has runAsNonRoot and image will run as root (pod: \"p_n(u)\", container: c)"
         );
-        assert!(made(strict(), json!({}), named).unwrap_err().to_string().contains("non-numeric user (app)"));
-        assert!(made(strict(), json!({"runAsUser": 0}), numbered.clone()).is_err());
-        assert_eq!(made(strict(), json!({}), numbered).unwrap().run_as_user.unwrap().value, 7);
+        assert!(
+            build_context(strict(), json!({}), named_user).unwrap_err().to_string().contains("non-numeric user (app)")
+        );
+        assert!(build_context(strict(), json!({"runAsUser": 0}), numeric_user.clone()).is_err());
+        assert_eq!(build_context(strict(), json!({}), numeric_user).unwrap().run_as_user.unwrap().value, 7);
     }
 
     #[test]
     fn seccomp_is_on_by_default() {
         use pb::security_profile::ProfileType;
-        let profile = |pod, own| made(pod, own, pb::Image::default()).unwrap().seccomp.map(|s| s.profile_type());
-        let written = |kind: &str| json!({"seccompProfile": {"type": kind}});
+        let profile = |pod, container| {
+            build_context(pod, container, pb::Image::default()).unwrap().seccomp.map(|s| s.profile_type())
+        };
+        let with_profile = |kind: &str| json!({"seccompProfile": {"type": kind}});
         assert_eq!(profile(json!({}), json!({})), Some(ProfileType::RuntimeDefault));
-        assert_eq!(profile(written("Unconfined"), json!({})), Some(ProfileType::Unconfined));
-        assert_eq!(profile(written("Unconfined"), written("RuntimeDefault")), Some(ProfileType::RuntimeDefault));
+        assert_eq!(profile(with_profile("Unconfined"), json!({})), Some(ProfileType::Unconfined));
+        assert_eq!(
+            profile(with_profile("Unconfined"), with_profile("RuntimeDefault")),
+            Some(ProfileType::RuntimeDefault)
+        );
         assert_eq!(profile(json!({}), json!({"privileged": true})), None);
         assert_eq!(seccomp_profile(None, false).profile_type(), ProfileType::Unconfined);
     }

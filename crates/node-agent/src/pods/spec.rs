@@ -140,8 +140,8 @@ pub fn can_restart_all_containers(c: &Container) -> bool {
 fn restart_rule_action(c: &Container, exit_code: i32) -> Option<&str> {
     let applies = |rule: &&ContainerRestartRule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
-            let named = codes.values.iter().flatten().any(|v| *v == exit_code);
-            matches!((codes.operator.as_str(), named), ("In", true) | ("NotIn", false))
+            let is_listed = codes.values.iter().flatten().any(|v| *v == exit_code);
+            matches!((codes.operator.as_str(), is_listed), ("In", true) | ("NotIn", false))
         })
     };
     c.restart_policy_rules.iter().flatten().find(applies).map(|rule| rule.action.as_str())
@@ -170,34 +170,34 @@ mod tests {
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [], "restartPolicy": "Never"}}))
                 .unwrap();
-        let with = |more: serde_json::Value| -> Container {
+        let container = |more: serde_json::Value| -> Container {
             let mut c = json!({"name": "c"});
             c.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             serde_json::from_value(c).unwrap()
         };
-        let ruled = with(
+        let with_rule = container(
             json!({"restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]}),
         );
-        let own = with(json!({"restartPolicy": "OnFailure"}));
-        let all = with(json!({"restartPolicyRules": [
+        let on_failure = container(json!({"restartPolicy": "OnFailure"}));
+        let restart_all = container(json!({"restartPolicyRules": [
             {"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}},
             {"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}},
         ]}));
-        assert_eq!([0, 42].map(|code| restarts_all_containers(&all, code)), [false, true]);
-        assert_eq!([&all, &ruled].map(can_restart_all_containers), [true, false]);
-        for (c, role, code, again) in [
-            (&with(json!({})), ContainerType::Main, 1, false),
-            (&ruled, ContainerType::Main, 42, true),
-            (&ruled, ContainerType::Main, 1, false),
-            (&all, ContainerType::Main, 1, true),
-            (&all, ContainerType::Ephemeral, 1, false),
-            (&own, ContainerType::Main, 1, true),
-            (&own, ContainerType::Main, 0, false),
-            (&own, ContainerType::Init, 0, false),
-            (&own, ContainerType::Ephemeral, 1, false),
-            (&with(json!({"restartPolicy": "Always"})), ContainerType::Sidecar, 0, true),
+        assert_eq!([0, 42].map(|code| restarts_all_containers(&restart_all, code)), [false, true]);
+        assert_eq!([&restart_all, &with_rule].map(can_restart_all_containers), [true, false]);
+        for (c, role, code, expected) in [
+            (&container(json!({})), ContainerType::Main, 1, false),
+            (&with_rule, ContainerType::Main, 42, true),
+            (&with_rule, ContainerType::Main, 1, false),
+            (&restart_all, ContainerType::Main, 1, true),
+            (&restart_all, ContainerType::Ephemeral, 1, false),
+            (&on_failure, ContainerType::Main, 1, true),
+            (&on_failure, ContainerType::Main, 0, false),
+            (&on_failure, ContainerType::Init, 0, false),
+            (&on_failure, ContainerType::Ephemeral, 1, false),
+            (&container(json!({"restartPolicy": "Always"})), ContainerType::Sidecar, 0, true),
         ] {
-            assert_eq!(is_restartable(&pod, c, role, code), again, "{c:?} {role:?} {code}");
+            assert_eq!(is_restartable(&pod, c, role, code), expected, "{c:?} {role:?} {code}");
         }
     }
 

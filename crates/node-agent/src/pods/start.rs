@@ -31,18 +31,18 @@ const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 const IMMEDIATE_RETRY_REASONS: [&str; 5] =
     ["ErrImagePull", "ImagePullBackOff", "CreateContainerConfigError", "FailedMount", ""];
 
-pub(super) fn field_context(shared: &PodContext, pod: &Pod, observed: &ObservedPod) -> fields::FieldContext {
-    let host_ips = shared.config.node_ips();
+pub(super) fn field_context(context: &PodContext, pod: &Pod, observed: &ObservedPod) -> fields::FieldContext {
+    let host_ips = context.config.node_ips();
     let ips = observed.sandbox.as_ref().map(|s| s.ips.clone()).unwrap_or_default();
     fields::FieldContext {
         pod_ips: if ips.is_empty() { host_ips.clone() } else { ips },
         host_ips,
         cpu_milli: resources::pod_level_limit(pod, "cpu")
             .map_or(i64::MAX, Quantity::milli)
-            .min(shared.allocatable.cpu_milli),
+            .min(context.allocatable.cpu_milli),
         memory: resources::pod_level_limit(pod, "memory")
             .map_or(i64::MAX, Quantity::value)
-            .min(shared.allocatable.memory),
+            .min(context.allocatable.memory),
     }
 }
 
@@ -52,15 +52,16 @@ pub(super) async fn set_up_volumes(
     pod: &Pod,
     observed: &ObservedPod,
 ) -> Result<MountedVolumes> {
-    let shared = worker.context.clone();
+    let context = worker.context.clone();
     wait_for_sync(std::mem::take(&mut worker.unsynced_references)).await;
-    let around = field_context(&shared, pod, observed);
-    let (csi, now) = (worker.csi(), shared.clock.now());
-    let mounted = volumes::set_up(&shared.paths, pod, &around, &shared.references, &shared.tokens, &csi, now).await?;
-    let dir = shared.paths.pod(&worker.involved_object.uid);
+    let field_context = field_context(&context, pod, observed);
+    let (csi, now) = (worker.csi(), context.clock.now());
+    let mounted =
+        volumes::set_up(&context.paths, pod, &field_context, &context.references, &context.tokens, &csi, now).await?;
+    let dir = context.paths.pod(&worker.involved_object.uid);
     std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
     let hosts = dir.join("etc-hosts");
-    let text = config::etc_hosts(&shared.config, pod, &around.pod_ips);
+    let text = config::etc_hosts(&context.config, pod, &field_context.pod_ips);
     if std::fs::read_to_string(&hosts).ok().as_deref() != Some(text.as_str()) {
         std::fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
     }
@@ -79,8 +80,8 @@ pub(super) async fn start_container(
     step: u32,
 ) -> Result<bool> {
     let now = worker.context.clock.now();
-    if worker.waiting_containers.get(name).is_some_and(|h| {
-        h.retry_at.is_some_and(|u| now < u) && !IMMEDIATE_RETRY_REASONS.contains(&h.outcome.reason.as_str())
+    if worker.waiting_containers.get(name).is_some_and(|waiting| {
+        waiting.retry_at.is_some_and(|u| now < u) && !IMMEDIATE_RETRY_REASONS.contains(&waiting.outcome.reason.as_str())
     }) {
         return Ok(false);
     }
@@ -121,9 +122,9 @@ fn record_waiting(
 ) -> bool {
     let (outcome, until) = wait;
     let before = worker.waiting_containers.get(name);
-    let is_new = before.is_none_or(|h| h.outcome != outcome);
-    let shown = match outcome.reason.as_str() {
-        "FailedMount" | "" => before.map(|h| h.reported.clone()).unwrap_or_default(),
+    let is_new = before.is_none_or(|waiting| waiting.outcome != outcome);
+    let reported = match outcome.reason.as_str() {
+        "FailedMount" | "" => before.map(|waiting| waiting.reported.clone()).unwrap_or_default(),
         _ => outcome.clone(),
     };
     if outcome.reason == "FailedMount" {
@@ -132,7 +133,7 @@ fn record_waiting(
     } else if is_new {
         record_waiting_events(&worker.context.events, &worker.container_object(pod, name), image, &outcome);
     }
-    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported: shown, outcome, retry_at: until });
+    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, outcome, retry_at: until });
     false
 }
 
@@ -187,8 +188,9 @@ impl ContainerStart<'_> {
         // The references include the Secrets for the image's registry.
         wait_for_sync(std::mem::take(&mut worker.unsynced_references)).await;
         let reference = c.image.as_deref().unwrap_or_default();
-        let about = worker.container_object(pod, &c.name);
-        let (image, pulled) = ensure_image(worker, pod, &about, reference, c.image_pull_policy.as_deref()).await?;
+        let event_object = worker.container_object(pod, &c.name);
+        let (image, pulled) =
+            ensure_image(worker, pod, &event_object, reference, c.image_pull_policy.as_deref()).await?;
         let images = ensure_image_volumes(worker, pod).await?;
         let mounted = set_up_volumes(worker, pod, self.observed).await;
         let mut mounted = mounted.map_err(|e| match e {
@@ -198,25 +200,25 @@ impl ContainerStart<'_> {
         })?;
         worker.mount_failure = None;
         mounted.images = images;
-        let (mut wanted, sub_paths) = self
+        let (mut container_config, sub_paths) = self
             .container_config(&worker.context, &image, &mounted)
             .and_then(|config| self.prepare_log_dir(&worker.context).map(|()| config))
             .map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))?;
         self.bind_sub_paths(worker, sub_paths).await?;
-        let prepared = tokio::select! {
-            prepared = worker.context.resources.prepare_container(pod, c, worker.context.features.cdi) => prepared,
+        let edits = tokio::select! {
+            edits = worker.context.resources.prepare_container(pod, c, worker.context.features.cdi) => edits,
             // A device plugin may take long or hang.
             () = worker.wait_for_termination() => return Err(StartError::PodTerminating),
         };
-        prepared.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))?.apply(&mut wanted);
+        edits.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))?.apply(&mut container_config);
         let Some(sandbox) = &self.observed.sandbox else { return Err(self.wait("", String::new())) };
         worker.acquire_start_permit().await;
         if worker.is_termination_requested() {
             return Err(StartError::PodTerminating);
         }
-        worker.context.events.normal(&about, "Pulled", pulled_message(reference, pulled));
+        worker.context.events.normal(&event_object, "Pulled", pulled_message(reference, pulled));
         worker.context.puller.use_pull(&worker.involved_object.uid, reference);
-        self.create_and_start(worker, sandbox, wanted, &about).await
+        self.create_and_start(worker, sandbox, container_config, &event_object).await
     }
 
     /// Returns the error of a container that has to wait.
@@ -230,22 +232,22 @@ impl ContainerStart<'_> {
     }
 
     /// Returns the cgroup of the pod.
-    fn pod_cgroup(&self, shared: &PodContext) -> String {
+    fn pod_cgroup(&self, context: &PodContext) -> String {
         let (_, _, uid) = config::identity(self.pod);
-        shared.cgroups.pod_cgroup(resources::qos_class(self.pod), uid)
+        context.cgroups.pod_cgroup(resources::qos_class(self.pod), uid)
     }
 
     fn container_config(
         &self,
-        shared: &PodContext,
+        context: &PodContext,
         image: &pb::Image,
         mounted: &MountedVolumes,
     ) -> Result<(pb::ContainerConfig, Vec<SubPath>)> {
         let (pod, container) = (self.pod, self.container);
-        let around = field_context(shared, pod, self.observed);
-        let services = shared.services_for(pod);
-        let (lookup, volumes) = (&shared.references, &mounted.paths);
-        let sources = env::EnvSources { pod, context: &around, lookup, services: &services, volumes };
+        let field_context = field_context(context, pod, self.observed);
+        let services = context.services_for(pod);
+        let (lookup, volumes) = (&context.references, &mounted.paths);
+        let sources = env::EnvSources { pod, context: &field_context, lookup, services: &services, volumes };
         let vars = env::environment(&sources, container)?;
         let handler = self.observed.sandbox.as_ref().map(|sandbox| sandbox.handler.as_str()).unwrap_or_default();
         config::container_config(&config::ContainerParams {
@@ -253,40 +255,40 @@ impl ContainerStart<'_> {
             container,
             attempt: self.attempt,
             backoff_step: self.backoff_step,
-            paths: &shared.paths,
+            paths: &context.paths,
             volumes: mounted,
             vars: &vars,
             image,
-            node_resources: shared.node_resources(&self.pod_cgroup(shared)),
+            node_resources: context.node_resources(&self.pod_cgroup(context)),
             target: target_container_id(pod, self.observed, &container.name),
-            seccomp: shared.seccomp,
-            recursive_read_only: shared.features.handler(handler).recursive_read_only_mounts,
+            seccomp: context.seccomp,
+            recursive_read_only: context.features.handler(handler).recursive_read_only_mounts,
         })
     }
 
     /// Mounts the parts of volumes that the container uses. A file server may not answer, so this has a thread of its
     /// own, and is given up when the pod must terminate. A later mount is removed with the other remains of the pod.
-    async fn bind_sub_paths(&self, worker: &PodWorker, parts: Vec<SubPath>) -> std::result::Result<(), StartError> {
-        if parts.is_empty() {
+    async fn bind_sub_paths(&self, worker: &PodWorker, sub_paths: Vec<SubPath>) -> std::result::Result<(), StartError> {
+        if sub_paths.is_empty() {
             return Ok(());
         }
-        let binding = tokio::task::spawn_blocking(move || parts.iter().try_for_each(SubPath::bind));
-        let bound = tokio::select! {
-            bound = binding => bound.unwrap_or_else(|e| Err(Error::Pod(e.to_string()))),
+        let task = tokio::task::spawn_blocking(move || sub_paths.iter().try_for_each(SubPath::bind));
+        let result = tokio::select! {
+            result = task => result.unwrap_or_else(|e| Err(Error::Pod(e.to_string()))),
             () = worker.wait_for_termination() => return Err(StartError::PodTerminating),
         };
-        bound.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))
+        result.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))
     }
 
     /// Creates the directory of the container's logs. Keeps the logs of the instances that the runtime still has, and
     /// that of the previous attempt.
-    fn prepare_log_dir(&self, shared: &PodContext) -> Result<()> {
+    fn prepare_log_dir(&self, context: &PodContext) -> Result<()> {
         let (namespace, pod_name, uid) = config::identity(self.pod);
         let name = &self.container.name;
-        let log_dir = shared.paths.pod_logs(namespace, pod_name, uid).join(name);
+        let log_dir = context.paths.pod_logs(namespace, pod_name, uid).join(name);
         std::fs::create_dir_all(&log_dir).map_err(Error::file("create", &log_dir))?;
-        let known = self.observed.containers.iter().filter(|k| k.name == *name).map(|k| k.attempt);
-        log_rotation::remove_old_logs(&log_dir, known.chain([self.attempt.saturating_sub(1)]).min().unwrap_or(0));
+        let attempts = self.observed.containers.iter().filter(|k| k.name == *name).map(|k| k.attempt);
+        log_rotation::remove_old_logs(&log_dir, attempts.chain([self.attempt.saturating_sub(1)]).min().unwrap_or(0));
         Ok(())
     }
 
@@ -295,29 +297,29 @@ impl ContainerStart<'_> {
         &self,
         worker: &PodWorker,
         sandbox: &Sandbox,
-        mut wanted: pb::ContainerConfig,
-        about: &InvolvedObject,
+        mut container_config: pb::ContainerConfig,
+        event_object: &InvolvedObject,
     ) -> std::result::Result<String, StartError> {
-        let (shared, name) = (&worker.context, &self.container.name);
+        let (context, name) = (&worker.context, &self.container.name);
         worker.raise_pod_limits(self.pod)?;
-        let cgroup = self.pod_cgroup(shared);
+        let cgroup = self.pod_cgroup(context);
         let (mut sandbox_config, _) =
-            config::sandbox_config(&shared.config, self.pod, sandbox.attempt, &cgroup, shared.seccomp)?;
-        if let Some(userns) = shared.user_namespaces.for_pod(&shared.paths, self.pod)? {
+            config::sandbox_config(&context.config, self.pod, sandbox.attempt, &cgroup, context.seccomp)?;
+        if let Some(userns) = context.user_namespaces.for_pod(&context.paths, self.pod)? {
             user_namespaces::apply_to_sandbox(&userns, &mut sandbox_config);
-            user_namespaces::apply_to_container(&userns, &mut wanted);
+            user_namespaces::apply_to_container(&userns, &mut container_config);
         }
-        let created = shared.runtime.create_container(&sandbox.id, wanted, sandbox_config).await;
+        let created = context.runtime.create_container(&sandbox.id, container_config, sandbox_config).await;
         let id = created.map_err(|e| self.runtime_error("CreateContainerError", e))?;
-        shared.events.normal(about, "Created", format!("Container created: {name}"));
-        shared.register_container(&id, &worker.notify);
+        context.events.normal(event_object, "Created", format!("Container created: {name}"));
+        context.register_container(&id, &worker.notify);
         if worker.is_termination_requested() {
             return Err(StartError::PodTerminating);
         }
-        let started = shared.runtime.start_container(&id).await;
+        let started = context.runtime.start_container(&id).await;
         started.map_err(|e| self.runtime_error("RunContainerError", e))?;
-        shared.resources.container_started();
-        shared.events.normal(about, "Started", format!("Container started: {name}"));
+        context.resources.container_started();
+        context.events.normal(event_object, "Started", format!("Container started: {name}"));
         Ok(id)
     }
 }
@@ -327,50 +329,50 @@ async fn ensure_image_volumes(
     worker: &mut PodWorker,
     pod: &Pod,
 ) -> std::result::Result<BTreeMap<String, String>, StartError> {
-    let mut found = BTreeMap::new();
+    let mut image_ids = BTreeMap::new();
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
         let Some(source) = &volume.image else { continue };
         let reference = source.reference.as_deref().unwrap_or_default();
-        let about = worker.involved_object.clone();
-        let (image, _) = ensure_image(worker, pod, &about, reference, source.pull_policy.as_deref()).await?;
-        found.insert(volume.name.clone(), image.id);
+        let event_object = worker.involved_object.clone();
+        let (image, _) = ensure_image(worker, pod, &event_object, reference, source.pull_policy.as_deref()).await?;
+        image_ids.insert(volume.name.clone(), image.id);
     }
-    Ok(found)
+    Ok(image_ids)
 }
 
-/// Pulls an image if its policy requires it. `about` is the object of the events. Returns the pull, too, if there was
+/// Pulls an image if its policy requires it. `event_object` is the object of the events. Returns the pull, too, if there was
 /// one.
 async fn ensure_image(
     worker: &mut PodWorker,
     pod: &Pod,
-    about: &InvolvedObject,
+    event_object: &InvolvedObject,
     reference: &str,
     policy: Option<&str>,
 ) -> std::result::Result<(pb::Image, Option<PulledImage>), StartError> {
-    let shared = worker.context.clone();
+    let context = worker.context.clone();
     let keyring = keyring(worker, pod);
-    let order = PullRequest {
+    let request = PullRequest {
         pod: &worker.involved_object.uid,
         image: reference,
         policy: PullPolicy::from_spec(policy, reference),
         notify: &worker.notify,
         keyring: &keyring,
     };
-    let (outcome, until) = match shared.puller.ensure(order).await {
+    let (outcome, until) = match context.puller.ensure(request).await {
         ImageReadiness::Ready { image: Some(image), pulled } => return Ok((image, pulled)),
         ImageReadiness::Ready { image: None, pulled } => {
-            let full = crate::images::reference::normalise(reference).unwrap_or_default();
-            return Ok((shared.runtime.image(&full).await?.unwrap_or_default(), pulled));
+            let full_reference = crate::images::reference::normalise(reference).unwrap_or_default();
+            return Ok((context.runtime.image(&full_reference).await?.unwrap_or_default(), pulled));
         }
-        ImageReadiness::Pulling { started: begun } => {
-            if begun {
-                shared.events.normal(about, "Pulling", format!("Pulling image {reference:?}"));
+        ImageReadiness::Pulling { started: has_just_started } => {
+            if has_just_started {
+                context.events.normal(event_object, "Pulling", format!("Pulling image {reference:?}"));
             }
             (WaitingReason::default(), None)
         }
         ImageReadiness::Waiting { reason, message, retry_at } => {
             // A failure turns into a backoff when it is checked again.
-            let soon = shared.clock.now() + RETRY_DELAY;
+            let soon = context.clock.now() + RETRY_DELAY;
             let until = if reason == "ErrImagePull" { retry_at.map(|at| at.min(soon)) } else { retry_at };
             (WaitingReason { reason: reason.into(), message }, until)
         }
@@ -381,15 +383,15 @@ async fn ensure_image(
 /// Returns the credentials in the pod's imagePullSecrets. Missing or unreadable Secrets cause an event and are
 /// skipped.
 fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
-    let mut ring = Keyring::default();
+    let mut keyring = Keyring::default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut missing = Vec::new();
     for reference in pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()) {
         match worker.context.references.secret(namespace, &reference.name) {
             None => missing.push(reference.name.clone()),
             Some(secret) => {
-                if let Err(why) = ring.add_secret(&secret) {
-                    tracing::debug!(secret = reference.name, why, "cannot read an imagePullSecret");
+                if let Err(reason) = keyring.add_secret(&secret) {
+                    tracing::debug!(secret = reference.name, reason, "cannot read an imagePullSecret");
                     missing.push(reference.name.clone());
                 }
             }
@@ -402,7 +404,7 @@ fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
         );
         worker.context.events.warn(&worker.involved_object, "FailedToRetrieveImagePullSecret", message);
     }
-    ring
+    keyring
 }
 
 fn pulled_message(image: &str, pulled: Option<PulledImage>) -> String {
@@ -432,35 +434,35 @@ pub(super) fn start_probes(
     observed: &ObservedPod,
     name: &str,
     id: &str,
-    fresh: bool,
+    is_new: bool,
 ) {
     let spec = pod.spec.clone().unwrap_or_default();
     let Some((container, role)) = spec::find(&spec, name) else { return };
-    let mut fresh = fresh;
+    let mut is_new = is_new;
     {
-        let mut marks = worker.flags.lock();
-        if !fresh && role != ContainerType::Ephemeral {
-            restore_flags(pod, id, &mut marks);
+        let mut flags = worker.flags.lock();
+        if !is_new && role != ContainerType::Ephemeral {
+            restore_flags(pod, id, &mut flags);
         }
-        let hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
-        fresh &= hook;
-        if fresh {
-            marks.post_start_running.insert(id.to_owned());
+        let has_hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
+        is_new &= has_hook;
+        if is_new {
+            flags.post_start_running.insert(id.to_owned());
         } else {
-            probe::mark_unprobed(&container, id, &mut marks);
+            probe::mark_unprobed(&container, id, &mut flags);
         }
     }
-    let watched = ProbeWorker {
+    let probe_worker = ProbeWorker {
         runtime: worker.context.runtime.clone(),
         target: handler_target(&worker.context, pod, observed, &container, id),
         flags: worker.flags.clone(),
         notify: worker.notify.clone(),
         events: worker.context.events.clone(),
         involved_object: worker.container_object(pod, name),
-        is_new: fresh,
+        is_new,
         started_at: started_at(worker, observed, id),
     };
-    worker.tasks.insert(id.to_owned(), AbortOnDropHandle::new(tokio::spawn(watched.run())));
+    worker.tasks.insert(id.to_owned(), AbortOnDropHandle::new(tokio::spawn(probe_worker.run())));
 }
 
 /// Returns the time at which a container started: now, unless it was already running when it was observed.
@@ -472,27 +474,27 @@ fn started_at(worker: &PodWorker, observed: &ObservedPod, id: &str) -> Instant {
 }
 
 /// Restores a container's flags from the pod's status.
-fn restore_flags(pod: &Pod, id: &str, marks: &mut ContainerFlags) {
+fn restore_flags(pod: &Pod, id: &str, flags: &mut ContainerFlags) {
     let Some(status) = &pod.status else { return };
-    let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    let mut of_id =
-        all.filter(|s| s.container_id.as_deref().and_then(|c| c.split_once("://")).is_some_and(|(_, c)| c == id));
-    let Some(known) = of_id.next() else { return };
-    if known.started == Some(true) {
-        marks.started.insert(id.to_owned());
+    let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
+    let mut matching =
+        statuses.filter(|s| s.container_id.as_deref().and_then(|c| c.split_once("://")).is_some_and(|(_, c)| c == id));
+    let Some(reported) = matching.next() else { return };
+    if reported.started == Some(true) {
+        flags.started.insert(id.to_owned());
     }
-    if known.ready {
-        marks.ready.insert(id.to_owned());
+    if reported.ready {
+        flags.ready.insert(id.to_owned());
     }
 }
 
 pub(super) fn handler_target(
-    shared: &PodContext,
+    context: &PodContext,
     pod: &Pod,
     observed: &ObservedPod,
     container: &core::Container,
     id: &str,
 ) -> HandlerTarget {
-    let ip = field_context(shared, pod, observed).pod_ips.into_iter().next().unwrap_or_default();
+    let ip = field_context(context, pod, observed).pod_ips.into_iter().next().unwrap_or_default();
     HandlerTarget { id: id.to_owned(), ip, container: container.clone() }
 }

@@ -41,26 +41,26 @@ impl StaticPodSource {
 
     /// Reads the directory now, and again at every change until cancelled.
     pub fn start(self, cancel: CancellationToken) -> watch::Receiver<Vec<Object>> {
-        let (out, pods) = watch::channel(self.read_manifests());
+        let (sender, pods) = watch::channel(self.read_manifests());
         tokio::spawn(async move {
-            if let Some(Err(e)) = cancel.run_until_cancelled(self.watch_manifests(&out)).await {
+            if let Some(Err(e)) = cancel.run_until_cancelled(self.watch_manifests(&sender)).await {
                 tracing::error!(dir = %self.dir.display(), error = %e, "cannot watch the static pod manifests");
             }
         });
         pods
     }
 
-    async fn watch_manifests(&self, out: &watch::Sender<Vec<Object>>) -> Result<()> {
-        let failed = || Error::file("watch", &self.dir);
+    async fn watch_manifests(&self, sender: &watch::Sender<Vec<Object>>) -> Result<()> {
+        let watch_error = || Error::file("watch", &self.dir);
         std::fs::create_dir_all(&self.dir).map_err(Error::file("create", &self.dir))?;
-        let mut events = FileEvents::new().map_err(failed())?;
+        let mut events = FileEvents::new().map_err(watch_error())?;
         let flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE;
-        events.watch(&self.dir, flags).map_err(failed())?;
+        events.watch(&self.dir, flags).map_err(watch_error())?;
         // Files may have changed between the first read and the watch.
-        out.send_replace(self.read_manifests());
+        sender.send_replace(self.read_manifests());
         loop {
-            events.next().await.map_err(failed())?;
-            out.send_replace(self.read_manifests());
+            events.next().await.map_err(watch_error())?;
+            sender.send_replace(self.read_manifests());
         }
     }
 
@@ -73,7 +73,7 @@ impl StaticPodSource {
         files.retain(|p| !hidden(p) && p.is_file());
         let pods = files.iter().filter_map(|path| {
             let warn =
-                |why: String| tracing::warn!(manifest = %path.display(), why, "cannot read the static pod manifest");
+                |reason: String| tracing::warn!(manifest = %path.display(), reason, "cannot read the static pod manifest");
             self.read_manifest(path).map_err(warn).ok()
         });
         pods.collect()
@@ -104,8 +104,8 @@ fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) ->
     if let Some(cause) = causes.first() {
         return Err(format!("{}: {}", cause.field, cause.message));
     }
-    if let Some(what) = find_api_reference(&pod) {
-        return Err(format!("a static pod cannot refer to {what}, because it runs without the API"));
+    if let Some(kind_name) = find_api_reference(&pod) {
+        return Err(format!("a static pod cannot refer to {kind_name}, because it runs without the API"));
     }
     kybern_client::codec::parse_object(pod.to_string().as_bytes()).map_err(|e| e.to_string())
 }
@@ -137,11 +137,11 @@ fn apply_defaults(
     metadata["annotations"][CONFIG_SEEN] = time::rfc3339(now).into();
     pod["spec"]["nodeName"] = node.into();
     // The node's taints do not evict a static pod.
-    let every_taint = json!({ "effect": "NoExecute", "operator": "Exists" });
+    let tolerate_all = json!({ "effect": "NoExecute", "operator": "Exists" });
     match pod["spec"]["tolerations"].as_array_mut() {
-        Some(own) if own.contains(&every_taint) => {}
-        Some(own) => own.push(every_taint),
-        None => pod["spec"]["tolerations"] = json!([every_taint]),
+        Some(tolerations) if tolerations.contains(&tolerate_all) => {}
+        Some(tolerations) => tolerations.push(tolerate_all),
+        None => pod["spec"]["tolerations"] = json!([tolerate_all]),
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ fn apply_defaults(
 /// Returns a kind of API object that a manifest refers to.
 fn find_api_reference(pod: &Value) -> Option<&'static str> {
     let text = pod["spec"].to_string();
-    let words = [
+    let patterns = [
         ("\"secretRef\"", "secrets"),
         ("\"secretKeyRef\"", "secrets"),
         ("\"secretName\"", "secrets"),
@@ -161,7 +161,7 @@ fn find_api_reference(pod: &Value) -> Option<&'static str> {
         ("\"serviceAccountToken\"", "a service account"),
         ("\"persistentVolumeClaim\"", "persistent volume claims"),
     ];
-    words.iter().find(|(word, _)| text.contains(word)).map(|(_, what)| *what)
+    patterns.iter().find(|(pattern, _)| text.contains(pattern)).map(|(_, kind_name)| *kind_name)
 }
 
 /// Returns the uid of the static pod that an API pod mirrors. None for ordinary pods.
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
     use kybern_api::environment::FixedClock;
 
-    const GOOD: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web, namespace: kube-system}\nspec:\n  hostNetwork: true\n  containers: [{name: c, image: \"a.b/c:1\"}]\n";
+    const VALID_MANIFEST: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web, namespace: kube-system}\nspec:\n  hostNetwork: true\n  containers: [{name: c, image: \"a.b/c:1\"}]\n";
 
     fn parsed(text: &str) -> std::result::Result<Object, String> {
         parse_manifest(text.as_bytes(), Path::new("/m/web.yaml"), "n1", jiff::Timestamp::UNIX_EPOCH)
@@ -219,39 +219,39 @@ mod tests {
 
     #[test]
     fn a_manifest_becomes_a_pod_of_this_node() {
-        let pod = parsed(GOOD).unwrap();
+        let pod = parsed(VALID_MANIFEST).unwrap();
         assert_eq!((pod.metadata.name.as_str(), pod.metadata.namespace.as_str()), ("web-n1", "kube-system"));
         let tree: Value = pod.tree().unwrap();
         assert_eq!((&tree["spec"]["nodeName"], &tree["spec"]["restartPolicy"]), (&json!("n1"), &json!("Always")));
         assert_eq!(tree["status"]["phase"], "Pending");
         assert_eq!(mirrored_uid(&pod), None);
         assert_eq!(tree["spec"]["tolerations"], json!([{"effect": "NoExecute", "operator": "Exists"}]));
-        let tolerant = GOOD.replace("hostNetwork: true", "tolerations: [{key: a, operator: Exists}]");
+        let tolerant = VALID_MANIFEST.replace("hostNetwork: true", "tolerations: [{key: a, operator: Exists}]");
         let tolerant: Value = parsed(&tolerant).unwrap().tree().unwrap();
         assert_eq!(tolerant["spec"]["tolerations"].as_array().map(Vec::len), Some(2), "its own ones stay");
-        let changed = parsed(&GOOD.replace("a.b/c:1", "a.b/c:2")).unwrap();
+        let changed = parsed(&VALID_MANIFEST.replace("a.b/c:1", "a.b/c:2")).unwrap();
         assert_ne!(pod.metadata.uid, changed.metadata.uid, "a changed manifest is another pod");
-        let shown = mirror_pod(&pod, "n1", "node-uid").unwrap();
-        let shown = kybern_client::codec::parse_object(shown.to_string().as_bytes()).unwrap();
-        assert_eq!(mirrored_uid(&shown).as_deref(), Some(pod.metadata.uid.as_str()));
-        assert_eq!((shown.metadata.uid.as_str(), shown.metadata.owner_references[0].kind.as_str()), ("", "Node"));
+        let mirror = mirror_pod(&pod, "n1", "node-uid").unwrap();
+        let mirror = kybern_client::codec::parse_object(mirror.to_string().as_bytes()).unwrap();
+        assert_eq!(mirrored_uid(&mirror).as_deref(), Some(pod.metadata.uid.as_str()));
+        assert_eq!((mirror.metadata.uid.as_str(), mirror.metadata.owner_references[0].kind.as_str()), ("", "Node"));
     }
 
     #[test]
     fn invalid_manifests_are_errors() {
-        for (text, why) in [
+        for (text, expected) in [
             ("kind: Service\napiVersion: v1\nmetadata: {name: x}\n", ""),
             ("nonsense", ""),
-            (&format!("{GOOD}---\n{GOOD}"), "it has more than one YAML document"),
-            (&GOOD.replace("name: c,", ""), "spec.containers[0].name"),
-            (&GOOD.replace("name: web", "generateName: web"), "metadata.name is missing"),
+            (&format!("{VALID_MANIFEST}---\n{VALID_MANIFEST}"), "it has more than one YAML document"),
+            (&VALID_MANIFEST.replace("name: c,", ""), "spec.containers[0].name"),
+            (&VALID_MANIFEST.replace("name: web", "generateName: web"), "metadata.name is missing"),
             (
-                &GOOD.replace("image: \"a.b/c:1\"", "image: x, envFrom: [{secretRef: {name: s}}]"),
+                &VALID_MANIFEST.replace("image: \"a.b/c:1\"", "image: x, envFrom: [{secretRef: {name: s}}]"),
                 "cannot refer to secrets",
             ),
         ] {
-            let said = parsed(text).unwrap_err();
-            assert!(said.contains(why), "{text}: {said}");
+            let error = parsed(text).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
@@ -264,9 +264,9 @@ mod tests {
         let mut pods = StaticPodSource::new(&manifests, "n1", clock).start(cancel.clone());
         assert!(pods.borrow_and_update().is_empty());
         pods.changed().await.unwrap();
-        std::fs::write(manifests.join(".hidden.yaml"), GOOD).unwrap();
+        std::fs::write(manifests.join(".hidden.yaml"), VALID_MANIFEST).unwrap();
         std::fs::write(manifests.join("bad.yaml"), "x").unwrap();
-        std::fs::write(manifests.join("web.yaml"), GOOD).unwrap();
+        std::fs::write(manifests.join("web.yaml"), VALID_MANIFEST).unwrap();
         pods.wait_for(|p| p.len() == 1).await.unwrap();
         std::fs::remove_file(manifests.join("web.yaml")).unwrap();
         pods.wait_for(Vec::is_empty).await.unwrap();

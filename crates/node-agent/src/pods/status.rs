@@ -81,12 +81,12 @@ pub(super) fn to_time(at: Timestamp) -> Time {
 }
 
 /// Returns the status of a pod that the node has rejected. It has no containers, so clients show its reason.
-pub fn rejected_status(pod: &Pod, ending: &Termination, now: Timestamp) -> PodStatus {
+pub fn rejected_status(pod: &Pod, rejection: &Termination, now: Timestamp) -> PodStatus {
     let old = pod.status.clone().unwrap_or_default();
     PodStatus {
         phase: Some("Failed".into()),
-        reason: Some(ending.reason.clone()),
-        message: Some(ending.message.clone()),
+        reason: Some(rejection.reason.clone()),
+        message: Some(rejection.message.clone()),
         observed_generation: pod.metadata.generation,
         start_time: old.start_time.or(Some(to_time(now))),
         conditions: old.conditions,
@@ -100,129 +100,129 @@ pub fn rejected_status(pod: &Pod, ending: &Termination, now: Timestamp) -> PodSt
 
 /// Returns true for a pod that has ended without containers, such as a rejected one. Its status is final.
 fn ended_without_containers(old: &PodStatus, observed: &ObservedPod) -> bool {
-    let is_over = matches!(old.phase.as_deref(), Some("Succeeded" | "Failed"));
-    is_over && old.container_statuses.iter().flatten().next().is_none() && observed.containers.is_empty()
+    let is_terminal = matches!(old.phase.as_deref(), Some("Succeeded" | "Failed"));
+    is_terminal && old.container_statuses.iter().flatten().next().is_none() && observed.containers.is_empty()
 }
 
 /// Returns the status to report.
-pub fn pod_status(facts: &StatusContext<'_>) -> PodStatus {
-    let old = facts.pod.status.clone().unwrap_or_default();
-    if ended_without_containers(&old, facts.observed) {
+pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
+    let old = ctx.pod.status.clone().unwrap_or_default();
+    if ended_without_containers(&old, ctx.observed) {
         return old;
     }
-    let spec = facts.pod.spec.clone().unwrap_or_default();
+    let spec = ctx.pod.spec.clone().unwrap_or_default();
     let mut init: Vec<ContainerStatus> = spec
         .init_containers
         .iter()
         .flatten()
-        .map(|c| container_status(facts, old.init_container_statuses.as_deref(), c, spec::init_container_type(c)))
+        .map(|c| container_status(ctx, old.init_container_statuses.as_deref(), c, spec::init_container_type(c)))
         .collect();
     let mut main: Vec<ContainerStatus> = spec
         .containers
         .iter()
-        .map(|c| container_status(facts, old.container_statuses.as_deref(), c, ContainerType::Main))
+        .map(|c| container_status(ctx, old.container_statuses.as_deref(), c, ContainerType::Main))
         .collect();
-    if facts.finished {
+    if ctx.finished {
         terminate_unknown(&mut init, &mut main);
     }
     let ephemeral: Vec<ContainerStatus> = spec::ephemeral(&spec)
-        .map(|c| container_status(facts, old.ephemeral_container_statuses.as_deref(), &c, ContainerType::Ephemeral))
+        .map(|c| container_status(ctx, old.ephemeral_container_statuses.as_deref(), &c, ContainerType::Ephemeral))
         .collect();
-    let phase = pod_phase(facts, &old, &spec);
-    let conditions = conditions(facts, &old, &spec, &phase, (&init, &main));
-    let ips = pod_ips(facts, &old);
-    let is_running = |name: &str| facts.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
+    let phase = pod_phase(ctx, &old, &spec);
+    let conditions = conditions(ctx, &old, &spec, &phase, (&init, &main));
+    let ips = pod_ips(ctx, &old);
+    let is_running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
     PodStatus {
-        resources: resize::applied_resources(facts.pod, facts.resources, is_running),
-        allocated_resources: resize::total(facts.pod, "requests"),
+        resources: resize::applied_resources(ctx.pod, ctx.resources, is_running),
+        allocated_resources: resize::total(ctx.pod, "requests"),
         conditions: Some(conditions),
         container_statuses: Some(main),
         init_container_statuses: (!init.is_empty()).then_some(init),
         ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),
-        host_ip: facts.host_ips.first().cloned(),
-        host_ips: Some(facts.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
+        host_ip: ctx.host_ips.first().cloned(),
+        host_ips: Some(ctx.host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
         pod_ip: ips.first().cloned(),
         pod_ips: if ips.is_empty() { None } else { Some(ips.into_iter().map(|ip| PodIP { ip }).collect()) },
-        start_time: old.start_time.clone().or(Some(to_time(facts.now))),
-        reason: facts.termination.map(|e| e.reason.clone()).or(old.reason.clone()),
-        message: facts.termination.map(|e| e.message.clone()).or(old.message.clone()),
-        observed_generation: facts.pod.metadata.generation,
+        start_time: old.start_time.clone().or(Some(to_time(ctx.now))),
+        reason: ctx.termination.map(|e| e.reason.clone()).or(old.reason.clone()),
+        message: ctx.termination.map(|e| e.message.clone()).or(old.message.clone()),
+        observed_generation: ctx.pod.metadata.generation,
         phase: Some(phase),
         ..old
     }
 }
 
-fn pod_ips(facts: &StatusContext<'_>, old: &PodStatus) -> Vec<String> {
+fn pod_ips(ctx: &StatusContext<'_>, old: &PodStatus) -> Vec<String> {
     let reported = || old.pod_ips.iter().flatten().map(|i| i.ip.clone()).collect();
-    match &facts.observed.sandbox {
-        Some(s) if s.ready && facts.host_network => facts.host_ips.to_vec(),
+    match &ctx.observed.sandbox {
+        Some(s) if s.ready && ctx.host_network => ctx.host_ips.to_vec(),
         Some(s) if !s.ips.is_empty() => s.ips.clone(),
-        _ if facts.finished => reported(),
+        _ if ctx.finished => reported(),
         _ => Vec::new(),
     }
 }
 
-fn pod_phase(facts: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> String {
-    let known = old.phase.as_deref().unwrap_or_default();
-    if matches!(known, "Succeeded" | "Failed") {
-        return known.to_owned();
+fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> String {
+    let reported = old.phase.as_deref().unwrap_or_default();
+    if matches!(reported, "Succeeded" | "Failed") {
+        return reported.to_owned();
     }
-    if facts.termination.is_some() && facts.finished {
+    if ctx.termination.is_some() && ctx.finished {
         return "Failed".into();
     }
-    let latest = |c: &core::Container| facts.observed.latest(&c.name);
-    let again = |c: &core::Container, role: ContainerType, code: i32| match latest(c) {
-        Some(ended) => plan::should_restart(facts.pod, facts.observed, c, role, ended, code),
-        None => spec::is_restartable(facts.pod, c, role, code),
+    let latest = |c: &core::Container| ctx.observed.latest(&c.name);
+    let will_restart = |c: &core::Container, role: ContainerType, code: i32| match latest(c) {
+        Some(ended) => plan::should_restart(ctx.pod, ctx.observed, c, role, ended, code),
+        None => spec::is_restartable(ctx.pod, c, role, code),
     };
     let initialized = spec.containers.iter().any(|c| latest(c).is_some());
     for c in spec.init_containers.iter().flatten().filter(|c| !is_sidecar(c) && !initialized) {
         match latest(c) {
             Some(l) if l.state == RuntimeState::Exited && l.exit_code == 0 => {}
-            Some(l) if l.state == RuntimeState::Exited && !again(c, ContainerType::Init, l.exit_code) => {
+            Some(l) if l.state == RuntimeState::Exited && !will_restart(c, ContainerType::Init, l.exit_code) => {
                 return "Failed".into();
             }
             _ => return "Pending".into(),
         }
     }
-    let terminal = facts.finished && facts.pod.metadata.deletion_timestamp.is_some();
+    let terminal = ctx.finished && ctx.pod.metadata.deletion_timestamp.is_some();
     let mut ended = Vec::new();
     for c in &spec.containers {
         match latest(c) {
             Some(l) if l.state == RuntimeState::Exited => ended.push((c, l.exit_code)),
-            Some(l) if l.state == RuntimeState::Unknown && !again(c, ContainerType::Main, UNKNOWN_EXIT_CODE) => {
+            Some(l) if l.state == RuntimeState::Unknown && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) => {
                 ended.push((c, UNKNOWN_EXIT_CODE))
             }
             Some(l) if l.state != RuntimeState::Created => {}
             _ if terminal => ended.push((c, UNKNOWN_EXIT_CODE)),
             _ => {
-                return if ended.is_empty() && !any_started(facts, spec) {
+                return if ended.is_empty() && !any_started(ctx, spec) {
                     "Pending".into()
                 } else {
-                    known_or_running(known)
+                    phase_while_waiting(reported)
                 };
             }
         }
     }
-    let sidecars_run = spec
+    let has_running_sidecar = spec
         .init_containers
         .iter()
         .flatten()
         .any(|c| is_sidecar(c) && latest(c).is_some_and(|l| l.state == RuntimeState::Running));
-    let over = ended.len() == spec.containers.len() && !sidecars_run;
-    if !over || (!terminal && ended.iter().any(|(c, code)| again(c, ContainerType::Main, *code))) {
+    let all_ended = ended.len() == spec.containers.len() && !has_running_sidecar;
+    if !all_ended || (!terminal && ended.iter().any(|(c, code)| will_restart(c, ContainerType::Main, *code))) {
         return "Running".into();
     }
     if ended.iter().all(|(_, code)| *code == 0) { "Succeeded".into() } else { "Failed".into() }
 }
 
-fn any_started(facts: &StatusContext<'_>, spec: &core::PodSpec) -> bool {
-    spec.containers.iter().any(|c| facts.observed.latest(&c.name).is_some_and(|l| l.started.is_some()))
+fn any_started(ctx: &StatusContext<'_>, spec: &core::PodSpec) -> bool {
+    spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some_and(|l| l.started.is_some()))
 }
 
 /// Some containers are waiting. A pod that was running before stays running; a new one is pending.
-fn known_or_running(known: &str) -> String {
-    if known == "Running" { "Running".into() } else { "Pending".into() }
+fn phase_while_waiting(reported: &str) -> String {
+    if reported == "Running" { "Running".into() } else { "Pending".into() }
 }
 
 /// Returns the state of a container whose end was not observed.
@@ -255,12 +255,12 @@ fn restart_count(attempt: u32) -> i32 {
 /// started, and the containers after them, stay waiting.
 fn terminate_unknown(init: &mut [ContainerStatus], main: &mut [ContainerStatus]) {
     let ended = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.terminated.is_some());
-    let waits = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.waiting.is_some());
-    let has_run = |s: &ContainerStatus| !waits(&s.state) || ended(&s.last_state);
+    let is_waiting = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.waiting.is_some());
+    let has_run = |s: &ContainerStatus| !is_waiting(&s.state) || ended(&s.last_state);
     let initialized = init.last().is_none_or(succeeded) || main.iter().any(has_run);
-    let begun = init.iter().rposition(has_run).map_or(0, |last| last + 1);
+    let started_count = init.iter().rposition(has_run).map_or(0, |last| last + 1);
     let main = main.iter_mut().filter(|_| initialized);
-    for status in init[..begun].iter_mut().chain(main).filter(|s| !ended(&s.state)) {
+    for status in init[..started_count].iter_mut().chain(main).filter(|s| !ended(&s.state)) {
         status.state = Some(unknown_state());
     }
 }
@@ -274,18 +274,18 @@ fn reported_message(pod: &Pod, container_id: &str) -> Option<String> {
     let status = pod.status.as_ref()?;
     let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
     let states = lists.into_iter().flatten().flatten().flat_map(|s| [&s.state, &s.last_state]);
-    let mut ends = states.filter_map(|s| s.as_ref()?.terminated.as_ref());
-    ends.find(|t| t.container_id.as_deref() == Some(container_id))?.message.clone()
+    let mut terminations = states.filter_map(|s| s.as_ref()?.terminated.as_ref());
+    terminations.find(|t| t.container_id.as_deref() == Some(container_id))?.message.clone()
 }
 
-fn terminated_state(facts: &StatusContext<'_>, c: &ObservedContainer) -> ContainerStateTerminated {
+fn terminated_state(ctx: &StatusContext<'_>, c: &ObservedContainer) -> ContainerStateTerminated {
     let reason = match (c.reason.as_str(), c.exit_code) {
         ("", 0) => "Completed",
         ("", _) => "Error",
         (r, _) => r,
     };
-    let id = facts.container_id(c);
-    let message = if c.message.is_empty() { reported_message(facts.pod, &id) } else { Some(c.message.clone()) };
+    let id = ctx.container_id(c);
+    let message = if c.message.is_empty() { reported_message(ctx.pod, &id) } else { Some(c.message.clone()) };
     ContainerStateTerminated {
         container_id: Some(id),
         exit_code: c.exit_code,
@@ -305,49 +305,49 @@ fn waiting_state(reason: &str, message: &str) -> ContainerState {
     }
 }
 
-fn ended_state(facts: &StatusContext<'_>, c: &ObservedContainer) -> ContainerState {
-    ContainerState { terminated: Some(terminated_state(facts, c)), ..Default::default() }
+fn ended_state(ctx: &StatusContext<'_>, c: &ObservedContainer) -> ContainerState {
+    ContainerState { terminated: Some(terminated_state(ctx, c)), ..Default::default() }
 }
 
 fn container_status(
-    facts: &StatusContext<'_>,
+    ctx: &StatusContext<'_>,
     reported: Option<&[ContainerStatus]>,
     c: &core::Container,
     role: ContainerType,
 ) -> ContainerStatus {
-    let latest = facts.observed.latest(&c.name);
-    let known = reported.into_iter().flatten().find(|s| s.name == c.name);
-    let Some(latest) = latest else { return missing_container_status(facts, known, c, role) };
-    let (state, last) = container_states(facts, c, latest, role);
-    let previous = || facts.observed.previous(&c.name).filter(|p| p.state == RuntimeState::Exited);
-    let last = last.or_else(|| previous().map(|p| ended_state(facts, p)));
-    let removed = facts.flags.removed.get(&c.name).filter(|removed| removed.attempt + 1 == latest.attempt);
+    let latest = ctx.observed.latest(&c.name);
+    let old_status = reported.into_iter().flatten().find(|s| s.name == c.name);
+    let Some(latest) = latest else { return missing_container_status(ctx, old_status, c, role) };
+    let (state, last) = container_states(ctx, c, latest, role);
+    let previous = || ctx.observed.previous(&c.name).filter(|p| p.state == RuntimeState::Exited);
+    let last = last.or_else(|| previous().map(|p| ended_state(ctx, p)));
+    let removed = ctx.flags.removed.get(&c.name).filter(|removed| removed.attempt + 1 == latest.attempt);
     let last = last.or_else(|| removed.map(|_| restarted_state()));
     let running = latest.state == RuntimeState::Running;
-    let started = running && facts.flags.started.contains(&latest.id);
+    let started = running && ctx.flags.started.contains(&latest.id);
     let ready = match role {
         ContainerType::Init => latest.state == RuntimeState::Exited && latest.exit_code == 0,
         ContainerType::Ephemeral => false,
-        ContainerType::Main | ContainerType::Sidecar => started && facts.flags.ready.contains(&latest.id),
+        ContainerType::Main | ContainerType::Sidecar => started && ctx.flags.ready.contains(&latest.id),
     };
-    let allocated = facts.resources.allocated.get(&c.name);
-    let applied = facts.resources.applied.get(&c.name).filter(|_| running);
+    let allocated = ctx.resources.allocated.get(&c.name);
+    let applied = ctx.resources.applied.get(&c.name).filter(|_| running);
     // Limits that the container inherits from the pod are not reported, as in Kubernetes.
-    let is_limited = c.resources.as_ref().is_some_and(|own| own.limits.is_some());
-    let shown = |r: &ResourceRequirements| ResourceRequirements {
+    let is_limited = c.resources.as_ref().is_some_and(|resources| resources.limits.is_some());
+    let to_report = |r: &ResourceRequirements| ResourceRequirements {
         limits: r.limits.clone().filter(|_| is_limited),
         ..r.clone()
     };
     ContainerStatus {
         name: c.name.clone(),
-        resources: applied.or(allocated).map(shown),
+        resources: applied.or(allocated).map(to_report),
         allocated_resources: allocated.and_then(|r| r.requests.clone()),
         image: if latest.image.is_empty() { c.image.clone().unwrap_or_default() } else { latest.image.clone() },
         image_id: latest.image_ref.clone(),
-        container_id: Some(facts.container_id(latest)),
+        container_id: Some(ctx.container_id(latest)),
         restart_count: restart_count(latest.attempt),
         state: Some(state),
-        last_state: Some(last.or_else(|| known.and_then(|k| k.last_state.clone())).unwrap_or_default()),
+        last_state: Some(last.or_else(|| old_status.and_then(|k| k.last_state.clone())).unwrap_or_default()),
         ready,
         started: (role != ContainerType::Ephemeral).then_some(started),
         volume_mounts: mount_statuses(c, &latest.recursive_read_only),
@@ -377,7 +377,7 @@ fn mount_statuses(c: &core::Container, recursive: &BTreeSet<String>) -> Option<V
 /// Returns the state of a container that has an instance. If that instance has ended and will be restarted, returns
 /// it as the last state, too.
 fn container_states(
-    facts: &StatusContext<'_>,
+    ctx: &StatusContext<'_>,
     c: &core::Container,
     latest: &ObservedContainer,
     role: ContainerType,
@@ -387,24 +387,24 @@ fn container_states(
             let running = ContainerStateRunning { started_at: latest.started.map(to_time) };
             (ContainerState { running: Some(running), ..Default::default() }, None)
         }
-        RuntimeState::Created => (default_waiting_state(facts, c, role), None),
+        RuntimeState::Created => (default_waiting_state(ctx, c, role), None),
         RuntimeState::Unknown => (unknown_state(), None),
-        RuntimeState::Exited => match facts.waiting.get(&c.name) {
+        RuntimeState::Exited => match ctx.waiting.get(&c.name) {
             Some(w)
-                if !(w.reason.is_empty() || facts.finished || role == ContainerType::Init && latest.exit_code == 0) =>
+                if !(w.reason.is_empty() || ctx.finished || role == ContainerType::Init && latest.exit_code == 0) =>
             {
-                (waiting_state(&w.reason, &w.message), Some(ended_state(facts, latest)))
+                (waiting_state(&w.reason, &w.message), Some(ended_state(ctx, latest)))
             }
-            _ => (ended_state(facts, latest), None),
+            _ => (ended_state(ctx, latest), None),
         },
     }
 }
 
 /// Returns the waiting state of a container. Without a specific reason, it depends on whether the pod has init
 /// containers.
-fn default_waiting_state(facts: &StatusContext<'_>, c: &core::Container, role: ContainerType) -> ContainerState {
-    let has_init = facts.pod.spec.as_ref().is_some_and(|s| s.init_containers.as_ref().is_some_and(|i| !i.is_empty()));
-    match facts.waiting.get(&c.name).filter(|w| !w.reason.is_empty()) {
+fn default_waiting_state(ctx: &StatusContext<'_>, c: &core::Container, role: ContainerType) -> ContainerState {
+    let has_init = ctx.pod.spec.as_ref().is_some_and(|s| s.init_containers.as_ref().is_some_and(|i| !i.is_empty()));
+    match ctx.waiting.get(&c.name).filter(|w| !w.reason.is_empty()) {
         Some(w) => waiting_state(&w.reason, &w.message),
         None if has_init && role != ContainerType::Ephemeral => waiting_state("PodInitializing", ""),
         None => waiting_state("ContainerCreating", ""),
@@ -413,28 +413,28 @@ fn default_waiting_state(facts: &StatusContext<'_>, c: &core::Container, role: C
 
 /// Returns the status of a container that has no instance yet, or no longer.
 fn missing_container_status(
-    facts: &StatusContext<'_>,
-    known: Option<&ContainerStatus>,
+    ctx: &StatusContext<'_>,
+    old_status: Option<&ContainerStatus>,
     c: &core::Container,
     role: ContainerType,
 ) -> ContainerStatus {
     // The status that was reported last may be older than the removal.
-    let removed = facts.flags.removed.get(&c.name).map(|removed| restart_count(removed.attempt));
-    let removed = removed.filter(|count| known.is_none_or(|k| k.restart_count <= *count));
-    let reported_end = known.filter(|k| k.state.as_ref().is_some_and(|s| s.terminated.is_some()));
+    let removed = ctx.flags.removed.get(&c.name).map(|removed| restart_count(removed.attempt));
+    let removed = removed.filter(|count| old_status.is_none_or(|k| k.restart_count <= *count));
+    let reported_end = old_status.filter(|k| k.state.as_ref().is_some_and(|s| s.terminated.is_some()));
     if let Some(k) = reported_end
-        && (facts.finished || removed.is_none() && matches!(role, ContainerType::Init | ContainerType::Sidecar))
+        && (ctx.finished || removed.is_none() && matches!(role, ContainerType::Init | ContainerType::Sidecar))
     {
         return k.clone();
     }
-    let last_state = removed.map(|_| restarted_state()).or_else(|| known.and_then(|k| k.last_state.clone()));
+    let last_state = removed.map(|_| restarted_state()).or_else(|| old_status.and_then(|k| k.last_state.clone()));
     ContainerStatus {
         name: c.name.clone(),
         image: c.image.clone().unwrap_or_default(),
         image_id: String::new(),
         restart_count: removed
-            .map_or_else(|| known.map_or(0, plan::next_restart_count), |count| count.saturating_add(1)),
-        state: Some(default_waiting_state(facts, c, role)),
+            .map_or_else(|| old_status.map_or(0, plan::next_restart_count), |count| count.saturating_add(1)),
+        state: Some(default_waiting_state(ctx, c, role)),
         last_state: Some(last_state.unwrap_or_default()),
         ready: false,
         started: (role != ContainerType::Ephemeral).then_some(false),
@@ -479,7 +479,7 @@ mod tests {
         assert!(cases.len() > 8);
         for case in cases {
             let pod: Pod = serde_json::from_value(case.pod).expect(&case.name);
-            let facts = StatusContext {
+            let ctx = StatusContext {
                 pod: &pod,
                 observed: &case.observed,
                 flags: &case.flags,
@@ -494,14 +494,14 @@ mod tests {
                 runtime: "cri-o",
                 now: "2026-01-01T00:01:00Z".parse().unwrap(),
             };
-            let made = serde_json::to_value(pod_status(&facts)).unwrap();
+            let status = serde_json::to_value(pod_status(&ctx)).unwrap();
             for (pointer, expected) in &case.expect {
-                let conditions = made["conditions"].as_array().unwrap();
+                let conditions = status["conditions"].as_array().unwrap();
                 let found = match pointer.strip_prefix("condition ") {
                     Some(kind) => conditions.iter().find(|c| c["type"] == kind).map(|c| c["status"].clone()),
-                    None => made.pointer(pointer).cloned(),
+                    None => status.pointer(pointer).cloned(),
                 };
-                assert_eq!(&found.unwrap_or_default(), expected, "{}: {pointer} in {made:#}", case.name);
+                assert_eq!(&found.unwrap_or_default(), expected, "{}: {pointer} in {status:#}", case.name);
             }
         }
     }
@@ -514,8 +514,8 @@ mod tests {
         });
         let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": {}, "status": claims})).unwrap();
         let old = pod.status.clone().unwrap();
-        let made = rejected_status(&pod, &Termination::default(), Timestamp::UNIX_EPOCH);
-        assert_eq!(made.resource_claim_statuses, old.resource_claim_statuses);
-        assert_eq!(made.extended_resource_claim_status, old.extended_resource_claim_status);
+        let status = rejected_status(&pod, &Termination::default(), Timestamp::UNIX_EPOCH);
+        assert_eq!(status.resource_claim_statuses, old.resource_claim_statuses);
+        assert_eq!(status.extended_resource_claim_status, old.extended_resource_claim_status);
     }
 }

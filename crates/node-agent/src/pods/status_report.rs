@@ -35,33 +35,33 @@ impl PodWorker {
         if vanished || self.state == WorkerState::Removing || self.context.references.is_restored(pod) {
             return Ok(());
         }
-        let made = self.current_status(pod, observed, plan.finished);
-        if matches!(made.phase.as_deref(), Some("Succeeded" | "Failed")) {
+        let status = self.current_status(pod, observed, plan.finished);
+        if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             // The resources are released first, because a client may send the next pod as soon as it reads the
             // status.
             self.release_devices().await?;
             self.context.release_pod(&self.involved_object.uid);
         }
-        let made = encode_status(&made)?;
+        let status = encode_status(&status)?;
         if self.is_static {
-            self.last_status = Some(made.clone());
-            return self.sync_mirror_pod(made).await;
+            self.last_status = Some(status.clone());
+            return self.sync_mirror_pod(status).await;
         }
-        self.write_status(pod, made).await
+        self.write_status(pod, status).await
     }
 
     /// Returns the status of the pod as observed. `finished` is true if its containers will not run again.
     fn current_status(&self, pod: &Pod, observed: &ObservedPod, finished: bool) -> PodStatus {
         let now = self.context.clock.now();
-        if let Some(why) = self.state.rejection() {
-            return status::rejected_status(pod, why, now);
+        if let Some(rejection) = self.state.rejection() {
+            return status::rejected_status(pod, rejection, now);
         }
-        let marks = self.flags.lock().clone();
+        let flags = self.flags.lock().clone();
         let waiting = self.waiting_containers.iter().map(|(n, h)| (n.clone(), h.reported.clone())).collect();
         let mut status = status::pod_status(&StatusContext {
             pod,
             observed,
-            flags: &marks,
+            flags: &flags,
             waiting: &waiting,
             termination: self.state.termination(),
             finished,
@@ -79,22 +79,22 @@ impl PodWorker {
 
     /// Releases the devices and exclusive CPUs of a pod whose containers have all stopped.
     async fn release_devices(&self) -> Result<()> {
-        let released = self.context.resources.release_all(&self.involved_object.uid).await;
-        if let Err(e) = &released {
+        let result = self.context.resources.release_all(&self.involved_object.uid).await;
+        if let Err(e) = &result {
             self.context.events.warn(&self.involved_object, "FailedSync", format!("error syncing pod: {e}"));
         }
-        released
+        result
     }
 
     /// Writes the changes since the last report to the API.
-    async fn write_status(&mut self, pod: &Pod, made: Value) -> Result<()> {
-        let read = pod.metadata.resource_version.as_deref().and_then(|r| r.parse::<u64>().ok());
+    async fn write_status(&mut self, pod: &Pod, status: Value) -> Result<()> {
+        let pod_revision = pod.metadata.resource_version.as_deref().and_then(|r| r.parse::<u64>().ok());
         // This pod may have been read before the last report.
         let (revision, old) = match &self.last_status {
-            Some(reported) if self.last_revision > read => (self.last_revision, reported.clone()),
-            _ => (read, encode_status(&pod.status.clone().unwrap_or_default())?),
+            Some(reported) if self.last_revision > pod_revision => (self.last_revision, reported.clone()),
+            _ => (pod_revision, encode_status(&pod.status.clone().unwrap_or_default())?),
         };
-        let Some(diff) = merge_diff(&old, &made).filter(|_| self.last_status.as_ref() != Some(&made)) else {
+        let Some(diff) = merge_diff(&old, &status).filter(|_| self.last_status.as_ref() != Some(&status)) else {
             return Ok(());
         };
         // The patch replaces lists as a whole, so the resource version protects conditions that others have set
@@ -103,14 +103,14 @@ impl PodWorker {
         if let Some(revision) = revision {
             patch["metadata"]["resourceVersion"] = revision.to_string().into();
         }
-        let at = ObjectPath {
+        let path = ObjectPath {
             resource: &self.context.pod_resource,
             namespace: &self.involved_object.namespace,
             name: &self.involved_object.name,
             subresource: "status",
         };
-        match self.context.status_writer.patch(at, MERGE_PATCH, &patch).await {
-            Ok(answer) => (self.last_status, self.last_revision) = (Some(made), answer.revision),
+        match self.context.status_writer.patch(path, MERGE_PATCH, &patch).await {
+            Ok(response) => (self.last_status, self.last_revision) = (Some(status), response.revision),
             Err(e) => ignore_if_gone(e, self.latest.clone()).await?,
         }
         Ok(())
@@ -118,40 +118,40 @@ impl PodWorker {
 
     /// Keeps the mirror pod of a static pod up to date. The pod does not depend on it, so errors are only retried
     /// later.
-    async fn sync_mirror_pod(&mut self, made: Value) -> Result<()> {
-        let Some(node) = self.context.node_uid.borrow().clone() else { return Ok(()) };
+    async fn sync_mirror_pod(&mut self, status: Value) -> Result<()> {
+        let Some(node_uid) = self.context.node_uid.borrow().clone() else { return Ok(()) };
         let mirror = self.context.mirror_pods.lock().get(&self.involved_object.uid).cloned();
         let pods = &self.context.pod_resource;
-        let at = ObjectPath {
+        let path = ObjectPath {
             resource: pods,
             namespace: &self.involved_object.namespace,
             name: &self.involved_object.name,
             subresource: "",
         };
-        let written = match (mirror, &self.manifest) {
+        let result = match (mirror, &self.manifest) {
             (None, Some(manifest)) => {
-                let mirror = static_pods::mirror_pod(manifest, &self.context.config.name, &node)?;
-                self.context.status_writer.create(ObjectPath { name: "", ..at }, &mirror).await.map(drop)
+                let mirror = static_pods::mirror_pod(manifest, &self.context.config.name, &node_uid)?;
+                self.context.status_writer.create(ObjectPath { name: "", ..path }, &mirror).await.map(drop)
             }
             (None, None) => Ok(()),
             (Some(m), _) if m.metadata.deletion_timestamp.is_some() => {
                 let options =
                     DeleteOptions { uid: Some(m.metadata.uid.to_string()), grace: Some(0), ..Default::default() };
-                self.context.status_writer.delete(at, &options).await.map(drop)
+                self.context.status_writer.delete(path, &options).await.map(drop)
             }
             (Some(m), _) => {
                 let tree: Value = m.tree().map_err(|source| Error::Decode { what: "Pod", source })?;
                 let old = tree.get("status").cloned().unwrap_or_else(|| json!({}));
-                let Some(diff) = merge_diff(&old, &made) else { return Ok(()) };
+                let Some(diff) = merge_diff(&old, &status) else { return Ok(()) };
                 let patch = json!({ "metadata": { "uid": m.metadata.uid }, "status": diff });
                 self.context
                     .status_writer
-                    .patch(ObjectPath { subresource: "status", ..at }, MERGE_PATCH, &patch)
+                    .patch(ObjectPath { subresource: "status", ..path }, MERGE_PATCH, &patch)
                     .await
                     .map(drop)
             }
         };
-        match written {
+        match result {
             Err(e) if !matches!(e.reason, Reason::NotFound | Reason::AlreadyExists) => {
                 tracing::debug!(pod = self.involved_object.name, error = %e, "cannot update the mirror pod");
                 self.refresh_at = Some(self.context.clock.now() + RETRY_DELAY * 5);
@@ -189,9 +189,9 @@ impl PodWorker {
             }
             return Ok(SyncResult::Removed);
         }
-        let at = ObjectPath { resource: &self.context.pod_resource, namespace, name, subresource: "" };
+        let path = ObjectPath { resource: &self.context.pod_resource, namespace, name, subresource: "" };
         let options = DeleteOptions { uid: Some(uid.to_owned()), grace: Some(0), ..Default::default() };
-        match self.context.writer.delete(at, &options).await {
+        match self.context.writer.delete(path, &options).await {
             Ok(_) => Ok(SyncResult::Wait(None)),
             Err(e) => ignore_if_gone(e, self.latest.clone()).await.map(|()| SyncResult::Removed),
         }
@@ -199,19 +199,19 @@ impl PodWorker {
 
     /// Releases what the pod's containers used. Idempotent, because every step of a removal may be repeated.
     async fn release_resources(&mut self, pod: &Pod) -> Result<()> {
-        let (shared, uid) = (self.context.clone(), self.involved_object.uid.clone());
-        shared.cgroups.remove(&shared.cgroups.pod_cgroup(resources::qos_class(pod), &uid))?;
-        shared.release_pod(&uid);
-        shared.references.unregister_pod(&uid);
-        shared.tokens.remove_pod(&uid);
-        shared.puller.forget(&uid);
-        if let Err(e) = shared.csi.unmount_pod(&uid).await {
+        let (context, uid) = (self.context.clone(), self.involved_object.uid.clone());
+        context.cgroups.remove(&context.cgroups.pod_cgroup(resources::qos_class(pod), &uid))?;
+        context.release_pod(&uid);
+        context.references.unregister_pod(&uid);
+        context.tokens.remove_pod(&uid);
+        context.puller.forget(&uid);
+        if let Err(e) = context.csi.unmount_pod(&uid).await {
             // The pod remains until its driver has unmounted the volume.
             self.report_volume_failure("FailedUnMount", &e.to_string());
             return Err(e);
         }
-        volumes::unmount_volumes(&shared.paths, &uid).await?;
-        user_namespaces::release(&shared.paths, &uid)
+        volumes::unmount_volumes(&context.paths, &uid).await?;
+        user_namespaces::release(&context.paths, &uid)
     }
 }
 
@@ -241,8 +241,8 @@ mod tests {
         let write = |reason| ignore_if_gone(Status::new(reason, "any wording"), latest.clone());
         assert!(write(Reason::Forbidden).await.is_err());
         write(Reason::NotFound).await.unwrap();
-        let (written, ()) = tokio::join!(write(Reason::Forbidden), async { drop(sender.send_replace(None)) });
-        written.unwrap();
+        let (result, ()) = tokio::join!(write(Reason::Forbidden), async { drop(sender.send_replace(None)) });
+        result.unwrap();
         assert!(write(Reason::Conflict).await.is_err());
     }
 }

@@ -48,12 +48,12 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
     };
     let (id, notify, flags) = (stop.id.clone(), worker.notify.clone(), worker.flags.clone());
     tokio::spawn(async move {
-        let why = match catch_panic("container stop", stop.run()).await {
+        let reason = match catch_panic("container stop", stop.run()).await {
             Some(Ok(())) => return notify.notify_one(),
             Some(Err(e)) => e.to_string(),
             None => "a panic".to_owned(),
         };
-        tracing::warn!(container = id, why, "cannot stop a container");
+        tracing::warn!(container = id, reason, "cannot stop a container");
         tokio::time::sleep(RETRY_DELAY).await;
         flags.lock().stopping.remove(&id);
         notify.notify_one();
@@ -74,18 +74,18 @@ struct StopTask {
 
 impl StopTask {
     async fn run(self) -> Result<()> {
-        let (began, grace) = (tokio::time::Instant::now(), self.grace);
+        let (start, grace) = (tokio::time::Instant::now(), self.grace);
         if let Some((hook, target)) = &self.hook
             && !grace.is_zero()
-            && let Err(why) = lifecycle::run_hook(&*self.runtime, target, hook, grace).await
+            && let Err(error) = lifecycle::run_hook(&*self.runtime, target, hook, grace).await
         {
-            self.events.warn(&self.subject, "FailedPreStopHook", format!("PreStopHook failed: {why}"));
+            self.events.warn(&self.subject, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }
         // After the grace period, the container is stopped even if the others still run.
-        let _ = tokio::time::timeout(grace.saturating_sub(began.elapsed()), wait_for_others(self.running, &self.after))
+        let _ = tokio::time::timeout(grace.saturating_sub(start.elapsed()), wait_for_others(self.running, &self.after))
             .await;
-        let left = grace.saturating_sub(began.elapsed()).max(MIN_GRACE_PERIOD);
-        self.runtime.stop_container(&self.id, left).await
+        let remaining = grace.saturating_sub(start.elapsed()).max(MIN_GRACE_PERIOD);
+        self.runtime.stop_container(&self.id, remaining).await
     }
 }
 
@@ -96,8 +96,8 @@ async fn wait_for_others(mut running: watch::Receiver<BTreeSet<String>>, after: 
 }
 
 /// Stops a container again with a shorter grace period.
-pub(super) fn shorten_stop(shared: &Arc<PodContext>, id: &str, grace: i64) {
-    let (runtime, id) = (shared.runtime.clone(), id.to_owned());
+pub(super) fn shorten_stop(context: &Arc<PodContext>, id: &str, grace: i64) {
+    let (runtime, id) = (context.runtime.clone(), id.to_owned());
     tokio::spawn(async move {
         let grace = Duration::from_secs(grace.max(0).unsigned_abs()).max(MIN_GRACE_PERIOD);
         if let Err(e) = runtime.stop_container(&id, grace).await {
@@ -112,8 +112,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stop_waits_for_the_other_containers() {
-        let (running, seen) = watch::channel(BTreeSet::from(["a".to_owned(), "s".to_owned()]));
-        let waiting = tokio::spawn(async move { wait_for_others(seen, &["a".to_owned()]).await });
+        let (running, receiver) = watch::channel(BTreeSet::from(["a".to_owned(), "s".to_owned()]));
+        let waiting = tokio::spawn(async move { wait_for_others(receiver, &["a".to_owned()]).await });
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(!waiting.is_finished());
         running.send_replace(BTreeSet::from(["s".to_owned()]));

@@ -15,24 +15,25 @@ const MAX_LOG_LINES: usize = 80;
 const LOG_TAIL: u64 = 32 << 10;
 
 /// Returns an ended container's message: the runtime's, followed by what the container wrote.
-pub(super) fn termination_message(shared: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
-    let written = written_message(shared, pod, c);
-    match (c.message.is_empty(), written.is_empty()) {
-        (true, _) => written,
+pub(super) fn termination_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
+    let from_container = written_message(context, pod, c);
+    match (c.message.is_empty(), from_container.is_empty()) {
+        (true, _) => from_container,
         (false, true) => c.message.clone(),
-        (false, false) => format!("{}: {written}", c.message),
+        (false, false) => format!("{}: {from_container}", c.message),
     }
 }
 
-fn written_message(shared: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
+fn written_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
     let (namespace, name, uid) = config::identity(pod);
-    let text = tail(&config::termination_log(&shared.paths, uid, &c.name, c.attempt), MAX_MESSAGE);
+    let text = tail(&config::termination_log(&context.paths, uid, &c.name, c.attempt), MAX_MESSAGE);
     let found = pod.spec.as_ref().and_then(|s| spec::find(s, &c.name));
-    let to_logs = found.is_some_and(|(c, _)| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
-    if !text.is_empty() || !to_logs || c.exit_code == 0 {
+    let falls_back_to_logs =
+        found.is_some_and(|(c, _)| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
+    if !text.is_empty() || !falls_back_to_logs || c.exit_code == 0 {
         return text;
     }
-    let log = shared.paths.pod_logs(namespace, name, uid).join(config::log_path(&c.name, c.attempt));
+    let log = context.paths.pod_logs(namespace, name, uid).join(config::log_path(&c.name, c.attempt));
     log_tail(&tail(&log, LOG_TAIL))
 }
 

@@ -38,7 +38,7 @@ struct TestNode {
     pods: Resource,
     runtime: Arc<FakeRuntime>,
     context: Arc<PodContext>,
-    statics: watch::Sender<Vec<Object>>,
+    manifests: watch::Sender<Vec<Object>>,
     commands: mpsc::Sender<Command>,
     _container_events: mpsc::Sender<ContainerEvent>,
     dir: TempDir,
@@ -71,9 +71,9 @@ fn start_node_with(controllers: &[&str]) -> TestNode {
         let resource = Resource::new("", "v1", plural);
         Informer::start(transport.clone(), resource, Selection::default(), None, cancel.clone())
     };
-    let (commands, received) = mpsc::channel(4);
+    let (commands, command_receiver) = mpsc::channel(4);
     let (container_events, changes) = mpsc::channel(4);
-    let statics = watch::Sender::new(Vec::new());
+    let manifests = watch::Sender::new(Vec::new());
     let pods = Resource::new("", "v1", "pods");
     let records = Arc::new(PullRecords::new(&config.paths().pull_records(), VerificationPolicy::default()));
     let context = Arc::new(PodContext {
@@ -114,14 +114,19 @@ fn start_node_with(controllers: &[&str]) -> TestNode {
         notifiers: Mutex::default(),
         config,
     });
-    tokio::spawn(PodWorkers::new(context.clone()).run(statics.subscribe(), changes, received, cancel.clone()));
+    tokio::spawn(PodWorkers::new(context.clone()).run(
+        manifests.subscribe(),
+        changes,
+        command_receiver,
+        cancel.clone(),
+    ));
     TestNode {
         api,
         writer,
         pods,
         runtime,
         context,
-        statics,
+        manifests,
         commands,
         _container_events: container_events,
         dir,
@@ -160,8 +165,8 @@ impl TestNode {
     /// Returns the ids of the pod's running containers.
     fn running(&self, uid: &str) -> Vec<String> {
         let state = self.runtime.state.lock();
-        let of_pod = state.containers.values().map(|(_, c)| c).filter(|c| c.labels[POD_UID] == uid);
-        of_pod.filter(|c| c.state() == pb::ContainerState::ContainerRunning).map(|c| c.id.clone()).collect()
+        let containers = state.containers.values().map(|(_, c)| c).filter(|c| c.labels[POD_UID] == uid);
+        containers.filter(|c| c.state() == pb::ContainerState::ContainerRunning).map(|c| c.id.clone()).collect()
     }
     fn has_sandbox(&self, uid: &str) -> bool {
         self.runtime.state.lock().sandboxes.values().any(|s| s.labels[POD_UID] == uid)
@@ -172,29 +177,29 @@ impl TestNode {
 }
 
 /// Waits up to a minute of the paused clock.
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     for _ in 0..6000 {
         if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("not within a minute: {what}");
+    panic!("not within a minute: {description}");
 }
 
 /// The informer sees a deletion and a creation, or one change of the object if it has to list again.
 #[tokio::test(start_paused = true)]
-async fn a_recreated_pod_is_another_pod() {
-    for lists_again in [false, true] {
+async fn a_recreated_pod_is_treated_as_a_new_pod() {
+    for relists in [false, true] {
         let node = start_node();
         let old = node.create_pod().await;
         wait_until("the first pod runs", || !node.running(&old).is_empty()).await;
-        if lists_again {
+        if relists {
             node.api.disconnect_watches();
         }
         node.delete_pod().await;
         let new = node.create_pod().await;
-        if lists_again {
+        if relists {
             node.api.compact();
         }
         wait_until("the first pod is removed", || !node.has_sandbox(&old)).await;
@@ -206,10 +211,10 @@ async fn a_recreated_pod_is_another_pod() {
 
 /// A container may restart for months.
 #[tokio::test(start_paused = true)]
-async fn the_agent_forgets_removed_containers() {
-    let (node, mut wanted) = (start_node(), pod());
-    wanted["spec"]["restartPolicy"] = "Always".into();
-    let uid = node.create(&wanted).await;
+async fn notifiers_of_removed_containers_are_dropped() {
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["spec"]["restartPolicy"] = "Always".into();
+    let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
     for _ in 0..4 {
         let old = node.running(&uid);
@@ -273,13 +278,13 @@ fn is_opening_volume() -> bool {
 /// The clock is not paused, because it would stand still while a thread waits for the volume.
 #[tokio::test]
 async fn a_pod_whose_volume_hangs_is_evicted() {
-    let (node, mut wanted) = (start_node(), pod());
+    let (node, mut test_pod) = (start_node(), pod());
     let volume = node.dir.path().join("volume");
     let _hung = HungDirectory::new(&volume.join("hung"));
-    wanted["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": volume}}]);
-    let part = json!({"name": "v", "mountPath": "/v", "subPath": "hung/part"});
-    wanted["spec"]["containers"][0]["volumeMounts"] = json!([part]);
-    let uid = node.create(&wanted).await;
+    test_pod["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": volume}}]);
+    let volume_mount = json!({"name": "v", "mountPath": "/v", "subPath": "hung/part"});
+    test_pod["spec"]["containers"][0]["volumeMounts"] = json!([volume_mount]);
+    let uid = node.create(&test_pod).await;
     wait_until("the volume is opened", is_opening_volume).await;
     node.commands.send(Command::Terminate { uid, termination: eviction() }).await.unwrap();
     wait_until("the pod has failed", || node.status()["phase"] == "Failed").await;
@@ -302,17 +307,17 @@ async fn a_pod_that_ended_by_itself_is_not_terminated_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_static_pod_that_returns_during_its_termination_runs_again() {
+async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
     let node = start_node();
     let mut manifest = pod();
     manifest["metadata"]["uid"] = "u1".into();
     let manifest = parse_object(manifest.to_string().as_bytes()).unwrap();
-    node.statics.send_replace(vec![manifest.clone()]);
+    node.manifests.send_replace(vec![manifest.clone()]);
     wait_until("the pod runs", || !node.running("u1").is_empty()).await;
     node.runtime.state.lock().failing.insert("StopPodSandbox", "busy".into());
-    node.statics.send_replace(Vec::new());
+    node.manifests.send_replace(Vec::new());
     wait_until("the pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
-    node.statics.send_replace(vec![manifest]);
+    node.manifests.send_replace(vec![manifest]);
     // The agent reads the manifest.
     tokio::time::sleep(Duration::from_millis(10)).await;
     node.runtime.state.lock().failing.clear();
@@ -330,10 +335,10 @@ async fn a_changed_static_pod_starts_after_the_old_one_is_gone() {
         manifest["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
         parse_object(manifest.to_string().as_bytes()).unwrap()
     };
-    node.statics.send_replace(vec![manifest("old")]);
+    node.manifests.send_replace(vec![manifest("old")]);
     wait_until("the pod runs", || !node.running("old").is_empty()).await;
     node.runtime.state.lock().failing.insert("StopPodSandbox", "busy".into());
-    node.statics.send_replace(vec![manifest("new")]);
+    node.manifests.send_replace(vec![manifest("new")]);
     wait_until("the old pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
     assert!(!node.has_sandbox("new"));
     node.runtime.state.lock().failing.clear();
@@ -384,10 +389,10 @@ async fn the_network_of_a_lost_sandbox_is_removed_while_the_agent_runs() {
 /// The container waits for its preStop hook.
 #[tokio::test(start_paused = true)]
 async fn the_node_shortens_the_termination_of_a_deleted_pod() {
-    let (node, mut wanted) = (start_node(), pod());
-    wanted["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    wanted["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 600}}});
-    let uid = node.create(&wanted).await;
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    test_pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 600}}});
+    let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
     let deletion = json!({"deletionTimestamp": "2026-01-01T00:10:00Z", "deletionGracePeriodSeconds": 600});
     node.writer.patch(node.path("p", ""), MERGE_PATCH, &json!({"metadata": deletion})).await.unwrap();
@@ -401,11 +406,11 @@ async fn the_node_shortens_the_termination_of_a_deleted_pod() {
 #[tokio::test(start_paused = true)]
 async fn a_restart_rule_restarts_all_containers_in_their_sandbox() {
     let node = start_node();
-    let mut wanted = pod();
+    let mut test_pod = pod();
     let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [88]}});
     let watcher = json!({"name": "w", "image": IMAGE, "restartPolicy": "Never", "restartPolicyRules": [rule]});
-    wanted["spec"]["containers"].as_array_mut().unwrap().push(watcher);
-    let uid = node.create(&wanted).await;
+    test_pod["spec"]["containers"].as_array_mut().unwrap().push(watcher);
+    let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || node.running(&uid).len() == 2).await;
     for count in 1..=2 {
         let old = node.running(&uid);
@@ -433,9 +438,9 @@ fn limited_containers(cpu: &str, resize_policy: &str) -> Value {
 /// Version 1 refuses a CPU limit of a pod below those of its containers.
 #[tokio::test(start_paused = true)]
 async fn a_pods_cpu_limit_is_lowered_after_its_containers() {
-    let (node, mut wanted) = (start_node_with(&["cpu"]), pod());
-    wanted["spec"]["containers"] = limited_containers("800m", "NotRequired");
-    let uid = node.create(&wanted).await;
+    let (node, mut test_pod) = (start_node_with(&["cpu"]), pod());
+    test_pod["spec"]["containers"] = limited_containers("800m", "NotRequired");
+    let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
     let file = node.dir.path().join(format!("cgroup/cpu/n1/kubepods/burstable/pod{uid}/cpu.cfs_quota_us"));
     let quota = || std::fs::read_to_string(&file).unwrap();
@@ -450,10 +455,10 @@ async fn a_pods_cpu_limit_is_lowered_after_its_containers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_container_that_restarts_for_a_resize_changes_the_pods_limit() {
-    let (node, mut wanted) = (start_node_with(&["cpu"]), pod());
-    wanted["spec"]["restartPolicy"] = "Always".into();
-    wanted["spec"]["containers"] = limited_containers("400m", "RestartContainer");
-    let uid = node.create(&wanted).await;
+    let (node, mut test_pod) = (start_node_with(&["cpu"]), pod());
+    test_pod["spec"]["restartPolicy"] = "Always".into();
+    test_pod["spec"]["containers"] = limited_containers("400m", "RestartContainer");
+    let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
     let file = node.dir.path().join(format!("cgroup/cpu/n1/kubepods/burstable/pod{uid}/cpu.cfs_quota_us"));
     for (cpu, quota) in [("800m", "80000"), ("200m", "20000")] {

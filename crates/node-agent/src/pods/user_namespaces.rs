@@ -19,11 +19,11 @@ use std::path::Path;
 /// The number of ids of each pod. Its first id is a multiple of this, too.
 const IDS_PER_POD: u32 = 65_536;
 /// The end of all ids, in multiples of [`IDS_PER_POD`].
-const END: u32 = 65_536;
+const SLOT_COUNT: u32 = 65_536;
 /// The file with a pod's ids.
 const FILE: &str = "userns";
 /// The beginning of the line with the ids that pods may have, in the files of subordinate ids.
-const OWNER: &str = "kubelet:";
+const SUBID_LINE_PREFIX: &str = "kubelet:";
 
 /// Allocates the ids of the node's pods.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ impl UserNamespaces {
         let dir = paths.pod(pod.metadata.uid.as_deref().unwrap_or_default());
         let _guard = self.lock.lock();
         let host_id = match read_first_id(&dir)? {
-            Some(known) => known,
+            Some(first_id) => first_id,
             None => {
                 let free = find_free_ids(&paths.pods())?;
                 write_first_id(&dir, free)?;
@@ -104,18 +104,19 @@ fn find_free_ids(pods: &Path) -> Result<u32> {
 /// Returns the ids that pods may have, in multiples of [`IDS_PER_POD`]: the subordinate ids of the user `kubelet`, or
 /// all that are not usual for the node itself.
 fn available_ids(users: &str, groups: &str) -> Result<Range<u32>> {
-    let [users, groups] = [users, groups].map(|file| file.lines().find_map(|line| line.trim().strip_prefix(OWNER)));
-    let wrong = |why: &str| Error::Settings { path: "/etc/subuid".into(), why: format!("user kubelet: {why}") };
+    let [users, groups] =
+        [users, groups].map(|file| file.lines().find_map(|line| line.trim().strip_prefix(SUBID_LINE_PREFIX)));
+    let invalid = |why: &str| Error::Settings { path: "/etc/subuid".into(), why: format!("user kubelet: {why}") };
     if users != groups {
-        return Err(wrong("/etc/subgid must have the same ids"));
+        return Err(invalid("/etc/subgid must have the same ids"));
     }
-    let Some(ids) = users else { return Ok(1..END) };
+    let Some(ids) = users else { return Ok(1..SLOT_COUNT) };
     let parse = |text: &str| text.parse::<u32>().ok().filter(|id| *id > 0 && id % IDS_PER_POD == 0);
     let parsed = ids.split_once(':').and_then(|(first, count)| Some((parse(first)?, parse(count)?)));
     let parsed = parsed.map(|(first, count)| (first / IDS_PER_POD, first / IDS_PER_POD + count / IDS_PER_POD));
     match parsed {
-        Some((first, end)) if end <= END => Ok(first..end),
-        _ => Err(wrong("the first id and the number of ids must be multiples of 65536")),
+        Some((first, end)) if end <= SLOT_COUNT => Ok(first..end),
+        _ => Err(invalid("the first id and the number of ids must be multiples of 65536")),
     }
 }
 
@@ -183,13 +184,13 @@ mod tests {
     fn an_administrator_can_choose_the_ids() {
         let available = |users: &str, groups: &str| available_ids(users, groups).map_err(|e| e.to_string());
         let others = "root:1:5\nkubelets:65536:65536\n";
-        assert_eq!(available(others, ""), Ok(1..END));
-        let own = format!("{others}kubelet:131072:7208960\n");
-        assert_eq!(available(&own, "kubelet:131072:7208960"), Ok(2..112));
-        assert!(available(&own, others).unwrap_err().ends_with("/etc/subgid must have the same ids"));
-        let wrong = ["100000:65536", "65536:100", "0:65536", "65536", "4294901760:131072"];
-        for wrong in wrong.map(|ids| format!("kubelet:{ids}")) {
-            assert!(available(&wrong, &wrong).unwrap_err().contains("multiples of 65536"), "{wrong}");
+        assert_eq!(available(others, ""), Ok(1..SLOT_COUNT));
+        let with_kubelet = format!("{others}kubelet:131072:7208960\n");
+        assert_eq!(available(&with_kubelet, "kubelet:131072:7208960"), Ok(2..112));
+        assert!(available(&with_kubelet, others).unwrap_err().ends_with("/etc/subgid must have the same ids"));
+        let invalid = ["100000:65536", "65536:100", "0:65536", "65536", "4294901760:131072"];
+        for invalid in invalid.map(|ids| format!("kubelet:{ids}")) {
+            assert!(available(&invalid, &invalid).unwrap_err().contains("multiples of 65536"), "{invalid}");
         }
     }
 }

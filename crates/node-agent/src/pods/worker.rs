@@ -108,18 +108,18 @@ pub(super) struct PodWorker {
 
 impl PodWorker {
     pub(super) fn new(
-        shared: Arc<PodContext>,
+        context: Arc<PodContext>,
         involved_object: InvolvedObject,
         notify: Arc<Notify>,
         termination_request: Arc<watch::Sender<Option<Termination>>>,
         latest: watch::Receiver<Option<Object>>,
         is_static: bool,
     ) -> Self {
-        let granted = PodResourceState::load(&shared.paths.pod(&involved_object.uid));
+        let resources = PodResourceState::load(&context.paths.pod(&involved_object.uid));
         Self {
             is_static,
             manifest: None,
-            resources: granted,
+            resources,
             pending_resize: None,
             resize_error: None,
             network_wait_reported: false,
@@ -128,7 +128,7 @@ impl PodWorker {
             last_observed: ObservedPod::default(),
             start_permit: None,
             unsynced_references: Vec::new(),
-            context: shared,
+            context,
             involved_object,
             state: WorkerState::default(),
             latest,
@@ -150,23 +150,23 @@ impl PodWorker {
 
     /// Syncs the pod, and measures how long that takes.
     async fn sync_object(&mut self, object: &Object, vanished: bool) -> Result<SyncResult> {
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let pod = self.decode(object, vanished)?;
         let is_new = self.registered_generation.is_none();
         self.was_running |= is_new && context::was_started(&pod);
-        let synced = self.sync_pod(&pod, vanished).await;
+        let result = self.sync_pod(&pod, vanished).await;
         self.save_checkpoint(object, &pod);
         let operation = match pod.metadata.deletion_timestamp {
             Some(_) => "kill",
             None if is_new => "create",
             None => "sync",
         };
-        POD_SYNCS.observe(operation, begun.elapsed(), synced.is_ok());
+        POD_SYNCS.observe(operation, start_time.elapsed(), result.is_ok());
         let is_running = self.last_status.as_ref().is_some_and(|status| status["phase"] == "Running");
         if is_running && !std::mem::replace(&mut self.was_running, true) {
             POD_STARTS.observe("", self.first_seen.elapsed(), true);
         }
-        synced
+        result
     }
 
     /// Changes the pod's state after an event. Returns false if the event changes nothing.
@@ -210,32 +210,32 @@ impl PodWorker {
             vanished |= current.is_none();
             last = current.or(last);
             let Some(object) = &last else { return };
-            let shared = self.context.clone();
-            let mut room = std::pin::pin!(shared.pod_released.notified());
-            room.as_mut().enable();
+            let context = self.context.clone();
+            let mut pod_released = std::pin::pin!(context.pod_released.notified());
+            pod_released.as_mut().enable();
             if self.is_static {
                 self.manifest = Some(object.clone());
             }
-            let wake = match self.sync_object(object, vanished).await {
+            let wake_at = match self.sync_object(object, vanished).await {
                 Ok(SyncResult::Removed) => break,
-                Ok(SyncResult::Wait(wake)) => {
+                Ok(SyncResult::Wait(wake_at)) => {
                     self.failures = 0;
-                    wake
+                    wake_at
                 }
                 // The pod has changed, and the new version will arrive soon. Or no server can be reached.
                 Err(Error::Api(e)) if matches!(e.reason, Reason::Conflict | Reason::ServiceUnavailable) => {
                     Some(self.context.clock.now() + RETRY_DELAY)
                 }
                 Err(e) => {
-                    let pause = (RETRY_DELAY * (1 << self.failures.min(8))).min(MAX_RETRY_DELAY);
+                    let delay = (RETRY_DELAY * (1 << self.failures.min(8))).min(MAX_RETRY_DELAY);
                     self.failures += 1;
                     tracing::warn!(pod = %object.metadata.key(), error = %e, "cannot sync the pod; retrying");
-                    Some(self.context.clock.now() + pause)
+                    Some(self.context.clock.now() + delay)
                 }
             };
             tokio::select! {
-                () = self.wait_for_change(&mut pod, wake) => {}
-                () = room, if self.pending_resize.is_some() => {}
+                () = self.wait_for_change(&mut pod, wake_at) => {}
+                () = pod_released, if self.pending_resize.is_some() => {}
             }
         }
         self.context.release_pod(&self.involved_object.uid);
@@ -260,14 +260,14 @@ impl PodWorker {
 
     /// Waits until the pod must be synced again. The watch event for its own status report is ignored, unless
     /// checkpoints are enabled, which include the status.
-    async fn wait_for_change(&self, pod: &mut watch::Receiver<Option<Object>>, wake: Option<Timestamp>) {
-        let timer = self.sleep_until(wake);
+    async fn wait_for_change(&self, pod: &mut watch::Receiver<Option<Object>>, wake_at: Option<Timestamp>) {
+        let timer = self.sleep_until(wake_at);
         tokio::pin!(timer);
         loop {
             tokio::select! {
                 changed = pod.changed() => {
-                    let own = pod.borrow().as_ref().is_some_and(|p| Some(p.revision) == self.last_revision);
-                    if changed.is_err() || !own || self.context.checkpoints.is_some() {
+                    let is_own_report = pod.borrow().as_ref().is_some_and(|p| Some(p.revision) == self.last_revision);
+                    if changed.is_err() || !is_own_report || self.context.checkpoints.is_some() {
                         return;
                     }
                 }
@@ -280,9 +280,9 @@ impl PodWorker {
     /// Waits for a start permit. The pod keeps it until it has nothing more to start.
     pub(super) async fn acquire_start_permit(&mut self) {
         if self.start_permit.is_none() {
-            let turn =
+            let permit =
                 tokio::time::timeout(START_PERMIT_TIMEOUT, self.context.start_permits.clone().acquire_owned()).await;
-            self.start_permit = turn.ok().and_then(std::result::Result::ok);
+            self.start_permit = permit.ok().and_then(std::result::Result::ok);
         }
     }
 
@@ -297,11 +297,12 @@ impl PodWorker {
         }
     }
 
-    fn sleep_until(&self, wake: Option<Timestamp>) -> impl Future<Output = ()> + use<> {
-        let left = wake.map(|w| Duration::try_from(w.duration_since(self.context.clock.now())).unwrap_or_default());
+    fn sleep_until(&self, wake_at: Option<Timestamp>) -> impl Future<Output = ()> + use<> {
+        let remaining =
+            wake_at.map(|w| Duration::try_from(w.duration_since(self.context.clock.now())).unwrap_or_default());
         async move {
-            match left {
-                Some(left) => tokio::time::sleep(left).await,
+            match remaining {
+                Some(remaining) => tokio::time::sleep(remaining).await,
                 None => std::future::pending().await,
             }
         }
@@ -320,8 +321,8 @@ impl PodWorker {
             // manifest is an orderly deletion.
             let now = self.context.clock.now();
             pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now));
-            let own = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds);
-            pod.metadata.deletion_grace_period_seconds = if self.is_static { own } else { Some(0) };
+            let spec_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds);
+            pod.metadata.deletion_grace_period_seconds = if self.is_static { spec_grace } else { Some(0) };
         }
         Ok(pod)
     }
@@ -400,9 +401,9 @@ impl PodWorker {
         if actions.finished {
             return self.sync_terminated_pod(pod, vanished).await.map(Some);
         }
-        let held = self.waiting_containers.values().filter_map(|h| h.retry_at);
-        let wake = held.chain(actions.requeue_at).chain(self.refresh_at).chain(self.deadline(pod)).min();
-        Ok(Some(SyncResult::Wait(wake)))
+        let retries = self.waiting_containers.values().filter_map(|h| h.retry_at);
+        let wake_at = retries.chain(actions.requeue_at).chain(self.refresh_at).chain(self.deadline(pod)).min();
+        Ok(Some(SyncResult::Wait(wake_at)))
     }
 
     /// Reports how the containers ended, before they are removed.
@@ -414,8 +415,8 @@ impl PodWorker {
         vanished: bool,
     ) -> Result<()> {
         if actions.actions.iter().any(|a| matches!(a, Action::RemoveSandbox(id) if observed.is_latest(id))) {
-            let last = PodActions { finished: true, ..PodActions::default() };
-            self.report_status(pod, observed, &last, vanished).await?;
+            let final_plan = PodActions { finished: true, ..PodActions::default() };
+            self.report_status(pod, observed, &final_plan, vanished).await?;
             self.apply(StateEvent::FinalStatusReported);
         }
         if !actions.removed.is_empty() {
@@ -432,8 +433,8 @@ impl PodWorker {
     /// ephemeral containers.
     fn register_references(&mut self, pod: &Pod) {
         let generation = Some(pod.metadata.generation.unwrap_or(0));
-        let is_over = matches!(self.state, WorkerState::Terminated { .. } | WorkerState::Removing);
-        if self.registered_generation == generation || is_over {
+        let is_terminated = matches!(self.state, WorkerState::Terminated { .. } | WorkerState::Removing);
+        if self.registered_generation == generation || is_terminated {
             return;
         }
         if !self.is_static {
@@ -445,9 +446,9 @@ impl PodWorker {
     /// Returns the end of the pod's activeDeadlineSeconds.
     fn deadline(&self, pod: &Pod) -> Option<Timestamp> {
         let seconds = pod.spec.as_ref()?.active_deadline_seconds.filter(|_| self.state.can_be_stopped())?;
-        let told = pod.status.as_ref().and_then(|s| Some(s.start_time.as_ref()?.0));
+        let start_time = pod.status.as_ref().and_then(|s| Some(s.start_time.as_ref()?.0));
         // The pod may have been read before the first report set its start time.
-        let start = told.or_else(|| self.last_status.as_ref()?["startTime"].as_str()?.parse().ok())?;
+        let start = start_time.or_else(|| self.last_status.as_ref()?["startTime"].as_str()?.parse().ok())?;
         Some(start + SignedDuration::from_secs(seconds))
     }
 
@@ -469,20 +470,20 @@ impl PodWorker {
         self.running_ids.send_replace(running.clone());
         self.tasks.retain(|id, _| running.contains(id));
         {
-            let mut marks = self.flags.lock();
-            let marks = &mut *marks;
-            for set in [&mut marks.started, &mut marks.ready, &mut marks.stopping, &mut marks.post_start_running] {
+            let mut flags = self.flags.lock();
+            let flags = &mut *flags;
+            for set in [&mut flags.started, &mut flags.ready, &mut flags.stopping, &mut flags.post_start_running] {
                 set.retain(|id| running.contains(id));
             }
-            marks.unhealthy.retain(|id, _| running.contains(id));
-            marks.failed_removals.retain(|id, _| observed.contains(id));
+            flags.unhealthy.retain(|id, _| running.contains(id));
+            flags.failed_removals.retain(|id, _| observed.contains(id));
         }
         self.stop_grace_periods.retain(|id, _| running.contains(id));
         for c in observed.containers.iter_mut().filter(|c| c.state == RuntimeState::Exited) {
             // The message is read only once, because the file is removed with the pod.
-            let known = self.last_observed.containers.iter().find(|k| k.id == c.id && k.state == RuntimeState::Exited);
+            let cached = self.last_observed.containers.iter().find(|k| k.id == c.id && k.state == RuntimeState::Exited);
             c.message =
-                known.map_or_else(|| termination::termination_message(&self.context, pod, c), |k| k.message.clone());
+                cached.map_or_else(|| termination::termination_message(&self.context, pod, c), |k| k.message.clone());
         }
         for c in observed.running() {
             if !self.tasks.contains_key(&c.id) {
@@ -494,12 +495,12 @@ impl PodWorker {
     }
 
     fn plan(&self, pod: &Pod, observed: &ObservedPod) -> PodActions {
-        let marks = self.flags.lock().clone();
+        let flags = self.flags.lock().clone();
         let now = self.context.clock.now();
         plan::compute_pod_actions(&PlanInput {
             pod,
             observed,
-            flags: &marks,
+            flags: &flags,
             terminating: self.state.is_terminating(),
             grace_override: self.state.termination().and_then(|t| t.grace),
             resources: &self.resources,

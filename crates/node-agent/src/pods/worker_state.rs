@@ -57,8 +57,12 @@ impl WorkerState {
         let terminating = |cause| Some(Self::Terminating { cause });
         match (self, event) {
             (Self::Admitting, StateEvent::Admitted) => Some(Self::Running),
-            (Self::Admitting, StateEvent::Rejected(why)) => terminating(TerminationCause::Rejected(why)),
-            (state, StateEvent::Stopped(why)) if state.can_be_stopped() => terminating(TerminationCause::Stopped(why)),
+            (Self::Admitting, StateEvent::Rejected(termination)) => {
+                terminating(TerminationCause::Rejected(termination))
+            }
+            (state, StateEvent::Stopped(termination)) if state.can_be_stopped() => {
+                terminating(TerminationCause::Stopped(termination))
+            }
             (Self::Admitting | Self::Running, StateEvent::Deleted) => terminating(TerminationCause::Deleted),
             (Self::Admitting | Self::Running, StateEvent::Completed) => terminating(TerminationCause::Completed),
             (Self::Terminating { cause }, StateEvent::ResourcesReleased) => {
@@ -84,7 +88,7 @@ impl WorkerState {
     /// Returns the node's reason for the end of the pod, which its status reports.
     pub(super) fn termination(&self) -> Option<&Termination> {
         match self.cause()? {
-            TerminationCause::Stopped(why) | TerminationCause::Rejected(why) => Some(why),
+            TerminationCause::Stopped(termination) | TerminationCause::Rejected(termination) => Some(termination),
             TerminationCause::Completed | TerminationCause::Deleted => None,
         }
     }
@@ -92,7 +96,7 @@ impl WorkerState {
     /// Returns the reason why the node has rejected the pod.
     pub(super) fn rejection(&self) -> Option<&Termination> {
         match self.cause()? {
-            TerminationCause::Rejected(why) => Some(why),
+            TerminationCause::Rejected(termination) => Some(termination),
             _ => None,
         }
     }
@@ -110,7 +114,7 @@ mod tests {
     use super::StateEvent::{Admitted, Completed, Deleted, FinalStatusReported, Rejected, ResourcesReleased, Stopped};
     use super::*;
 
-    fn because(reason: &str) -> Termination {
+    fn with_reason(reason: &str) -> Termination {
         Termination { reason: reason.into(), ..Termination::default() }
     }
 
@@ -125,12 +129,12 @@ mod tests {
     }
 
     #[test]
-    fn pods_pass_their_states_in_order() {
+    fn states_only_move_forward() {
         use WorkerState::{Removing, Running, Terminated, Terminating};
         let deleted = || TerminationCause::Deleted;
         let completed = || TerminationCause::Completed;
-        let evicted = || TerminationCause::Stopped(because("Evicted"));
-        let rejected = || TerminationCause::Rejected(because("OutOfcpu"));
+        let evicted = || TerminationCause::Stopped(with_reason("Evicted"));
+        let rejected = || TerminationCause::Rejected(with_reason("OutOfcpu"));
         let cases = [
             (
                 "deleted before it started",
@@ -144,27 +148,38 @@ mod tests {
             ),
             (
                 "deleted while it terminates",
-                vec![Admitted, Stopped(because("Evicted")), Deleted, FinalStatusReported, Deleted],
+                vec![Admitted, Stopped(with_reason("Evicted")), Deleted, FinalStatusReported, Deleted],
                 vec![Running, Terminating { cause: evicted() }, Removing],
             ),
             (
                 "evicted, then past its deadline",
-                vec![Admitted, Stopped(because("Evicted")), Stopped(because("DeadlineExceeded")), ResourcesReleased],
+                vec![
+                    Admitted,
+                    Stopped(with_reason("Evicted")),
+                    Stopped(with_reason("DeadlineExceeded")),
+                    ResourcesReleased,
+                ],
                 vec![Running, Terminating { cause: evicted() }, Terminated { cause: evicted() }],
             ),
             (
                 "evicted after its deletion",
-                vec![Admitted, Deleted, Stopped(because("Evicted"))],
+                vec![Admitted, Deleted, Stopped(with_reason("Evicted"))],
                 vec![Running, Terminating { cause: deleted() }, Terminating { cause: evicted() }],
             ),
             (
                 "ended by itself, then evicted",
-                vec![Admitted, Completed, Stopped(because("Evicted")), ResourcesReleased, Stopped(because("Evicted"))],
+                vec![
+                    Admitted,
+                    Completed,
+                    Stopped(with_reason("Evicted")),
+                    ResourcesReleased,
+                    Stopped(with_reason("Evicted")),
+                ],
                 vec![Running, Terminating { cause: completed() }, Terminated { cause: completed() }],
             ),
             (
                 "rejected",
-                vec![Rejected(because("OutOfcpu")), Admitted, Stopped(because("Evicted")), ResourcesReleased],
+                vec![Rejected(with_reason("OutOfcpu")), Admitted, Stopped(with_reason("Evicted")), ResourcesReleased],
                 vec![Terminating { cause: rejected() }, Terminated { cause: rejected() }],
             ),
         ];
@@ -174,11 +189,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_nodes_reasons_are_reported() {
+    fn only_stopped_and_rejected_pods_have_a_termination_reason() {
         let after = |events: &[StateEvent]| states(events).pop().unwrap();
         for (state, termination, rejection) in [
-            (after(&[Admitted, Stopped(because("Evicted"))]), Some("Evicted"), None),
-            (after(&[Rejected(because("OutOfcpu")), ResourcesReleased]), Some("OutOfcpu"), Some("OutOfcpu")),
+            (after(&[Admitted, Stopped(with_reason("Evicted"))]), Some("Evicted"), None),
+            (after(&[Rejected(with_reason("OutOfcpu")), ResourcesReleased]), Some("OutOfcpu"), Some("OutOfcpu")),
             (after(&[Admitted, Deleted]), None, None),
             (after(&[Admitted, Completed]), None, None),
         ] {

@@ -23,11 +23,11 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
         // An agent that was killed may have written the files, but not the links.
         return link_names(dir, payload);
     }
-    let version = free_name(dir, now);
+    let version = unused_version_name(dir, now);
     let target = dir.join(&version);
     std::fs::create_dir(&target).map_err(Error::file("create", &target))?;
-    let replaced = write_files(&target, payload, group).and_then(|()| replace_data_link(dir, &version));
-    if let Err(e) = replaced {
+    let result = write_files(&target, payload, group).and_then(|()| replace_data_link(dir, &version));
+    if let Err(e) = result {
         // Every attempt has its own directory. Incomplete ones would fill the disk or the memory.
         let _ = std::fs::remove_dir_all(&target);
         return Err(e);
@@ -43,14 +43,15 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
 /// Writes the payload to the new directory `target`.
 fn write_files(target: &Path, payload: &Payload, group: Option<u32>) -> Result<()> {
     for (path, file) in payload {
-        let to = target.join(path);
-        let parent = to.parent().unwrap_or(target);
+        let file_path = target.join(path);
+        let parent = file_path.parent().unwrap_or(target);
         std::fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
-        std::fs::write(&to, &file.content).map_err(Error::file("write", &to))?;
+        std::fs::write(&file_path, &file.content).map_err(Error::file("write", &file_path))?;
         let mode = if group.is_some() { file.mode | 0o040 } else { file.mode };
-        std::fs::set_permissions(&to, std::fs::Permissions::from_mode(mode)).map_err(Error::file("chmod", &to))?;
+        std::fs::set_permissions(&file_path, std::fs::Permissions::from_mode(mode))
+            .map_err(Error::file("chmod", &file_path))?;
         if group.or(file.owner).is_some() {
-            chown(&to, file.owner, group).map_err(Error::file("chown", &to))?;
+            chown(&file_path, file.owner, group).map_err(Error::file("chown", &file_path))?;
         }
     }
     Ok(())
@@ -84,7 +85,7 @@ fn count_files(dir: &Path) -> usize {
     entries.map(|e| if e.path().is_dir() { count_files(&e.path()) } else { 1 }).sum()
 }
 
-fn free_name(dir: &Path, now: Timestamp) -> PathBuf {
+fn unused_version_name(dir: &Path, now: Timestamp) -> PathBuf {
     let base = format!("..{}", now.strftime("%Y_%m_%d_%H_%M_%S"));
     let names = std::iter::once(base.clone()).chain((1..u32::MAX).map(|n| format!("{base}.{n}")));
     names.map(PathBuf::from).find(|n| !dir.join(n).exists()).unwrap_or_default()
@@ -93,8 +94,8 @@ fn free_name(dir: &Path, now: Timestamp) -> PathBuf {
 /// Creates and removes the visible links to match the payload's first path components. Everything else, such as the
 /// mount points of other volumes, stays.
 fn link_names(dir: &Path, payload: &Payload) -> Result<()> {
-    let wanted: BTreeSet<&str> = payload.keys().filter_map(|p| p.split('/').next()).collect();
-    for name in &wanted {
+    let names: BTreeSet<&str> = payload.keys().filter_map(|p| p.split('/').next()).collect();
+    for name in &names {
         let link = dir.join(name);
         if std::fs::symlink_metadata(&link).is_err() {
             symlink(Path::new(DATA_LINK).join(name), &link).map_err(Error::file("link", &link))?;
@@ -104,7 +105,7 @@ fn link_names(dir: &Path, payload: &Payload) -> Result<()> {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
-        if is_link && !name.starts_with("..") && !wanted.contains(name.as_ref()) {
+        if is_link && !name.starts_with("..") && !names.contains(name.as_ref()) {
             std::fs::remove_file(entry.path()).map_err(Error::file("remove", &entry.path()))?;
         }
     }
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_update_leaves_nothing() {
+    fn a_failed_update_leaves_no_files_behind() {
         let dir = tempfile::tempdir().unwrap();
         let conflict = payload(&[("a", "1"), ("a/b", "2")]);
         assert!(write(dir.path(), &conflict, None, Timestamp::UNIX_EPOCH).is_err());
@@ -164,7 +165,7 @@ mod tests {
 
     /// CVE-2017-1002102
     #[test]
-    fn a_changed_link_removes_nothing_outside() {
+    fn a_tampered_data_link_removes_nothing_outside_the_volume() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, outside) = (dir.path().join("volume"), dir.path().join("outside"));
         std::fs::create_dir(&volume).unwrap();

@@ -13,11 +13,11 @@ pub(super) fn write_files(
     context: &VolumeContext<'_>,
     target: &PodVolume<'_>,
     payload: &Payload,
-    memory: bool,
+    in_memory: bool,
 ) -> Result<PathBuf> {
     let dir = target.dir;
     std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
-    if memory {
+    if in_memory {
         ensure_mounted(dir, "tmpfs", "mode=0755")?;
     }
     atomic::write(dir, payload, context.fs_group(), context.now)?;

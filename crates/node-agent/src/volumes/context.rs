@@ -28,9 +28,9 @@ impl VolumeContext<'_> {
     /// Returns the user that all containers run as, if it is the same.
     pub(super) fn common_user(&self) -> Option<u32> {
         let spec = self.pod.spec.as_ref()?;
-        let of_pod = spec.security_context.as_ref().and_then(|c| c.run_as_user);
+        let pod_user = spec.security_context.as_ref().and_then(|c| c.run_as_user);
         let mut users =
-            spec::declared(spec).map(|(c, _)| c.security_context.as_ref().and_then(|s| s.run_as_user).or(of_pod));
+            spec::declared(spec).map(|(c, _)| c.security_context.as_ref().and_then(|s| s.run_as_user).or(pod_user));
         let first = users.next()??;
         if users.all(|user| user == Some(first)) { u32::try_from(first).ok() } else { None }
     }
@@ -41,7 +41,7 @@ impl VolumeContext<'_> {
     /// Returns the pod's fsGroup settings for volumes that outlive the pod.
     pub(super) fn persistent_fs_group(&self) -> Option<FsGroup> {
         let security = self.pod.spec.as_ref()?.security_context.as_ref()?;
-        let trusts_root = security.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
-        Some(FsGroup { id: self.fs_group()?, on_root_mismatch: trusts_root })
+        let on_root_mismatch = security.fs_group_change_policy.as_deref() == Some("OnRootMismatch");
+        Some(FsGroup { id: self.fs_group()?, on_root_mismatch })
     }
 }

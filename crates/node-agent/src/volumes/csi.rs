@@ -99,10 +99,10 @@ impl CsiVolumes {
         cancel: CancellationToken,
     ) -> Arc<Self> {
         let records = RecordStore::new(&paths);
-        let known = records.load();
+        let restored = records.load();
         let this = Arc::new(Self {
             node: node.into(),
-            volumes: Mutex::new(restore(known, &paths)),
+            volumes: Mutex::new(restore(restored, &paths)),
             unmounted: Notify::new(),
             tokens: TokenManager::new(writer.clone()),
             records,
@@ -117,8 +117,8 @@ impl CsiVolumes {
             cancel,
         });
         this.report_in_use();
-        let known: Vec<VolumeId> = this.volumes.lock().keys().cloned().collect();
-        known.iter().for_each(|id| this.start_unstaging(id));
+        let restored: Vec<VolumeId> = this.volumes.lock().keys().cloned().collect();
+        restored.iter().for_each(|id| this.start_unstaging(id));
         this
     }
 
@@ -161,8 +161,8 @@ impl CsiVolumes {
     /// When it is not registered.
     fn driver(&self, name: &str) -> Result<Driver> {
         let driver = self.drivers.borrow().get(name).map(|registered| registered.driver.clone());
-        let why = || format!("driver name {name} not found in the list of registered CSI drivers");
-        driver.ok_or_else(|| Error::Pod(why()))
+        let message = || format!("driver name {name} not found in the list of registered CSI drivers");
+        driver.ok_or_else(|| Error::Pod(message()))
     }
 
     /// Returns the record of a volume. None if no pod uses it any more.
@@ -287,7 +287,7 @@ fn set_up_persistent(
 fn set_up(context: &mut VolumeContext<'_>, request: VolumeRequest) -> Result<PathBuf> {
     let ready = context.csi.volumes.mount(request, &context.csi.user, context.now)?;
     if let Some(at) = ready.refresh_at {
-        context.refresh_at = Some(context.refresh_at.map_or(at, |known| known.min(at)));
+        context.refresh_at = Some(context.refresh_at.map_or(at, |earlier| earlier.min(at)));
     }
     Ok(ready.path)
 }

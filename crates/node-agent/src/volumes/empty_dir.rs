@@ -35,7 +35,7 @@ fn set_up(source: &EmptyDirVolumeSource, dir: &Path, pod: &Pod, group: Option<u3
     let medium = source.medium.as_deref().unwrap_or_default();
     let (kind, option) = match hugepages::mount_option(medium, pod)? {
         Some(pages) => ("hugetlbfs", Some(pages)),
-        None if medium == "Memory" => ("tmpfs", size(source)),
+        None if medium == "Memory" => ("tmpfs", size_option(source)),
         None => return ownership::create_shared_dir(dir, group),
     };
     // After a reboot, the directory still exists, but is no longer mounted.
@@ -47,7 +47,7 @@ fn set_up(source: &EmptyDirVolumeSource, dir: &Path, pod: &Pod, group: Option<u3
     Ok(())
 }
 
-fn size(source: &EmptyDirVolumeSource) -> Option<String> {
+fn size_option(source: &EmptyDirVolumeSource) -> Option<String> {
     let limit = source.size_limit.as_ref().and_then(|q| Quantity::from_str(&q.0).ok())?;
     Some(format!("size={}", limit.value()))
 }

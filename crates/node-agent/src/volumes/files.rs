@@ -47,11 +47,11 @@ pub(super) fn remove(path: &Path) -> Result<()> {
 
 /// Removes a file or an empty directory, if it exists.
 pub(super) fn remove_empty(path: &Path) -> Result<()> {
-    let removed = match std::fs::remove_dir(path) {
+    let result = match std::fs::remove_dir(path) {
         Err(e) if e.kind() == ErrorKind::NotADirectory => std::fs::remove_file(path),
-        removed => removed,
+        result => result,
     };
-    match removed {
+    match result {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::file("remove", path)(e)),
         _ => Ok(()),
     }

@@ -89,12 +89,12 @@ mod tests {
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("kubelet"));
         let resolve =
             |path: String, kind: &str| resolve(&paths, &HostPathVolumeSource { path, type_: Some(kind.into()) });
-        let at = |name: &str, kind: &str| resolve(dir.path().join(name).display().to_string(), kind);
-        assert!(at("x", "Directory").unwrap_err().to_string().ends_with("is not a directory"));
-        assert!(at("x", "DirectoryOrCreate").unwrap().is_dir());
-        assert!(at("f", "FileOrCreate").unwrap().is_file());
-        assert!(at("f", "Directory").is_err() && at("x", "Socket").is_err());
-        assert!(at("anything", "").is_ok());
+        let resolve_name = |name: &str, kind: &str| resolve(dir.path().join(name).display().to_string(), kind);
+        assert!(resolve_name("x", "Directory").unwrap_err().to_string().ends_with("is not a directory"));
+        assert!(resolve_name("x", "DirectoryOrCreate").unwrap().is_dir());
+        assert!(resolve_name("f", "FileOrCreate").unwrap().is_file());
+        assert!(resolve_name("f", "Directory").is_err() && resolve_name("x", "Socket").is_err());
+        assert!(resolve_name("anything", "").is_ok());
         let plugins = resolve("/var/lib/kubelet/plugins".into(), "DirectoryOrCreate").unwrap();
         assert_eq!(plugins, dir.path().join("kubelet/plugins"));
     }

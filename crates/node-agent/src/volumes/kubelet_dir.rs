@@ -20,12 +20,12 @@ use std::sync::Once;
 use std::time::Duration;
 
 /// Limits the log to the first failure, because the next volumes have the same problem.
-static REPORT: Once = Once::new();
+static LOG_ONCE: Once = Once::new();
 
 /// The time that a pod waits until a remote volume is shown.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The places of the remote volumes that are being shown. While a server does not answer, each keeps a thread.
-static REMOTE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+static PENDING_REMOTE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// The place of a volume in the kubelet's directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,40 +46,44 @@ impl VolumePlace {
     /// Shows the volume at its place. The pod does not need it, so it does not wait long for a server.
     pub(super) async fn show(self, volume: &Path) {
         if !self.is_remote {
-            return self.show_or_log(volume);
+            return self.expose_or_log(volume);
         }
-        let is_shown = is_mount_point(&self.path).unwrap_or_default();
-        if is_shown || !REMOTE.lock().insert(self.path.clone()) {
+        let is_exposed = is_mount_point(&self.path).unwrap_or_default();
+        if is_exposed || !PENDING_REMOTE.lock().insert(self.path.clone()) {
             return;
         }
         let volume = volume.to_owned();
-        let showing = tokio::task::spawn_blocking(move || {
-            self.show_or_log(&volume);
-            REMOTE.lock().remove(&self.path);
+        let task = tokio::task::spawn_blocking(move || {
+            self.expose_or_log(&volume);
+            PENDING_REMOTE.lock().remove(&self.path);
         });
-        tokio::time::timeout(REMOTE_TIMEOUT, showing).await.ok();
+        tokio::time::timeout(REMOTE_TIMEOUT, task).await.ok();
     }
 
-    fn show_or_log(&self, volume: &Path) {
-        if let Err(error) = self.try_show(volume) {
-            REPORT.call_once(|| tracing::warn!(%error, "cannot show volumes in the kubelet's directory"));
+    fn expose_or_log(&self, volume: &Path) {
+        if let Err(error) = self.try_expose(volume) {
+            LOG_ONCE.call_once(|| tracing::warn!(%error, "cannot show volumes in the kubelet's directory"));
         }
     }
 
     /// Bind-mounts the volume at this path, unless it is mounted there already or is a block device.
-    fn try_show(&self, volume: &Path) -> Result<()> {
-        let place = &self.path;
+    fn try_expose(&self, volume: &Path) -> Result<()> {
+        let mount_point = &self.path;
         if self.is_remote {
-            if is_mount_point(place)? {
+            if is_mount_point(mount_point)? {
                 return Ok(());
             }
-        } else if !volume.is_dir() || is_same_directory(place, volume) {
+        } else if !volume.is_dir() || is_same_directory(mount_point, volume) {
             return Ok(());
         }
         // The volume may have been mounted again.
-        unmount(place).map_err(Error::file("unmount", place))?;
-        DirBuilder::new().recursive(true).mode(0o750).create(place).map_err(Error::file("create", place))?;
-        mount_bind(volume, place)
+        unmount(mount_point).map_err(Error::file("unmount", mount_point))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o750)
+            .create(mount_point)
+            .map_err(Error::file("create", mount_point))?;
+        mount_bind(volume, mount_point)
     }
 }
 
@@ -96,9 +100,9 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
     }
     let volumes = paths.kubelet_volumes(uid);
     for plugin in TYPES.iter().filter_map(|kind| kind.plugin_dir()).map(|name| volumes.join(name)) {
-        for place in entries(&plugin) {
-            if let Err(error) = unbind(&place) {
-                tracing::warn!(place = %place.display(), %error, "cannot remove a volume from the kubelet's directory");
+        for mount_point in entries(&plugin) {
+            if let Err(error) = unbind(&mount_point) {
+                tracing::warn!(mount_point = %mount_point.display(), %error, "cannot remove a volume from the kubelet's directory");
             }
         }
         remove_dir(plugin).ok();
@@ -136,7 +140,7 @@ mod tests {
     const LOCAL: &str = "kubernetes.io~local-volume";
 
     #[test]
-    fn volumes_have_the_names_of_the_kubelet() {
+    fn mount_points_have_the_kubelets_paths() {
         let paths = Paths::new(Path::new("/d"), Path::new("/s")).with_kubelet_dir(Path::new("/k"));
         for (field, plugin) in [
             (Some("configMap"), Some("kubernetes.io~configmap")),
@@ -150,16 +154,16 @@ mod tests {
             (None, Some(LOCAL)),
         ] {
             let kind = TYPES.iter().find(|kind| kind.pod_fields().first().copied() == field).unwrap();
-            let place = |plugin: &str| VolumePlace {
+            let mount_point = |plugin: &str| VolumePlace {
                 path: Path::new("/k/pods/u/volumes").join(plugin).join("v"),
                 is_remote: field == Some("nfs"),
             };
-            assert_eq!(VolumePlace::new(&paths, "u", *kind, "v"), plugin.map(place), "{field:?}");
+            assert_eq!(VolumePlace::new(&paths, "u", *kind, "v"), plugin.map(mount_point), "{field:?}");
         }
     }
 
     #[test]
-    fn volumes_are_shown_once_and_removed_without_their_files() {
+    fn volumes_are_exposed_once_and_removed_without_their_files() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
         let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
@@ -168,17 +172,17 @@ mod tests {
             std::fs::write(volume.join("file"), volume.to_str().unwrap()).unwrap();
         }
         let path = paths.kubelet_volumes("u").join(LOCAL).join("pvc-1");
-        let place = VolumePlace { path: path.clone(), is_remote: false };
+        let mount_point = VolumePlace { path: path.clone(), is_remote: false };
         // The agent sets up volumes repeatedly, and a volume may be mounted again.
         for volume in [&first, &first, &second] {
-            place.try_show(volume).unwrap();
+            mount_point.try_expose(volume).unwrap();
             assert_eq!(std::fs::read_to_string(path.join("file")).unwrap(), volume.to_str().unwrap());
             assert_eq!(mounts_below(&[dir.path()]).unwrap(), [path.as_path()]);
         }
-        let of_driver = paths.kubelet_volumes("u").join("kubernetes.io~csi/pvc-2/mount");
-        std::fs::create_dir_all(&of_driver).unwrap();
+        let csi_mount = paths.kubelet_volumes("u").join("kubernetes.io~csi/pvc-2/mount");
+        std::fs::create_dir_all(&csi_mount).unwrap();
         remove(&paths, "u");
-        assert!(!path.exists() && of_driver.is_dir() && second.join("file").is_file());
+        assert!(!path.exists() && csi_mount.is_dir() && second.join("file").is_file());
         assert!(mounts_below(&[dir.path()]).unwrap().is_empty());
     }
 
@@ -189,34 +193,34 @@ mod tests {
         let [volume, path] = ["volume", "place"].map(|name| dir.path().join(name));
         std::fs::create_dir(&volume).unwrap();
         let show = || VolumePlace { path: path.clone(), is_remote: true }.show(&volume);
-        REMOTE.lock().insert(path.clone());
+        PENDING_REMOTE.lock().insert(path.clone());
         show().await;
         assert!(!path.exists(), "an earlier thread still waits for the server");
-        REMOTE.lock().remove(&path);
+        PENDING_REMOTE.lock().remove(&path);
         for _ in 0..2 {
             show().await;
             assert_eq!(mounts_below(&[dir.path()]).unwrap(), [path.as_path()]);
         }
-        assert!(!REMOTE.lock().contains(&path));
+        assert!(!PENDING_REMOTE.lock().contains(&path));
         unmount(&path).unwrap();
     }
 
     #[test]
-    fn volumes_of_pods_that_an_older_agent_removed_do_not_stay() {
+    fn stale_volumes_are_removed_only_from_kyberns_own_directory() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
         let volume = dir.path().join("volume");
         std::fs::create_dir_all(&volume).unwrap();
         std::fs::create_dir_all(paths.pod("running")).unwrap();
-        let places = ["running", "removed"].map(|uid| paths.kubelet_volumes(uid).join(EMPTY_DIR).join("v"));
-        for path in places.clone() {
-            VolumePlace { path, is_remote: false }.try_show(&volume).unwrap();
+        let mount_points = ["running", "removed"].map(|uid| paths.kubelet_volumes(uid).join(EMPTY_DIR).join("v"));
+        for path in mount_points.clone() {
+            VolumePlace { path, is_remote: false }.try_expose(&volume).unwrap();
         }
         remove_stale(&paths);
-        assert!(places.iter().all(|place| place.is_dir()), "the directory may be another kubelet's");
+        assert!(mount_points.iter().all(|mount_point| mount_point.is_dir()), "the directory may be another kubelet's");
         std::fs::write(paths.kubelet_dir().join(".kybern"), "").unwrap();
         remove_stale(&paths);
-        assert_eq!(mounts_below(&[dir.path()]).unwrap(), [places[0].as_path()]);
+        assert_eq!(mounts_below(&[dir.path()]).unwrap(), [mount_points[0].as_path()]);
         remove_all(&paths);
         assert_eq!(std::fs::read_dir(paths.kubelet_dir().join("pods")).unwrap().count(), 0);
     }

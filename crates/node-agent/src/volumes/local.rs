@@ -59,12 +59,12 @@ fn resolve(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource,
     let path = PathBuf::from(&source.path);
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let annotation = |key: &str| volume.metadata.annotations.as_ref().and_then(|a| a.get(key)).map(String::as_str);
-    if annotation(NODE_ANNOTATION).is_some_and(|of| of != node) {
+    if annotation(NODE_ANNOTATION).is_some_and(|volume_node| volume_node != node) {
         return Err(Error::Pod(format!(
             "MountVolume.NodeAffinity check failed for volume {name:?} : no matching NodeSelectorTerms"
         )));
     }
-    if annotation(PROVISIONED_BY) == Some(PROVISIONER) && volume_dir(paths, name).is_some_and(|own| own == path) {
+    if annotation(PROVISIONED_BY) == Some(PROVISIONER) && volume_dir(paths, name).is_some_and(|dir| dir == path) {
         ownership::create_shared_dir(&path, None)?;
     }
     if path.exists() { Ok(path) } else { Err(Error::Pod(format!("path {:?} does not exist", source.path))) }
@@ -83,16 +83,16 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
         // Older versions may request what has been done since.
         let queued = std::iter::once(change).chain(std::iter::from_fn(|| changes.try_recv().ok()));
         let latest = queued.filter_map(|change| change.new).filter(|n| n.object.metadata.name == node).last();
-        let Some(own) = latest else { continue };
-        let own: Node = match own.object.deserialize() {
-            Ok(own) => own,
+        let Some(this_node) = latest else { continue };
+        let this_node: Node = match this_node.object.deserialize() {
+            Ok(this_node) => this_node,
             Err(error) => {
                 tracing::error!(%error, "cannot read this node's object");
                 continue;
             }
         };
         let mut removed = Vec::new();
-        for volume in volumes_to_reclaim(&own) {
+        for volume in volumes_to_reclaim(&this_node) {
             match remove(&paths, &volume).await {
                 Ok(()) => removed.push(volume),
                 // The next change of the Node triggers a retry. Its status changes every few minutes.
@@ -109,8 +109,8 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
 
 fn volumes_to_reclaim(node: &Node) -> Vec<String> {
     let annotations = node.metadata.annotations.iter().flatten();
-    let asks = annotations.filter(|(_, word)| word.as_str() == "delete");
-    asks.filter_map(|(key, _)| key.strip_prefix(RECLAIM_PREFIX).map(str::to_owned)).collect()
+    let requests = annotations.filter(|(_, value)| value.as_str() == "delete");
+    requests.filter_map(|(key, _)| key.strip_prefix(RECLAIM_PREFIX).map(str::to_owned)).collect()
 }
 
 async fn remove(paths: &Paths, volume: &str) -> Result<()> {
@@ -131,10 +131,10 @@ fn remove_files(dir: &Path) -> Result<()> {
 
 /// Reports all removed volumes at once, because each write changes the Node for everybody who watches it.
 async fn report_removed(volumes: &[String], writer: &Writer, node: &str) -> Result<()> {
-    let at = ObjectPath { resource: &Resource::new("", "v1", "nodes"), namespace: "", name: node, subresource: "" };
+    let path = ObjectPath { resource: &Resource::new("", "v1", "nodes"), namespace: "", name: node, subresource: "" };
     let done: BTreeMap<String, &str> = volumes.iter().map(|v| (format!("{RECLAIM_PREFIX}{v}"), "done")).collect();
     let patch = json!({"metadata": {"annotations": done}});
-    writer.patch(at, MERGE_PATCH, &patch).await.map(drop).map_err(Into::into)
+    writer.patch(path, MERGE_PATCH, &patch).await.map(drop).map_err(Into::into)
 }
 
 #[cfg(test)]
@@ -159,14 +159,14 @@ mod tests {
     async fn the_files_of_a_mount_in_a_volume_are_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
-        let (other, own) = (dir.path().join("other"), paths.storage().join("pvc-1"));
+        let (other, volume) = (dir.path().join("other"), paths.storage().join("pvc-1"));
         std::fs::create_dir(&other).unwrap();
         std::fs::write(other.join("file"), "kept").unwrap();
-        std::fs::create_dir_all(own.join("remote")).unwrap();
-        crate::volumes::sub_path::mount_bind(&other, &own.join("remote")).unwrap();
+        std::fs::create_dir_all(volume.join("remote")).unwrap();
+        crate::volumes::sub_path::mount_bind(&other, &volume.join("remote")).unwrap();
         for _ in 0..2 {
             remove(&paths, "pvc-1").await.unwrap();
-            assert!(!own.exists() && other.join("file").exists());
+            assert!(!volume.exists() && other.join("file").exists());
         }
     }
 
@@ -174,10 +174,10 @@ mod tests {
     fn only_the_provisioners_directories_are_created() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
-        let own = paths.storage().join("pvc-1");
-        let (v, source) = volume(&own, PROVISIONER);
-        assert_eq!(resolve(&paths, &v, &source, "n1").unwrap(), own);
-        assert_eq!(std::fs::metadata(&own).unwrap().permissions().mode() & 0o7777, 0o777);
+        let provisioned = paths.storage().join("pvc-1");
+        let (v, source) = volume(&provisioned, PROVISIONER);
+        assert_eq!(resolve(&paths, &v, &source, "n1").unwrap(), provisioned);
+        assert_eq!(std::fs::metadata(&provisioned).unwrap().permissions().mode() & 0o7777, 0o777);
         assert!(resolve(&paths, &v, &source, "n2").unwrap_err().to_string().contains("NodeAffinity check failed"));
 
         let elsewhere = dir.path().join("elsewhere");
@@ -214,13 +214,13 @@ mod tests {
             std::fs::create_dir_all(paths.storage().join(volume).join("data")).unwrap();
         }
         let requests: BTreeMap<_, _> = volumes.map(|v| (format!("{RECLAIM_PREFIX}{v}"), "delete")).into();
-        let at = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
-        writer.create(at, &json!({"metadata": {"name": "n1", "annotations": requests}})).await.unwrap();
+        let path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
+        writer.create(path, &json!({"metadata": {"name": "n1", "annotations": requests}})).await.unwrap();
 
         let nodes = Informer::start(transport, resource.clone(), Selection::default(), None, cancel);
         let all_are_done = |node: &Item| {
             let node: Value = node.object.tree().unwrap();
-            node["metadata"]["annotations"].as_object().unwrap().values().all(|word| word == "done")
+            node["metadata"]["annotations"].as_object().unwrap().values().all(|value| value == "done")
         };
         let reported = nodes.wait_until(|nodes| nodes.iter().any(all_are_done));
         tokio::select! {

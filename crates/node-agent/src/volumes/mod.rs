@@ -63,13 +63,13 @@ pub struct MountedVolumes {
 pub async fn set_up(
     paths: &Paths,
     pod: &Pod,
-    around: &FieldContext,
+    context_fields: &FieldContext,
     lookup: &dyn ObjectLookup,
     tokens: &TokenManager,
     csi: &PodCsi,
     now: Timestamp,
 ) -> Result<MountedVolumes> {
-    let mut context = VolumeContext { pod, context_fields: around, lookup, tokens, csi, now, refresh_at: None };
+    let mut context = VolumeContext { pod, context_fields, lookup, tokens, csi, now, refresh_at: None };
     let mut mounted = MountedVolumes::default();
     let mut failure: Option<Error> = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
@@ -96,8 +96,8 @@ async fn set_up_one(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Vol
     let target = PodVolume { paths, uid, volume, dir: &dir };
     for kind in TYPES {
         let Some(path) = kind.set_up(context, &target).await? else { continue };
-        if let Some(place) = VolumePlace::new(paths, uid, *kind, &volume.name) {
-            place.show(&path).await;
+        if let Some(mount_point) = VolumePlace::new(paths, uid, *kind, &volume.name) {
+            mount_point.show(&path).await;
         }
         return Ok(path);
     }
@@ -113,14 +113,14 @@ fn volume_error(volume: &Volume, error: Error) -> Error {
 
 /// Returns the reason why a pod's volumes can never be set up on this node. None if they can.
 pub fn unsupported(pod: &Pod, image_volumes: bool) -> Option<Error> {
-    let is_known =
+    let is_supported =
         |field: &str| matches!(field, "name" | "image") || TYPES.iter().any(|kind| kind.pod_fields().contains(&field));
     pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).find_map(|v| {
         let why = if v.image.is_some() && !image_volumes {
             "the container runtime does not support image volumes; they need containerd 2.1 or CRI-O 1.33".to_owned()
         } else {
             let json = serde_json::to_value(v).ok()?;
-            let kind = json.as_object()?.keys().find(|k| !is_known(k.as_str()))?;
+            let kind = json.as_object()?.keys().find(|k| !is_supported(k.as_str()))?;
             format!("no volume plugin matched: this node has none for {kind}")
         };
         Some(Error::Volume { volume: v.name.clone(), why })
@@ -174,11 +174,11 @@ mod tests {
 
     #[test]
     fn unsupported_volumes_are_errors() {
-        let failed = "MountVolume.SetUp failed for volume \"v\" : ";
+        let prefix = "MountVolume.SetUp failed for volume \"v\" : ";
         // CVE-2024-10220, CVE-2025-1767: hooks of a git repository ran on the node, or a local repository of another
         // pod was mounted.
         let repository = json!({"repository": "https://example.org/a", "directory": "../../x"});
-        for (volume, why) in [
+        for (volume, expected) in [
             (json!({"emptyDir": {}}), None),
             (json!({"gitRepo": repository}), Some("no volume plugin matched: this node has none for gitRepo")),
             (
@@ -194,8 +194,8 @@ mod tests {
             let mut volume = volume;
             volume["name"] = "v".into();
             let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": [volume]}});
-            let said = unsupported(&serde_json::from_value(pod).unwrap(), false).map(|e| e.to_string());
-            assert_eq!(said, why.map(|why| format!("{failed}{why}")));
+            let error = unsupported(&serde_json::from_value(pod).unwrap(), false).map(|e| e.to_string());
+            assert_eq!(error, expected.map(|expected| format!("{prefix}{expected}")));
         }
     }
 
@@ -224,13 +224,13 @@ mod tests {
     fn the_files_of_a_volume_that_is_mounted_late_are_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
-        let (volume, place) = (dir.path().join("shared"), paths.pod("u").join("volumes/nfs"));
+        let (volume, mount_point) = (dir.path().join("shared"), paths.pod("u").join("volumes/nfs"));
         std::fs::create_dir_all(volume.join("part")).unwrap();
         std::fs::write(volume.join("part/f"), "kept").unwrap();
-        std::fs::create_dir_all(&place).unwrap();
+        std::fs::create_dir_all(&mount_point).unwrap();
         sub_path::bind(&volume, "part", &paths.sub_paths("u").join("v/c/0")).unwrap();
-        sub_path::mount_bind(&volume, &place).unwrap();
-        let removed = [remove(&place), remove_pod_dir(&paths, "u")];
+        sub_path::mount_bind(&volume, &mount_point).unwrap();
+        let removed = [remove(&mount_point), remove_pod_dir(&paths, "u")];
         let is_kept = volume.join("part/f").exists();
         unmount_below(&[dir.path()]).unwrap();
         assert!(removed.iter().all(Result::is_err) && is_kept, "{removed:?}");
@@ -244,7 +244,7 @@ mod tests {
         assert!(ensure_mounted(dir.path(), "tmpfs", "mode=0755").unwrap());
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         nix::mount::umount(dir.path()).unwrap();
-        let own = mounts.lines().find(|l| l.contains(&*dir.path().to_string_lossy())).unwrap();
-        assert_eq!(own.contains("noswap"), version >= vec![6, 4], "{own}");
+        let entry = mounts.lines().find(|l| l.contains(&*dir.path().to_string_lossy())).unwrap();
+        assert_eq!(entry.contains("noswap"), version >= vec![6, 4], "{entry}");
     }
 }

@@ -26,8 +26,9 @@ pub(super) fn create(pod: &Pod, name: &str, dir: &Path) -> Result<()> {
 /// Returns the mount paths below a volume, relative to it.
 fn paths_below(mounts: &[VolumeMount], name: &str) -> Vec<PathBuf> {
     let paths: Vec<PathBuf> = mounts.iter().map(|m| normalize(&m.mount_path)).collect();
-    let own = mounts.iter().zip(&paths).filter(|(m, _)| m.name == name).map(|(_, path)| path);
-    let below = own.flat_map(|own| paths.iter().filter_map(move |path| path.strip_prefix(own).ok()));
+    let volume_paths = mounts.iter().zip(&paths).filter(|(m, _)| m.name == name).map(|(_, path)| path);
+    let below =
+        volume_paths.flat_map(|volume_paths| paths.iter().filter_map(move |path| path.strip_prefix(volume_paths).ok()));
     below.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect()
 }
 
@@ -69,9 +70,9 @@ mod tests {
         for _ in 0..2 {
             create(&pod, "v", &volume).unwrap();
         }
-        let mut made: Vec<_> = std::fs::read_dir(&volume).unwrap().map(|e| e.unwrap().file_name()).collect();
-        made.sort();
-        assert_eq!(made, ["from", "late", "w", "y"]);
+        let mut created: Vec<_> = std::fs::read_dir(&volume).unwrap().map(|e| e.unwrap().file_name()).collect();
+        created.sort();
+        assert_eq!(created, ["from", "late", "w", "y"]);
         assert!(volume.join("from/init").is_dir());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is created outside the volume");
     }

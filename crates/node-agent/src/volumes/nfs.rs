@@ -70,14 +70,14 @@ impl NfsMount {
     }
 
     fn arguments(&self, dir: &Path) -> Vec<OsString> {
-        let mut all: Vec<OsString> = vec!["-t".into(), "nfs".into()];
+        let mut args: Vec<OsString> = vec!["-t".into(), "nfs".into()];
         if !self.options.is_empty() {
             let options: Vec<&str> = self.options.iter().map(String::as_str).collect();
-            all.extend(["-o".into(), options.join(",").into()]);
+            args.extend(["-o".into(), options.join(",").into()]);
         }
         // After `--`, neither is parsed as an option.
-        all.extend(["--".into(), self.source.clone().into(), dir.into()]);
-        all
+        args.extend(["--".into(), self.source.clone().into(), dir.into()]);
+        args
     }
 }
 
@@ -90,20 +90,20 @@ async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
     std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
     let arguments = export.arguments(dir);
     let text = arguments.join(OsString::from(" ").as_os_str()).display().to_string();
-    let failed = |why: String, output: &[u8]| {
+    let mount_error = |reason: String, output: &[u8]| {
         let output = String::from_utf8_lossy(output);
         let command = format!("Mounting command: {program}\nMounting arguments: {text}");
-        Error::Pod(format!("mount failed: {why}\n{command}\nOutput: {}\n", output.trim_end()))
+        Error::Pod(format!("mount failed: {reason}\n{command}\nOutput: {}\n", output.trim_end()))
     };
     let mut command = tokio::process::Command::new(program);
     command.args(&arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let done = tokio::time::timeout(MOUNT_TIMEOUT, command.output()).await;
-    let done = done.map_err(|_| failed(format!("no answer within {} s", MOUNT_TIMEOUT.as_secs()), b""))?;
-    let done = done.map_err(|e| failed(e.to_string(), b""))?;
-    if done.status.success() {
+    let result = tokio::time::timeout(MOUNT_TIMEOUT, command.output()).await;
+    let result = result.map_err(|_| mount_error(format!("no answer within {} s", MOUNT_TIMEOUT.as_secs()), b""))?;
+    let result = result.map_err(|e| mount_error(e.to_string(), b""))?;
+    if result.status.success() {
         return Ok(());
     }
-    Err(failed(done.status.to_string().replace(": ", " "), &[done.stdout, done.stderr].concat()))
+    Err(mount_error(result.status.to_string().replace(": ", " "), &[result.stdout, result.stderr].concat()))
 }
 
 #[cfg(test)]
@@ -117,7 +117,7 @@ mod tests {
     }
 
     /// Creates a fake `mount` that records its arguments, one per line, and then runs `end`.
-    fn recorder(dir: &Path, end: &str) -> String {
+    fn fake_mount(dir: &Path, end: &str) -> String {
         let program = dir.join("mount");
         let script = format!("#!/bin/sh\nprintf '%s\\n' \"$@\" > {}/args\n{end}\n", dir.display());
         std::fs::write(&program, script).unwrap();
@@ -128,36 +128,36 @@ mod tests {
     #[tokio::test]
     async fn mount_gets_the_source_options_and_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (program, place) = (recorder(dir.path(), "exit 0"), dir.path().join("v"));
+        let (program, mount_point) = (fake_mount(dir.path(), "exit 0"), dir.path().join("v"));
         let cases = [
             (export("nfs.local", false, &[]), "-t nfs -- nfs.local:/exports/a b"),
             (export("nfs.local", true, &["vers=4.2", "ro"]), "-t nfs -o ro,vers=4.2 -- nfs.local:/exports/a b"),
             (export("fd00::1", false, &["soft"]), "-t nfs -o soft -- [fd00::1]:/exports/a b"),
         ];
         for (export, expected) in cases {
-            set_up(&export, &place, &program).await.unwrap();
-            let seen = std::fs::read_to_string(dir.path().join("args")).unwrap();
-            assert_eq!(seen.trim_end().replace('\n', " "), format!("{expected} {}", place.display()));
+            set_up(&export, &mount_point, &program).await.unwrap();
+            let args = std::fs::read_to_string(dir.path().join("args")).unwrap();
+            assert_eq!(args.trim_end().replace('\n', " "), format!("{expected} {}", mount_point.display()));
         }
-        assert!(place.is_dir());
+        assert!(mount_point.is_dir());
     }
 
     #[tokio::test]
     async fn a_failed_mount_has_the_programs_output() {
         let dir = tempfile::tempdir().unwrap();
-        let program = recorder(dir.path(), "echo access denied by server >&2; exit 32");
-        let why = set_up(&export("h", false, &[]), &dir.path().join("v"), &program).await.unwrap_err().to_string();
-        assert!(why.starts_with("mount failed: exit status 32\nMounting command: "), "{why}");
-        assert!(why.ends_with("\nOutput: access denied by server\n"), "{why}");
-        let none = set_up(&export("h", false, &[]), &dir.path().join("v"), "/no/such/mount").await.unwrap_err();
-        assert!(none.to_string().contains("No such file or directory"), "{none}");
+        let program = fake_mount(dir.path(), "echo access denied by server >&2; exit 32");
+        let error = set_up(&export("h", false, &[]), &dir.path().join("v"), &program).await.unwrap_err().to_string();
+        assert!(error.starts_with("mount failed: exit status 32\nMounting command: "), "{error}");
+        assert!(error.ends_with("\nOutput: access denied by server\n"), "{error}");
+        let not_found = set_up(&export("h", false, &[]), &dir.path().join("v"), "/no/such/mount").await.unwrap_err();
+        assert!(not_found.to_string().contains("No such file or directory"), "{not_found}");
     }
 
     #[tokio::test]
     async fn an_existing_mount_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         // `/proc` is always mounted.
-        set_up(&export("h", false, &[]), Path::new("/proc"), &recorder(dir.path(), "exit 1")).await.unwrap();
+        set_up(&export("h", false, &[]), Path::new("/proc"), &fake_mount(dir.path(), "exit 1")).await.unwrap();
         assert!(!dir.path().join("args").exists());
     }
 }

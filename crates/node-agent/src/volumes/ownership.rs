@@ -32,10 +32,10 @@ pub(super) fn create_shared_dir(dir: &Path, group: Option<u32>) -> Result<()> {
     let mut name = OsString::from(".");
     name.push(dir.file_name().unwrap_or_default());
     name.push(".new");
-    let fresh = dir.with_file_name(name);
-    std::fs::create_dir_all(&fresh).map_err(Error::file("create", &fresh))?;
-    make_writable(&fresh, group)?;
-    std::fs::rename(&fresh, dir).map_err(Error::file("rename", &fresh))
+    let temporary = dir.with_file_name(name);
+    std::fs::create_dir_all(&temporary).map_err(Error::file("create", &temporary))?;
+    make_writable(&temporary, group)?;
+    std::fs::rename(&temporary, dir).map_err(Error::file("rename", &temporary))
 }
 
 /// Allows everyone to write to a directory.
@@ -70,13 +70,13 @@ pub(super) async fn change_group(root: &Path, group: FsGroup) {
     let (root, stop) = (root.to_owned(), CancellationToken::new());
     let _stop = stop.clone().drop_guard();
     // There may be very many files, and a file server may not answer. Other pods must not wait for either.
-    let changing = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         if !(group.on_root_mismatch && belongs_to_group(&root, group.id)) {
             chgrp_recursive(&root, group.id, &stop);
         }
     });
     // A panic has been logged.
-    changing.await.ok();
+    task.await.ok();
 }
 
 /// Returns true if a directory belongs to the group and has the permissions that it needs.
@@ -88,7 +88,7 @@ fn belongs_to_group(dir: &Path, group: u32) -> bool {
 fn is_used(volume: &Path, pods: &Path) -> bool {
     let below = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
     let links = below(pods.to_path_buf()).flat_map(|pod| below(pod.join("volumes")));
-    links.filter_map(|link| std::fs::read_link(link).ok()).any(|to| to == volume)
+    links.filter_map(|link| std::fs::read_link(link).ok()).any(|target| target == volume)
 }
 
 /// Changes the directory itself last. Its group tells the next pod that everything below has been changed.
@@ -125,13 +125,13 @@ fn chgrp(path: &Path, group: u32) -> io::Result<Metadata> {
 mod tests {
     use super::*;
 
-    fn look(path: &Path) -> (u32, u32) {
+    fn gid_and_mode(path: &Path) -> (u32, u32) {
         let meta = std::fs::metadata(path).unwrap();
         (meta.gid(), meta.mode() & 0o7777)
     }
 
     #[tokio::test]
-    async fn the_first_pods_group_gets_the_files_of_a_volume() {
+    async fn only_the_first_pods_fs_group_is_applied_to_a_shared_volume() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, outside, pods) = (dir.path().join("v"), dir.path().join("outside"), dir.path().join("pods"));
         let file = volume.join("sub/file");
@@ -143,30 +143,31 @@ mod tests {
         set_permissions(volume.join("sub"), Permissions::from_mode(0o700)).unwrap();
         symlink(&outside, volume.join("link")).unwrap();
         let link = |pod: &str| pods.join(pod).join("volumes/data");
-        let comes = async |pod: &str, id: u32, trusts_root: bool| {
-            apply_fs_group(&volume, &link(pod), &pods, Some(FsGroup { id, on_root_mismatch: trusts_root }))
-                .await
-                .unwrap();
+        let start_pod = async |pod: &str, id: u32, on_root_mismatch: bool| {
+            apply_fs_group(&volume, &link(pod), &pods, Some(FsGroup { id, on_root_mismatch })).await.unwrap();
         };
 
-        comes("first", 2000, true).await;
-        assert_eq!((look(&volume).0, look(&volume.join("sub")), look(&file)), (2000, (2000, 0o2770), (2000, 0o660)));
-        assert_eq!(look(&outside), (0, 0o600), "targets of links outside are not changed");
-        comes("second", 3000, false).await;
-        assert_eq!(look(&file).0, 2000, "another pod uses the volume");
+        start_pod("first", 2000, true).await;
+        assert_eq!(
+            (gid_and_mode(&volume).0, gid_and_mode(&volume.join("sub")), gid_and_mode(&file)),
+            (2000, (2000, 0o2770), (2000, 0o660))
+        );
+        assert_eq!(gid_and_mode(&outside), (0, 0o600), "targets of links outside are not changed");
+        start_pod("second", 3000, false).await;
+        assert_eq!(gid_and_mode(&file).0, 2000, "another pod uses the volume");
 
         for pod in ["first", "second"] {
             std::fs::remove_dir_all(pods.join(pod)).unwrap();
         }
         set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-        comes("third", 2000, true).await;
-        assert_eq!(look(&file), (2000, 0o600), "the root directory already belongs to the group");
+        start_pod("third", 2000, true).await;
+        assert_eq!(gid_and_mode(&file), (2000, 0o600), "the root directory already belongs to the group");
         std::fs::remove_dir_all(pods.join("third")).unwrap();
-        comes("fourth", 3000, true).await;
-        assert_eq!(look(&file), (3000, 0o660));
+        start_pod("fourth", 3000, true).await;
+        assert_eq!(gid_and_mode(&file), (3000, 0o660));
         set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
-        comes("fourth", 3000, false).await;
-        assert_eq!(look(&file), (3000, 0o600), "a mode that the pod has changed is kept");
+        start_pod("fourth", 3000, false).await;
+        assert_eq!(gid_and_mode(&file), (3000, 0o600), "a mode that the pod has changed is kept");
     }
 
     #[test]
@@ -177,19 +178,19 @@ mod tests {
         chgrp_recursive(dir.path(), 2000, &stop);
         assert!(!belongs_to_group(dir.path(), 2000));
         chgrp_recursive(dir.path(), 2000, &CancellationToken::new());
-        assert!(belongs_to_group(dir.path(), 2000) && look(&dir.path().join("file")).0 == 2000);
+        assert!(belongs_to_group(dir.path(), 2000) && gid_and_mode(&dir.path().join("file")).0 == 2000);
     }
 
     #[test]
     fn an_incomplete_directory_is_created_again() {
         let dir = tempfile::tempdir().unwrap();
-        let open = dir.path().join("v");
+        let shared_dir = dir.path().join("v");
         std::fs::create_dir(dir.path().join(".v.new")).unwrap();
-        create_shared_dir(&open, Some(2000)).unwrap();
-        assert_eq!(look(&open), (2000, 0o2777));
+        create_shared_dir(&shared_dir, Some(2000)).unwrap();
+        assert_eq!(gid_and_mode(&shared_dir), (2000, 0o2777));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
-        set_permissions(&open, Permissions::from_mode(0o700)).unwrap();
-        create_shared_dir(&open, Some(2000)).unwrap();
-        assert_eq!(look(&open), (2000, 0o700), "a complete one is not changed");
+        set_permissions(&shared_dir, Permissions::from_mode(0o700)).unwrap();
+        create_shared_dir(&shared_dir, Some(2000)).unwrap();
+        assert_eq!(gid_and_mode(&shared_dir), (2000, 0o700), "a complete one is not changed");
     }
 }

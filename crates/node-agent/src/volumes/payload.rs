@@ -37,7 +37,7 @@ pub fn project_keys(
     items: Option<&[KeyToPath]>,
     mode: Option<i32>,
     optional: bool,
-    what: &str,
+    kind: &str,
 ) -> Result<Payload> {
     let mode = mode.unwrap_or(DEFAULT_MODE);
     let Some(items) = items.filter(|i| !i.is_empty()) else {
@@ -53,7 +53,7 @@ pub fn project_keys(
                 );
             }
             None if optional => {}
-            None => return Err(Error::Pod(format!("{what} references non-existent {what} key: {}", item.key))),
+            None => return Err(Error::Pod(format!("{kind} references non-existent {kind} key: {}", item.key))),
         }
     }
     Ok(payload)
@@ -76,8 +76,8 @@ mod tests {
     fn items_select_rename_and_set_modes() {
         let data = BTreeMap::from([("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())]);
         let items = [KeyToPath { key: "a".into(), path: "x/y".into(), mode: Some(0o600) }];
-        let some = project_keys(data.clone(), Some(&items), None, false, "configmap").unwrap();
-        assert_eq!(some, Payload::from([("x/y".into(), VolumeFile::new(*b"1", 0o600))]));
+        let selected = project_keys(data.clone(), Some(&items), None, false, "configmap").unwrap();
+        assert_eq!(selected, Payload::from([("x/y".into(), VolumeFile::new(*b"1", 0o600))]));
         assert_eq!(project_keys(data.clone(), None, None, false, "configmap").unwrap().len(), 2);
         let missing = [KeyToPath { key: "z".into(), path: "z".into(), mode: None }];
         assert!(project_keys(data.clone(), Some(&missing), None, false, "configmap").is_err());

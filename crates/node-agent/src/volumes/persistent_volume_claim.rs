@@ -24,7 +24,7 @@ impl VolumeType for ClaimVolume {
     }
 
     fn is_read_only(&self, volume: &Volume) -> bool {
-        only_reads(volume)
+        is_claim_read_only(volume)
     }
 
     async fn set_up(&self, context: &mut VolumeContext<'_>, target: &PodVolume<'_>) -> Result<Option<PathBuf>> {
@@ -41,7 +41,7 @@ impl VolumeType for ClaimVolume {
     }
 }
 
-fn only_reads(volume: &Volume) -> bool {
+fn is_claim_read_only(volume: &Volume) -> bool {
     volume.persistent_volume_claim.as_ref().is_some_and(|c| c.read_only == Some(true))
 }
 
@@ -52,12 +52,12 @@ async fn set_up_claim(context: &mut VolumeContext<'_>, target: &PodVolume<'_>, c
     let spec = volume.spec.clone().unwrap_or_default();
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     // The ownership does not change if the pod only reads the volume.
-    let group = context.persistent_fs_group().filter(|_| !only_reads(target.volume));
+    let group = context.persistent_fs_group().filter(|_| !is_claim_read_only(target.volume));
     let bound = BoundVolume { claim, volume: &volume, spec: &spec, group };
     for kind in TYPES {
         let Some(path) = kind.set_up_persistent(context, target, &bound).await? else { continue };
-        if let Some(place) = VolumePlace::new(target.paths, target.uid, *kind, name) {
-            place.show(&path).await;
+        if let Some(mount_point) = VolumePlace::new(target.paths, target.uid, *kind, name) {
+            mount_point.show(&path).await;
         }
         return Ok(path);
     }

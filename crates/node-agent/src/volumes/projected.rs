@@ -36,14 +36,14 @@ impl VolumeType for ProjectedVolume {
 async fn payload(context: &mut VolumeContext<'_>, source: &ProjectedVolumeSource, dir: &Path) -> Result<Payload> {
     let mode = source.default_mode;
     let mut payload = Payload::new();
-    for part in source.sources.iter().flatten() {
-        let files = if let Some(m) = &part.config_map {
+    for projection in source.sources.iter().flatten() {
+        let files = if let Some(m) = &projection.config_map {
             config_map::files(context, &m.name, m.items.as_deref(), mode, m.optional.unwrap_or(false))?
-        } else if let Some(s) = &part.secret {
+        } else if let Some(s) = &projection.secret {
             secret::files(context, &s.name, s.items.as_deref(), mode, s.optional.unwrap_or(false))?
-        } else if let Some(d) = &part.downward_api {
+        } else if let Some(d) = &projection.downward_api {
             downward_api::files(context, d.items.as_deref().unwrap_or_default(), mode)?
-        } else if let Some(t) = &part.service_account_token {
+        } else if let Some(t) = &projection.service_account_token {
             token(context, t, mode, dir).await?
         } else {
             return Err(Error::Pod("this type of projection is not supported".into()));
@@ -55,11 +55,11 @@ async fn payload(context: &mut VolumeContext<'_>, source: &ProjectedVolumeSource
 
 async fn token(
     context: &mut VolumeContext<'_>,
-    part: &ServiceAccountTokenProjection,
+    projection: &ServiceAccountTokenProjection,
     mode: Option<i32>,
     dir: &Path,
 ) -> Result<Payload> {
-    let path = check_relative_path(&part.path)?;
+    let path = check_relative_path(&projection.path)?;
     let owner = context.common_user();
     // If the token can be restricted to a user or group, nobody else can read it.
     let is_private = owner.or(context.fs_group()).is_some();
@@ -70,7 +70,7 @@ async fn token(
         // No server can issue tokens now. Until one answers, the pod has the last token, or none after a reboot.
         return Ok(last.map(file).unwrap_or_default());
     }
-    let token = context.tokens.get(context.pod, part, last, context.now).await?;
+    let token = context.tokens.get(context.pod, projection, last, context.now).await?;
     context.refresh_at = Some(context.refresh_at.map_or(token.refresh_at, |r| r.min(token.refresh_at)));
     Ok(file(token.text))
 }

@@ -14,35 +14,35 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
-/// Bind-mounts `sub` of a volume on `place`. A missing `sub` is created as a directory.
+/// Bind-mounts `sub` of a volume on `mount_point`. A missing `sub` is created as a directory.
 ///
 /// # Errors
 /// When the path leads out of the volume, by `..` or through a link.
-pub fn bind(volume: &Path, sub: &str, place: &Path) -> Result<()> {
-    let refused = |e: Errno| match e {
+pub fn bind(volume: &Path, sub: &str, mount_point: &Path) -> Result<()> {
+    let open_error = |e: Errno| match e {
         Errno::EXDEV => Error::Pod(format!("subPath {sub:?} leads out of the volume")),
         e => Error::file("open", &volume.join(sub))(e.into()),
     };
     let path = Path::new(sub);
-    if path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
+    if path.is_absolute() || path.components().any(|fd| fd == Component::ParentDir) {
         return Err(Error::Pod(format!("subPath {sub:?} must be relative and without \"..\"")));
     }
-    let part = open_beneath(volume, path).map_err(refused)?;
-    unbind(place).map_err(Error::file("clear", place))?;
-    create_mount_point(&part, place).map_err(Error::file("create", place))?;
-    mount_bind(Path::new(&format!("/proc/self/fd/{}", part.as_raw_fd())), place)
+    let fd = open_beneath(volume, path).map_err(open_error)?;
+    unbind(mount_point).map_err(Error::file("clear", mount_point))?;
+    create_mount_point(&fd, mount_point).map_err(Error::file("create", mount_point))?;
+    mount_bind(Path::new(&format!("/proc/self/fd/{}", fd.as_raw_fd())), mount_point)
 }
 
 /// Bind-mounts a file or directory on an existing one.
 ///
 /// # Errors
 /// When it cannot be mounted.
-pub(super) fn mount_bind(source: &Path, place: &Path) -> Result<()> {
-    let nothing = None::<&str>;
-    mount(Some(source), place, nothing, MsFlags::MS_BIND, nothing)
+pub(super) fn mount_bind(source: &Path, mount_point: &Path) -> Result<()> {
+    let none = None::<&str>;
+    mount(Some(source), mount_point, none, MsFlags::MS_BIND, none)
         // As a slave, unmounting something below it does not affect the volume.
-        .and_then(|()| mount(nothing, place, nothing, MsFlags::MS_SLAVE, nothing))
-        .map_err(|e| Error::file("bind", place)(e.into()))
+        .and_then(|()| mount(none, mount_point, none, MsFlags::MS_SLAVE, none))
+        .map_err(|e| Error::file("bind", mount_point)(e.into()))
 }
 
 /// Creates a directory in a volume if nothing has this path yet. Links cannot lead out of the volume.
@@ -57,12 +57,12 @@ pub(super) fn create_dir(volume: &Path, sub: &Path) -> Result<()> {
 ///
 /// # Errors
 /// When something is still mounted.
-pub fn remove_binds(places: &Path) -> Result<()> {
+pub fn remove_binds(root: &Path) -> Result<()> {
     let below = |dir: &Path| read_dir(dir).into_iter().flatten().flatten().map(|e| e.path()).collect::<Vec<_>>();
-    for volume in below(places) {
+    for volume in below(root) {
         for container in below(&volume) {
-            for place in below(&container) {
-                unbind(&place).map_err(Error::file("remove", &place))?;
+            for mount_point in below(&container) {
+                unbind(&mount_point).map_err(Error::file("remove", &mount_point))?;
             }
             remove_dir(&container).map_err(Error::file("remove", &container))?;
         }
@@ -78,12 +78,12 @@ pub fn remove_binds(places: &Path) -> Result<()> {
 /// When the file does not exist or is not text.
 pub fn read_file(volume: &Path, sub: &str, limit: u64) -> io::Result<String> {
     let root = open(volume, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
-    let part = openat_beneath(&root, Path::new(sub), OFlag::O_PATH)?;
-    if file_type(&part)? != SFlag::S_IFREG {
+    let fd = openat_beneath(&root, Path::new(sub), OFlag::O_PATH)?;
+    if file_type(&fd)? != SFlag::S_IFREG {
         return Err(io::Error::other("not a regular file"));
     }
     let mut text = String::new();
-    std::fs::File::open(format!("/proc/self/fd/{}", part.as_raw_fd()))?.take(limit).read_to_string(&mut text)?;
+    std::fs::File::open(format!("/proc/self/fd/{}", fd.as_raw_fd()))?.take(limit).read_to_string(&mut text)?;
     Ok(text)
 }
 
@@ -95,16 +95,16 @@ fn open_beneath(volume: &Path, sub: &Path) -> nix::Result<OwnedFd> {
     }
     // A new directory has the permissions of the volume, so the same users can write to it.
     let mode = Mode::from_bits_truncate(fstat(&root)?.st_mode);
-    let mut made = PathBuf::from(".");
-    for part in sub {
-        let parent = openat_beneath(&root, &made, OFlag::O_PATH)?;
-        made.push(part);
-        match mkdirat(&parent, Path::new(part), mode) {
+    let mut current = PathBuf::from(".");
+    for component in sub {
+        let parent = openat_beneath(&root, &current, OFlag::O_PATH)?;
+        current.push(component);
+        match mkdirat(&parent, Path::new(component), mode) {
             Err(Errno::EEXIST) => continue,
-            done => done?,
+            result => result?,
         }
         // The umask may have removed permissions.
-        fchmod(openat_beneath(&root, &made, OFlag::O_DIRECTORY)?, mode)?;
+        fchmod(openat_beneath(&root, &current, OFlag::O_DIRECTORY)?, mode)?;
     }
     openat_beneath(&root, sub, OFlag::O_PATH)
 }
@@ -115,34 +115,34 @@ fn openat_beneath(root: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<Owne
     openat2(root, path, OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(inside))
 }
 
-/// Creates the mount point, a directory or a file like `part`.
-fn create_mount_point(part: &OwnedFd, place: &Path) -> io::Result<()> {
-    if file_type(part)? == SFlag::S_IFDIR {
-        return std::fs::create_dir_all(place);
+/// Creates the mount point, a directory or a file like `fd`.
+fn create_mount_point(fd: &OwnedFd, mount_point: &Path) -> io::Result<()> {
+    if file_type(fd)? == SFlag::S_IFDIR {
+        return std::fs::create_dir_all(mount_point);
     }
-    place.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-    std::fs::File::create(place).map(drop)
+    mount_point.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    std::fs::File::create(mount_point).map(drop)
 }
 
-fn file_type(part: &OwnedFd) -> nix::Result<SFlag> {
-    Ok(SFlag::from_bits_truncate(fstat(part)?.st_mode & SFlag::S_IFMT.bits()))
+fn file_type(fd: &OwnedFd) -> nix::Result<SFlag> {
+    Ok(SFlag::from_bits_truncate(fstat(fd)?.st_mode & SFlag::S_IFMT.bits()))
 }
 
 /// Unmounts a bind mount if it exists.
-pub(super) fn unmount(place: &Path) -> io::Result<()> {
-    match umount2(place, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+pub(super) fn unmount(mount_point: &Path) -> io::Result<()> {
+    match umount2(mount_point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
         Err(e) => Err(e.into()),
     }
 }
 
 /// Unmounts a bind mount and removes its mount point, if they exist. Neither call affects the mounted files.
-pub(super) fn unbind(place: &Path) -> io::Result<()> {
-    unmount(place)?;
-    match remove_dir(place) {
-        Err(e) if e.kind() == io::ErrorKind::NotADirectory => remove_file(place),
+pub(super) fn unbind(mount_point: &Path) -> io::Result<()> {
+    unmount(mount_point)?;
+    match remove_dir(mount_point) {
+        Err(e) if e.kind() == io::ErrorKind::NotADirectory => remove_file(mount_point),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
@@ -152,10 +152,10 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
-    fn a_part_is_mounted_and_links_cannot_lead_out() {
+    fn a_sub_path_is_mounted_and_links_cannot_escape() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, places) = (dir.path().join("v"), dir.path().join("places"));
-        let place = places.join("v/main/0");
+        let (volume, root) = (dir.path().join("v"), dir.path().join("places"));
+        let mount_point = root.join("v/main/0");
         std::fs::create_dir_all(volume.join("..data")).unwrap();
         std::fs::set_permissions(&volume, std::fs::Permissions::from_mode(0o777)).unwrap();
         std::fs::write(volume.join("..data/key"), "value").unwrap();
@@ -163,22 +163,22 @@ mod tests {
         symlink("/etc", volume.join("out")).unwrap();
         symlink("../places", volume.join("up")).unwrap();
         for bad in ["out", "out/x", "../v", "/etc", "up", "up/x"] {
-            assert!(bind(&volume, bad, &place).is_err(), "{bad}");
+            assert!(bind(&volume, bad, &mount_point).is_err(), "{bad}");
         }
-        assert!(!Path::new("/etc/x").exists() && !places.exists());
+        assert!(!Path::new("/etc/x").exists() && !root.exists());
 
-        bind(&volume, "key", &place).unwrap();
-        assert_eq!(std::fs::read_to_string(&place).unwrap(), "value");
-        bind(&volume, "a/b", &place).unwrap();
-        std::fs::write(place.join("f"), "written").unwrap();
+        bind(&volume, "key", &mount_point).unwrap();
+        assert_eq!(std::fs::read_to_string(&mount_point).unwrap(), "value");
+        bind(&volume, "a/b", &mount_point).unwrap();
+        std::fs::write(mount_point.join("f"), "written").unwrap();
         // A later change of the path does not affect the container.
         std::fs::rename(volume.join("a"), volume.join("old")).unwrap();
         symlink("/etc", volume.join("a")).unwrap();
-        assert_eq!(std::fs::read_to_string(place.join("f")).unwrap(), "written");
-        assert_eq!(std::fs::metadata(&place).unwrap().permissions().mode() & 0o7777, 0o777);
+        assert_eq!(std::fs::read_to_string(mount_point.join("f")).unwrap(), "written");
+        assert_eq!(std::fs::metadata(&mount_point).unwrap().permissions().mode() & 0o7777, 0o777);
 
-        remove_binds(&places).unwrap();
-        assert_eq!(read_dir(&places).unwrap().count(), 0);
+        remove_binds(&root).unwrap();
+        assert_eq!(read_dir(&root).unwrap().count(), 0);
         assert_eq!(std::fs::read_to_string(volume.join("old/b/f")).unwrap(), "written", "the volume is untouched");
     }
 }

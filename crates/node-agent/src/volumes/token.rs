@@ -38,15 +38,15 @@ impl Token {
     ///
     /// # Errors
     /// When the response has no token.
-    pub fn from_response(answer: &WriteResponse, now: Timestamp) -> Result<Self> {
-        let answer: TokenRequest =
-            serde_json::from_slice(&answer.bytes).map_err(|source| Error::Decode { what: "TokenRequest", source })?;
-        let status = answer.status.unwrap_or_default();
+    pub fn from_response(response: &WriteResponse, now: Timestamp) -> Result<Self> {
+        let response: TokenRequest =
+            serde_json::from_slice(&response.bytes).map_err(|source| Error::Decode { what: "TokenRequest", source })?;
+        let status = response.status.unwrap_or_default();
         let (Some(text), Some(expires)) = (status.token, status.expiration_timestamp) else {
             return Err(Error::Pod("the API returned no token".into()));
         };
-        let left = expires.0.duration_since(now);
-        Ok(Self { text, refresh_at: now + (left * RENEW_AT_PERCENT / 100).min(MAX_AGE), expires_at: expires.0 })
+        let remaining = expires.0.duration_since(now);
+        Ok(Self { text, refresh_at: now + (remaining * RENEW_AT_PERCENT / 100).min(MAX_AGE), expires_at: expires.0 })
     }
 }
 
@@ -73,22 +73,22 @@ impl TokenManager {
     pub async fn get(
         &self,
         pod: &Pod,
-        part: &ServiceAccountTokenProjection,
+        projection: &ServiceAccountTokenProjection,
         last: Option<String>,
         now: Timestamp,
     ) -> Result<Token> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
-        let audience = part.audience.clone().unwrap_or_default();
-        let life = part.expiration_seconds.unwrap_or(DEFAULT_EXPIRATION_SECONDS);
-        let key = (uid, audience, life);
-        let known = self.tokens.lock().get(&key).cloned();
-        if let Some(token) = known.filter(|t| now < t.refresh_at) {
+        let audience = projection.audience.clone().unwrap_or_default();
+        let lifetime = projection.expiration_seconds.unwrap_or(DEFAULT_EXPIRATION_SECONDS);
+        let key = (uid, audience, lifetime);
+        let cached = self.tokens.lock().get(&key).cloned();
+        if let Some(token) = cached.filter(|t| now < t.refresh_at) {
             return Ok(token);
         }
-        let next = self.request_token(pod, &key, now);
+        let request = self.request_token(pod, &key, now);
         let token = match last {
-            None => next.await?,
-            Some(text) => match tokio::time::timeout(RENEWAL_TIMEOUT, next).await {
+            None => request.await?,
+            Some(text) => match tokio::time::timeout(RENEWAL_TIMEOUT, request).await {
                 Ok(Ok(token)) => token,
                 _ => Token { text, refresh_at: now + RETRY_DELAY, expires_at: now + RETRY_DELAY },
             },
@@ -102,21 +102,21 @@ impl TokenManager {
         self.tokens.lock().retain(|(u, _, _), _| u != uid);
     }
 
-    async fn request_token(&self, pod: &Pod, (uid, audience, life): &TokenKey, now: Timestamp) -> Result<Token> {
+    async fn request_token(&self, pod: &Pod, (uid, audience, lifetime): &TokenKey, now: Timestamp) -> Result<Token> {
         let account = pod.spec.as_ref().and_then(|s| s.service_account_name.as_deref()).unwrap_or("default");
         let audiences: Vec<&String> = std::iter::once(audience).filter(|a| !a.is_empty()).collect();
         let body = json!({
             "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
             "spec": {
                 "audiences": audiences,
-                "expirationSeconds": life,
+                "expirationSeconds": lifetime,
                 "boundObjectRef": { "kind": "Pod", "apiVersion": "v1", "name": pod.metadata.name, "uid": uid },
             },
         });
         let accounts = Resource::new("", "v1", "serviceaccounts");
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let at = ObjectPath { resource: &accounts, namespace, name: account, subresource: "token" };
-        Token::from_response(&self.writer.create(at, &body).await?, now)
+        let path = ObjectPath { resource: &accounts, namespace, name: account, subresource: "token" };
+        Token::from_response(&self.writer.create(path, &body).await?, now)
     }
 }
 
@@ -132,11 +132,11 @@ mod tests {
         let tokens = TokenManager::new(Writer::new(Arc::new(MemoryApi::default()), "test", 0));
         let now = Timestamp::UNIX_EPOCH;
         let get = async |audience: &str, last: Option<String>| {
-            let part = ServiceAccountTokenProjection { audience: Some(audience.into()), ..Default::default() };
-            tokens.get(&Pod::default(), &part, last, now).await
+            let projection = ServiceAccountTokenProjection { audience: Some(audience.into()), ..Default::default() };
+            tokens.get(&Pod::default(), &projection, last, now).await
         };
-        let kept = get("a", Some("last".into())).await.unwrap();
-        assert_eq!((kept.text.as_str(), kept.refresh_at), ("last", now + RETRY_DELAY));
+        let token = get("a", Some("last".into())).await.unwrap();
+        assert_eq!((token.text.as_str(), token.refresh_at), ("last", now + RETRY_DELAY));
         assert!(get("b", None).await.is_err());
     }
 }

@@ -25,8 +25,8 @@ impl PreparedDevice {
     /// Returns true if the device belongs to this request. An empty name means all requests.
     fn belongs_to(&self, request: &str) -> bool {
         // The name of an alternative follows that of its request.
-        let is_it = |name: &String| name.split('/').next() == Some(request);
-        request.is_empty() || self.requests.is_empty() || self.requests.iter().any(is_it)
+        let is_request = |name: &String| name.split('/').next() == Some(request);
+        request.is_empty() || self.requests.is_empty() || self.requests.iter().any(is_request)
     }
 }
 
@@ -67,15 +67,16 @@ pub struct PodClaim {
 /// # Errors
 /// When a claim has not been created yet.
 pub fn pod_claims(pod: &Pod) -> Result<Vec<PodClaim>, String> {
-    let created = pod.status.as_ref().and_then(|s| s.resource_claim_statuses.as_ref());
+    let statuses = pod.status.as_ref().and_then(|s| s.resource_claim_statuses.as_ref());
     let mut claims = Vec::new();
     for claim in pod.spec.iter().flat_map(|s| s.resource_claims.iter().flatten()) {
         let made_for_pod = claim.resource_claim_name.is_none();
         let name = match &claim.resource_claim_name {
             Some(name) => Some(name.clone()),
             None => {
-                let status = created.into_iter().flatten().find(|status| status.name == claim.name);
-                let status = status.ok_or_else(|| format!("pod {:?}: ResourceClaim not created yet", key(pod)))?;
+                let status = statuses.into_iter().flatten().find(|status| status.name == claim.name);
+                let status =
+                    status.ok_or_else(|| format!("pod {:?}: ResourceClaim not created yet", namespaced_name(pod)))?;
                 status.resource_claim_name.clone()
             }
         };
@@ -88,7 +89,7 @@ pub fn pod_claims(pod: &Pod) -> Result<Vec<PodClaim>, String> {
 }
 
 /// Returns the pod's namespace and name.
-fn key(pod: &Pod) -> String {
+fn namespaced_name(pod: &Pod) -> String {
     let part = |part: &Option<String>| part.clone().unwrap_or_default();
     format!("{}/{}", part(&pod.metadata.namespace), part(&pod.metadata.name))
 }
@@ -97,17 +98,17 @@ fn key(pod: &Pod) -> String {
 ///
 /// # Errors
 /// When the pod must not use the claim, or the claim has no devices.
-pub fn claim_drivers(pod: &Pod, used: &PodClaim, claim: &ResourceClaim) -> Result<BTreeSet<String>, String> {
+pub fn claim_drivers(pod: &Pod, pod_claim: &PodClaim, claim: &ResourceClaim) -> Result<BTreeSet<String>, String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let name = &used.name;
+    let name = &pod_claim.name;
     let owners = claim.metadata.owner_references.iter().flatten();
-    if used.made_for_pod && !owners.filter(|o| o.controller == Some(true)).any(|o| o.uid == uid) {
-        let pod = key(pod);
+    if pod_claim.made_for_pod && !owners.filter(|o| o.controller == Some(true)).any(|o| o.uid == uid) {
+        let pod = namespaced_name(pod);
         return Err(format!("ResourceClaim {namespace}/{name} was not created for pod {pod} (pod is not owner)"));
     }
     let status = claim.status.as_ref();
-    if !status.iter().flat_map(|s| s.reserved_for.iter().flatten()).any(|user| user.uid == uid) {
+    if !status.iter().flat_map(|s| s.reserved_for.iter().flatten()).any(|consumer| consumer.uid == uid) {
         let (pod, claim) = (pod.metadata.name.as_deref(), claim.metadata.uid.as_deref());
         let (pod, claim) = (pod.unwrap_or_default(), claim.unwrap_or_default());
         return Err(format!("pod {pod} ({uid}) is not allowed to use ResourceClaim {name} ({claim})"));
@@ -141,14 +142,14 @@ impl<'a> ContainerClaim<'a> {
 /// Returns the claims that a container uses, as far as they are known to this node.
 pub fn container_claims<'a>(claims: &'a Claims, pod: &Pod, container: &Container) -> Vec<ContainerClaim<'a>> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let of_pod = pod_claims(pod).unwrap_or_default();
-    let find = |wanted: &str| {
-        let name = &of_pod.iter().find(|claim| claim.pod_name == wanted)?.name;
+    let referenced = pod_claims(pod).unwrap_or_default();
+    let find = |name_in_pod: &str| {
+        let name = &referenced.iter().find(|claim| claim.pod_name == name_in_pod)?.name;
         claims.values().find(|claim| claim.name == *name && claim.pods.contains(uid))
     };
-    let named = container.resources.iter().flat_map(|r| r.claims.iter().flatten()).filter_map(|used| {
-        let request = used.request.clone().unwrap_or_default();
-        Some(ContainerClaim { claim: find(&used.name)?, pod_name: used.name.clone(), request })
+    let named = container.resources.iter().flat_map(|r| r.claims.iter().flatten()).filter_map(|reference| {
+        let request = reference.request.clone().unwrap_or_default();
+        Some(ContainerClaim { claim: find(&reference.name)?, pod_name: reference.name.clone(), request })
     });
     let extended = pod.status.iter().filter_map(|s| s.extended_resource_claim_status.as_ref());
     let mappings = extended.flat_map(|status| &status.request_mappings).filter(|m| m.container_name == container.name);
@@ -185,7 +186,7 @@ mod tests {
             let claims = pod_claims(&pod(status)).unwrap();
             claims.into_iter().map(|c| (c.pod_name, c.name, c.made_for_pod)).collect::<Vec<_>>()
         };
-        let claim = |pod_name: &str, name: &str, made| (pod_name.to_owned(), name.to_owned(), made);
+        let claim = |pod_name: &str, name: &str, is_generated| (pod_name.to_owned(), name.to_owned(), is_generated);
         let unnecessary = json!({"resourceClaimStatuses": [{"name": "b"}]});
         assert_eq!(names(unnecessary), [claim("a", "shared", false)]);
         let both = json!({"resourceClaimStatuses": [{"name": "b", "resourceClaimName": "p-b"}],
@@ -196,10 +197,10 @@ mod tests {
     #[test]
     fn a_pod_can_only_use_claims_that_are_reserved_for_it() {
         let pod = pod(json!({}));
-        let used = |made_for_pod| PodClaim { pod_name: "b".into(), name: "p-b".into(), made_for_pod };
+        let pod_claim = |made_for_pod| PodClaim { pod_name: "b".into(), name: "p-b".into(), made_for_pod };
         let drivers = |made_for_pod, metadata: serde_json::Value, status: serde_json::Value| {
             let claim = json!({"metadata": metadata, "spec": {}, "status": status});
-            claim_drivers(&pod, &used(made_for_pod), &serde_json::from_value(claim).unwrap())
+            claim_drivers(&pod, &pod_claim(made_for_pod), &serde_json::from_value(claim).unwrap())
         };
         let message = drivers(true, json!({}), json!({})).unwrap_err();
         assert_eq!(message, "ResourceClaim ns/p-b was not created for pod ns/p (pod is not owner)");

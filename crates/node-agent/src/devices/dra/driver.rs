@@ -51,8 +51,8 @@ pub(super) fn choose_service(offered: &[String]) -> std::result::Result<&'static
     }
     let known = |name: &String| SERVICES.iter().find(|(known, _)| known == name).map(|(_, service)| *service);
     offered.iter().find_map(known).ok_or_else(|| {
-        let own = SERVICES.map(|(name, _)| name);
-        format!("none of services supported by the plugin ({offered:?}) are supported by the kubelet ({own:?})")
+        let supported = SERVICES.map(|(name, _)| name);
+        format!("none of services supported by the plugin ({offered:?}) are supported by the kubelet ({supported:?})")
     })
 }
 
@@ -94,15 +94,15 @@ impl DriverClient {
         T: Message + 'static,
         R: Message + Default + 'static,
     {
-        let calling = async {
+        let rpc = async {
             let path = format!("/{}/{method}", self.service);
             let path = PathAndQuery::try_from(path).map_err(|e| Status::internal(e.to_string()))?;
             let mut client = Grpc::new(self.channel.clone());
             client.ready().await.map_err(|e| Status::from_error(e.into()))?;
-            let answer: Response<R> = client.unary(Request::new(request), path, ProstCodec::default()).await?;
-            Ok(answer)
+            let response: Response<R> = client.unary(Request::new(request), path, ProstCodec::default()).await?;
+            Ok(response)
         };
-        call(CALL_TIMEOUT, calling).await.map_err(|e| Error::Pod(format!("{method}: {e}")))
+        call(CALL_TIMEOUT, rpc).await.map_err(|e| Error::Pod(format!("{method}: {e}")))
     }
 }
 
@@ -135,11 +135,11 @@ mod tests {
 
     #[test]
     fn the_first_supported_service_is_used() {
-        let of = |names: &[&str]| choose_service(&names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
-        assert_eq!(of(&["v1alpha1.DRAResourceHealth", "v1beta1.DRAPlugin", "v1.DRAPlugin"]), Ok(SERVICES[1].1));
-        assert_eq!(of(&["v1.DRAPlugin"]), Ok(SERVICES[0].1));
+        let choose = |names: &[&str]| choose_service(&names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>());
+        assert_eq!(choose(&["v1alpha1.DRAResourceHealth", "v1beta1.DRAPlugin", "v1.DRAPlugin"]), Ok(SERVICES[1].1));
+        assert_eq!(choose(&["v1.DRAPlugin"]), Ok(SERVICES[0].1));
         let message = "none of services supported by the plugin ([\"v9.X\"]) are supported by the kubelet";
-        assert!(of(&["v9.X"]).unwrap_err().starts_with(message));
-        assert!(of(&[]).is_err());
+        assert!(choose(&["v9.X"]).unwrap_err().starts_with(message));
+        assert!(choose(&[]).is_err());
     }
 }

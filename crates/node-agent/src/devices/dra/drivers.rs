@@ -71,10 +71,10 @@ impl Drivers {
         if !names::subdomain(name).is_empty() {
             return Err(Error::Pod(format!("invalid DRA driver name {name:?}")));
         }
-        let service = choose_service(&plugin.versions).map_err(|why| {
+        let service = choose_service(&plugin.versions).map_err(|reason| {
             let endpoint = endpoint.display();
             Error::Pod(format!(
-                "invalid supported gRPC versions of DRA driver plugin {name} at endpoint {endpoint}: {why}"
+                "invalid supported gRPC versions of DRA driver plugin {name} at endpoint {endpoint}: {reason}"
             ))
         })?;
         let client = DriverClient::new(endpoint, service)?;
@@ -88,7 +88,7 @@ impl Drivers {
         {
             // The lock delays the first results of the tasks until the driver is known.
             let mut state = self.state.lock();
-            let tasks = [tokio::spawn(watch.clone().follow_connection()), tokio::spawn(watch.follow_health())];
+            let tasks = [tokio::spawn(watch.clone().monitor_connection()), tokio::spawn(watch.monitor_health())];
             let tasks = tasks.map(AbortOnDropHandle::new);
             let driver = Driver { socket: plugin.socket.clone(), client, is_connected: false, _tasks: tasks };
             state.drivers.entry(name.clone()).or_default().push(driver);
@@ -152,7 +152,7 @@ impl Drivers {
             let (drivers, selector) = (Arc::downgrade(self), format!(",spec.driver={name}"));
             let removal = tokio::spawn(async move {
                 tokio::time::sleep(REMOVAL_DELAY).await;
-                remove_devices(drivers, || selector.clone()).await;
+                delete_resource_slices(drivers, || selector.clone()).await;
             });
             state.removals.insert(name.to_owned(), AbortOnDropHandle::new(removal));
         }
@@ -166,12 +166,12 @@ impl Drivers {
             let state = self.state.lock();
             state.drivers.keys().map(|name| format!(",spec.driver!={name}")).collect()
         };
-        remove_devices(drivers, not_registered).await;
+        delete_resource_slices(drivers, not_registered).await;
     }
 }
 
 /// Deletes the ResourceSlices of the node that match a further selector. Retries until it succeeds.
-async fn remove_devices(drivers: Weak<Drivers>, selector: impl Fn() -> String) {
+async fn delete_resource_slices(drivers: Weak<Drivers>, selector: impl Fn() -> String) {
     let mut backoff = MIN_BACKOFF;
     while let Some(drivers) = drivers.upgrade() {
         let fields = format!("spec.nodeName={}{}", drivers.node, selector());
@@ -206,7 +206,7 @@ struct DriverWatch {
 
 impl DriverWatch {
     /// Keeps a connection open, which shows whether the driver is running.
-    async fn follow_connection(self) {
+    async fn monitor_connection(self) {
         let mut backoff = MIN_BACKOFF;
         loop {
             if let Ok(connection) = OpenConnection::open(&self.endpoint).await {
@@ -227,7 +227,7 @@ impl DriverWatch {
     }
 
     /// Receives the health of the driver's devices. Ends if the driver does not report it.
-    async fn follow_health(self) {
+    async fn monitor_health(self) {
         let mut backoff = MIN_BACKOFF;
         loop {
             let mut client = DraResourceHealthClient::new(self.client.channel.clone());
@@ -239,8 +239,8 @@ impl DriverWatch {
                 Err(status) if status.code() == Code::Unimplemented => return,
                 Err(_) => {}
             }
-            let far = Instant::now() + Duration::from_secs(365 * 86_400);
-            self.change_health(|health| health.expire(far));
+            let far_future = Instant::now() + Duration::from_secs(365 * 86_400);
+            self.change_health(|health| health.expire(far_future));
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
@@ -251,13 +251,13 @@ impl DriverWatch {
             let Some(drivers) = self.drivers.upgrade() else { return };
             let expiry = drivers.state.lock().health.get(&self.name).and_then(DriverHealth::next_expiry);
             drop(drivers);
-            let far = Instant::now() + Duration::from_secs(3600);
+            let far_future = Instant::now() + Duration::from_secs(3600);
             tokio::select! {
                 report = reports.message() => match report {
                     Ok(Some(report)) => self.change_health(|health| health.update(report.devices, Instant::now())),
                     Ok(None) | Err(_) => return,
                 },
-                () = tokio::time::sleep_until(expiry.unwrap_or(far)) => {
+                () = tokio::time::sleep_until(expiry.unwrap_or(far_future)) => {
                     self.change_health(|health| health.expire(Instant::now()));
                 }
             }

@@ -28,8 +28,8 @@ pub(super) struct DriverHealth(BTreeMap<DeviceKey, (DeviceHealth, Instant)>);
 impl DriverHealth {
     /// Returns the health of a device.
     pub(super) fn get(&self, pool: &str, device: &str) -> DeviceHealth {
-        let known = self.0.get(&(pool.to_owned(), device.to_owned()));
-        known.map_or_else(|| DeviceHealth { health: "Unknown", message: None }, |(health, _)| health.clone())
+        let entry = self.0.get(&(pool.to_owned(), device.to_owned()));
+        entry.map_or_else(|| DeviceHealth { health: "Unknown", message: None }, |(health, _)| health.clone())
     }
 
     /// Applies a report. Returns the devices whose health has changed.
@@ -44,7 +44,7 @@ impl DriverHealth {
             let timeout = u64::try_from(device.health_check_timeout_seconds).ok().filter(|seconds| *seconds > 0);
             let expires = now + timeout.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
             let id = device.device.unwrap_or_default();
-            let (key, message) = ((id.pool_name, id.device_name), shorten(device.message));
+            let (key, message) = ((id.pool_name, id.device_name), truncate_message(device.message));
             let health = DeviceHealth { health, message };
             if self.get(&key.0, &key.1) != health {
                 changed.push(key.clone());
@@ -57,10 +57,10 @@ impl DriverHealth {
 
     /// Removes expired reports. Returns the devices whose health is unknown now.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<DeviceKey> {
-        let old = self.0.iter().filter(|(_, (_, expires))| *expires <= now);
-        let old: Vec<DeviceKey> = old.map(|(key, _)| key.clone()).collect();
-        old.iter().for_each(|key| drop(self.0.remove(key)));
-        old
+        let expired = self.0.iter().filter(|(_, (_, expires))| *expires <= now);
+        let expired: Vec<DeviceKey> = expired.map(|(key, _)| key.clone()).collect();
+        expired.iter().for_each(|key| drop(self.0.remove(key)));
+        expired
     }
 
     /// Returns the time at which the next device's health becomes unknown.
@@ -69,7 +69,7 @@ impl DriverHealth {
     }
 }
 
-fn shorten(message: String) -> Option<String> {
+fn truncate_message(message: String) -> Option<String> {
     let is_long = message.chars().nth(MESSAGE_MAX).is_some();
     let message = if is_long { message.chars().take(MESSAGE_MAX - 3).chain("...".chars()).collect() } else { message };
     Some(message).filter(|message| !message.is_empty())
@@ -92,18 +92,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn health_is_unknown_without_reports() {
         use pb::HealthStatus::{Healthy, Unhealthy};
-        let (mut all, begin) = (DriverHealth::default(), Instant::now());
+        let (mut records, start) = (DriverHealth::default(), Instant::now());
         let key = |device: &str| ("n".to_owned(), device.to_owned());
         let first = vec![report("a", Healthy, "", 0), report("b", Unhealthy, "hot", 600)];
-        assert_eq!(all.update(first.clone(), begin), [key("a"), key("b")]);
-        assert_eq!(all.update(first, begin + Duration::from_secs(1)), []);
-        assert_eq!(all.get("n", "b"), DeviceHealth { health: "Unhealthy", message: Some("hot".into()) });
-        assert_eq!(all.next_expiry(), Some(begin + Duration::from_secs(31)));
-        assert_eq!(all.expire(begin + Duration::from_secs(31)), [key("a")]);
-        assert_eq!((all.get("n", "a").health, all.get("n", "b").health), ("Unknown", "Unhealthy"));
+        assert_eq!(records.update(first.clone(), start), [key("a"), key("b")]);
+        assert_eq!(records.update(first, start + Duration::from_secs(1)), []);
+        assert_eq!(records.get("n", "b"), DeviceHealth { health: "Unhealthy", message: Some("hot".into()) });
+        assert_eq!(records.next_expiry(), Some(start + Duration::from_secs(31)));
+        assert_eq!(records.expire(start + Duration::from_secs(31)), [key("a")]);
+        assert_eq!((records.get("n", "a").health, records.get("n", "b").health), ("Unknown", "Unhealthy"));
         let long = vec![report("b", Unhealthy, &"ä".repeat(2000), -1)];
-        all.update(long, begin);
-        let message = all.get("n", "b").message.unwrap();
+        records.update(long, start);
+        let message = records.get("n", "b").message.unwrap();
         assert!(message.chars().count() == MESSAGE_MAX && message.ends_with("ä..."));
     }
 }

@@ -42,7 +42,7 @@ pub struct ClaimManager {
 }
 
 /// A claim of a pod that is about to start.
-struct WantedClaim {
+struct RequiredClaim {
     request: pb::Claim,
     drivers: BTreeMap<String, DriverClient>,
 }
@@ -51,10 +51,10 @@ impl ClaimManager {
     /// Creates a manager with the claims that an earlier agent has stored.
     pub fn new(transport: Arc<dyn Transport>, node: &str, file: StateFile, pods: PodNotifier) -> Self {
         let claims = Arc::new(Mutex::new(file.load::<Claims>()));
-        let (users, notifier) = (claims.clone(), pods.clone());
+        let (shared_claims, notifier) = (claims.clone(), pods.clone());
         let on_health_change = move |driver: &str, devices: &[(String, String)]| {
             let is_changed = |d: &PreparedDevice| devices.iter().any(|(p, n)| (p, n) == (&d.pool, &d.device));
-            let claims = users.lock();
+            let claims = shared_claims.lock();
             let affected = claims.values().filter(|c| c.drivers.get(driver).into_iter().flatten().any(is_changed));
             notifier.notify(affected.flat_map(|claim| &claim.pods).cloned().collect());
         };
@@ -73,18 +73,18 @@ impl ClaimManager {
     /// # Errors
     /// When a claim cannot be used, or its driver is not there or refuses. The pod has to wait.
     pub async fn prepare(&self, pod: &Pod) -> Result<()> {
-        let mut wanted = BTreeMap::new();
+        let mut required = BTreeMap::new();
         for claim in claims::pod_claims(pod).map_err(Error::Pod)? {
             let claim = self.check_claim(pod, &claim).await?;
-            wanted.insert(claim.request.uid.clone(), claim);
+            required.insert(claim.request.uid.clone(), claim);
         }
-        if wanted.is_empty() {
+        if required.is_empty() {
             return Ok(());
         }
         let uid = pod.metadata.uid.clone().unwrap_or_default();
-        let _locks = self.lock_claims(wanted.keys().cloned().collect()).await;
+        let _locks = self.lock_claims(required.keys().cloned().collect()).await;
         let mut batches: BTreeMap<&String, (&DriverClient, Vec<pb::Claim>)> = BTreeMap::new();
-        for claim in wanted.values().filter(|claim| !self.add_user(claim, &uid)) {
+        for claim in required.values().filter(|claim| !self.add_consumer(claim, &uid)) {
             for (name, driver) in &claim.drivers {
                 batches.entry(name).or_insert((driver, Vec::new())).1.push(claim.request.clone());
             }
@@ -99,7 +99,7 @@ impl ClaimManager {
                 }
             }
         }
-        for claim in wanted.keys() {
+        for claim in required.keys() {
             if let Some(state) = self.claims.lock().get_mut(claim) {
                 state.is_prepared = true;
             }
@@ -109,7 +109,7 @@ impl ClaimManager {
     }
 
     /// Reads a claim from the API, and checks that the pod and its drivers can use it.
-    async fn check_claim(&self, pod: &Pod, claim: &PodClaim) -> Result<WantedClaim> {
+    async fn check_claim(&self, pod: &Pod, claim: &PodClaim) -> Result<RequiredClaim> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let found = self.transport.get(&typed::resource::<ResourceClaim>(), namespace, &claim.name).await;
         let object = found.map_err(|e| Error::Pod(format!("fetch ResourceClaim {}: {e}", claim.name)))?;
@@ -125,16 +125,16 @@ impl ClaimManager {
         }
         let uid = object.metadata.uid.to_string();
         let request = pb::Claim { namespace: namespace.into(), uid, name: claim.name.clone() };
-        Ok(WantedClaim { request, drivers })
+        Ok(RequiredClaim { request, drivers })
     }
 
     /// Records that a pod uses a claim. Returns true if the claim is prepared.
-    fn add_user(&self, wanted: &WantedClaim, pod: &str) -> bool {
+    fn add_consumer(&self, required: &RequiredClaim, pod: &str) -> bool {
         let mut claims = self.claims.lock();
-        let state = claims.entry(wanted.request.uid.clone()).or_insert_with(|| ClaimState {
-            namespace: wanted.request.namespace.clone(),
-            name: wanted.request.name.clone(),
-            drivers: wanted.drivers.keys().map(|name| (name.clone(), Vec::new())).collect(),
+        let state = claims.entry(required.request.uid.clone()).or_insert_with(|| ClaimState {
+            namespace: required.request.namespace.clone(),
+            name: required.request.name.clone(),
+            drivers: required.drivers.keys().map(|name| (name.clone(), Vec::new())).collect(),
             ..ClaimState::default()
         });
         state.pods.insert(pod.to_owned());
@@ -159,15 +159,15 @@ impl ClaimManager {
     /// When a driver is not there or refuses. The pod then cannot end yet.
     pub async fn unprepare(&self, pod: &str) -> Result<()> {
         self.waiting.lock().remove(pod);
-        let uses = |claims: &Claims| -> BTreeSet<String> {
+        let claims_of_pod = |claims: &Claims| -> BTreeSet<String> {
             claims.iter().filter(|(_, claim)| claim.pods.contains(pod)).map(|(uid, _)| uid.clone()).collect()
         };
-        let used = uses(&self.claims.lock());
-        if used.is_empty() {
+        let claim_uids = claims_of_pod(&self.claims.lock());
+        if claim_uids.is_empty() {
             return Ok(());
         }
-        let _locks = self.lock_claims(used.clone()).await;
-        for uid in &used {
+        let _locks = self.lock_claims(claim_uids.clone()).await;
+        for uid in &claim_uids {
             let Some(claim) = self.claims.lock().get(uid).cloned() else { continue };
             if claim.pods.len() == 1 {
                 self.unprepare_claim(uid, &claim).await?;
@@ -188,8 +188,8 @@ impl ClaimManager {
         for driver in claim.drivers.keys() {
             let request =
                 pb::Claim { namespace: claim.namespace.clone(), uid: uid.to_owned(), name: claim.name.clone() };
-            let released = self.drivers.client(driver)?.unprepare(vec![request.clone()]).await?;
-            check_results("NodeUnprepareResources", &[request], released)?;
+            let results = self.drivers.client(driver)?.unprepare(vec![request.clone()]).await?;
+            check_results("NodeUnprepareResources", &[request], results)?;
         }
         Ok(())
     }
@@ -200,21 +200,21 @@ impl ClaimManager {
     /// When a claim is not prepared.
     pub fn cdi_devices(&self, pod: &Pod, container: &Container) -> Result<Vec<String>> {
         let claims = self.claims.lock();
-        let used = container_claims(&claims, pod, container);
+        let used_claims = container_claims(&claims, pod, container);
         let named = container.resources.iter().flat_map(|r| r.claims.iter().flatten());
-        let of_pod = claims::pod_claims(pod).map_err(Error::Pod)?;
-        for claim in named.filter(|named| of_pod.iter().any(|claim| claim.pod_name == named.name)) {
-            if !used.iter().any(|known| known.pod_name == claim.name) {
+        let pod_claims = claims::pod_claims(pod).map_err(Error::Pod)?;
+        for claim in named.filter(|named| pod_claims.iter().any(|claim| claim.pod_name == named.name)) {
+            if !used_claims.iter().any(|used_claim| used_claim.pod_name == claim.name) {
                 return Err(Error::Pod(format!("unable to get claim info for ResourceClaim {}", claim.name)));
             }
         }
-        Ok(used.iter().flat_map(|claim| claim.devices().flat_map(|(_, d)| d.cdi_devices.clone())).collect())
+        Ok(used_claims.iter().flat_map(|claim| claim.devices().flat_map(|(_, d)| d.cdi_devices.clone())).collect())
     }
 
     /// Returns the health of a container's devices for the pod's status.
     pub fn statuses(&self, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
         let claims = self.claims.lock();
-        let used = container_claims(&claims, pod, container);
+        let used_claims = container_claims(&claims, pod, container);
         let health = |driver: &String, device: &PreparedDevice| {
             let id = device.cdi_devices.first().cloned();
             let found = self.drivers.health(driver, &device.pool, &device.device);
@@ -229,7 +229,7 @@ impl ClaimManager {
             let resources = claim.devices().map(|(driver, device)| health(driver, device)).collect();
             ResourceStatus { name: format!("claim:{}{request}", claim.pod_name), resources: Some(resources) }
         };
-        used.iter().filter(|c| !c.pod_name.is_empty() && c.devices().next().is_some()).map(status).collect()
+        used_claims.iter().filter(|c| !c.pod_name.is_empty() && c.devices().next().is_some()).map(status).collect()
     }
 
     /// Returns a copy of all claims.
@@ -254,7 +254,7 @@ fn check_results<T>(method: &str, requests: &[pb::Claim], results: Results<T>) -
         let Some(claim) = requests.iter().find(|claim| claim.uid == uid) else {
             return Err(Error::Pod(format!("{method} returned result for unknown claim UID {uid}")));
         };
-        let failed = |why| Error::Pod(format!("{method} failed for ResourceClaim {}: {why}", claim.name));
+        let failed = |reason| Error::Pod(format!("{method} failed for ResourceClaim {}: {reason}", claim.name));
         handled.push((uid, result.map_err(failed)?));
     }
     match requests.len() - handled.len() {

@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 const DRIVER: &str = "x.example.com";
 
-type Answer<T> = std::result::Result<Response<T>, Status>;
+type RpcResult<T> = std::result::Result<Response<T>, Status>;
 type HealthReport = std::result::Result<health_pb::NodeWatchResourcesResponse, Status>;
 
 /// An API that sends the field selector of each removal of several objects to the test.
@@ -81,7 +81,7 @@ impl DraPlugin for FakeDriver {
     async fn node_prepare_resources(
         &self,
         request: Request<pb::NodePrepareResourcesRequest>,
-    ) -> Answer<pb::NodePrepareResourcesResponse> {
+    ) -> RpcResult<pb::NodePrepareResourcesResponse> {
         let claims = request.into_inner().claims;
         self.record("prepare", &claims);
         let device = pb::Device {
@@ -102,7 +102,7 @@ impl DraPlugin for FakeDriver {
     async fn node_unprepare_resources(
         &self,
         request: Request<pb::NodeUnprepareResourcesRequest>,
-    ) -> Answer<pb::NodeUnprepareResourcesResponse> {
+    ) -> RpcResult<pb::NodeUnprepareResourcesResponse> {
         let claims = request.into_inner().claims;
         self.record("unprepare", &claims);
         let released = |claim: pb::Claim| (claim.uid, pb::NodeUnprepareResourceResponse::default());
@@ -117,7 +117,7 @@ impl DraResourceHealth for FakeDriver {
     async fn node_watch_resources(
         &self,
         _: Request<health_pb::NodeWatchResourcesRequest>,
-    ) -> Answer<Self::NodeWatchResourcesStream> {
+    ) -> RpcResult<Self::NodeWatchResourcesStream> {
         let report = |status: HealthStatus| {
             let device = health_pb::DeviceIdentifier { pool_name: "n1".into(), device_name: "d".into() };
             let device = health_pb::DeviceHealth { device: Some(device), health: status.into(), ..Default::default() };
@@ -144,8 +144,8 @@ fn start_driver(dir: &Path) -> RunningDriver {
     let router = Server::builder()
         .add_service(DraPluginServer::new(driver.clone()))
         .add_service(DraResourceHealthServer::new(driver));
-    let ended = cancel.clone().cancelled_owned();
-    tokio::spawn(router.serve_with_incoming_shutdown(UnixListenerStream::new(listener), ended));
+    let shutdown = cancel.clone().cancelled_owned();
+    tokio::spawn(router.serve_with_incoming_shutdown(UnixListenerStream::new(listener), shutdown));
     let versions = ["v1alpha1.DRAResourceHealth", "v1.DRAPlugin"].map(str::to_owned).into();
     let plugin = Plugin { name: DRIVER.into(), endpoint, versions, socket: PathBuf::from("registration.sock") };
     RunningDriver { plugin, calls, health: sender, _running: cancel.drop_guard() }
@@ -187,8 +187,8 @@ async fn create_claim(api: &Arc<TestApi>, name: &str) {
     let status = json!({"reservedFor": [user("p"), user("q")], "allocation": {"devices": {"results": [result]}}});
     let claim: Value = json!({"metadata": {"name": name}, "spec": {}, "status": status});
     let resource = typed::resource::<ResourceClaim>();
-    let at = ObjectPath { resource: &resource, namespace: "ns", name: "", subresource: "" };
-    Writer::new(api.clone(), "test", 0).create(at, &claim).await.unwrap();
+    let path = ObjectPath { resource: &resource, namespace: "ns", name: "", subresource: "" };
+    Writer::new(api.clone(), "test", 0).create(path, &claim).await.unwrap();
 }
 
 fn pod(uid: &str, claim: &str) -> Pod {
@@ -207,8 +207,8 @@ async fn shared_claims_are_released_after_their_last_pod() {
     create_claim(&api, "shared").await;
     let mut node = TestNode::start(dir.path(), &api);
     let (p, q) = (pod("p", "shared"), pod("q", "shared"));
-    let refused = node.manager.prepare(&p).await.unwrap_err().to_string();
-    assert_eq!(refused, format!("DRA driver {DRIVER} is not registered"));
+    let error = node.manager.prepare(&p).await.unwrap_err().to_string();
+    assert_eq!(error, format!("DRA driver {DRIVER} is not registered"));
     let driver = start_driver(dir.path());
     node.register(&driver).await;
     assert_eq!(node.next_synced_pod().await, "p", "the pod no longer has to wait");

@@ -30,33 +30,33 @@ pub(in crate::pods) fn find_trigger<'a>(pod: &Pod, observed: &'a ObservedPod) ->
 }
 
 /// Returns true if a container ended after all containers had to restart. It was killed for that.
-pub(super) fn is_interrupted(pod: &Pod, observed: &ObservedPod, ended: &ObservedContainer) -> bool {
-    find_trigger(pod, observed).is_some_and(|trigger| ended.finished > trigger.finished)
+pub(super) fn is_interrupted(pod: &Pod, observed: &ObservedPod, instance: &ObservedContainer) -> bool {
+    find_trigger(pod, observed).is_some_and(|trigger| instance.finished > trigger.finished)
 }
 
 /// Plans the restart if a container requires it, and returns true.
-pub(super) fn plan_restart_all(world: &PlanInput<'_>, spec: &core::PodSpec, out: &mut PodActions) -> bool {
-    let Some(trigger) = find_trigger(world.pod, world.observed) else { return false };
+pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out: &mut PodActions) -> bool {
+    let Some(trigger) = find_trigger(input.pod, input.observed) else { return false };
     let is_declared = |c: &&ObservedContainer| spec::declared(spec).any(|(d, _)| d.name == c.name);
-    let mut all: Vec<&ObservedContainer> = world.observed.containers.iter().filter(is_declared).collect();
+    let mut containers: Vec<&ObservedContainer> = input.observed.containers.iter().filter(is_declared).collect();
     // The trigger is removed last, so that an interrupted plan is computed again.
-    all.sort_by_key(|c| c.id == trigger.id);
-    let running = || all.iter().filter(|c| c.state == RuntimeState::Running);
-    for c in running().filter(|c| !world.flags.stopping.contains(&c.id)) {
+    containers.sort_by_key(|c| c.id == trigger.id);
+    let running = || containers.iter().filter(|c| c.state == RuntimeState::Running);
+    for c in running().filter(|c| !input.flags.stopping.contains(&c.id)) {
         // Without a grace period, preStop hooks do not run, as in Kubernetes.
         let (id, name, why) = (c.id.clone(), c.name.clone(), "killing".to_owned());
         out.actions.push(Action::Stop { id, name, grace: 0, why, after: Vec::new() });
     }
-    let retries = all.iter().filter_map(|c| world.flags.failed_removals.get(&c.id).copied());
-    let retry_at = retries.filter(|due| world.now < *due).min();
+    let retries = containers.iter().filter_map(|c| input.flags.failed_removals.get(&c.id).copied());
+    let retry_at = retries.filter(|due| input.now < *due).min();
     if let Some(due) = retry_at {
         out.schedule_requeue(due);
     }
     let step = |c: &ObservedContainer| if resets_backoff(c) { 0 } else { c.backoff_step };
-    let waits = running().next().is_some() || retry_at.is_some();
-    if !waits && !is_backing_off(world, trigger, step(trigger), out) {
-        out.actions.extend(all.iter().map(|c| Action::Remove(c.id.clone())));
-        let latest = spec::declared(spec).filter_map(|(c, _)| world.observed.latest(&c.name));
+    let must_wait = running().next().is_some() || retry_at.is_some();
+    if !must_wait && !is_backing_off(input, trigger, step(trigger), out) {
+        out.actions.extend(containers.iter().map(|c| Action::Remove(c.id.clone())));
+        let latest = spec::declared(spec).filter_map(|(c, _)| input.observed.latest(&c.name));
         out.removed = latest
             .map(|c| {
                 let step = step(c) + u32::from(c.id == trigger.id);

@@ -27,13 +27,16 @@ struct StoredVolumes {
     in_use: BTreeSet<String>,
     attached: BTreeSet<String>,
     /// The list that is being written to `in_use`. It may be stored at any time.
-    sent: Option<BTreeSet<String>>,
+    pending_in_use: Option<BTreeSet<String>>,
 }
 
 impl StoredVolumes {
     /// Returns true if a volume is attached, and stays so because the list has it.
     fn is_attached(&self, volume: &str) -> bool {
-        [Some(&self.in_use), Some(&self.attached), self.sent.as_ref()].into_iter().flatten().all(|v| v.contains(volume))
+        [Some(&self.in_use), Some(&self.attached), self.pending_in_use.as_ref()]
+            .into_iter()
+            .flatten()
+            .all(|v| v.contains(volume))
     }
 }
 
@@ -74,7 +77,7 @@ impl Attachments {
 
     /// Changes the volumes that the node uses, by their unique names.
     pub(super) fn set_in_use(&self, volumes: BTreeSet<String>) {
-        self.in_use.send_if_modified(|known| std::mem::replace(known, volumes.clone()) != volumes);
+        self.in_use.send_if_modified(|current| std::mem::replace(current, volumes.clone()) != volumes);
     }
 
     /// Waits until the status lists a volume as in use and as attached.
@@ -86,10 +89,10 @@ impl Attachments {
 
     /// Keeps the node's status up to date. `node` is the informer for the node's object.
     pub(super) async fn run(&self, node: &Informer) {
-        let (mut changes, mut wanted) = (node.subscribe(), self.in_use.subscribe());
+        let (mut changes, mut desired) = (node.subscribe(), self.in_use.subscribe());
         let mut backoff = MIN_BACKOFF;
         loop {
-            let volumes = wanted.borrow_and_update().clone();
+            let volumes = desired.borrow_and_update().clone();
             if self.must_report(&volumes) {
                 match self.report(&volumes).await {
                     Ok(()) => backoff = MIN_BACKOFF,
@@ -102,7 +105,7 @@ impl Attachments {
                 }
             }
             tokio::select! {
-                Ok(()) = wanted.changed() => {}
+                Ok(()) = desired.changed() => {}
                 change = changes.recv() => match change {
                     Some(change) => change.new.iter().for_each(|item| self.observe(&item.object)),
                     None => return,
@@ -114,18 +117,18 @@ impl Attachments {
     /// Returns true if the stored status is known and lists other volumes as in use.
     fn must_report(&self, volumes: &BTreeSet<String>) -> bool {
         let stored = self.stored.borrow();
-        stored.revision > 0 && (stored.in_use != *volumes || stored.sent.is_some())
+        stored.revision > 0 && (stored.in_use != *volumes || stored.pending_in_use.is_some())
     }
 
     async fn report(&self, volumes: &BTreeSet<String>) -> Result<()> {
         let nodes = Resource::new("", "v1", "nodes");
-        let at = ObjectPath { resource: &nodes, namespace: "", name: &self.node, subresource: "status" };
+        let path = ObjectPath { resource: &nodes, namespace: "", name: &self.node, subresource: "status" };
         let patch = json!({ "status": { "volumesInUse": volumes } });
-        self.stored.send_modify(|stored| stored.sent = Some(volumes.clone()));
-        let answer = self.writer.patch(at, MERGE_PATCH, &patch).await?;
+        self.stored.send_modify(|stored| stored.pending_in_use = Some(volumes.clone()));
+        let response = self.writer.patch(path, MERGE_PATCH, &patch).await?;
         let view: NodeView =
-            serde_json::from_slice(&answer.bytes).map_err(|source| Error::Decode { what: "Node", source })?;
-        self.store(view, answer.revision.unwrap_or_default());
+            serde_json::from_slice(&response.bytes).map_err(|source| Error::Decode { what: "Node", source })?;
+        self.store(view, response.revision.unwrap_or_default());
         Ok(())
     }
 
@@ -144,11 +147,11 @@ impl Attachments {
         let StatusView { volumes_in_use, volumes_attached } = view.status;
         let attached = volumes_attached.into_iter().flatten().map(|v| v.name).collect();
         let in_use = volumes_in_use.unwrap_or_default();
-        let new = StoredVolumes { revision, in_use, attached, sent: None };
-        self.stored.send_if_modified(|known| {
-            let is_current = revision >= known.revision;
+        let new = StoredVolumes { revision, in_use, attached, pending_in_use: None };
+        self.stored.send_if_modified(|current| {
+            let is_current = revision >= current.revision;
             if is_current {
-                *known = new;
+                *current = new;
             }
             is_current
         });
@@ -169,11 +172,11 @@ mod tests {
         let transport: Arc<dyn Transport> = Arc::new(api.clone());
         let writer = Writer::new(transport.clone(), "test", 0);
         let nodes = Resource::new("", "v1", "nodes");
-        let at = |name| ObjectPath { resource: &nodes, namespace: "", name, subresource: "" };
+        let path = |name| ObjectPath { resource: &nodes, namespace: "", name, subresource: "" };
         let attached = json!([{ "name": "a", "devicePath": "" }]);
         let node = json!({ "metadata": { "name": "n1" }, "status": { "volumesAttached": attached } });
-        writer.create(at(""), &node).await.unwrap();
-        writer.create(at(""), &json!({ "metadata": { "name": "n2" } })).await.unwrap();
+        writer.create(path(""), &node).await.unwrap();
+        writer.create(path(""), &json!({ "metadata": { "name": "n2" } })).await.unwrap();
 
         let informer = Informer::start(transport, nodes.clone(), Selection::default(), None, CancellationToken::new());
         let attachments = Arc::new(Attachments::new("n1", writer.clone()));
@@ -181,20 +184,20 @@ mod tests {
         tokio::spawn(async move { running.run(&informer).await });
         let in_use = || api.tree(&nodes, "", "n1").unwrap()["status"]["volumesInUse"].clone();
 
-        let late = tokio::time::timeout(Duration::from_secs(5), attachments.wait_until_attached("a")).await;
-        assert!(late.is_err(), "it is not in use");
+        let result = tokio::time::timeout(Duration::from_secs(5), attachments.wait_until_attached("a")).await;
+        assert!(result.is_err(), "it is not in use");
         attachments.set_in_use(["a".to_owned(), "b".to_owned()].into());
         attachments.wait_until_attached("a").await;
         assert_eq!(in_use(), json!(["a", "b"]));
-        let late = tokio::time::timeout(Duration::from_secs(5), attachments.wait_until_attached("b")).await;
-        assert!(late.is_err(), "it is not attached");
+        let result = tokio::time::timeout(Duration::from_secs(5), attachments.wait_until_attached("b")).await;
+        assert!(result.is_err(), "it is not attached");
         let both = json!({ "status": { "volumesAttached": [{ "name": "a" }, { "name": "b" }] } });
-        writer.patch(at("n1"), MERGE_PATCH, &both).await.unwrap();
+        writer.patch(path("n1"), MERGE_PATCH, &both).await.unwrap();
         attachments.wait_until_attached("b").await;
 
         // Another client has removed the list.
         let none = json!({ "status": { "volumesInUse": null } });
-        writer.patch(at("n1"), MERGE_PATCH, &none).await.unwrap();
+        writer.patch(path("n1"), MERGE_PATCH, &none).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(in_use(), json!(["a", "b"]));
         attachments.set_in_use(BTreeSet::new());

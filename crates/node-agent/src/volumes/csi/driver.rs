@@ -38,18 +38,18 @@ impl Driver {
     pub(super) async fn connect(plugin: &Plugin) -> Result<Self> {
         let channel = channel(&plugin.endpoint)?;
         let mut identity = IdentityClient::new(channel.clone());
-        let own = call(INFO_TIMEOUT, identity.get_plugin_info(pb::GetPluginInfoRequest {})).await?;
-        if own.name != plugin.name {
-            let why = format!("the driver at {} has the name {:?}", plugin.endpoint.display(), own.name);
-            return Err(Error::Pod(why));
+        let info = call(INFO_TIMEOUT, identity.get_plugin_info(pb::GetPluginInfoRequest {})).await?;
+        if info.name != plugin.name {
+            let message = format!("the driver at {} has the name {:?}", plugin.endpoint.display(), info.name);
+            return Err(Error::Pod(message));
         }
         let mut client = NodeClient::new(channel);
-        let answer = call(INFO_TIMEOUT, client.node_get_capabilities(pb::NodeGetCapabilitiesRequest {})).await?;
-        let capabilities = answer.capabilities.into_iter().filter_map(|capability| {
+        let response = call(INFO_TIMEOUT, client.node_get_capabilities(pb::NodeGetCapabilitiesRequest {})).await?;
+        let capabilities = response.capabilities.into_iter().filter_map(|capability| {
             let pb::node_service_capability::Type::Rpc(rpc) = capability.r#type?;
             Some(rpc.r#type)
         });
-        Ok(Self { name: own.name, client, capabilities: capabilities.collect() })
+        Ok(Self { name: info.name, client, capabilities: capabilities.collect() })
     }
 
     /// Returns true if the driver has a capability.
@@ -88,13 +88,13 @@ impl Driver {
     pub(super) async fn unpublish(&self, volume: &str, target: &Path) -> Result<()> {
         let target_path = target.display().to_string();
         let request = pb::NodeUnpublishVolumeRequest { volume_id: volume.into(), target_path };
-        ignore_unknown(call(MOUNT_TIMEOUT, self.client.clone().node_unpublish_volume(request)).await)
+        ignore_not_found(call(MOUNT_TIMEOUT, self.client.clone().node_unpublish_volume(request)).await)
     }
 
     pub(super) async fn unstage(&self, volume: &str, staging: &Path) -> Result<()> {
         let staging_target_path = staging.display().to_string();
         let request = pb::NodeUnstageVolumeRequest { volume_id: volume.into(), staging_target_path };
-        ignore_unknown(call(MOUNT_TIMEOUT, self.client.clone().node_unstage_volume(request)).await)
+        ignore_not_found(call(MOUNT_TIMEOUT, self.client.clone().node_unstage_volume(request)).await)
     }
 
     pub(super) async fn expand(&self, request: pb::NodeExpandVolumeRequest) -> Result<()> {
@@ -117,12 +117,12 @@ pub(super) fn may_continue(error: &Error) -> bool {
 
 /// Turns the error about an unknown volume into success. The driver has forgotten a volume that is to be unmounted, so
 /// it would never answer otherwise.
-fn ignore_unknown<T>(answer: Result<T>) -> Result<()> {
-    match answer {
+fn ignore_not_found<T>(response: Result<T>) -> Result<()> {
+    match response {
         Err(Error::Plugin { code: Code::NotFound, message }) => {
             tracing::warn!(error = message, "a driver does not know a volume that is unmounted");
             Ok(())
         }
-        answer => answer.map(drop),
+        response => response.map(drop),
     }
 }

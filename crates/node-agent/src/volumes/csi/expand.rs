@@ -72,7 +72,7 @@ impl CsiVolumes {
 
     /// Returns true if a claim waits for the node, or has grown on another node only.
     pub(super) fn needs_expansion(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> bool {
-        self.sizes(request, claim).is_some_and(|(own, reported)| own < reported) || is_pending(claim)
+        self.sizes(request, claim).is_some_and(|(local, reported)| local < reported) || is_pending(claim)
     }
 
     /// Returns the size of a file system on this node, and the one in the claim's status. They are equal at first.
@@ -83,9 +83,9 @@ impl CsiVolumes {
             return Some((reported, reported));
         };
         let is_required = claim.metadata.annotations.as_ref().is_none_or(|all| !all.contains_key(NOT_REQUIRED));
-        let own = volume.size.filter(|_| is_required).unwrap_or(reported);
-        volume.size = Some(own);
-        Some((own, reported))
+        let local = volume.size.filter(|_| is_required).unwrap_or(reported);
+        volume.size = Some(local);
+        Some((local, reported))
     }
 
     /// Returns the expansion that a volume needs. None if its file system has the size of the volume, is read-only, or
@@ -100,10 +100,11 @@ impl CsiVolumes {
         let namespace = request.pod.metadata.namespace.as_deref().unwrap_or_default();
         let claim: PersistentVolumeClaim = self.read("persistentvolumeclaims", namespace, claim).await?;
         let volume: PersistentVolume = self.read("persistentvolumes", "", &request.name).await?;
-        let wanted = volume.spec.unwrap_or_default().capacity;
+        let desired = volume.spec.unwrap_or_default().capacity;
         let sizes = self.sizes(request, &claim).filter(|_| resize_state(&claim) != INFEASIBLE);
-        let (Some(bytes), Some((own, reported))) = (storage_bytes(wanted.as_ref()), sizes) else { return Ok(None) };
-        let Some(capacity) = wanted.and_then(|mut w| w.remove("storage")).filter(|_| own.min(reported) < bytes) else {
+        let (Some(bytes), Some((local, reported))) = (storage_bytes(desired.as_ref()), sizes) else { return Ok(None) };
+        let Some(capacity) = desired.and_then(|mut w| w.remove("storage")).filter(|_| local.min(reported) < bytes)
+        else {
             return Ok(None);
         };
         let secrets = self.secret("NodeExpandSecretRef", request.expand_secret.as_ref()).await?;
@@ -118,7 +119,7 @@ impl CsiVolumes {
     /// Grows the file system of a mounted volume. The caller has locked the volume.
     pub(super) async fn expand(&self, request: &VolumeRequest, driver: &Driver, expansion: &Expansion) -> Result<()> {
         let Some(record) = self.record(&request.id) else { return Ok(()) };
-        let call = pb::NodeExpandVolumeRequest {
+        let expand_request = pb::NodeExpandVolumeRequest {
             volume_id: request.id.handle.clone(),
             volume_path: record.target_path(request.pod_uid()).display().to_string(),
             capacity_range: Some(pb::CapacityRange { required_bytes: expansion.bytes, limit_bytes: 0 }),
@@ -126,7 +127,7 @@ impl CsiVolumes {
             volume_capability: Some(request.capability(driver)),
             secrets: expansion.secrets.clone(),
         };
-        driver.expand(call).await?;
+        driver.expand(expand_request).await?;
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
             volume.size = volume.size.map(|size| size.max(expansion.bytes));
         }
@@ -162,16 +163,16 @@ impl CsiVolumes {
     /// Changes the status of a claim, unless it has changed since it was read.
     async fn patch_status(&self, claim: &PersistentVolumeClaim, status: Value) -> Result<()> {
         let metadata = &claim.metadata;
-        let guard = json!({ "uid": metadata.uid, "resourceVersion": metadata.resource_version });
+        let preconditions = json!({ "uid": metadata.uid, "resourceVersion": metadata.resource_version });
         let claims = Resource::new("", "v1", "persistentvolumeclaims");
-        let at = ObjectPath {
+        let path = ObjectPath {
             resource: &claims,
             namespace: metadata.namespace.as_deref().unwrap_or_default(),
             name: metadata.name.as_deref().unwrap_or_default(),
             subresource: "status",
         };
-        let patch = json!({ "metadata": guard, "status": status });
-        self.writer.patch(at, MERGE_PATCH, &patch).await?;
+        let patch = json!({ "metadata": preconditions, "status": status });
+        self.writer.patch(path, MERGE_PATCH, &patch).await?;
         Ok(())
     }
 
@@ -193,8 +194,8 @@ impl CsiVolumes {
             self.patch_status(&expansion.claim, success_status(expansion)).await?;
         }
         if let Some(user) = self.user(request) {
-            let what = format!("MountVolume.NodeExpandVolume succeeded for volume {:?} {}", request.name, self.node);
-            user.events.normal(&user.involved_object, "FileSystemResizeSuccessful", what);
+            let message = format!("MountVolume.NodeExpandVolume succeeded for volume {:?} {}", request.name, self.node);
+            user.events.normal(&user.involved_object, "FileSystemResizeSuccessful", message);
         }
         Ok(())
     }
@@ -210,11 +211,11 @@ impl CsiVolumes {
         };
         let this = self.clone();
         supervise::spawn(&self.cancel, "csi-expand", move || {
-            this.clone().keep_expanding(request.clone(), cancel.clone())
+            this.clone().expand_with_retries(request.clone(), cancel.clone())
         });
     }
 
-    async fn keep_expanding(self: Arc<Self>, request: VolumeRequest, cancel: CancellationToken) {
+    async fn expand_with_retries(self: Arc<Self>, request: VolumeRequest, cancel: CancellationToken) {
         let mut backoff = MIN_BACKOFF;
         while let Err(error) = self.try_expand(&request, &cancel).await {
             if let Some(user) = self.user(&request) {
@@ -252,10 +253,10 @@ impl CsiVolumes {
 /// Returns the change of a claim's status after its expansion.
 fn success_status(expansion: &Expansion) -> Value {
     let old = conditions(&expansion.claim).iter();
-    let kept: Vec<_> = old.filter(|c| !RESIZE_CONDITIONS.contains(&c.type_.as_str())).collect();
+    let other_conditions: Vec<_> = old.filter(|c| !RESIZE_CONDITIONS.contains(&c.type_.as_str())).collect();
     json!({
         "capacity": { "storage": expansion.capacity },
-        "conditions": kept,
+        "conditions": other_conditions,
         "allocatedResourceStatuses": { "storage": Value::Null },
     })
 }
@@ -272,8 +273,9 @@ fn failure_status(claim: &PersistentVolumeClaim, error: &Error, now: Timestamp) 
     let new = json!({
         "type": NODE_RESIZE_ERROR, "status": "True", "lastTransitionTime": time::rfc3339(now), "message": message,
     });
-    let all: Vec<Value> = old.iter().filter(|c| c.type_ != NODE_RESIZE_ERROR).map(|c| json!(c)).chain([new]).collect();
-    let mut status = json!({ "conditions": all });
+    let new_conditions: Vec<Value> =
+        old.iter().filter(|c| c.type_ != NODE_RESIZE_ERROR).map(|c| json!(c)).chain([new]).collect();
+    let mut status = json!({ "conditions": new_conditions });
     if is_infeasible {
         status["allocatedResourceStatuses"] = json!({ "storage": INFEASIBLE });
     }
@@ -285,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_say_when_the_node_has_to_act() {
+    fn pending_node_expansion_is_detected_from_the_claim_status() {
         for (status, expected) in [
             (json!({}), false),
             (json!({ "allocatedResourceStatuses": { "storage": "ControllerResizeInProgress" } }), false),

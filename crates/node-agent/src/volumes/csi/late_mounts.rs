@@ -45,17 +45,17 @@ impl CsiVolumes {
         let is_mounted = |path: PathBuf| is_mount_point(&self.paths.on_machine(&path)).unwrap_or_default();
         let (is_published, is_staged) = (is_mounted(record.target_path(uid)), is_mounted(record.staging_path()));
         let mut volumes = self.volumes.lock();
-        let is_left = match volumes.get(&record.id) {
+        let is_leftover = match volumes.get(&record.id) {
             // A known volume is unstaged anyway. A static pod keeps its uid when it returns.
             Some(volume) => volume.mounts.get(uid).map_or(is_published, |mount| mount.cancel.is_cancelled()),
             None => is_published || is_staged,
         };
-        if is_left {
+        if is_leftover {
             let unused =
                 || VolumeState::restore(VolumeRecord { pods: BTreeMap::new(), ..record.clone() }, |_, _| false);
             let name = record.pods.get(uid).map_or(&record.name, |pod| &pod.name);
             volumes.entry(record.id.clone()).or_insert_with(unused).add_removed_pod(uid, name);
         }
-        is_left
+        is_leftover
     }
 }

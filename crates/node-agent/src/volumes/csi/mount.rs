@@ -77,7 +77,7 @@ impl CsiVolumes {
                 mount.status = MountStatus::Mounting(None);
                 let (this, cancel) = (self.clone(), mount.cancel.clone());
                 supervise::spawn(&self.cancel, "csi-mount", move || {
-                    this.clone().keep_mounting(request.clone(), cancel.clone())
+                    this.clone().mount_with_retries(request.clone(), cancel.clone())
                 });
                 return Err(Error::VolumePending);
             }
@@ -102,7 +102,7 @@ impl CsiVolumes {
     }
 
     /// Repeats the steps until the volume is mounted or no longer needed.
-    async fn keep_mounting(self: Arc<Self>, request: VolumeRequest, cancel: CancellationToken) {
+    async fn mount_with_retries(self: Arc<Self>, request: VolumeRequest, cancel: CancellationToken) {
         let (mut drivers, mut backoff) = (self.drivers.subscribe(), MIN_BACKOFF);
         loop {
             drivers.mark_unchanged();
@@ -150,8 +150,8 @@ impl CsiVolumes {
             }
         };
         if let Some((expansion, outcome)) = expanded {
-            let finished = self.finish_first_expansion(request, expansion, outcome).await;
-            finished.map_err(|e| request.failed(Step::Expand, &e))?;
+            let result = self.finish_first_expansion(request, expansion, outcome).await;
+            result.map_err(|e| request.failed(Step::Expand, &e))?;
         }
         self.apply_group(request, &context, cancel).await;
         self.mark_ready(request, &context.spec);
@@ -191,11 +191,11 @@ impl CsiVolumes {
         }
         self.report_in_use();
         let (volume, attachments) = (request.id.unique_name(), &self.attachments);
-        let is_late = tokio::time::timeout(ATTACH_TIMEOUT, attachments.wait_until_attached(&volume)).await.is_err();
+        let timed_out = tokio::time::timeout(ATTACH_TIMEOUT, attachments.wait_until_attached(&volume)).await.is_err();
         let name = request.id.attachment_name(&self.node);
         let resource = Resource::new("storage.k8s.io", "v1", "volumeattachments");
         let attachment = match self.writer.transport().get(&resource, "", &name).await {
-            Err(_) if is_late => VolumeAttachment::default(),
+            Err(_) if timed_out => VolumeAttachment::default(),
             object => {
                 let object = object?;
                 object.deserialize().map_err(|source| Error::Decode { what: "VolumeAttachment", source })?
@@ -205,11 +205,12 @@ impl CsiVolumes {
         if attachment.metadata.deletion_timestamp.is_some() {
             return Err(Error::Pod("volume attachment is being deleted".into()));
         }
-        if is_late || !status.attached {
+        if timed_out || !status.attached {
             let (driver, handle) = (&request.id.driver, &request.id.handle);
-            let why = status.attach_error.and_then(|e| e.message).map(|why| format!(": {why}")).unwrap_or_default();
+            let detail =
+                status.attach_error.and_then(|e| e.message).map(|detail| format!(": {detail}")).unwrap_or_default();
             return Err(Error::Pod(format!(
-                "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}{why}"
+                "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}{detail}"
             )));
         }
         Ok((attachment.metadata.uid.unwrap_or_default(), status.attachment_metadata.into_iter().flatten().collect()))
@@ -227,8 +228,8 @@ impl CsiVolumes {
                 return Ok(());
             }
             if volume.mounts.values().any(PodMount::is_ready) {
-                let why = "the volume was detached while other pods of this node used it; they have to end first";
-                return Err(Error::Pod(why.into()));
+                let message = "the volume was detached while other pods of this node used it; they have to end first";
+                return Err(Error::Pod(message.into()));
             }
             volume.record.clone()
         };
@@ -240,21 +241,21 @@ impl CsiVolumes {
 
     /// Mounts the volume for the node, if the driver does that separately.
     async fn stage(&self, request: &VolumeRequest, context: &MountContext) -> StepResult<()> {
-        let failed = |e: Error| request.failed(Step::Stage, &e);
-        self.unstage_if_detached(request, context).await.map_err(failed)?;
+        let stage_error = |e: Error| request.failed(Step::Stage, &e);
+        self.unstage_if_detached(request, context).await.map_err(stage_error)?;
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
             volume.record.attachment.clone_from(&context.attachment);
         }
         // The next agent must know everything that may be mounted.
-        self.save_record(&request.id, WriteMode::AppendAndSync).await.map_err(failed)?;
+        self.save_record(&request.id, WriteMode::AppendAndSync).await.map_err(stage_error)?;
         let Some(record) = self.record(&request.id) else { return Ok(()) };
         let is_staged = self.volumes.lock().get(&request.id).is_some_and(|v| v.staging == Staging::Done);
         if is_staged || !context.driver.stages(&record) {
             return Ok(());
         }
         let secrets = context.stage_secrets.clone()?;
-        record.create_staging_dir(&self.paths).map_err(failed)?;
-        let call = pb::NodeStageVolumeRequest {
+        record.create_staging_dir(&self.paths).map_err(stage_error)?;
+        let stage_request = pb::NodeStageVolumeRequest {
             volume_id: request.id.handle.clone(),
             publish_context: context.publish_context.clone(),
             staging_target_path: context.driver.staging_path(&record),
@@ -263,7 +264,12 @@ impl CsiVolumes {
             volume_context: request.attributes.clone().into_iter().collect(),
         };
         self.set_staging(&request.id, Staging::Unknown);
-        context.driver.stage(call).await.inspect_err(|e| self.note_failed_call(request, e)).map_err(failed)?;
+        context
+            .driver
+            .stage(stage_request)
+            .await
+            .inspect_err(|e| self.note_failed_call(request, e))
+            .map_err(stage_error)?;
         self.set_staging(&request.id, Staging::Done);
         Ok(())
     }
@@ -284,7 +290,7 @@ impl CsiVolumes {
         let (uid, driver) = (request.pod_uid(), &context.driver);
         let Some(record) = self.record(&request.id) else { return Ok(()) };
         record.create_target_dir(&self.paths, &self.node, uid)?;
-        let call = pb::NodePublishVolumeRequest {
+        let publish_request = pb::NodePublishVolumeRequest {
             volume_id: request.id.handle.clone(),
             publish_context: context.publish_context.clone(),
             staging_target_path: driver.staging_path(&record),
@@ -295,7 +301,7 @@ impl CsiVolumes {
             volume_context: context.parameters.volume_context.clone(),
         };
         self.change_mount(request, |mount| mount.is_published = true);
-        if let Err(error) = driver.publish(call).await {
+        if let Err(error) = driver.publish(publish_request).await {
             self.note_failed_call(request, &error);
             // The driver may have forgotten the volume. Staging is idempotent.
             self.set_staging(&request.id, Staging::Unknown);

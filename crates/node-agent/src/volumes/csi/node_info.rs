@@ -146,7 +146,7 @@ impl NodeInfo {
         node.wait_until(|nodes| nodes.get(&self.key()).is_some()).await;
         let uid = node.get(&self.key()).map(|n| n.object.metadata.uid.to_string()).unwrap_or_default();
         let stored = self.stored_drivers(&uid).await?;
-        let (kept, drivers) = merge(stored.as_deref().unwrap_or_default(), changes);
+        let (retained, drivers) = merge(stored.as_deref().unwrap_or_default(), changes);
         if !changes.is_empty() {
             // The label of a topology must exist before the scheduler reads its key.
             self.patch_node(changes, &drivers).await?;
@@ -155,9 +155,9 @@ impl NodeInfo {
             None => self.create(&uid, &drivers).await,
             Some(stored) => {
                 // An entry cannot change, except for its number of volumes. So it is removed first.
-                let written = if kept.len() < stored.len() {
-                    self.patch(&kept).await?;
-                    kept
+                let written = if retained.len() < stored.len() {
+                    self.patch(&retained).await?;
+                    retained
                 } else {
                     stored
                 };
@@ -227,18 +227,18 @@ fn merge(
 ) -> (Vec<CSINodeDriver>, Vec<CSINodeDriver>) {
     let is_kept = |d: &&CSINodeDriver| match changes.get(&d.name) {
         None => true,
-        Some(change) => change.as_ref().is_some_and(|info| may_become(d, &info.entry)),
+        Some(change) => change.as_ref().is_some_and(|info| can_update_in_place(d, &info.entry)),
     };
-    let kept: Vec<CSINodeDriver> = stored.iter().filter(is_kept).cloned().collect();
+    let retained: Vec<CSINodeDriver> = stored.iter().filter(is_kept).cloned().collect();
     let unchanged = stored.iter().filter(|d| !changes.contains_key(&d.name)).cloned();
     let mut drivers: Vec<CSINodeDriver> =
         unchanged.chain(changes.values().flatten().map(|info| info.entry.clone())).collect();
     drivers.sort_by(|a, b| a.name.cmp(&b.name));
-    (kept, drivers)
+    (retained, drivers)
 }
 
 /// Returns true if the API accepts the change of an entry.
-fn may_become(old: &CSINodeDriver, new: &CSINodeDriver) -> bool {
+fn can_update_in_place(old: &CSINodeDriver, new: &CSINodeDriver) -> bool {
     old.node_id == new.node_id && old.topology_keys == new.topology_keys
 }
 
@@ -252,12 +252,12 @@ mod tests {
 
     fn info(name: &str, id: &str, volumes: i64, zone: &str) -> DriverInfo {
         let segments = [("example.com/zone".to_owned(), zone.to_owned())].into();
-        let answer = pb::NodeGetInfoResponse {
+        let response = pb::NodeGetInfoResponse {
             node_id: id.into(),
             max_volumes_per_node: volumes,
             accessible_topology: Some(pb::Topology { segments }).filter(|_| !zone.is_empty()),
         };
-        DriverInfo::new(name, answer).unwrap()
+        DriverInfo::new(name, response).unwrap()
     }
 
     #[test]
@@ -268,9 +268,9 @@ mod tests {
             ("b".to_owned(), Some(info("b", "old", 2, ""))),
             ("c".to_owned(), None),
         ];
-        let (kept, drivers) = merge(&stored, &changes.into());
+        let (retained, drivers) = merge(&stored, &changes.into());
         let names = |drivers: &[CSINodeDriver]| drivers.iter().map(|d| d.name.clone()).collect::<Vec<_>>();
-        assert_eq!(names(&kept), ["b", "d"]);
+        assert_eq!(names(&retained), ["b", "d"]);
         assert_eq!(names(&drivers), ["a", "b", "d"]);
         assert!(DriverInfo::new("a", pb::NodeGetInfoResponse::default()).is_err());
     }
@@ -306,8 +306,11 @@ mod tests {
         assert_eq!(labels, json!({ "example.com/zone": "z1" }));
         assert_eq!(annotations[NODE_ID_ANNOTATION], r#"{"d":"id-1"}"#);
 
-        let why = node_info.check_topology(&info("e", "id", 0, "z2")).await.unwrap_err().to_string();
-        assert!(why.contains("\"example.com/zone\":\"z2\" but existing label is \"example.com/zone\":\"z1\""), "{why}");
+        let error = node_info.check_topology(&info("e", "id", 0, "z2")).await.unwrap_err().to_string();
+        assert!(
+            error.contains("\"example.com/zone\":\"z2\" but existing label is \"example.com/zone\":\"z1\""),
+            "{error}"
+        );
         node_info.check_topology(&info("e", "id", 0, "z1")).await.unwrap();
 
         node_info.change("d", None);

@@ -31,8 +31,8 @@ impl CsiVolumes {
         }
         if let Some(tokens) = self.pod_tokens(request, spec).await? {
             let is_secret = spec.service_account_token_in_secrets == Some(true);
-            let place = if is_secret { &mut parameters.secrets } else { &mut parameters.volume_context };
-            place.insert(TOKENS_KEY.into(), tokens);
+            let destination = if is_secret { &mut parameters.secrets } else { &mut parameters.volume_context };
+            destination.insert(TOKENS_KEY.into(), tokens);
         }
         Ok(parameters)
     }
@@ -55,15 +55,16 @@ impl CsiVolumes {
     /// Returns the pod's service account tokens for the driver as JSON. None if the driver needs none.
     async fn pod_tokens(&self, request: &VolumeRequest, spec: &CSIDriverSpec) -> Result<Option<String>> {
         let mut tokens = serde_json::Map::new();
-        for wanted in spec.token_requests.iter().flatten() {
-            let part = ServiceAccountTokenProjection {
-                audience: Some(wanted.audience.clone()),
-                expiration_seconds: wanted.expiration_seconds,
+        for token_request in spec.token_requests.iter().flatten() {
+            let projection = ServiceAccountTokenProjection {
+                audience: Some(token_request.audience.clone()),
+                expiration_seconds: token_request.expiration_seconds,
                 path: String::new(),
             };
-            let token = self.tokens.get(&request.pod, &part, None, self.clock.now()).await?;
+            let token = self.tokens.get(&request.pod, &projection, None, self.clock.now()).await?;
             let expires = time::rfc3339(token.expires_at);
-            tokens.insert(wanted.audience.clone(), json!({ "token": token.text, "expirationTimestamp": expires }));
+            tokens
+                .insert(token_request.audience.clone(), json!({ "token": token.text, "expirationTimestamp": expires }));
         }
         Ok((!tokens.is_empty()).then(|| Value::Object(tokens).to_string()))
     }

@@ -153,9 +153,9 @@ impl VolumeRecord {
     pub(super) fn link_device(&self, paths: &Paths, pod: &str) -> Result<()> {
         let link = self.device_link(pod);
         create_dir(paths, link.parent().unwrap_or(&link))?;
-        let place = paths.on_machine(&link);
-        match std::os::unix::fs::symlink(self.target_path(pod), &place) {
-            Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(Error::file("link", &place)(e)),
+        let link_path = paths.on_machine(&link);
+        match std::os::unix::fs::symlink(self.target_path(pod), &link_path) {
+            Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(Error::file("link", &link_path)(e)),
             _ => Ok(()),
         }
     }
@@ -243,7 +243,7 @@ impl RecordStore {
     pub(super) fn load(&self) -> Vec<VolumeRecord> {
         let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|e| e.path());
         let complete = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
-        let read = complete.filter_map(|file| {
+        let records = complete.filter_map(|file| {
             let text = std::fs::read(&file).map_err(|e| e.to_string());
             if text.as_deref().is_ok_and(private_file::is_lost) {
                 // The disk has lost it in a power cut, so nothing is mounted.
@@ -251,10 +251,12 @@ impl RecordStore {
                 return None;
             }
             text.and_then(|text| last_version(&text).ok_or_else(|| "no line is a record".to_owned()))
-                .inspect_err(|why| tracing::error!(file = %file.display(), why, "cannot read the record of a volume"))
+                .inspect_err(
+                    |reason| tracing::error!(file = %file.display(), reason, "cannot read the record of a volume"),
+                )
                 .ok()
         });
-        read.collect()
+        records.collect()
     }
 
     /// Writes a record. Blocks.
@@ -319,9 +321,9 @@ fn last_version(text: &[u8]) -> Option<VolumeRecord> {
 pub fn unmount_recorded(paths: &Paths) -> Result<()> {
     let targets = |r: &VolumeRecord| r.pods.keys().map(|pod| r.target_path(pod)).collect::<Vec<_>>();
     let records = RecordStore::new(paths).load();
-    let all = records.iter().flat_map(|r| targets(r).into_iter().chain([r.staging_path()]));
-    let all: Vec<PathBuf> = all.map(|path| paths.on_machine(&path)).collect();
-    unmount_below(&all.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
+    let mount_points = records.iter().flat_map(|r| targets(r).into_iter().chain([r.staging_path()]));
+    let mount_points: Vec<PathBuf> = mount_points.map(|path| paths.on_machine(&path)).collect();
+    unmount_below(&mount_points.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
     for record in &records {
         // A directory in which a driver has left files stays.
         record.pods.keys().for_each(|pod| record.remove_target(paths, pod).unwrap_or_default());

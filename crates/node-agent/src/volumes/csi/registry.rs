@@ -58,8 +58,8 @@ impl PluginHandler for CsiDriverHandler {
 
     fn deregister(&self, plugin: &Plugin) {
         let is_removed = self.0.drivers.send_if_modified(|drivers| {
-            let is_own = drivers.get(&plugin.name).is_some_and(|d| d.socket == plugin.socket);
-            is_own && drivers.remove(&plugin.name).is_some()
+            let is_same_instance = drivers.get(&plugin.name).is_some_and(|d| d.socket == plugin.socket);
+            is_same_instance && drivers.remove(&plugin.name).is_some()
         });
         if is_removed {
             self.0.node_info.change(&plugin.name, None);
@@ -79,17 +79,17 @@ fn check_versions(plugin: &Plugin) -> Result<()> {
 
 /// Asks a driver for its number of volumes in the interval of its CSIDriver object. Without an interval, this only
 /// waits for one.
-async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut known: DriverInfo) {
+async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: DriverInfo) {
     let cancel = volumes.cancel.clone();
     let refresh = async {
         loop {
             let period = update_period(&volumes, &driver.name).await;
             tokio::time::sleep(period).await;
-            let answer = driver.node_info().await.and_then(|answer| DriverInfo::new(&driver.name, answer));
-            match answer {
-                Ok(info) if info != known => {
+            let response = driver.node_info().await.and_then(|response| DriverInfo::new(&driver.name, response));
+            match response {
+                Ok(info) if info != current => {
                     volumes.node_info.change(&driver.name, Some(info.clone()));
-                    known = info;
+                    current = info;
                 }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(driver = driver.name, %error, "cannot refresh the limits of a driver"),

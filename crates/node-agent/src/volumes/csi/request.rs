@@ -185,8 +185,8 @@ impl VolumeRequest {
     pub(super) fn check_lifecycle_mode(&self, driver: Option<&CSIDriverSpec>) -> Result<()> {
         let (name, mode) = (&self.id.driver, if self.is_ephemeral() { "Ephemeral" } else { "Persistent" });
         let Some(spec) = driver else {
-            let why = format!("volume mode {mode:?} not supported by driver {name} (no CSIDriver object)");
-            return if self.is_ephemeral() { Err(Error::Pod(why)) } else { Ok(()) };
+            let message = format!("volume mode {mode:?} not supported by driver {name} (no CSIDriver object)");
+            return if self.is_ephemeral() { Err(Error::Pod(message)) } else { Ok(()) };
         };
         let modes = spec.volume_lifecycle_modes.as_deref().unwrap_or_default();
         if modes.iter().any(|m| m == mode) || modes.is_empty() && !self.is_ephemeral() {
@@ -212,10 +212,10 @@ impl VolumeRequest {
     }
 
     /// Returns the access mode. Older drivers do not distinguish one pod from several pods of a node.
-    fn access_mode(&self, counts_pods: bool) -> Mode {
+    fn access_mode(&self, has_multi_writer: bool) -> Mode {
         match self.access_modes.first().map_or("ReadWriteOnce", String::as_str) {
-            "ReadWriteOnce" if counts_pods => Mode::SingleNodeMultiWriter,
-            "ReadWriteOncePod" if counts_pods => Mode::SingleNodeSingleWriter,
+            "ReadWriteOnce" if has_multi_writer => Mode::SingleNodeMultiWriter,
+            "ReadWriteOncePod" if has_multi_writer => Mode::SingleNodeSingleWriter,
             "ReadWriteOnce" | "ReadWriteOncePod" => Mode::SingleNodeWriter,
             "ReadOnlyMany" => Mode::MultiNodeReaderOnly,
             "ReadWriteMany" => Mode::MultiNodeMultiWriter,
@@ -250,12 +250,12 @@ fn check_usage(pod: &Pod, name: &str, block: bool) -> Result<()> {
     for c in containers {
         let is_mounted = c.volume_mounts.iter().flatten().any(|m| m.name == name);
         let is_device = c.volume_devices.iter().flatten().any(|d| d.name == name);
-        let wrong = match block {
+        let mismatch = match block {
             true if is_mounted => "Block, but is specified in volumeMounts",
             false if is_device => "Filesystem, but is specified in volumeDevices",
             _ => continue,
         };
-        return Err(Error::Pod(format!("volume {name} has volumeMode {wrong}")));
+        return Err(Error::Pod(format!("volume {name} has volumeMode {mismatch}")));
     }
     Ok(())
 }
@@ -320,13 +320,13 @@ mod tests {
     fn errors_name_the_driver_and_the_step_as_the_kubelet_does() {
         let mut request = request(&[], "");
         let cause = Error::Pod("rpc error: code = Internal desc = broken".into());
-        let said = Error::from(request.failed(Step::Stage, &cause)).to_string();
-        let why = "CSI driver d.example.com: rpc error: code = Internal desc = broken";
-        assert_eq!(said, format!("MountVolume.MountDevice failed for volume \"pvc-1\" : {why}"));
+        let message = Error::from(request.failed(Step::Stage, &cause)).to_string();
+        let detail = "CSI driver d.example.com: rpc error: code = Internal desc = broken";
+        assert_eq!(message, format!("MountVolume.MountDevice failed for volume \"pvc-1\" : {detail}"));
         request.block = true;
         let cause = Error::Pod("driver name d.example.com not found".into());
-        let said = Error::from(request.failed(Step::Publish, &cause)).to_string();
-        assert_eq!(said, "MapVolume.MapPodDevice failed for volume \"pvc-1\" : driver name d.example.com not found");
+        let message = Error::from(request.failed(Step::Publish, &cause)).to_string();
+        assert_eq!(message, "MapVolume.MapPodDevice failed for volume \"pvc-1\" : driver name d.example.com not found");
     }
 
     #[test]
@@ -341,13 +341,13 @@ mod tests {
         assert!(request.check_lifecycle_mode(Some(&only(&["Ephemeral"]))).is_err());
         request.claim = None;
         assert!(request.check_lifecycle_mode(Some(&only(&["Persistent", "Ephemeral"]))).is_ok());
-        let why = request.check_lifecycle_mode(Some(&only(&["Persistent"]))).unwrap_err().to_string();
-        assert!(why.ends_with("not supported by driver d.example.com (only supports [\"Persistent\"])"), "{why}");
+        let error = request.check_lifecycle_mode(Some(&only(&["Persistent"]))).unwrap_err().to_string();
+        assert!(error.ends_with("not supported by driver d.example.com (only supports [\"Persistent\"])"), "{error}");
         assert!(request.check_lifecycle_mode(None).unwrap_err().to_string().ends_with("(no CSIDriver object)"));
     }
 
     #[test]
-    fn the_policy_decides_who_gets_the_files() {
+    fn fs_group_policy_decides_whether_the_group_is_applied() {
         for (modes, fs_type, policy, expected) in [
             (["ReadWriteOnce"], "ext4", None, true),
             (["ReadWriteOncePod"], "ext4", Some("ReadWriteOnceWithFSType"), true),

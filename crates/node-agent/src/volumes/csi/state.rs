@@ -144,11 +144,11 @@ impl VolumeState {
     /// Returns the state of a volume that an earlier agent has recorded. `is_mounted` tells whether a pod's mount still
     /// exists.
     pub(super) fn restore(record: VolumeRecord, is_mounted: impl Fn(&VolumeRecord, &str) -> bool) -> Self {
-        let restore = |(pod, known): (&String, &PodRecord)| {
-            let is_ready = known.ready && is_mounted(&record, pod);
+        let restore = |(pod, pod_record): (&String, &PodRecord)| {
+            let is_ready = pod_record.ready && is_mounted(&record, pod);
             let status = if is_ready { MountStatus::Ready } else { MountStatus::Idle };
             let mut mount = PodMount::new(status, true);
-            mount.may_mount_late = !known.ready;
+            mount.may_mount_late = !pod_record.ready;
             // It is unknown when the driver was last called, and whether it needs that.
             mount.republish_at = is_ready.then_some(Timestamp::UNIX_EPOCH);
             (pod.clone(), mount)
@@ -170,8 +170,8 @@ impl VolumeState {
         }
         let is_shared = self.mounts.keys().any(|pod| pod != request.pod_uid());
         if is_shared && request.is_for_one_pod() {
-            let why = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
-            return Err(Error::Pod(why.into()));
+            let message = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
+            return Err(Error::Pod(message.into()));
         }
         Ok(())
     }

@@ -65,7 +65,7 @@ struct VolumeUsage {
 /// A question about the usage of a pod's volume.
 struct UsageQuery {
     driver: Driver,
-    call: pb::NodeGetVolumeStatsRequest,
+    request: pb::NodeGetVolumeStatsRequest,
     id: VolumeId,
     user: VolumeUser,
     name: String,
@@ -77,10 +77,10 @@ impl CsiVolumes {
     pub async fn add_to_summary(&self, summary: &mut Value) {
         let volumes = self.usage().await;
         for pod in summary["pods"].as_array_mut().into_iter().flatten() {
-            let own = volumes.iter().filter(|v| pod["podRef"]["uid"] == v.pod.as_str());
-            let own: Vec<Value> = own.map(VolumeUsage::to_summary).collect();
-            if !own.is_empty() {
-                pod["volume"] = own.into();
+            let pod_volumes = volumes.iter().filter(|v| pod["podRef"]["uid"] == v.pod.as_str());
+            let pod_volumes: Vec<Value> = pod_volumes.map(VolumeUsage::to_summary).collect();
+            if !pod_volumes.is_empty() {
+                pod["volume"] = pod_volumes.into();
             }
         }
     }
@@ -97,8 +97,8 @@ impl CsiVolumes {
         {
             return volumes.clone();
         }
-        let answers = join_all(self.usage_queries().into_iter().map(|query| self.ask(query))).await;
-        let volumes: Arc<Vec<VolumeUsage>> = Arc::new(answers.into_iter().flatten().collect());
+        let usages = join_all(self.usage_queries().into_iter().map(|query| self.query_usage(query))).await;
+        let volumes: Arc<Vec<VolumeUsage>> = Arc::new(usages.into_iter().flatten().collect());
         *last = Some((Instant::now(), volumes.clone()));
         volumes
     }
@@ -109,28 +109,28 @@ impl CsiVolumes {
         let query = |(volume, (uid, mount)): (&VolumeState, (&String, &PodMount))| {
             let driver = &drivers.get(&volume.record.id.driver)?.driver;
             let user = mount.user.clone().filter(|_| mount.is_ready() && driver.has(Capability::GetVolumeStats))?;
-            let call = pb::NodeGetVolumeStatsRequest {
+            let request = pb::NodeGetVolumeStatsRequest {
                 volume_id: volume.record.id.handle.clone(),
                 volume_path: volume.record.target_path(uid).display().to_string(),
                 staging_target_path: driver.staging_path(&volume.record),
             };
             let (name, claim) = (mount.pod_volume.clone(), mount.claim.clone());
-            Some(UsageQuery { driver: driver.clone(), call, id: volume.record.id.clone(), user, name, claim })
+            Some(UsageQuery { driver: driver.clone(), request, id: volume.record.id.clone(), user, name, claim })
         };
         mounts.filter_map(query).collect()
     }
 
     /// Asks a driver. Returns None if it does not answer.
-    async fn ask(&self, query: UsageQuery) -> Option<VolumeUsage> {
-        let answer = query.driver.stats(query.call.clone()).await;
-        let answer = answer.inspect_err(|error| {
+    async fn query_usage(&self, query: UsageQuery) -> Option<VolumeUsage> {
+        let response = query.driver.stats(query.request.clone()).await;
+        let response = response.inspect_err(|error| {
             tracing::debug!(driver = query.id.driver, volume = query.id.handle, %error, "cannot get a volume's usage");
         });
-        let answer = answer.ok()?;
-        let condition = answer.volume_condition.as_ref().filter(|_| query.driver.has(Capability::VolumeCondition));
+        let response = response.ok()?;
+        let condition = response.volume_condition.as_ref().filter(|_| query.driver.has(Capability::VolumeCondition));
         self.report_problem(&query, condition.filter(|c| c.abnormal).map(|c| c.message.as_str()));
         let amounts = |unit: Unit| {
-            let usage = answer.usage.iter().find(|usage| usage.unit() == unit)?;
+            let usage = response.usage.iter().find(|usage| usage.unit() == unit)?;
             Some([usage.total, usage.available, usage.used])
         };
         Some(VolumeUsage {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_omits_what_the_driver_does_not_know() {
+    fn the_summary_omits_values_that_the_driver_does_not_report() {
         let usage = VolumeUsage { name: "v".into(), inodes: Some([10, 7, 3]), ..VolumeUsage::default() };
         let expected =
             json!({ "time": "1970-01-01T00:00:00Z", "name": "v", "inodes": 10, "inodesFree": 7, "inodesUsed": 3 });

@@ -38,7 +38,7 @@ fn now() -> Timestamp {
 }
 
 /// The API refuses all objects with this driver.
-const REFUSED: &str = "a.example.com";
+const REJECTED_DRIVER: &str = "a.example.com";
 
 /// An API in memory that issues tokens, too.
 struct TestApi(MemoryApi);
@@ -61,7 +61,7 @@ impl Transport for TestApi {
     }
     async fn write(&self, target: &Target, write: Write) -> std::result::Result<Bytes, Status> {
         let (Write::Create(body) | Write::Update(body) | Write::Patch(_, body) | Write::Delete(body)) = &write;
-        if String::from_utf8_lossy(body).contains(REFUSED) {
+        if String::from_utf8_lossy(body).contains(REJECTED_DRIVER) {
             return Err(Status::bad_request("refused"));
         }
         if target.subresource == "token" {
@@ -151,14 +151,14 @@ impl TestNode {
 
     async fn create(&self, plural: &str, namespace: &str, object: Value) {
         let resource = resource(plural);
-        let at = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
-        self.writer.create(at, &object).await.unwrap();
+        let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
+        self.writer.create(path, &object).await.unwrap();
     }
 
     async fn patch(&self, plural: &str, namespace: &str, name: &str, patch: Value) {
         let resource = resource(plural);
-        let at = ObjectPath { resource: &resource, namespace, name, subresource: "" };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.unwrap();
+        let path = ObjectPath { resource: &resource, namespace, name, subresource: "" };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.unwrap();
     }
 
     /// Creates a claim, and a volume of the same name and handle that is bound to it.
@@ -177,27 +177,27 @@ impl TestNode {
 
     /// Asks for a pod's volume once.
     async fn ask(&self, pod: &Pod, now: Timestamp) -> Result<PathBuf> {
-        let (around, tokens) = (FieldContext::default(), TokenManager::new(self.writer.clone()));
+        let (fields, tokens) = (FieldContext::default(), TokenManager::new(self.writer.clone()));
         let uid = pod.metadata.uid.clone().unwrap();
         let involved_object = InvolvedObject { namespace: "ns".into(), uid, ..InvolvedObject::default() };
         let user = VolumeUser { notify: self.notify.clone(), events: EventRecorder::disabled(), involved_object };
         let csi = PodCsi { volumes: self.csi.clone(), user };
-        let mounted = crate::volumes::set_up(&self.paths, pod, &around, &self.references, &tokens, &csi, now).await?;
+        let mounted = crate::volumes::set_up(&self.paths, pod, &fields, &self.references, &tokens, &csi, now).await?;
         Ok(mounted.paths["data"].clone())
     }
 
     /// Asks for a pod's volume until `is_final` accepts the answer.
     async fn ask_until(&self, pod: &Pod, is_final: impl Fn(&Result<PathBuf>) -> bool) -> Result<PathBuf> {
-        let asking = async {
+        let attempts = async {
             loop {
-                let answer = self.ask(pod, now()).await;
-                if is_final(&answer) {
-                    return answer;
+                let result = self.ask(pod, now()).await;
+                if is_final(&result) {
+                    return result;
                 }
                 self.notify.notified().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), asking).await.unwrap()
+        tokio::time::timeout(Duration::from_secs(30), attempts).await.unwrap()
     }
 
     /// Mounts a pod's volume, whatever fails at first.
@@ -207,7 +207,7 @@ impl TestNode {
 
     /// Returns the first error about a pod's volume.
     async fn mount_error(&self, pod: &Pod) -> String {
-        let is_error = |answer: &Result<PathBuf>| answer.as_ref().is_err_and(|e| !e.is_pending());
+        let is_error = |result: &Result<PathBuf>| result.as_ref().is_err_and(|e| !e.is_pending());
         self.ask_until(pod, is_error).await.unwrap_err().to_string()
     }
 
@@ -268,7 +268,7 @@ fn with_claim(uid: &str, claim: &str) -> Pod {
 }
 
 #[tokio::test]
-async fn a_volume_passes_all_steps_and_leaves_nothing() {
+async fn a_volume_is_attached_staged_published_and_cleaned_up() {
     let node = TestNode::start(json!({})).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
@@ -298,7 +298,7 @@ async fn a_volume_passes_all_steps_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_restarted_agent_knows_its_mounts() {
+async fn a_restarted_agent_restores_its_mounts() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
@@ -310,9 +310,9 @@ async fn a_restarted_agent_knows_its_mounts() {
     assert!(restored.into_values().next().unwrap().mounts["u1"].is_ready());
     node.restart();
     assert_eq!(node.ask(&pod, now()).await.unwrap(), path, "the driver has not registered yet");
-    let why = node.csi.unmount_pod("u1").await.unwrap_err().to_string();
-    let unknown = format!("driver name {DRIVER} not found in the list of registered CSI drivers");
-    assert_eq!(why, format!("UnmountVolume.TearDown failed for volume \"v\" : {unknown}"));
+    let error = node.csi.unmount_pod("u1").await.unwrap_err().to_string();
+    let not_registered = format!("driver name {DRIVER} not found in the list of registered CSI drivers");
+    assert_eq!(error, format!("UnmountVolume.TearDown failed for volume \"v\" : {not_registered}"));
     assert_eq!(node.csi.pods(), ["u1".to_owned()].into());
 
     node.register().await;
@@ -338,12 +338,12 @@ async fn a_restarted_agent_does_not_trust_a_device_file() {
     std::fs::remove_dir(&path).unwrap();
     mknod(path.as_path(), SFlag::S_IFBLK, Mode::S_IRUSR, 0).unwrap();
     node.restart();
-    let why = node.mount_error(&pod).await;
-    assert!(why.ends_with("not found in the list of registered CSI drivers"), "{why}");
+    let error = node.mount_error(&pod).await;
+    assert!(error.ends_with("not found in the list of registered CSI drivers"), "{error}");
 }
 
 #[tokio::test]
-async fn the_volume_of_a_removed_plugin_needs_its_driver() {
+async fn a_migrated_in_tree_volume_needs_its_csi_driver() {
     let node = TestNode::start(json!({})).await;
     node.create_claim("v", "1Gi").await;
     let source = json!({ "csi": null, "awsElasticBlockStore": { "volumeID": "aws://eu-1a/vol-1" } });
@@ -353,15 +353,15 @@ async fn the_volume_of_a_removed_plugin_needs_its_driver() {
 }
 
 #[tokio::test]
-async fn failed_steps_are_repeated_and_a_forgotten_volume_is_staged_again() {
+async fn failed_steps_are_retried_and_a_failed_publish_stages_again() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
     let errors = [("stage", Code::Unavailable), ("publish", Code::FailedPrecondition), ("unpublish", Code::NotFound)];
     node.driver.state.send_modify(|state| state.errors.extend(errors));
     let pod = with_claim("u1", "v");
-    let why = format!("CSI driver {DRIVER}: rpc error: code = Unavailable desc = injected");
-    assert_eq!(node.mount_error(&pod).await, format!("MountVolume.MountDevice failed for volume \"v\" : {why}"));
+    let error = format!("CSI driver {DRIVER}: rpc error: code = Unavailable desc = injected");
+    assert_eq!(node.mount_error(&pod).await, format!("MountVolume.MountDevice failed for volume \"v\" : {error}"));
     node.mount(&pod).await;
     let expected = ["stage v", "stage v", "publish v", "stage v", "publish v"];
     assert_eq!(node.driver.wait_for_calls(5).await, expected);
@@ -370,13 +370,13 @@ async fn failed_steps_are_repeated_and_a_forgotten_volume_is_staged_again() {
 }
 
 #[tokio::test]
-async fn parts_of_a_volume_are_unmounted_before_it() {
+async fn sub_paths_are_unmounted_before_their_volume() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
     let path = node.mount(&with_claim("u1", "v")).await;
-    let part = node.paths.sub_paths("u1").join("data/c/0");
-    sub_path::bind(&path, "sub", &part).unwrap();
+    let mount_point = node.paths.sub_paths("u1").join("data/c/0");
+    sub_path::bind(&path, "sub", &mount_point).unwrap();
     node.driver.state.send_modify(|state| state.errors.push(("unpublish", Code::Unavailable)));
     assert!(node.csi.unmount_pod("u1").await.is_err());
     assert_eq!(mounts_below(&[node.dir.path()]).unwrap(), [path]);
@@ -412,7 +412,7 @@ async fn a_volume_is_staged_again_after_it_could_not_be_unstaged() {
     node.driver.wait_for_calls(4).await;
     node.mount(&with_claim("u2", "v")).await;
     let calls = node.driver.wait_for_calls(6).await;
-    let last = |wanted: &str| calls.iter().rposition(|call| call == wanted);
+    let last = |name: &str| calls.iter().rposition(|call| call == name);
     assert!(last("stage v") > last("unstage v"), "{calls:?}");
 }
 
@@ -442,7 +442,7 @@ async fn a_hanging_call_delays_only_its_volume() {
 }
 
 #[tokio::test]
-async fn an_inline_volume_waits_for_its_driver_and_gets_what_the_driver_wants() {
+async fn an_inline_volume_waits_for_its_driver_and_passes_pod_info_and_tokens() {
     let node = TestNode::start(json!({
         "volumeLifecycleModes": ["Ephemeral"], "podInfoOnMount": true, "requiresRepublish": true,
         "tokenRequests": [{ "audience": "vault" }],
@@ -451,8 +451,8 @@ async fn an_inline_volume_waits_for_its_driver_and_gets_what_the_driver_wants() 
     node.create("secrets", "ns", json!({ "metadata": { "name": "s" }, "data": { "user": "YW5u" } })).await;
     let source = json!({ "driver": DRIVER, "nodePublishSecretRef": { "name": "s" }, "volumeAttributes": { "a": "b" } });
     let pod = pod("u1", json!({ "csi": source }));
-    let why = node.mount_error(&pod).await;
-    assert!(why.ends_with("not found in the list of registered CSI drivers"), "{why}");
+    let error = node.mount_error(&pod).await;
+    assert!(error.ends_with("not found in the list of registered CSI drivers"), "{error}");
     node.register().await;
     node.mount(&pod).await;
     let request = node.driver.state.borrow().published.clone();
@@ -477,7 +477,7 @@ async fn an_inline_volume_waits_for_its_driver_and_gets_what_the_driver_wants() 
 }
 
 #[tokio::test]
-async fn the_content_of_a_volume_is_updated_once_at_a_time() {
+async fn only_one_republish_runs_at_a_time() {
     let node = TestNode::start(json!({ "volumeLifecycleModes": ["Ephemeral"], "requiresRepublish": true })).await;
     node.register().await;
     let pod = pod("u1", json!({ "csi": { "driver": DRIVER } }));
@@ -547,16 +547,16 @@ async fn the_usage_of_volumes_is_in_the_nodes_statistics() {
 }
 
 #[tokio::test]
-async fn a_driver_that_the_api_refuses_does_not_hide_others() {
+async fn a_driver_that_the_api_rejects_does_not_block_others() {
     let node = TestNode::start(json!({})).await;
-    let answer = pb::NodeGetInfoResponse { node_id: "id".into(), ..Default::default() };
-    node.csi.node_info.change(REFUSED, Some(node_info::DriverInfo::new(REFUSED, answer).unwrap()));
+    let response = pb::NodeGetInfoResponse { node_id: "id".into(), ..Default::default() };
+    node.csi.node_info.change(REJECTED_DRIVER, Some(node_info::DriverInfo::new(REJECTED_DRIVER, response).unwrap()));
     node.register().await;
     node.wait_for_node(|node| node["metadata"]["annotations"].to_string().contains(DRIVER)).await;
 }
 
 #[tokio::test]
-async fn a_driver_replaces_only_one_that_no_longer_answers() {
+async fn a_driver_cannot_replace_another_instance_that_still_responds() {
     let node = TestNode::start(json!({})).await;
     let (handler, first) = (CsiDriverHandler(node.csi.clone()), node.plugin());
     let old = Plugin { versions: vec!["0.3.0".into()], ..first.clone() };
@@ -564,8 +564,8 @@ async fn a_driver_replaces_only_one_that_no_longer_answers() {
     handler.register(&first).await.unwrap();
     handler.register(&first).await.unwrap();
     let second = Plugin { socket: "second.sock".into(), ..first.clone() };
-    let why = handler.register(&second).await.unwrap_err().to_string();
-    assert_eq!(why, format!("another driver with the name {DRIVER} is already registered"));
+    let error = handler.register(&second).await.unwrap_err().to_string();
+    assert_eq!(error, format!("another driver with the name {DRIVER} is already registered"));
     handler.deregister(&second);
     assert!(node.csi.driver(DRIVER).is_ok());
     handler.deregister(&first);

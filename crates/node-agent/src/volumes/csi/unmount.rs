@@ -29,9 +29,9 @@ impl CsiVolumes {
             // They keep the file systems in use. The latest data would not be written before the volumes are detached.
             sub_path::remove_binds(&self.paths.sub_paths(uid))?;
         }
-        let unmounted = join_all(volumes.iter().map(|id| self.unmount(id, uid))).await;
+        let results = join_all(volumes.iter().map(|id| self.unmount(id, uid))).await;
         self.tokens.remove_pod(uid);
-        unmounted.into_iter().collect()
+        results.into_iter().collect()
     }
 
     /// Waits until the volumes that these pods use now have been unmounted. Those of other pods stay mounted.
@@ -79,14 +79,14 @@ impl CsiVolumes {
     async fn unpublish(self: &Arc<Self>, id: &VolumeId, uid: &str) -> Result<()> {
         let Some(record) = self.record(id) else { return Ok(()) };
         let name = record.pods.get(uid).map_or(&record.name, |pod| &pod.name);
-        let failed = |e: Error| Error::from(StepError::new("UnmountVolume.TearDown", name, &id.driver, &e));
+        let step_error = |e: Error| Error::from(StepError::new("UnmountVolume.TearDown", name, &id.driver, &e));
         let is_published = self.volumes.lock().get(id).and_then(|v| v.mounts.get(uid)).is_some_and(|m| m.is_published);
         if is_published {
-            let driver = self.driver(&id.driver).map_err(failed)?;
-            driver.unpublish(&id.handle, &record.target_path(uid)).await.map_err(failed)?;
+            let driver = self.driver(&id.driver).map_err(step_error)?;
+            driver.unpublish(&id.handle, &record.target_path(uid)).await.map_err(step_error)?;
         }
-        let (left, paths, pod) = (record.clone(), self.paths.clone(), uid.to_owned());
-        run_blocking(move || left.remove_target(&paths, &pod)).await.map_err(failed)?;
+        let (record_copy, paths, pod) = (record.clone(), self.paths.clone(), uid.to_owned());
+        run_blocking(move || record_copy.remove_target(&paths, &pod)).await.map_err(step_error)?;
         let removed = self.volumes.lock().get_mut(id).and_then(|volume| {
             volume.record.pods.remove(uid);
             volume.mounts.remove(uid)
@@ -111,10 +111,10 @@ impl CsiVolumes {
             volume.is_unstaging = true;
         }
         let (this, id) = (self.clone(), id.clone());
-        supervise::spawn(&self.cancel, "csi-unstage", move || this.clone().keep_unstaging(id.clone()));
+        supervise::spawn(&self.cancel, "csi-unstage", move || this.clone().unstage_with_retries(id.clone()));
     }
 
-    async fn keep_unstaging(self: Arc<Self>, id: VolumeId) {
+    async fn unstage_with_retries(self: Arc<Self>, id: VolumeId) {
         let (mut drivers, mut backoff) = (self.drivers.subscribe(), MIN_BACKOFF);
         loop {
             drivers.mark_unchanged();
@@ -162,14 +162,14 @@ impl CsiVolumes {
             run_blocking(move || record.remove_staging(&paths)).await?;
         }
         let _record_guard = self.lock_record(id).await;
-        self.forget(id)?;
+        self.remove_if_unused(id)?;
         self.unmounted.notify_waiters();
         self.report_in_use();
         Ok(())
     }
 
     /// Removes an unstaged volume, unless a pod has asked for it meanwhile and stages it again.
-    fn forget(&self, id: &VolumeId) -> Result<()> {
+    fn remove_if_unused(&self, id: &VolumeId) -> Result<()> {
         let mut volumes = self.volumes.lock();
         match volumes.get_mut(id).filter(|volume| !volume.mounts.is_empty()) {
             Some(volume) => (volume.staging, volume.is_unstaging) = (Staging::None, false),

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_shared_volume_also_grows_after_another_node_has_reported_that() {
+async fn a_shared_volume_is_expanded_even_if_another_node_has_reported_the_new_size() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
@@ -14,13 +14,13 @@ async fn a_shared_volume_also_grows_after_another_node_has_reported_that() {
     node.patch("persistentvolumes", "", "v", json!({ "spec": larger })).await;
     node.patch("persistentvolumeclaims", "ns", "v", json!({ "status": larger })).await;
     tokio::select! {
-        answer = node.ask_until(&pod, Result::is_err) => panic!("{answer:?}"),
+        result = node.ask_until(&pod, Result::is_err) => panic!("{result:?}"),
         calls = node.driver.wait_for_calls(3) => assert_eq!(calls, ["stage v", "publish v", "expand v"]),
     }
 }
 
 #[tokio::test]
-async fn the_claim_shows_why_its_volume_does_not_grow() {
+async fn an_expansion_error_is_reported_in_the_claim_status() {
     for (code, state) in [(Code::FailedPrecondition, Value::Null), (Code::OutOfRange, json!("NodeResizeInfeasible"))] {
         let node = TestNode::start(json!({ "attachRequired": false })).await;
         node.register().await;

@@ -23,9 +23,9 @@ pub(super) const DRIVER: &str = "d.example.com";
 /// The driver never answers calls about this volume.
 pub(super) const HANGING: &str = "hanging";
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn done<T: Default>() -> Answer<T> {
+fn empty_response<T: Default>() -> RpcResult<T> {
     Ok(Response::new(T::default()))
 }
 
@@ -90,17 +90,17 @@ impl FakeDriver {
 
 #[tonic::async_trait]
 impl Identity for FakeDriver {
-    async fn get_plugin_info(&self, _: Request<pb::GetPluginInfoRequest>) -> Answer<pb::GetPluginInfoResponse> {
+    async fn get_plugin_info(&self, _: Request<pb::GetPluginInfoRequest>) -> RpcResult<pb::GetPluginInfoResponse> {
         Ok(Response::new(pb::GetPluginInfoResponse { name: DRIVER.into(), ..Default::default() }))
     }
     async fn get_plugin_capabilities(
         &self,
         _: Request<pb::GetPluginCapabilitiesRequest>,
-    ) -> Answer<pb::GetPluginCapabilitiesResponse> {
-        done()
+    ) -> RpcResult<pb::GetPluginCapabilitiesResponse> {
+        empty_response()
     }
-    async fn probe(&self, _: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
-        done()
+    async fn probe(&self, _: Request<pb::ProbeRequest>) -> RpcResult<pb::ProbeResponse> {
+        empty_response()
     }
 }
 
@@ -109,23 +109,23 @@ impl Node for FakeDriver {
     async fn node_stage_volume(
         &self,
         request: Request<pb::NodeStageVolumeRequest>,
-    ) -> Answer<pb::NodeStageVolumeResponse> {
+    ) -> RpcResult<pb::NodeStageVolumeResponse> {
         let request = request.into_inner();
         self.record("stage", &request.volume_id).await?;
         self.state.send_modify(|state| state.staged = request);
-        done()
+        empty_response()
     }
     async fn node_unstage_volume(
         &self,
         request: Request<pb::NodeUnstageVolumeRequest>,
-    ) -> Answer<pb::NodeUnstageVolumeResponse> {
+    ) -> RpcResult<pb::NodeUnstageVolumeResponse> {
         self.record("unstage", &request.get_ref().volume_id).await?;
-        done()
+        empty_response()
     }
     async fn node_publish_volume(
         &self,
         request: Request<pb::NodePublishVolumeRequest>,
-    ) -> Answer<pb::NodePublishVolumeResponse> {
+    ) -> RpcResult<pb::NodePublishVolumeResponse> {
         let request = request.into_inner();
         self.record("publish", &request.volume_id).await?;
         let target = self.paths.on_machine(Path::new(&request.target_path));
@@ -134,21 +134,21 @@ impl Node for FakeDriver {
             mount(Some("tmpfs"), &target, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         }
         self.state.send_modify(|state| state.published = request);
-        done()
+        empty_response()
     }
     async fn node_unpublish_volume(
         &self,
         request: Request<pb::NodeUnpublishVolumeRequest>,
-    ) -> Answer<pb::NodeUnpublishVolumeResponse> {
+    ) -> RpcResult<pb::NodeUnpublishVolumeResponse> {
         let request = request.into_inner();
         self.record("unpublish", &request.volume_id).await?;
         unmount_below(&[&self.paths.on_machine(Path::new(&request.target_path))]).unwrap();
-        done()
+        empty_response()
     }
     async fn node_get_volume_stats(
         &self,
         _: Request<pb::NodeGetVolumeStatsRequest>,
-    ) -> Answer<pb::NodeGetVolumeStatsResponse> {
+    ) -> RpcResult<pb::NodeGetVolumeStatsResponse> {
         let usage = vec![pb::VolumeUsage { total: 100, available: 60, used: 40, unit: Unit::Bytes.into() }];
         let volume_condition = Some(pb::VolumeCondition { abnormal: true, message: "a disk is missing".into() });
         Ok(Response::new(pb::NodeGetVolumeStatsResponse { usage, volume_condition }))
@@ -156,14 +156,14 @@ impl Node for FakeDriver {
     async fn node_expand_volume(
         &self,
         request: Request<pb::NodeExpandVolumeRequest>,
-    ) -> Answer<pb::NodeExpandVolumeResponse> {
+    ) -> RpcResult<pb::NodeExpandVolumeResponse> {
         self.record("expand", &request.get_ref().volume_id).await?;
-        done()
+        empty_response()
     }
     async fn node_get_capabilities(
         &self,
         _: Request<pb::NodeGetCapabilitiesRequest>,
-    ) -> Answer<pb::NodeGetCapabilitiesResponse> {
+    ) -> RpcResult<pb::NodeGetCapabilitiesResponse> {
         let all = [
             Capability::StageUnstageVolume,
             Capability::GetVolumeStats,
@@ -171,11 +171,12 @@ impl Node for FakeDriver {
             Capability::VolumeCondition,
         ];
         let publishes_only = self.state.borrow().publishes_only;
-        let own = all.into_iter().filter(|c| !publishes_only || *c != Capability::StageUnstageVolume);
-        let capabilities = own.map(|c| pb::NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: c.into() })) });
+        let supported = all.into_iter().filter(|c| !publishes_only || *c != Capability::StageUnstageVolume);
+        let capabilities =
+            supported.map(|c| pb::NodeServiceCapability { r#type: Some(Type::Rpc(Rpc { r#type: c.into() })) });
         Ok(Response::new(pb::NodeGetCapabilitiesResponse { capabilities: capabilities.collect() }))
     }
-    async fn node_get_info(&self, _: Request<pb::NodeGetInfoRequest>) -> Answer<pb::NodeGetInfoResponse> {
+    async fn node_get_info(&self, _: Request<pb::NodeGetInfoRequest>) -> RpcResult<pb::NodeGetInfoResponse> {
         Ok(Response::new(pb::NodeGetInfoResponse { node_id: "id-n1".into(), ..Default::default() }))
     }
 }

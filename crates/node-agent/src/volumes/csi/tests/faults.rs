@@ -19,7 +19,7 @@ async fn the_driver_releases_a_volume_after_a_reboot() {
 }
 
 #[tokio::test]
-async fn a_mount_that_appears_after_its_pod_is_removed() {
+async fn a_late_mount_of_a_removed_pod_is_unmounted() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
@@ -49,12 +49,12 @@ async fn a_volume_that_was_detached_by_force_is_staged_again() {
     tokio::join!(node.mount(&old), node.attach("v"));
     let name = VolumeId { driver: DRIVER.into(), handle: "v".into() }.attachment_name("n1");
     let attachments = resource("volumeattachments");
-    let at = ObjectPath { resource: &attachments, namespace: "", name: &name, subresource: "" };
-    node.writer.delete(at, &Default::default()).await.unwrap();
+    let path = ObjectPath { resource: &attachments, namespace: "", name: &name, subresource: "" };
+    node.writer.delete(path, &Default::default()).await.unwrap();
     node.attach("v").await;
 
-    let why = node.mount_error(&new).await;
-    assert!(why.ends_with("they have to end first"), "{why}");
+    let error = node.mount_error(&new).await;
+    assert!(error.ends_with("they have to end first"), "{error}");
     node.csi.unmount_pod("u1").await.unwrap();
     node.mount(&new).await;
     assert_eq!(node.driver.wait_for_calls(6).await[2..], ["unpublish v", "unstage v", "stage v", "publish v"]);
