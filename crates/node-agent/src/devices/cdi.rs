@@ -84,7 +84,8 @@ impl SpecEdits {
     }
 }
 
-/// Returns the changes for these devices. Of several specifications, those of the last directory take precedence.
+/// Returns the container edits for these devices. If several specifications define a device, the one in the last
+/// directory takes precedence.
 ///
 /// # Errors
 /// When a device is in no specification, or cannot be used with this runtime.
@@ -110,7 +111,7 @@ pub fn resolve(dirs: &[PathBuf], devices: &[String]) -> Result<ContainerEdits> {
     Ok(edits)
 }
 
-/// Reads the specifications of a directory. Damaged ones are skipped, because they belong to another driver.
+/// Reads the specifications in a directory. Invalid ones are skipped, because they may belong to an unrelated driver.
 fn read_specs(dir: &Path) -> Vec<Spec> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut files: Vec<PathBuf> =
@@ -125,7 +126,7 @@ fn read_specs(dir: &Path) -> Vec<Spec> {
     files.iter().filter_map(read).collect()
 }
 
-/// JSON is YAML, too.
+/// Parses a specification in YAML or JSON, which is a subset of YAML.
 fn parse(text: &str) -> std::result::Result<Spec, String> {
     serde_saphyr::from_str(text).map_err(|e| e.to_string())
 }

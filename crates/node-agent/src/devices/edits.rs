@@ -32,7 +32,7 @@ pub struct DeviceFile {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerEdits {
-    /// Environment variables. Those of the container take precedence.
+    /// Environment variables. The container's own variables take precedence.
     pub env: BTreeMap<String, String>,
     /// Mounts.
     pub mounts: Vec<MountEdit>,
@@ -40,7 +40,7 @@ pub struct ContainerEdits {
     pub devices: Vec<DeviceFile>,
     /// Annotations for the container runtime.
     pub annotations: BTreeMap<String, String>,
-    /// Qualified names of the Container Device Interface, such as `vendor.com/class=device`.
+    /// Fully qualified CDI device names, such as `vendor.com/class=device`.
     pub cdi_devices: Vec<String>,
 }
 
@@ -67,7 +67,7 @@ impl ContainerEdits {
         }
     }
 
-    /// Adds further changes. Of several values for the same variable, path or annotation, the first one stays.
+    /// Merges in more edits. For a duplicate variable, path or annotation, the first value wins.
     pub fn merge(&mut self, other: Self) {
         for (name, value) in other.env {
             self.env.entry(name).or_insert(value);
@@ -94,7 +94,7 @@ impl ContainerEdits {
 
     /// Applies the changes to a container's configuration.
     pub fn apply(self, config: &mut cri::ContainerConfig) {
-        // The last value of a variable is valid.
+        // The last value of a variable wins, so these go before the container's own.
         let env = self.env.into_iter().map(|(key, value)| cri::KeyValue { key, value: value.into_bytes().into() });
         config.envs.splice(0..0, env);
         let mounts = self.mounts.into_iter().map(|mount| cri::Mount {
@@ -146,7 +146,7 @@ mod tests {
         let env: Vec<&[u8]> = config.envs.iter().map(|e| &*e.value).collect();
         assert_eq!(env, [b"first".as_slice(), b"own"], "the container's own value is the last one");
         let mounts: Vec<&str> = config.mounts.iter().map(|m| m.host_path.as_str()).collect();
-        assert_eq!(mounts, ["/d/k/first"], "pods see the kubelet's directory elsewhere");
+        assert_eq!(mounts, ["/d/k/first"], "the path is mapped to the real kubelet directory");
         let devices: Vec<&str> = config.devices.iter().map(|d| d.container_path.as_str()).collect();
         assert_eq!((devices, config.cdi_devices.len()), (vec!["/dev/first", "/dev/second"], 1));
         assert_eq!(config.annotations["note"], "first");

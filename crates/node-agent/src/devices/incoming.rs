@@ -1,8 +1,8 @@
-//! Connections from clients that are written in Go, such as most device plugins.
+//! Accepts gRPC connections from clients written in Go, such as most device plugins.
 //!
-//! They often call a Unix socket by its path, and then send the path as the request's `:authority`. That is no valid
-//! authority, so the HTTP/2 server would refuse the request. Nothing here depends on its value, so it is replaced by
-//! a valid one of the same length before the server sees it.
+//! These clients often dial a Unix socket by its path, and then send that path as the request's `:authority`. A path is
+//! not a valid authority, so the HTTP/2 server would reject the request. Nothing here depends on the value, so it is
+//! replaced with a valid one of the same length before the server sees it.
 
 use crate::error::{Error, Result};
 use bytes::BytesMut;
@@ -19,7 +19,7 @@ use tokio::net::UnixStream;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::server::Connected;
 
-/// The length of the text with which each connection begins.
+/// The length of the HTTP/2 connection preface.
 const PREFACE_LENGTH: usize = 24;
 /// The length of a frame without its payload.
 const FRAME_HEADER_LENGTH: usize = 9;
@@ -27,17 +27,18 @@ const FRAME_HEADER_LENGTH: usize = 9;
 const PAYLOAD_MAX: usize = 16_384;
 /// The type of the frames that begin requests.
 const HEADERS: u8 = 1;
-/// The flag of HEADERS frames with padding, whose length precedes the headers.
+/// The HEADERS flag for padding. The pad length precedes the headers.
 const PADDED: u8 = 0x8;
-/// The flag of HEADERS frames with a priority, which precedes the headers.
+/// The HEADERS flag for priority fields, which precede the headers.
 const PRIORITY: u8 = 0x20;
-/// The index of the name `:authority` in each table of headers.
+/// The index of `:authority` in the HPACK static table.
 const AUTHORITY: usize = 1;
 
-/// The interval in which the socket of another kubelet is checked.
+/// How often to check whether another kubelet still uses the socket.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Waits while another kubelet of this machine listens on a socket, because its own plugins and agents need it.
+/// Waits for as long as another kubelet on this machine listens on the socket. Taking it over would cut off that
+/// kubelet's plugins and monitoring agents.
 pub(super) async fn wait_until_free(socket: &Path) {
     let mut is_reported = false;
     while is_in_use(socket).await {
@@ -54,12 +55,12 @@ pub(super) async fn wait_until_free(socket: &Path) {
 async fn is_in_use(socket: &Path) -> bool {
     match unix_socket::connect(socket).await {
         Ok(_) => true,
-        // Too many clients wait for it.
+        // The listener's backlog is full.
         Err(e) => e.kind() == io::ErrorKind::WouldBlock,
     }
 }
 
-/// Listens on a Unix socket, in place of an earlier agent.
+/// Listens on a Unix socket, replacing any socket file left by an earlier run.
 pub(super) fn listen(socket: &Path) -> Result<impl Stream<Item = io::Result<ClientStream>> + use<>> {
     let listener = unix_socket::listen(socket).map_err(Error::file("listen on", socket))?;
     Ok(UnixListenerStream::new(listener).map(|accepted| accepted.map(ClientStream::new)))
@@ -69,14 +70,14 @@ pub(super) fn listen(socket: &Path) -> Result<impl Stream<Item = io::Result<Clie
 #[derive(Debug)]
 pub(super) struct ClientStream {
     stream: UnixStream,
-    requests: AuthorityRewriter,
+    rewriter: AuthorityRewriter,
     /// Received bytes that the server has not read yet.
     ready: BytesMut,
 }
 
 impl ClientStream {
     fn new(stream: UnixStream) -> Self {
-        Self { stream, requests: AuthorityRewriter::default(), ready: BytesMut::new() }
+        Self { stream, rewriter: AuthorityRewriter::default(), ready: BytesMut::new() }
     }
 }
 
@@ -96,7 +97,7 @@ impl AsyncRead for ClientStream {
             if received.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            this.requests.receive(received.filled(), &mut this.ready);
+            this.rewriter.receive(received.filled(), &mut this.ready);
         }
         buf.put_slice(&this.ready.split_to(this.ready.len().min(buf.remaining())));
         Poll::Ready(Ok(()))
@@ -128,7 +129,7 @@ impl AsyncWrite for ClientStream {
 /// Replaces the authority in the requests of a connection.
 #[derive(Debug)]
 struct AuthorityRewriter {
-    /// The number of bytes before the next frame. They stay as they are.
+    /// The number of bytes to pass through unchanged before the next frame starts.
     unchanged: usize,
     /// The received part of the next frame.
     frame: Vec<u8>,
@@ -141,7 +142,7 @@ impl Default for AuthorityRewriter {
 }
 
 impl AuthorityRewriter {
-    /// Adds received bytes to those that the server may read, except for an incomplete frame of headers.
+    /// Appends received bytes to `ready`. A HEADERS frame is held back until it is complete.
     fn receive(&mut self, mut received: &[u8], ready: &mut BytesMut) {
         while !received.is_empty() {
             let needed = if self.unchanged > 0 { self.unchanged } else { self.missing_bytes() };
@@ -172,7 +173,8 @@ impl AuthorityRewriter {
         FRAME_HEADER_LENGTH + payload - self.frame.len()
     }
 
-    /// Returns true if the whole frame is needed, because it has headers. The server refuses longer ones.
+    /// Returns true for a HEADERS frame, which must be buffered whole. Oversized frames don't count, because the server
+    /// rejects them.
     fn is_headers_frame(&self) -> bool {
         self.frame.len() >= FRAME_HEADER_LENGTH && self.frame[3] == HEADERS && self.payload_length() <= PAYLOAD_MAX
     }
@@ -182,7 +184,7 @@ impl AuthorityRewriter {
     }
 }
 
-/// Replaces the authority in a frame of headers, if it has one. The length stays, so nothing else changes.
+/// Replaces the authority in a HEADERS frame, if there is one. The length is preserved, so nothing else has to change.
 fn replace_authority(frame: &mut [u8]) -> Option<()> {
     let (head, headers) = frame.split_at_mut(FRAME_HEADER_LENGTH);
     let skipped = usize::from(head[4] & PADDED != 0) + if head[4] & PRIORITY != 0 { 5 } else { 0 };
@@ -205,7 +207,7 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
         let length_offset = offset;
         let value = read_string(headers, &mut offset)?;
         if index == AUTHORITY {
-            // The new value is not compressed.
+            // Clear the Huffman flag, because the new value is plain text.
             headers[length_offset] &= 0x7f;
             headers[value].fill(b'a');
         }
@@ -213,7 +215,7 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-/// Reads a number whose first byte has this many bits for it.
+/// Reads an HPACK integer that starts in the low `prefix` bits of the first byte.
 fn read_integer(headers: &[u8], offset: &mut usize, prefix: u32) -> Option<usize> {
     let mut next = || {
         let byte = headers.get(*offset).copied().map(usize::from);
@@ -235,7 +237,7 @@ fn read_integer(headers: &[u8], offset: &mut usize, prefix: u32) -> Option<usize
     None
 }
 
-/// Reads the place of a text, which follows its length.
+/// Reads a length-prefixed HPACK string, and returns its byte range.
 fn read_string(headers: &[u8], offset: &mut usize) -> Option<Range<usize>> {
     let length = read_integer(headers, offset, 7)?;
     let start = *offset;
@@ -247,13 +249,13 @@ fn read_string(headers: &[u8], offset: &mut usize) -> Option<Range<usize>> {
 pub(super) mod tests {
     use super::*;
 
-    /// Returns a frame of the first stream.
+    /// Returns a frame on stream 1.
     pub(in crate::devices) fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// Returns a header whose name has this index. The next request may refer to it.
+    /// Returns a literal header with incremental indexing whose name has this table index.
     pub(in crate::devices) fn header(name: u8, value: &str) -> Vec<u8> {
         [&[0x40 | name, u8::try_from(value.len()).unwrap()][..], value.as_bytes()].concat()
     }
@@ -272,7 +274,7 @@ pub(super) mod tests {
             ];
             [vec![b'P'; PREFACE_LENGTH], frames.concat()].concat()
         };
-        // A compressed value.
+        // A Huffman-encoded value.
         let sent = requests(&[0x41, 0x83, 1, 2, 3]);
         for size in [1, 7, sent.len()] {
             let (mut rewriter, mut ready) = (AuthorityRewriter::default(), BytesMut::new());

@@ -1,4 +1,4 @@
-//! The devices that plugins offer, and those that containers have. Pure.
+//! The devices that plugins offer, and their allocation to containers. Does no I/O.
 
 use super::edits::ContainerEdits;
 use crate::resource_managers::machine::Machine;
@@ -7,54 +7,54 @@ use k8s_openapi::api::core::v1::{ResourceHealth, ResourceStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A set of device ids.
+/// A set of device IDs.
 pub type DeviceIds = BTreeSet<String>;
 
 /// A device as its plugin has reported it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Device {
-    /// False if it must not be given to further containers.
+    /// False if the device must not be allocated to new containers.
     pub healthy: bool,
-    /// The NUMA nodes that it is near to. Empty if unknown.
+    /// The NUMA nodes that the device is local to. Empty if unknown.
     pub nodes: NodeMask,
 }
 
-/// The devices of a container.
+/// The devices of one resource that are allocated to a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceAllocation {
     /// The container's name.
     pub container: String,
-    /// True if later containers of the pod can use the devices.
+    /// True for a regular init container, whose devices the pod's later containers can reuse.
     pub is_init: bool,
     /// The extended resource.
     pub resource: String,
     /// The devices.
     pub devices: DeviceIds,
-    /// The changes to the container that give it access. None until the plugin has answered, and after a reboot.
+    /// The edits that give the container access. None until the plugin has responded, and after a reboot.
     pub edits: Option<ContainerEdits>,
 }
 
-/// The numbers of devices by resource: all of them, and the healthy ones.
+/// The total and healthy device counts, by resource.
 pub type DeviceCounts = BTreeMap<String, (usize, usize)>;
 
-/// The devices and their use.
+/// The devices and their allocations.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DeviceInventory {
-    /// The devices by resource and id. A resource without devices waits for its plugin.
+    /// The devices by resource and ID. A resource has no devices while it waits for its plugin to register.
     pub resources: BTreeMap<String, BTreeMap<String, Device>>,
-    /// The allocations by pod uid, in the order in which the containers start.
+    /// The allocations by pod UID, in the order in which the containers start.
     pub allocations: BTreeMap<String, Vec<DeviceAllocation>>,
 }
 
 /// The choice of devices for a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceChoice {
-    /// The devices that the container gets in any case.
+    /// The devices that the container gets regardless of the plugin's preference.
     pub fixed: DeviceIds,
-    /// The number of further devices.
+    /// The number of devices still to choose.
     pub missing: usize,
-    /// The devices to choose from, the best first.
+    /// The devices to choose from, best first.
     pub candidates: Vec<String>,
 }
 
@@ -68,13 +68,13 @@ impl DeviceInventory {
         self.allocations.values().flatten()
     }
 
-    /// Returns the devices that a container has of a resource.
+    /// Returns a container's allocation for a resource.
     pub fn allocation(&self, uid: &str, container: &str, resource: &str) -> Option<&DeviceAllocation> {
         let pod_allocations = self.allocations.get(uid)?;
         pod_allocations.iter().find(|a| a.container == container && a.resource == resource)
     }
 
-    /// Takes the devices of a resource back from a container.
+    /// Removes a container's allocation for a resource.
     pub fn remove_allocation(&mut self, uid: &str, container: &str, resource: &str) {
         let Some(pod_allocations) = self.allocations.get_mut(uid) else { return };
         pod_allocations.retain(|a| a.container != container || a.resource != resource);
@@ -83,13 +83,13 @@ impl DeviceInventory {
         }
     }
 
-    /// Returns the numbers of devices by resource.
+    /// Returns the device counts by resource.
     pub fn counts(&self) -> DeviceCounts {
         let healthy = |devices: &BTreeMap<String, Device>| devices.values().filter(|d| d.healthy).count();
         self.resources.iter().map(|(name, devices)| (name.clone(), (devices.len(), healthy(devices)))).collect()
     }
 
-    /// Returns the number of devices of a resource that pods have.
+    /// Returns the number of a resource's devices that are allocated to pods.
     pub fn in_use(&self, resource: &str) -> usize {
         self.used_devices(resource).len()
     }
@@ -99,7 +99,7 @@ impl DeviceInventory {
         allocations.flat_map(|a| &a.devices).map(String::as_str).collect()
     }
 
-    /// Returns the devices that init containers leave for the pod's next container.
+    /// Returns the devices of the pod's init containers that its next container can reuse.
     fn reusable_devices(&self, uid: &str, resource: &str) -> DeviceIds {
         let pod_allocations = self.allocations.get(uid).into_iter().flatten().filter(|a| a.resource == resource);
         let (init, others): (Vec<_>, Vec<_>) = pod_allocations.partition(|a| a.is_init);
@@ -107,15 +107,14 @@ impl DeviceInventory {
         init.iter().flat_map(|a| &a.devices).filter(is_free).cloned().collect()
     }
 
-    /// Returns the healthy devices that no pod has.
+    /// Returns the healthy devices that are not allocated.
     fn free_devices(&self, resource: &str) -> Vec<(&String, Device)> {
         let used = self.used_devices(resource);
         let devices = self.resources.get(resource).into_iter().flatten();
         devices.filter(|(id, d)| d.healthy && !used.contains(id.as_str())).map(|(id, d)| (id, *d)).collect()
     }
 
-    /// Returns the NUMA nodes that can provide `count` devices for a container. None if the devices are not bound to
-    /// nodes.
+    /// Returns topology hints for allocating `count` devices to a container. None if no device has NUMA affinity.
     pub fn hints(&self, machine: &Machine, uid: &str, resource: &str, count: usize) -> Option<Vec<TopologyHint>> {
         let devices = self.resources.get(resource)?;
         if devices.values().all(|d| d.nodes.count() == 0) {
@@ -130,7 +129,7 @@ impl DeviceInventory {
         Some(units.hints(machine, count))
     }
 
-    /// Returns the devices from which a container gets `count`, near to these NUMA nodes if possible.
+    /// Returns the options for allocating `count` devices, preferring those local to the given NUMA nodes.
     ///
     /// # Errors
     /// When there are not enough healthy devices.
@@ -152,7 +151,7 @@ impl DeviceInventory {
         }
         let is_local = |d: &Device| nodes.is_some_and(|nodes| d.nodes.intersects(nodes));
         let (local, mut others): (Vec<_>, Vec<_>) = free.into_iter().partition(|(_, d)| is_local(d));
-        // Devices of other nodes come before those that are not bound to a node.
+        // Devices on other NUMA nodes come before devices without NUMA affinity.
         others.sort_by_key(|(_, d)| d.nodes.count() == 0);
         if missing < local.len() {
             return Ok(DeviceChoice { fixed, missing, candidates: device_ids(local) });
@@ -162,10 +161,10 @@ impl DeviceInventory {
         Ok(DeviceChoice { fixed, missing, candidates: device_ids(others) })
     }
 
-    /// Checks that a resource has a plugin with healthy devices, and that these ones are healthy.
+    /// Checks that a resource has a plugin with healthy devices, and that all `required` devices are healthy.
     ///
     /// # Errors
-    /// The reason why a container cannot get them.
+    /// When the resource is not registered, has no healthy devices, or a required device is unhealthy.
     pub fn check_health(&self, resource: &str, required: &DeviceIds) -> Result<(), String> {
         let Some(devices) = self.resources.get(resource) else {
             return Err(format!("cannot allocate unregistered device {resource}"));
@@ -211,7 +210,7 @@ fn device_ids(devices: Vec<(&String, Device)>) -> Vec<String> {
 }
 
 impl DeviceChoice {
-    /// Returns the chosen devices. Those that the plugin prefers come first.
+    /// Returns the final set of devices, picking the plugin's preferred candidates first.
     pub fn select(self, preferred: &[String]) -> DeviceIds {
         let (favorites, others): (Vec<_>, Vec<_>) = self.candidates.into_iter().partition(|id| preferred.contains(id));
         let mut chosen = self.fixed;
@@ -233,7 +232,8 @@ mod tests {
     fn mask(nodes: &[u32]) -> NodeMask {
         nodes.iter().copied().collect()
     }
-    /// Returns an inventory with two devices near to node 0, two near to node 1, one without a node and a broken one.
+    /// Returns an inventory with two healthy devices on each of two NUMA nodes, one without affinity, and an unhealthy
+    /// one.
     fn inventory() -> DeviceInventory {
         let device = |id: &str, healthy: bool, nodes: &[u32]| (id.to_owned(), Device { healthy, nodes: mask(nodes) });
         let devices = [

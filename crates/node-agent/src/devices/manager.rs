@@ -1,4 +1,4 @@
-//! Manages the devices of plugins: follows their health, gives them to containers, and stores the allocations.
+//! Manages the devices of device plugins: tracks their health, allocates them to containers, and saves the allocations.
 
 use super::edits::ContainerEdits;
 use super::inventory::{Device, DeviceAllocation, DeviceCounts, DeviceIds, DeviceInventory};
@@ -21,16 +21,16 @@ use tokio::sync::watch;
 
 /// The API version of device plugins.
 const API_VERSION: &str = "v1beta1";
-/// The value of a healthy device's field.
+/// The value of a device's `health` field when it is healthy.
 const HEALTHY: &str = "Healthy";
-/// The maximum number of devices of a plugin. More would not fit into the agent's messages.
+/// The maximum number of devices per plugin. More would not fit into the agent's messages.
 const DEVICES_MAX: usize = 65_536;
 
 /// The stored part of the state.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct StoredState {
-    /// Changes with each start of the machine.
+    /// Changes with every reboot of the machine.
     boot_id: String,
     /// The resources that had a plugin.
     resources: BTreeSet<String>,
@@ -40,9 +40,9 @@ struct StoredState {
 #[derive(Debug, Default)]
 struct State {
     inventory: DeviceInventory,
-    /// The latest plugin of each resource, also after its end.
+    /// The most recent plugin for each resource, even if it has exited.
     plugins: HashMap<String, PluginConnection>,
-    /// Resources whose plugin has been away for too long.
+    /// Resources whose plugin has been absent for longer than `GRACE_PERIOD`.
     removed: BTreeSet<String>,
     last_connection_id: u64,
 }
@@ -61,11 +61,11 @@ pub struct DeviceManager {
 /// A request for devices.
 #[derive(Debug, Clone, Copy)]
 pub struct DeviceRequest<'a> {
-    /// The pod's uid.
+    /// The pod's UID.
     pub uid: &'a str,
     /// The container's name.
     pub container: &'a str,
-    /// True if later containers of the pod can use the devices.
+    /// True for a regular init container, whose devices the pod's later containers can reuse.
     pub is_init: bool,
     /// The extended resource.
     pub resource: &'a str,
@@ -74,8 +74,8 @@ pub struct DeviceRequest<'a> {
 }
 
 impl DeviceManager {
-    /// Creates a manager with the allocations that an earlier agent has stored. After a reboot, plugins have to prepare
-    /// the devices again.
+    /// Creates a manager and loads the allocations that were saved before the agent restarted. After a reboot, plugins
+    /// have to prepare the devices again.
     pub fn new(paths: Paths, file: StateFile, pods: PodNotifier) -> Self {
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned();
         let mut stored: StoredState = file.load();
@@ -89,12 +89,12 @@ impl DeviceManager {
         Self { paths, file, boot_id, state, counts, pods }
     }
 
-    /// Returns the numbers of devices, which change.
+    /// Subscribes to the device counts.
     pub fn counts(&self) -> watch::Receiver<DeviceCounts> {
         self.counts.subscribe()
     }
 
-    /// Returns the amounts for the admission of pods. Devices that pods have count even if they are not healthy.
+    /// Returns the allocatable amounts for pod admission. Allocated devices count even if they are unhealthy.
     pub fn allocatable(&self) -> Vec<(String, i64)> {
         let state = self.state.lock();
         let amount = |(resource, (_, healthy)): (String, (usize, usize))| {
@@ -112,7 +112,7 @@ impl DeviceManager {
     /// Checks the registration of a plugin.
     ///
     /// # Errors
-    /// When the plugin has another API version, or its resource has an invalid name.
+    /// When the plugin's API version is not supported, or its resource name is invalid.
     pub(super) fn check_registration(versions: &[String], resource: &str) -> std::result::Result<(), String> {
         if !versions.iter().any(|version| version == API_VERSION) {
             let version = versions.first().map(String::as_str).unwrap_or_default();
@@ -126,10 +126,10 @@ impl DeviceManager {
         Ok(())
     }
 
-    /// Connects to a plugin, which replaces an earlier one for the same resource.
+    /// Connects to a plugin, replacing any earlier plugin for the same resource.
     ///
     /// # Errors
-    /// When the plugin does not answer.
+    /// When the plugin does not respond.
     pub(super) async fn connect(self: &Arc<Self>, plugin: &Plugin) -> Result<()> {
         let id = {
             let mut state = self.state.lock();
@@ -138,10 +138,10 @@ impl DeviceManager {
         };
         let client = PluginClient::connect(&plugin.endpoint).await?;
         let resource = &plugin.name;
-        // The lock delays the plugin's first devices until the connection is known.
+        // Holding the lock keeps the plugin's first device list from being handled before the connection is stored.
         let mut state = self.state.lock();
         if state.plugins.get(resource).is_some_and(|latest| latest.id > id) {
-            tracing::info!(resource, "a device plugin has been replaced before it answered");
+            tracing::info!(resource, "a device plugin was replaced before it responded");
             return Ok(());
         }
         let connection = PluginConnection::start(id, self, plugin, client);
@@ -151,7 +151,7 @@ impl DeviceManager {
         Ok(())
     }
 
-    /// Changes the devices of a resource if this connection is the latest, and notifies the pods that use them.
+    /// Applies `change` if this is the resource's latest connection, and notifies the pods that use the resource.
     fn change(&self, resource: &str, connection: u64, change: impl FnOnce(&mut State)) {
         let (affected_pods, is_added_or_removed) = {
             let mut state = self.state.lock();
@@ -184,7 +184,7 @@ impl DeviceManager {
         });
     }
 
-    /// Sets the devices that a plugin has sent.
+    /// Replaces a resource's devices with the list that its plugin has sent.
     pub(super) fn update_devices(&self, resource: &str, connection: u64, devices: &[pb::Device]) {
         if devices.len() > DEVICES_MAX {
             tracing::warn!(resource, devices = devices.len(), "a device plugin has too many devices; ignoring some");
@@ -205,7 +205,7 @@ impl DeviceManager {
         });
     }
 
-    /// Removes a resource whose plugin has not returned. The node then has none of it.
+    /// Removes a resource whose plugin has not come back. The node then reports a capacity of zero for it.
     pub(super) fn remove_resource(&self, resource: &str, connection: u64) {
         self.change(resource, connection, |state| {
             state.inventory.resources.remove(resource);
@@ -213,7 +213,7 @@ impl DeviceManager {
         });
     }
 
-    /// Removes the resources of an earlier agent whose plugins have not registered again in time.
+    /// Waits for `GRACE_PERIOD`, then removes the saved resources whose plugins have not registered again.
     pub(super) async fn remove_absent_resources(&self) {
         tokio::time::sleep(GRACE_PERIOD).await;
         {
@@ -228,7 +228,7 @@ impl DeviceManager {
         self.save();
     }
 
-    /// Ends the connection to a plugin that has removed its registration, unless another one has replaced it.
+    /// Closes the connection to a plugin that has deregistered, unless another plugin has replaced it.
     pub(super) fn disconnect(&self, plugin: &Plugin) {
         let state = self.state.lock();
         let connection = state.plugins.get(&plugin.name).filter(|current| current.registration == plugin.socket);
@@ -242,16 +242,16 @@ impl DeviceManager {
         self.state.lock().inventory.is_managed(resource)
     }
 
-    /// Returns the NUMA nodes that can provide devices for a pod. None if that does not matter.
+    /// Returns topology hints for allocating devices to a pod. None if no device has NUMA affinity.
     pub fn hints(&self, machine: &Machine, uid: &str, resource: &str, count: u64) -> Option<Vec<TopologyHint>> {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         self.state.lock().inventory.hints(machine, uid, resource, count)
     }
 
-    /// Gives devices to a container, and lets the plugin prepare them. Does nothing if the container has them.
+    /// Reserves devices for a container and has the plugin prepare them. Does nothing if that is already done.
     ///
     /// # Errors
-    /// When there are not enough healthy devices, or the plugin refuses.
+    /// When there are not enough healthy devices, or the plugin returns an error.
     pub async fn allocate(&self, request: DeviceRequest<'_>) -> Result<()> {
         let is_new = self.reserve(request, None).await?;
         let result = self.prepare(request).await;
@@ -262,8 +262,8 @@ impl DeviceManager {
         result
     }
 
-    /// Chooses the devices of a container, near to these NUMA nodes if possible. Returns false if the container has
-    /// them already.
+    /// Reserves devices for a container, preferring the given NUMA nodes. Returns false if the container already has
+    /// its devices.
     ///
     /// # Errors
     /// When there are not enough healthy devices.
@@ -294,7 +294,7 @@ impl DeviceManager {
         } else {
             Vec::new()
         };
-        // Other pods may have got devices meanwhile.
+        // Choose again, because other pods may have taken devices in the meantime.
         let mut state = self.state.lock();
         let devices = state.inventory.choose(uid, resource, count, nodes).map_err(Error::Pod)?.select(&preferred);
         let (container, resource) = (container.to_owned(), resource.to_owned());
@@ -303,11 +303,10 @@ impl DeviceManager {
         Ok(true)
     }
 
-    /// Lets the plugin prepare the devices that a container has. Does nothing if it has done so since the machine
-    /// started.
+    /// Has the plugin prepare a container's reserved devices. Does nothing if it has done so since the last reboot.
     ///
     /// # Errors
-    /// When a device has broken, or the plugin refuses.
+    /// When a device has become unhealthy, or the plugin returns an error.
     pub async fn prepare(&self, request: DeviceRequest<'_>) -> Result<()> {
         let DeviceRequest { uid, container, resource, .. } = request;
         let devices = {
@@ -346,10 +345,10 @@ impl DeviceManager {
         plugin.ok_or_else(|| Error::Pod(format!("unknown Device Plugin {resource}")))
     }
 
-    /// Returns the changes that give a container its devices, which its plugins prepare first.
+    /// Has the plugins prepare a container's devices, and returns the edits that give the container access to them.
     ///
     /// # Errors
-    /// When a plugin is not there or refuses. The container has to wait.
+    /// When a plugin is not registered or returns an error. The container cannot start yet.
     pub async fn prepare_container(&self, requests: &[DeviceRequest<'_>]) -> Result<ContainerEdits> {
         let mut edits = ContainerEdits::default();
         for request in requests.iter().filter(|request| self.is_managed(request.resource)) {
@@ -381,7 +380,7 @@ impl DeviceManager {
         }
     }
 
-    /// Stores the allocations for the next agent.
+    /// Saves the allocations, so that they survive a restart of the agent.
     fn save(&self) {
         self.file.save(|| {
             let state = self.state.lock();

@@ -1,9 +1,9 @@
 //! Devices of the node, such as GPUs: device plugins, dynamic resource allocation, and the pod-resources API, which
 //! shows monitoring agents the devices of each container.
 //!
-//! [`manager::DeviceManager`] gives the devices of plugins to containers when a pod is admitted. [`dra::ClaimManager`]
-//! prepares the devices that the scheduler has allocated to claims. Both store what they gave, so that a restart of the
-//! agent changes nothing.
+//! [`manager::DeviceManager`] allocates the devices of plugins to containers when a pod is admitted.
+//! [`dra::ClaimManager`] prepares the devices that the scheduler has allocated to claims. Both save their state, so
+//! that a restart of the agent changes nothing.
 
 pub mod cdi;
 pub mod dra;

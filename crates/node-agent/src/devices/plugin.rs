@@ -18,17 +18,17 @@ use tonic::{Code, Status};
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for preparing devices before each start of a container. It is the same as the kubelet's.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time after which a plugin that still allocates devices is logged.
+/// How long an `Allocate` call may take before a warning is logged.
 const SLOW_ALLOCATION: Duration = Duration::from_secs(30);
-/// The time in which a new plugin must serve its socket.
+/// How long a newly registered plugin may take to start serving on its socket.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The wait between two attempts to connect.
+/// The delay between connection attempts.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
-/// The first wait after a plugin has ended the call that lists its devices. It doubles until the plugin answers again.
+/// The first delay after a plugin's `ListAndWatch` stream ends. It doubles until the plugin responds again.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// The last wait before a plugin counts as gone.
+/// The last and longest delay, after which the plugin is considered gone.
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
-/// The time for which a resource stays known without its plugin. It has no allocatable devices then.
+/// How long a resource is kept after its plugin is gone. It has no allocatable devices during that time.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(300);
 
 /// A plugin that has registered for a resource.
@@ -37,11 +37,11 @@ pub(super) struct PluginConnection {
     /// Distinguishes the connections of successive plugins for the same resource.
     pub(super) id: u64,
     pub(super) client: PluginClient,
-    /// The socket with which the plugin has registered.
+    /// The plugin's registration socket.
     pub(super) registration: PathBuf,
     /// Cancelled when the plugin has removed its registration.
     pub(super) deregistered: CancellationToken,
-    /// Follows the plugin's devices.
+    /// The task that watches the plugin's devices.
     _watch: AbortOnDropHandle<()>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct PluginClient {
 }
 
 impl PluginClient {
-    /// Connects to a plugin's socket, and asks for the plugin's options.
+    /// Connects to a plugin's socket, and fetches the plugin's options.
     pub(super) async fn connect(socket: &Path) -> Result<Self> {
         let mut client = DevicePluginClient::new(channel(socket)?);
         let start = tokio::time::Instant::now();
@@ -89,8 +89,9 @@ impl PluginClient {
         Ok(response.container_responses.into_iter().next().map(|first| first.device_ids).unwrap_or_default())
     }
 
-    /// Returns what a container needs to use these devices. A plugin may reset them first, which can take minutes, so
-    /// there is no time limit, as in the kubelet. Only the pod waits, and it can be deleted meanwhile.
+    /// Calls `Allocate`, which returns what a container needs to use these devices. A plugin may reset them first,
+    /// which can take minutes, so there is no timeout, as in the kubelet. Only this pod is blocked, and it can still be
+    /// deleted.
     pub(super) async fn allocate(&self, devices: Vec<String>) -> Result<pb::ContainerAllocateResponse> {
         let names = devices.join(", ");
         let request =
@@ -100,7 +101,7 @@ impl PluginClient {
         let response = match tokio::time::timeout(SLOW_ALLOCATION, &mut response).await {
             Ok(response) => response,
             Err(_) => {
-                tracing::warn!(devices = names, "a device plugin takes long to allocate devices; a pod waits for it");
+                tracing::warn!(devices = names, "a device plugin is slow to allocate devices; a pod is waiting");
                 response.await
             }
         };
@@ -109,7 +110,7 @@ impl PluginClient {
         first.ok_or_else(|| Error::Pod("no containers return in allocation response".into()))
     }
 
-    /// Prepares the devices of a container that is about to start, if the plugin wants this.
+    /// Calls `PreStartContainer` for a container that is about to start, if the plugin requires it.
     pub(super) async fn prepare_start(&self, devices: Vec<String>) -> Result<()> {
         if !self.options.pre_start_required {
             return Ok(());
@@ -125,7 +126,7 @@ fn rpc_error(method: &str, error: &Error) -> Error {
 }
 
 impl PluginConnection {
-    /// Starts to follow the devices of a plugin.
+    /// Starts watching a plugin's devices.
     pub(super) fn start(id: u64, manager: &Arc<DeviceManager>, plugin: &Plugin, client: PluginClient) -> Self {
         let (deregistered, registration) = (CancellationToken::new(), plugin.socket.clone());
         let watch = PluginWatch { id, manager: Arc::downgrade(manager), resource: plugin.name.clone() };
@@ -134,7 +135,7 @@ impl PluginConnection {
     }
 }
 
-/// Follows the devices of a plugin until it is gone or replaced.
+/// Watches a plugin's devices until the plugin is gone or replaced.
 struct PluginWatch {
     id: u64,
     manager: Weak<DeviceManager>,
@@ -159,22 +160,22 @@ impl PluginWatch {
         }
     }
 
-    /// Keeps the devices up to date until the plugin no longer answers.
+    /// Keeps the devices up to date until the plugin stops responding.
     async fn watch_devices(&self, client: DevicePluginClient<Channel>) {
         let mut backoff = MIN_BACKOFF;
         while backoff <= MAX_BACKOFF {
             let result = self.update_devices(client.clone(), &mut backoff).await;
             let reason =
-                result.map_or_else(|status| Error::plugin(&status).to_string(), |()| "it has ended".to_owned());
-            tracing::warn!(resource = self.resource, reason, "a device plugin does not list its devices; retrying");
+                result.map_or_else(|status| Error::plugin(&status).to_string(), |()| "stream ended".to_owned());
+            tracing::warn!(resource = self.resource, reason, "cannot watch a device plugin's devices; retrying");
             self.mark_unhealthy();
             tokio::time::sleep(backoff).await;
             backoff *= 2;
         }
     }
 
-    /// Updates the devices whenever the plugin sends them. Some plugins need long to find their first devices, so there
-    /// is no time limit.
+    /// Updates the devices whenever the plugin sends them. Some plugins are slow to discover their devices, so there is
+    /// no timeout.
     async fn update_devices(
         &self,
         mut client: DevicePluginClient<Channel>,

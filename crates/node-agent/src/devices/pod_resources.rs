@@ -48,13 +48,13 @@ impl PodResourcesServer {
         let service = PodResourcesListerServer::new(self);
         let server = Server::builder().add_service(service.clone()).add_service(V1Alpha1Service(service));
         if let Some(Err(error)) = cancel.run_until_cancelled(server.serve_with_incoming(listener)).await {
-            tracing::error!(%error, "the pod-resources API has ended");
+            tracing::error!(%error, "the pod-resources API has stopped");
         }
     }
 }
 
-/// The API under its first name, which some monitoring agents still use. It only has `List`, whose answer has since got
-/// more fields.
+/// The `v1alpha1` API, which some monitoring agents still use. It only has `List`, whose `v1` response merely adds
+/// fields.
 #[derive(Clone)]
 struct V1Alpha1Service(PodResourcesListerServer<PodResourcesServer>);
 
@@ -148,7 +148,8 @@ impl UsedResources {
         self.for_pod(pod.deserialize().ok()?, mirrored_uid(pod))
     }
 
-    /// Returns the resources of a pod. None if the pod has ended. A static pod has another uid than its mirror pod.
+    /// Returns the resources of a pod. None if the pod has ended. For a mirror pod, `static_uid` is the UID of its
+    /// static pod, under which the resources are recorded.
     fn for_pod(&self, mut pod: Pod, static_uid: Option<String>) -> Option<pb::PodResources> {
         if matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed")) {
             return None;
@@ -156,12 +157,12 @@ impl UsedResources {
         pod.metadata.uid = static_uid.or(pod.metadata.uid);
         // Init containers only have their resources until the next container starts.
         let containers = spec::declared(pod.spec.as_ref()?).filter(|(_, role)| *role != ContainerType::Init);
-        let containers = containers.map(|(container, _)| self.of_container(&pod, container)).collect();
+        let containers = containers.map(|(container, _)| self.for_container(&pod, container)).collect();
         let (name, namespace) = (pod.metadata.name.clone(), pod.metadata.namespace.clone());
         Some(pb::PodResources { name: name.unwrap_or_default(), namespace: namespace.unwrap_or_default(), containers })
     }
 
-    fn of_container(&self, pod: &Pod, container: &Container) -> pb::ContainerResources {
+    fn for_container(&self, pod: &Pod, container: &Container) -> pb::ContainerResources {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let allocations = self.devices.allocations.get(uid).into_iter().flatten();
         let devices = allocations.filter(|a| a.container == container.name).flat_map(|allocation| {

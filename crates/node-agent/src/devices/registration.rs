@@ -1,4 +1,4 @@
-//! The registration of device plugins: on the socket of this interface, or as a plugin of the node.
+//! The registration of device plugins, either through `kubelet.sock` or through the node's plugin registry.
 
 use super::incoming::{listen, wait_until_free};
 use super::manager::DeviceManager;
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-/// The socket on which plugins register, in the directory of their own sockets.
+/// The socket on which plugins register. It is in the same directory as the plugins' sockets.
 const SOCKET: &str = "kubelet.sock";
 
 impl DeviceManager {
@@ -23,7 +23,8 @@ impl DeviceManager {
         cancel.run_until_cancelled(both).await;
     }
 
-    /// Plugins register again when the socket is created again, so the sockets of an earlier agent are removed first.
+    /// Serves the registration socket. Sockets left by an earlier run are removed first, which makes plugins register
+    /// again.
     async fn accept_registrations(self: Arc<Self>) {
         let dir = self.paths.device_plugins();
         let socket = dir.join(SOCKET);
@@ -56,7 +57,7 @@ impl Registration for RegistrationService {
         &self,
         request: Request<pb::RegisterRequest>,
     ) -> std::result::Result<Response<pb::Empty>, Status> {
-        // The options are those of the plugin's service.
+        // The options in the request are ignored; they are fetched from the plugin itself.
         let pb::RegisterRequest { version, endpoint, resource_name, .. } = request.into_inner();
         let is_file_name = Path::new(&endpoint).file_name().is_some_and(|name| name == endpoint.as_str());
         let socket = self.0.paths.device_plugins().join(&endpoint);
@@ -64,7 +65,7 @@ impl Registration for RegistrationService {
         let plugin = Plugin { name: resource_name, endpoint: socket.clone(), versions, socket };
         let result = match DeviceManager::check_registration(&plugin.versions, &plugin.name) {
             Ok(()) if !is_file_name => Err(format!("the endpoint {endpoint:?} is not the name of a socket")),
-            // Plugins register again or end if this fails, so they must know.
+            // Return connection errors to the plugin, which then registers again or exits.
             Ok(()) => self.0.connect(&plugin).await.map_err(|e| e.to_string()),
             rejected => rejected,
         };
@@ -75,7 +76,7 @@ impl Registration for RegistrationService {
     }
 }
 
-/// Handles device plugins that register in the directory of all plugins.
+/// Handles device plugins that register through the node's plugin registry.
 pub struct DevicePluginHandler(pub Arc<DeviceManager>);
 
 #[async_trait::async_trait]

@@ -1,4 +1,4 @@
-//! A file with the state that the next agent continues with.
+//! A file for state that must survive a restart of the agent.
 
 use crate::error::{Error, Result};
 use crate::private_file;
@@ -31,7 +31,7 @@ impl StateFile {
         };
         let state = read.and_then(|text| serde_json::from_slice(&text).map_err(|e| e.to_string()));
         state.unwrap_or_else(|error| {
-            tracing::error!(file = %path.display(), error, "cannot read the resources of containers; starting without");
+            tracing::error!(file = %path.display(), error, "cannot read saved resource allocations; ignoring them");
             T::default()
         })
     }
@@ -41,7 +41,7 @@ impl StateFile {
         let Some(path) = &self.path else { return };
         let _guard = self.write_lock.lock();
         if let Err(error) = write(path, &state()) {
-            tracing::error!(%error, "cannot store the resources of containers; the next agent will not know them");
+            tracing::error!(%error, "cannot save resource allocations; they will be lost if the agent restarts");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tests device plugins that really listen on sockets.
+//! Tests the device manager against fake plugins that listen on real sockets.
 
 use super::dra::ClaimManager;
 use super::incoming::tests::{frame, header};
@@ -44,11 +44,11 @@ type RpcResult<T> = Result<Response<T>, Status>;
 /// A plugin that prefers its last devices.
 struct FakePlugin {
     devices: watch::Receiver<Vec<pb::Device>>,
-    /// Ends the call that lists the devices.
+    /// Ends the `ListAndWatch` stream when notified.
     interrupted: Arc<Notify>,
     /// The calls with their devices.
     calls: Arc<Mutex<Vec<String>>>,
-    /// The device `slow` needs a permit to be allocated.
+    /// `Allocate` waits for a permit from this semaphore if it includes the device `slow`.
     resets: Arc<Semaphore>,
 }
 
@@ -102,7 +102,7 @@ impl DevicePlugin for FakePlugin {
     }
 }
 
-/// A running plugin. Without the sender of its devices, it ends.
+/// A running plugin. It stops when dropped.
 struct RunningPlugin {
     devices: watch::Sender<Vec<pb::Device>>,
     interrupted: Arc<Notify>,
@@ -111,7 +111,7 @@ struct RunningPlugin {
     _task: AbortOnDropHandle<()>,
 }
 
-/// The manager of a node with its directory.
+/// A node's device manager and its paths.
 struct TestNode {
     paths: Paths,
     manager: Arc<DeviceManager>,
@@ -131,7 +131,7 @@ impl TestNode {
         Self { paths, manager, counts, commands, _manager: AbortOnDropHandle::new(task) }
     }
 
-    /// Registers as soon as the manager listens.
+    /// Sends a registration, retrying until the manager is listening.
     async fn register(&self, request: pb::RegisterRequest) -> Result<(), Status> {
         let socket = self.paths.device_plugins().join("kubelet.sock");
         loop {
@@ -143,12 +143,12 @@ impl TestNode {
         }
     }
 
-    /// Waits until the manager listens. It has removed earlier sockets then.
+    /// Waits until the manager is listening, by which time it has removed stale sockets.
     async fn wait_until_ready(&self) {
         self.register(pb::RegisterRequest::default()).await.unwrap_err();
     }
 
-    /// Starts a plugin with these healthy devices, and waits until the manager knows them.
+    /// Starts a plugin with these healthy devices, and waits until the manager has received them.
     async fn start_plugin(&mut self, devices: &[&str]) -> RunningPlugin {
         self.wait_until_ready().await;
         let listener = UnixListener::bind(self.paths.device_plugins().join("gpu.sock")).unwrap();
@@ -176,7 +176,7 @@ impl TestNode {
         RunningPlugin { devices: sender, interrupted, calls, resets, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Waits until the node has these numbers of devices: all, and healthy ones.
+    /// Waits until the node has the expected total and healthy device counts.
     async fn wait_for_counts(&mut self, expected: (usize, usize)) {
         self.counts.wait_for(|counts| counts.get(GPU) == Some(&expected)).await.unwrap();
     }
@@ -198,7 +198,7 @@ fn request(uid: &str, count: u64) -> DeviceRequest<'_> {
     DeviceRequest { uid, container: "c", is_init: false, resource: GPU, count }
 }
 
-/// Returns the devices of a container, as the plugin has described them.
+/// Returns a container's devices, from the `GPU` variable that the plugin sets.
 async fn devices(manager: &DeviceManager, request: DeviceRequest<'_>) -> String {
     manager.prepare_container(&[request]).await.unwrap().env["GPU"].clone()
 }
@@ -217,7 +217,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
     drop(node);
     let mut node = TestNode::start(&dir);
     assert!(node.manager.is_managed(GPU) && node.counts.borrow()[GPU] == (0, 0));
-    assert_eq!(devices(&node.manager, request("p", 2)).await, "b,c", "the plugin is not necessary");
+    assert_eq!(devices(&node.manager, request("p", 2)).await, "b,c", "this works without the plugin");
     let error = node.manager.allocate(request("q", 1)).await.unwrap_err().to_string();
     assert_eq!(error, format!("no healthy devices present; cannot allocate unhealthy devices {GPU}"));
     // The socket of the old plugin has been removed, so the plugin registers again.
@@ -230,7 +230,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
     assert_eq!(devices(&node.manager, request("r", 2)).await, "b,c");
 }
 
-/// For example, somebody tries Kybern on a node of another cluster.
+/// This happens, for example, when someone tries Kybern on a node of another cluster.
 #[tokio::test]
 async fn the_sockets_of_another_kubelet_stay_while_it_runs() {
     let dir = tempfile::tempdir().unwrap();
@@ -248,7 +248,7 @@ async fn the_sockets_of_another_kubelet_stay_while_it_runs() {
     tokio::time::sleep(Duration::from_secs(30)).await;
     tokio::time::resume();
     node.wait_until_ready().await;
-    assert!(!sockets.join("gpu.sock").exists(), "its plugin has to register with this node now");
+    assert!(!sockets.join("gpu.sock").exists(), "the other kubelet's plugin must now register with this node");
 }
 
 /// Resetting a device may take minutes.
@@ -297,7 +297,7 @@ async fn pods_are_notified_when_their_devices_break() {
     assert_eq!(node.manager.allocatable(), [(GPU.to_owned(), 1)]);
     node.wait_for_counts((2, 1)).await;
 
-    // The plugin ends. Its resource stays known for a while.
+    // The plugin exits. Its resource is kept for the grace period.
     drop(plugin);
     node.wait_for_counts((2, 0)).await;
     tokio::time::pause();
@@ -373,7 +373,7 @@ async fn requests_may_have_the_path_of_the_socket_as_their_authority() {
         b"\x08trailers".to_vec(),
     ];
     let mut settings = frame(4, 0, &[]);
-    // They belong to the connection.
+    // SETTINGS frames are sent on stream 0.
     settings[8] = 0;
     let request = [frame(1, 0x4, &headers.concat()), frame(0, 0x1, &[0; 5])].concat();
     connection.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &request].concat()).await.unwrap();
@@ -386,6 +386,6 @@ async fn requests_may_have_the_path_of_the_socket_as_their_authority() {
             break head[3];
         }
     };
-    // Headers, and not the reset of the stream.
+    // The response is a HEADERS frame, not RST_STREAM.
     assert_eq!(frame_type, 1);
 }

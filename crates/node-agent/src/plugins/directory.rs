@@ -1,7 +1,7 @@
 //! The kubelet's directory, with the sockets of plugins and the volumes of CSI drivers.
 //!
-//! Another kubelet may use the same directory. So Kybern marks the directory if it has created it, and removes no
-//! other.
+//! Another kubelet may use the same directory. Kybern therefore leaves a marker file when it creates the directory, and
+//! never removes a directory without one.
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -14,15 +14,15 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// The directories that the manifests of plugins expect.
+/// The subdirectories that plugin manifests expect.
 const SUBDIRECTORIES: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
-/// The file that marks a directory as Kybern's own.
+/// The file that marks a directory as created by Kybern.
 const MARKER_FILE: &str = ".kybern";
-/// The permissions are the kubelet's: the files in volumes may be readable for everybody.
+/// The same mode as the kubelet uses. It shields the files in volumes, which may be world-readable.
 const MODE: u32 = 0o750;
 
-/// Creates the kubelet's directory on a shared mount. CSI drivers mount volumes inside their containers, and only a
-/// shared mount lets these appear on the node.
+/// Creates the kubelet's directory on a shared mount. CSI drivers mount volumes inside their own containers, and only a
+/// shared mount propagates those mounts to the node.
 ///
 /// # Errors
 /// When it cannot be created or mounted.
@@ -38,7 +38,7 @@ pub(crate) fn prepare(paths: &Paths) -> Result<()> {
     }
     let (mounts, none) = (count_mounts(&canonical)?, None::<&str>);
     let mount_error = |e: Errno| Error::file("share the mounts below", dir)(e.into());
-    // An earlier agent may have ended before the last step.
+    // Skip the bind mount if an earlier run created it but exited before making it shared.
     if mounts_before(paths).is_none_or(|before| mounts <= before) {
         let record = paths.kubelet_mount();
         std::fs::write(&record, mounts.to_string()).map_err(Error::file("write", &record))?;
@@ -47,7 +47,7 @@ pub(crate) fn prepare(paths: &Paths) -> Result<()> {
     mount(none, &canonical, none, MsFlags::MS_SHARED, none).map_err(mount_error)
 }
 
-/// Creates the directory and its mark, unless it exists.
+/// Creates the directory and its marker file, unless the directory already exists.
 fn create(dir: &Path) -> Result<()> {
     if let Some(parent) = dir.parent() {
         std::fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
@@ -61,9 +61,9 @@ fn create(dir: &Path) -> Result<()> {
     std::fs::write(&marker, text).map_err(Error::file("write", &marker))
 }
 
-/// Returns true if Kybern has created the directory, and nobody else uses it.
+/// Returns true if Kybern created the directory and nothing else uses it.
 pub fn is_own(dir: &Path) -> bool {
-    // A kubelet has files beside these directories. `seccomp` has the profiles of pods.
+    // A real kubelet keeps other files next to these directories. `seccomp` holds the pods' seccomp profiles.
     let expected = [MARKER_FILE, "seccomp"];
     let is_expected = |name: &OsStr| expected.iter().chain(&SUBDIRECTORIES).any(|expected| name == *expected);
     let has_only_expected =
@@ -71,20 +71,20 @@ pub fn is_own(dir: &Path) -> bool {
     dir.join(MARKER_FILE).is_file() && std::fs::read_dir(dir).is_ok_and(has_only_expected)
 }
 
-/// Returns the number of mounts that the directory had before [`prepare`] added one. None if it has added none.
+/// Returns the number of mounts that the directory had before [`prepare`] added one. None if it did not add one.
 fn mounts_before(paths: &Paths) -> Option<usize> {
     std::fs::read_to_string(paths.kubelet_mount()).ok()?.parse().ok()
 }
 
-/// Returns the number of mounts on a directory, given without symbolic links.
+/// Returns the number of mounts stacked on a directory. The path must be canonical.
 fn count_mounts(dir: &Path) -> Result<usize> {
     Ok(mounts_below(&[dir])?.iter().filter(|point| *point == dir).count())
 }
 
-/// Undoes the mount of [`prepare`], and all mounts in a directory that only Kybern uses.
+/// Undoes the bind mount made by [`prepare`]. If only Kybern uses the directory, also unmounts everything inside it.
 ///
 /// # Errors
-/// When somebody else's directory is in use, or a mount cannot be undone.
+/// When a directory shared with another kubelet is busy, or unmounting fails.
 pub(crate) fn unmount(paths: &Paths) -> Result<()> {
     let Ok(dir) = std::fs::canonicalize(paths.kubelet_dir()) else { return Ok(()) };
     let mut flags = MntFlags::UMOUNT_NOFOLLOW;
@@ -100,7 +100,7 @@ pub(crate) fn unmount(paths: &Paths) -> Result<()> {
     std::fs::remove_file(&record).map_err(Error::file("remove", &record))
 }
 
-/// Removes the directory if Kybern has created it, and nobody else uses it.
+/// Removes the directory if Kybern created it and nothing else uses it.
 ///
 /// # Errors
 /// When something is still mounted there, or a file cannot be removed.
@@ -113,7 +113,7 @@ pub fn remove(dir: &Path) -> Result<()> {
         return Err(Error::file("remove", mounted)(ErrorKind::ResourceBusy.into()));
     }
     std::fs::remove_dir_all(&canonical).map_err(Error::file("remove", &canonical))?;
-    // It may have been a symbolic link.
+    // If `dir` was a symbolic link, remove the link too.
     std::fs::remove_file(dir).ok();
     Ok(())
 }
@@ -128,7 +128,7 @@ fn is_shared(mountinfo: &str, dir: &Path) -> bool {
         Some((point, is_shared))
     };
     let containing = mountinfo.lines().filter_map(parse).filter(|(point, _)| dir.starts_with(point));
-    // Of several mounts on the same directory, the last one is visible.
+    // If several mounts are stacked on a directory, the last one is visible.
     containing.max_by_key(|(point, _)| point.as_os_str().len()).is_some_and(|(_, is_shared)| is_shared)
 }
 
@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    /// Returns a node on a file system that does not share its mounts.
+    /// Returns a node's directories on a tmpfs with private mount propagation.
     fn node() -> (TempDir, Paths) {
         let (dir, none) = (tempfile::tempdir().unwrap(), None::<&str>);
         mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), none).unwrap();
@@ -168,7 +168,7 @@ mod tests {
         let (dir, paths) = node();
         let kubelet = paths.kubelet_dir();
         prepare(&paths).unwrap();
-        // As if an agent had ended while it mounted the directory.
+        // Simulate an agent that exited between the bind mount and making it shared.
         mount(None::<&str>, kubelet, None::<&str>, MsFlags::MS_PRIVATE, None::<&str>).unwrap();
         for _ in 0..2 {
             prepare(&paths).unwrap();
@@ -180,7 +180,7 @@ mod tests {
         unmount(&paths).unwrap();
         assert_eq!(count_mounts(kubelet).unwrap(), 0);
 
-        // A kubelet has been installed meanwhile.
+        // A kubelet was installed in the meantime.
         std::fs::write(kubelet.join("config.yaml"), "").unwrap();
         remove(kubelet).unwrap();
         assert!(kubelet.join("plugins_registry").is_dir());

@@ -1,5 +1,5 @@
-//! Plugins of the node: CSI drivers, drivers of dynamic resources and device plugins. Each registers with a socket in
-//! the kubelet's directory `plugins_registry` or in a directory below it, as with a kubelet.
+//! Node plugins: CSI drivers, DRA drivers and device plugins. As with the kubelet, each registers by creating a socket
+//! in or below `plugins_registry` in the kubelet's directory.
 //!
 //! A [`PluginHandler`] handles the plugins of one type. Each socket has its own task, so a plugin that hangs does not
 //! affect others.
@@ -35,8 +35,8 @@ pub struct Plugin {
     pub endpoint: PathBuf,
     /// The versions of the service that it supports, for example `1.0.0`.
     pub versions: Vec<String>,
-    /// The socket with which it registers. It identifies the registration: two plugins may have the same name, for
-    /// example while one replaces the other.
+    /// The plugin's registration socket. It identifies the registration, because two plugins may have the same name,
+    /// for example while one replaces the other.
     pub socket: PathBuf,
 }
 
@@ -45,7 +45,8 @@ pub struct Plugin {
 pub trait PluginHandler: Send + Sync + 'static {
     /// Returns the type, for example `CSIPlugin`.
     fn plugin_type(&self) -> &'static str;
-    /// Registers a plugin, or registers it again. The plugin gets the text of an error, and another attempt follows.
+    /// Registers a plugin, possibly not for the first time. An error is reported to the plugin, and the registration is
+    /// retried.
     ///
     /// The future is dropped if it takes too long or the plugin's socket is removed.
     ///
@@ -57,7 +58,7 @@ pub trait PluginHandler: Send + Sync + 'static {
     fn deregister(&self, plugin: &Plugin);
 }
 
-/// Waits for a plugin's answer within a time limit.
+/// Waits for a plugin's response, with a timeout.
 pub(crate) async fn call<T>(
     timeout: Duration,
     response: impl Future<Output = std::result::Result<Response<T>, Status>>,
@@ -75,9 +76,9 @@ struct PluginSocket {
     task: AbortOnDropHandle<()>,
 }
 
-/// The events of a new file or directory.
+/// The inotify events for a new file or directory.
 const ADDED: AddWatchFlags = AddWatchFlags::IN_CREATE.union(AddWatchFlags::IN_MOVED_TO);
-/// The events of a removed one.
+/// The inotify events for a removed file or directory.
 const REMOVED: AddWatchFlags = AddWatchFlags::IN_DELETE.union(AddWatchFlags::IN_MOVED_FROM);
 
 /// Registers the plugins of a node.
@@ -96,12 +97,12 @@ impl PluginManager {
         Self { dir, registrar, sockets: HashMap::new(), directories: HashMap::new() }
     }
 
-    /// Registers present and future plugins until cancelled. The handlers then keep them, because the next agent
-    /// registers them again.
+    /// Registers existing and new plugins until cancelled. Cancelling does not deregister them, because they are
+    /// registered again when the agent restarts.
     pub async fn run(mut self, cancel: CancellationToken) {
         let dir = self.dir.clone();
         if let Some(Err(e)) = cancel.run_until_cancelled(self.watch()).await {
-            tracing::error!(dir = %dir.display(), error = %e, "cannot watch the sockets of plugins");
+            tracing::error!(dir = %dir.display(), error = %e, "cannot watch the plugin registration directory");
         }
     }
 
@@ -124,7 +125,7 @@ impl PluginManager {
             self.directories.remove(&event.wd);
             return;
         }
-        // Without a name, the kernel has dropped events.
+        // An event without a name means that the kernel's queue overflowed.
         let Some(name) = &event.name else { return self.rescan(events) };
         let Some(path) = self.directories.get(&event.wd).map(|dir| dir.join(name)) else { return };
         match (event.mask.contains(AddWatchFlags::IN_ISDIR), event.mask.intersects(REMOVED)) {
@@ -135,7 +136,7 @@ impl PluginManager {
         }
     }
 
-    /// Compares the known sockets with those in the directories.
+    /// Reconciles the known sockets with the contents of the directories.
     fn rescan(&mut self, events: &FileEvents) {
         for (path, socket) in &self.sockets {
             if socket_inode(path) != Some(socket.inode) {
@@ -145,7 +146,7 @@ impl PluginManager {
         self.scan(events, self.dir.clone());
     }
 
-    /// Watches a directory and those below it, and adds their sockets.
+    /// Watches a directory and its subdirectories, and adds their sockets.
     fn scan(&mut self, events: &FileEvents, root: PathBuf) {
         let mut todo = vec![root];
         while let Some(dir) = todo.pop() {
@@ -155,7 +156,7 @@ impl PluginManager {
             match events.watch(&dir, ADDED | REMOVED) {
                 Ok(watch) => drop(self.directories.insert(watch, dir.clone())),
                 // It may have been removed meanwhile.
-                Err(error) => tracing::debug!(dir = %dir.display(), %error, "cannot watch a directory of plugins"),
+                Err(error) => tracing::debug!(dir = %dir.display(), %error, "cannot watch a plugin directory"),
             }
             for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -167,8 +168,8 @@ impl PluginManager {
         }
     }
 
-    /// Starts the registration of a new socket. If the socket replaces another one, that one's registration ends
-    /// first.
+    /// Starts registering the plugin behind a new socket. If the socket replaces an older one, the older plugin is
+    /// deregistered first.
     fn add(&mut self, path: PathBuf) {
         let Some(inode) = socket_inode(&path) else { return };
         if self.sockets.get(&path).is_some_and(|s| s.inode == inode && !s.removed.is_cancelled()) {
@@ -196,7 +197,7 @@ impl PluginManager {
     }
 }
 
-/// Returns the inode of a socket. None for hidden and other files.
+/// Returns the inode of a socket. None if the path is hidden or not a socket.
 fn socket_inode(path: &Path) -> Option<u64> {
     let metadata = std::fs::symlink_metadata(path).ok()?;
     (!is_hidden(path) && metadata.file_type().is_socket()).then(|| metadata.ino())

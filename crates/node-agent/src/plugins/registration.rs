@@ -1,4 +1,5 @@
-//! The registration of one plugin: gets its name, hands it to the handler of its type, and reports the result to it.
+//! Registers one plugin: calls `GetInfo`, passes the plugin to the handler for its type, and reports the result back to
+//! the plugin.
 
 use super::{Plugin, PluginHandler, call};
 use crate::config::Paths;
@@ -14,28 +15,28 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-/// The time limit for the plugin's answers.
+/// The timeout for calls to the plugin.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a handler, which may call the plugin's service and the API.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The wait after the first failure, because a new socket refuses connections until the plugin listens. It doubles each
-/// time.
+/// The delay before the first retry. It is short, because a new socket refuses connections until the plugin listens. It
+/// doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
-/// The longest wait.
+/// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
 /// Registers plugins with the handlers of their types.
 pub(super) struct Registrar {
     /// The paths of the node's files.
     pub(super) paths: Paths,
-    /// The handlers.
+    /// One handler per supported plugin type.
     pub(super) handlers: Vec<Arc<dyn PluginHandler>>,
     /// Sends commands to the node's pods.
     pub(super) commands: mpsc::Sender<Command>,
 }
 
 impl Registrar {
-    /// Keeps the plugin of a socket registered until the socket has been removed.
+    /// Keeps the plugin behind a socket registered until the socket is removed.
     pub(super) async fn run(self: Arc<Self>, socket: PathBuf, removed: CancellationToken) {
         let mut backoff = MIN_BACKOFF;
         while let Err(error) = self.register(&socket, &removed).await {
@@ -51,7 +52,8 @@ impl Registrar {
         }
     }
 
-    /// Registers a plugin, and removes it when its socket has been removed. Returns at once if the registration fails.
+    /// Registers a plugin, and deregisters it when its socket is removed. Returns immediately if the registration
+    /// fails.
     async fn register(&self, socket: &Path, removed: &CancellationToken) -> Result<()> {
         let mut client = RegistrationClient::new(channel(socket)?);
         let info = call(CALL_TIMEOUT, client.get_info(pb::InfoRequest {}));
@@ -75,13 +77,13 @@ impl Registrar {
             notify(&mut client, &format!("RegisterPlugin error -- plugin registration failed with err: {e}")).await?;
             return Err(e);
         }
-        tracing::info!(name = plugin.name, endpoint = %plugin.endpoint.display(), "a plugin is registered");
-        // After a reboot, volumes and devices of pods that were deleted meanwhile wait for it. If the queue is full,
-        // they are removed a little later.
+        tracing::info!(name = plugin.name, endpoint = %plugin.endpoint.display(), "registered a plugin");
+        // After a reboot, the volumes and devices of pods that were deleted in the meantime cannot be released until
+        // their plugin registers. If the queue is full, they are released a little later.
         self.commands.try_send(Command::RetryRemovals).ok();
         removed.run_until_cancelled(confirm(&mut client)).await;
         handler.deregister(&plugin);
-        tracing::info!(name = plugin.name, "a plugin is no longer registered");
+        tracing::info!(name = plugin.name, "deregistered a plugin");
         Ok(())
     }
 
@@ -105,7 +107,7 @@ async fn notify(client: &mut RegistrationClient<Channel>, error: &str) -> Result
 async fn confirm(client: &mut RegistrationClient<Channel>) {
     let mut backoff = MIN_BACKOFF;
     while let Err(error) = notify(client, "").await {
-        tracing::debug!(%error, "cannot tell a plugin that it is registered; retrying");
+        tracing::debug!(%error, "cannot confirm a plugin's registration; retrying");
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);
     }

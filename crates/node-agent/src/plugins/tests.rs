@@ -10,7 +10,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::Request;
 use tonic::transport::Server;
 
-/// A plugin that registers. It forwards each result to the test.
+/// A fake plugin that forwards each registration result to the test.
 struct FakePlugin {
     info: pb::PluginInfo,
     results: mpsc::UnboundedSender<pb::RegistrationStatus>,
@@ -51,7 +51,7 @@ impl PluginHandler for RecordingHandler {
     }
 }
 
-/// A manager with its directory.
+/// A running plugin manager and its directory.
 struct Fixture {
     dir: TempDir,
     paths: Paths,
@@ -62,7 +62,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Starts a manager. `set_up` may put plugins into its directory first.
+    /// Starts a manager. `set_up` can put plugins into its directory first.
     fn start(set_up: impl FnOnce(&Paths)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
@@ -111,7 +111,10 @@ async fn plugins_are_registered_until_their_socket_is_removed() {
     };
     assert_eq!(node.next_call().await, registered("a", &node));
     assert!(first.results.recv().await.unwrap().plugin_registered);
-    assert!(matches!(node.commands.recv().await, Some(Command::RetryRemovals)), "deleted pods may wait for it");
+    assert!(
+        matches!(node.commands.recv().await, Some(Command::RetryRemovals)),
+        "deleted pods may be waiting for the plugin"
+    );
 
     let mut second = start_plugin(&node.paths, "b.sock", "CSIPlugin", "b");
     assert_eq!(node.next_call().await, registered("b", &node));

@@ -1,4 +1,4 @@
-//! Admits a pod to the node, in place of others if it is critical.
+//! Admits a pod to the node, preempting other pods if it is critical.
 
 use super::status::Termination;
 use super::worker::PodWorker;
@@ -8,23 +8,23 @@ use crate::error::Result;
 use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
 
-/// The time that a pod waits for preempted pods.
+/// How long a pod waits for each preempted pod to release its resources.
 const PREEMPTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl PodWorker {
-    /// Admits the pod if the node can run it and has the resources. Otherwise the pod fails at once. Pods that
-    /// already run are always admitted.
+    /// Admits the pod if the node can run it and has the resources. Otherwise the pod fails immediately. Pods that are
+    /// already running are always admitted.
     pub(super) async fn admit(&mut self, pod: &Pod) -> Result<()> {
         if context::has_ended(pod) {
             self.apply(StateEvent::Completed);
             return Ok(());
         }
         let ctx = self.context.clone();
-        // After a restart of the agent, a static pod has no status yet, so the runtime is asked.
+        // After a restart of the agent, a static pod has no status yet, so check the runtime.
         let is_running = context::was_started(pod)
             || self.is_static && !ctx.runtime.sandboxes(Some(&self.involved_object.uid)).await?.is_empty();
         if pod.metadata.deletion_timestamp.is_some() && !is_running {
-            // The pod will not start, so no other one has to make room for it.
+            // The pod will not start, so there is no need to preempt others.
             self.apply(StateEvent::Deleted);
             return Ok(());
         }
@@ -40,7 +40,7 @@ impl PodWorker {
         if admission.is_ok() && !is_running {
             admission = tokio::select! {
                 allocated = ctx.resources.allocate(pod) => allocated,
-                // A device plugin may take long or hang.
+                // A device plugin may be slow or hang.
                 () = self.wait_for_termination() => {
                     ctx.resources.release(&self.involved_object.uid);
                     return Ok(());
@@ -67,7 +67,7 @@ impl PodWorker {
     async fn preempt(&self, uids: &[String]) {
         for uid in uids {
             let command = Command::Terminate { uid: uid.clone(), termination: preempt::preemption() };
-            // The receiver ends with the agent.
+            // Sending only fails when the agent is shutting down.
             self.context.commands.send(command).await.ok();
         }
         for uid in uids {

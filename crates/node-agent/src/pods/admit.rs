@@ -20,9 +20,9 @@ pub struct RuntimeFeatures {
     pub supplemental_groups_policy: bool,
     /// Images can be mounted as volumes.
     pub image_volumes: bool,
-    /// The runtime adds devices by their names in the Container Device Interface.
+    /// The runtime supports the Container Device Interface (CDI).
     pub cdi: bool,
-    /// Unsafe sysctls that pods may set. A `*` at the end of a name matches everything below it.
+    /// Unsafe sysctls that pods may set. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ impl RuntimeFeatures {
         self.handlers.get(name).copied().unwrap_or_default()
     }
 
-    /// Adds the features that a runtime reports. Those before containerd 2.0 and CRI-O 1.31 report none.
+    /// Adds the features that a runtime reports. Runtimes older than containerd 2.0 and CRI-O 1.31 report none.
     #[must_use]
     pub fn with_status(self, status: &pb::StatusResponse) -> Self {
         let handlers = status.runtime_handlers.iter().map(|h| (h.name.clone(), h.features.unwrap_or_default()));
@@ -74,8 +74,8 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// Returns the reason to reject a pod because of a feature that the node lacks. None if it is admitted. The message
-/// is the event's; the pod's status has a prefix that says that the pod was rejected.
+/// Returns the reason to reject a pod that needs a feature that the node lacks, or None. The message is used as is for
+/// the event; the pod's status prefixes it with "Pod was rejected: ".
 pub fn feature_rejection(pod: &Pod, features: &RuntimeFeatures) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
     let reject =
@@ -99,13 +99,13 @@ pub fn feature_rejection(pod: &Pod, features: &RuntimeFeatures) -> Option<Termin
 /// The state of the node when a pod arrives.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeConditions<'a> {
-    /// True while the machine shuts down.
+    /// True while the machine is shutting down.
     pub shutting_down: bool,
     /// The resources under pressure.
     pub pressures: &'a [Pressure],
 }
 
-/// Returns the reason to reject a pod because of the node's present state. None if it is admitted.
+/// Returns the reason to reject a pod because of the node's current state, or None.
 pub fn node_state_rejection(pod: &Pod, conditions: &NodeConditions<'_>) -> Option<Termination> {
     let reject =
         |reason: &str, message: String| Some(Termination { reason: reason.into(), message, ..Termination::default() });
@@ -130,7 +130,7 @@ pub fn node_state_rejection(pod: &Pod, conditions: &NodeConditions<'_>) -> Optio
 pub struct AdmissionNode<'a> {
     /// The node's name.
     pub name: &'a str,
-    /// The node's object, once it is known.
+    /// The Node object. None until it has been received from the API.
     pub node: Option<&'a Node>,
     /// The resources available to pods.
     pub allocatable: &'a ResourceList,

@@ -1,5 +1,5 @@
-//! The resources and ports of the admitted pods. New pods are checked against them one at a time, so of two
-//! simultaneous pods one may be admitted.
+//! The resources and host ports of the admitted pods. New pods are checked against them one at a time, so two pods that
+//! arrive together cannot both get the same resources.
 
 use super::resources;
 use super::spec::{self, ContainerType, SYSTEM_CRITICAL_PRIORITY};
@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kybern_api::quota;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// The resource of which every pod takes one.
+/// The pod count as a resource. Every pod requests one.
 pub const PODS: &str = "pods";
-/// The order in which missing resources are reported. All others follow.
+/// The order in which insufficient resources are reported. Other resources follow these.
 const RESOURCE_ORDER: [&str; 4] = [PODS, "cpu", "memory", "ephemeral-storage"];
 
 /// Amounts by resource: CPU in millicores, all others in whole units.
@@ -62,7 +62,7 @@ impl PodRequests {
             .filter(|(_, amount)| *amount > 0)
             .collect();
         if let Some(claim_status) = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref()) {
-            // The devices of claims are not counted by the node.
+            // Extended resources that a ResourceClaim provides are not counted by the node.
             amounts
                 .retain(|name, _| claim_status.request_mappings.iter().all(|mapping| mapping.resource_name != *name));
         }
@@ -92,7 +92,7 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
         .collect()
 }
 
-/// A resource of which a pod requests more than is available.
+/// A resource for which a pod requests more than is available.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InsufficientResource {
     /// The resource's name.
@@ -105,7 +105,7 @@ pub struct InsufficientResource {
     pub capacity: i64,
 }
 
-/// The admitted pods by uid.
+/// The admitted pods by UID.
 #[derive(Debug, Clone, Default)]
 pub struct AdmittedPods {
     requests: HashMap<String, PodRequests>,
@@ -123,7 +123,7 @@ impl AdmittedPods {
         self.requests.remove(uid);
         self.preempted.remove(uid);
     }
-    /// Marks a pod as preempted. Its resources are assigned to another pod.
+    /// Marks a pod as preempted. Its resources count as free from now on.
     pub fn mark_preempted(&mut self, uid: &str) {
         self.requests.remove(uid);
         self.preempted.insert(uid.to_owned());
@@ -136,7 +136,7 @@ impl AdmittedPods {
     pub fn contains(&self, uid: &str) -> bool {
         self.requests.contains_key(uid) || self.preempted.contains(uid)
     }
-    /// Returns the uids and requests of all pods but this one.
+    /// Returns the UIDs and requests of all pods except this one.
     pub fn others<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = (&'a str, &'a PodRequests)> {
         self.requests.iter().filter(move |(other, _)| *other != uid).map(|(uid, requests)| (uid.as_str(), requests))
     }

@@ -28,7 +28,7 @@ impl PodWorker {
             }
         }
         if self.resources != before {
-            // Another pod may wait for resources that this one releases.
+            // Another pod may be waiting for resources that this one has given up.
             self.context.pod_released.notify_waiters();
             self.resources.save(&self.context.paths.pod(&self.involved_object.uid))?;
         }
@@ -66,13 +66,13 @@ impl PodWorker {
     pub(super) fn pod_limits(&self, pod: &Pod) -> (String, Limits) {
         let (context, uid) = (&self.context, &self.involved_object.uid);
         let mut limits = resources::pod_limits(pod, &context.huge_page_sizes);
-        // A quota could only slow down containers that have CPUs for themselves.
+        // A quota would only throttle containers that have exclusive CPUs.
         limits.quota = limits.quota.filter(|_| !context.resources.has_exclusive_cpus(uid));
         (context.cgroups.pod_cgroup(resources::qos_class(pod), uid), limits)
     }
 
-    /// Raises the limits of the pod's cgroup to the allocated ones, but lowers none. This has to precede a change of a
-    /// container, because version 1 refuses a container's CPU limit above that of its pod.
+    /// Raises the limits of the pod's cgroup to the allocated ones, but never lowers them. This must happen before a
+    /// container is changed, because cgroup v1 rejects a container CPU limit above the pod's.
     pub(super) fn raise_pod_limits(&self, pod: &Pod) -> Result<()> {
         let (cgroup, desired) = self.pod_limits(pod);
         let current = self.context.cgroups.limits(&cgroup);
@@ -84,9 +84,9 @@ impl PodWorker {
         self.context.cgroups.ensure(&cgroup, &Limits { quota, memory, ..desired })
     }
 
-    /// Applies the allocated limits to the pod's cgroup after a change of the container `changed`. Other containers may
-    /// still have larger CPU limits than the pod will have. Version 1 refuses that, so the last of them lowers the
-    /// pod's limit.
+    /// Applies the allocated limits to the pod's cgroup after the container `changed` was resized. Other containers may
+    /// still have CPU limits above the pod's new limit. Cgroup v1 rejects that, so the pod's limit is only fully
+    /// lowered once the last of them has been resized.
     pub(super) fn apply_pod_limits(&self, pod: &Pod, changed: &str) -> Result<()> {
         let (cgroup, mut limits) = self.pod_limits(pod);
         let others = self.resources.applied.iter().filter(|(name, _)| *name != changed && self.is_running(name));
@@ -98,7 +98,7 @@ impl PodWorker {
         self.context.cgroups.ensure(&cgroup, &limits)
     }
 
-    /// Refuses a lower memory limit of the pod below its current usage, because its containers would be killed.
+    /// Rejects lowering the pod's memory limit below its current usage, because its containers would be killed.
     fn check_pod_memory_usage(&self, cgroup: &str, limits: &Limits) -> Result<()> {
         let cgroups = &self.context.cgroups;
         let Some(desired) = limits.memory else { return Ok(()) };
@@ -114,7 +114,7 @@ impl PodWorker {
         }
     }
 
-    /// Refuses a memory limit below the container's current usage, because the container would be killed.
+    /// Rejects a memory limit below the container's current usage, because the container would be killed.
     async fn check_memory_usage(&self, pod: &Pod, id: &str, c: &Container) -> Result<()> {
         let limit = resources::limit(c, "memory").or_else(|| resources::pod_level_limit(pod, "memory"));
         let Some(desired) = limit.map(Quantity::value) else { return Ok(()) };

@@ -7,16 +7,16 @@ use super::status::Termination;
 pub enum Command {
     /// Terminates a pod.
     Terminate {
-        /// The pod's uid.
+        /// The pod's UID.
         uid: String,
         /// The reason and grace period.
         termination: Termination,
     },
-    /// Checks a pod again, because its devices have changed.
+    /// Syncs a pod, because its devices have changed.
     Sync {
-        /// The pod's uid.
+        /// The pod's UID.
         uid: String,
     },
-    /// Retries the cleanup of deleted pods. Called when a plugin has registered, because the cleanup may need it.
+    /// Retries the cleanup of deleted pods. Sent when a plugin has registered, because the cleanup may need it.
     RetryRemovals,
 }

@@ -72,7 +72,7 @@ pub(super) fn conditions(
     out
 }
 
-/// Sets the condition of a pod whose containers can restart together.
+/// Sets the `AllContainersRestarting` condition.
 fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusContext<'_>) {
     const KIND: &str = "AllContainersRestarting";
     let reason = match phase {

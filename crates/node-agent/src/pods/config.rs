@@ -33,7 +33,7 @@ pub fn host_network(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false)
 }
 
-/// Returns the namespace, name and uid.
+/// Returns the pod's namespace, name and UID.
 pub fn identity(pod: &Pod) -> (&str, &str, &str) {
     let m = &pod.metadata;
     (
@@ -72,7 +72,7 @@ pub fn sandbox_config(
             namespace: namespace.into(),
             attempt,
         }),
-        // With the node's network, the pod also has the node's host name.
+        // A host-network pod uses the node's host name.
         hostname: if host_network(pod) { String::new() } else { kernel_hostname(config, pod)? },
         log_directory: config.paths().pod_logs(namespace, name, uid).display().to_string(),
         dns_config: Some(pod_dns.config),
@@ -89,7 +89,7 @@ pub fn sandbox_config(
     Ok((sandbox, pod_dns.omitted))
 }
 
-/// Returns the host name of the pod's kernel: the short one, or the FQDN with `setHostnameAsFQDN`.
+/// Returns the host name to set in the pod's UTS namespace: the short name, or the FQDN with `setHostnameAsFQDN`.
 fn kernel_hostname(config: &Config, pod: &Pod) -> Result<String> {
     let as_fqdn = pod.spec.as_ref().is_some_and(|s| s.set_hostname_as_fqdn == Some(true));
     let Some(name) = fqdn(config, pod).filter(|_| as_fqdn) else { return Ok(hostname(config, pod)) };
@@ -187,29 +187,29 @@ pub struct ContainerParams<'a> {
     pub volumes: &'a MountedVolumes,
     /// The container's environment variables.
     pub vars: &'a [(String, String)],
-    /// The image with its id and user.
+    /// The image, with its ID and user.
     pub image: &'a pb::Image,
     /// The node's properties that affect the container's resources.
     pub node_resources: NodeResources<'a>,
-    /// The runtime id of the container whose processes a debug container sees.
+    /// The runtime ID of the container whose PID namespace an ephemeral container joins.
     pub target: Option<&'a str>,
     /// True if the kernel supports seccomp.
     pub seccomp: bool,
-    /// True if the runtime can also make the mounts below a volume read-only.
+    /// True if the runtime supports recursive read-only mounts.
     pub recursive_read_only: bool,
 }
 
-/// A part of a volume that a container mounts (subPath).
+/// A `subPath` of a volume that a container mounts.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SubPath {
     volume: PathBuf,
     path: String,
-    /// The place from which the runtime mounts it.
+    /// The path on the node where the subpath is bind-mounted, and from which the runtime mounts it.
     mount_point: PathBuf,
 }
 
 impl SubPath {
-    /// Mounts the part at its place. Blocks if the volume's file server does not answer.
+    /// Bind-mounts the subpath at its mount point. Blocks if the volume's file server does not respond.
     ///
     /// # Errors
     /// When the path leads out of the volume.
@@ -218,12 +218,12 @@ impl SubPath {
     }
 }
 
-/// Returns the configuration of a container, and the parts of volumes to mount before it is created. Creates the other
-/// files that it needs on the node.
+/// Returns a container's configuration, and the subpaths to mount before it is created. Also creates the file for its
+/// termination message.
 ///
 /// # Errors
-/// When the spec cannot be fulfilled, for example because of an unknown volume, or a container that must not run as
-/// root.
+/// When the spec cannot be satisfied, for example because a volume is unknown or the container would violate
+/// `runAsNonRoot`.
 pub fn container_config(params: &ContainerParams<'_>) -> Result<(pb::ContainerConfig, Vec<SubPath>)> {
     let ContainerParams { pod, container: c, .. } = *params;
     let (mounts, sub_paths) = mounts(params)?;
@@ -243,7 +243,7 @@ pub fn container_config(params: &ContainerParams<'_>) -> Result<(pb::ContainerCo
             .collect(),
         mounts,
         devices: volume_devices(params)?,
-        // The devices of plugins and claims are added when they have been prepared.
+        // Devices from plugins and claims are added later, once they are prepared.
         cdi_devices: Vec::new(),
         labels,
         annotations: HashMap::from([
@@ -270,7 +270,7 @@ pub fn container_config(params: &ContainerParams<'_>) -> Result<(pb::ContainerCo
     Ok((config, sub_paths))
 }
 
-/// Returns the signal that stops a container. Unspecified (0) leaves it to the image.
+/// Returns the signal that stops a container, or 0 (unspecified) to use the image's stop signal.
 fn stop_signal(c: &Container) -> i32 {
     c.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).map_or(0, signals::runtime_number)
 }
@@ -336,7 +336,7 @@ fn volume_mount(params: &ContainerParams<'_>, index: usize, m: &VolumeMount) -> 
     Ok((pb::Mount { propagation: propagation.into(), recursive_read_only, ..mount }, sub_path))
 }
 
-/// Returns true if the mounts below a read-only volume are to be read-only, too.
+/// Returns true if the mounts below a read-only volume should be read-only too.
 fn is_recursive_read_only(m: &VolumeMount, is_supported: bool) -> Result<bool> {
     let name = &m.name;
     let reject = |reason| Err(Error::Pod(format!("volume {name:?} requested recursive read-only mode, but {reason}")));
@@ -415,7 +415,7 @@ mod tests {
         };
         let mounts = container.volume_mounts.iter().flatten().map(|m| volume_mount(&params, 0, m).unwrap().0.readonly);
         assert_eq!(mounts.collect::<Vec<_>>(), [true, false, true]);
-        // The volume is not touched, because its file server may not answer.
+        // The volume is not accessed yet, because its file server might not respond.
         let sub_path = VolumeMount { name: "w".into(), sub_path: Some("sub".into()), ..VolumeMount::default() };
         let (mount, sub_path) = volume_mount(&params, 3, &sub_path).unwrap();
         let mount_point = PathBuf::from("/d/pods/u/sub-paths/w/a/3");

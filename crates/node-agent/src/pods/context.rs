@@ -50,9 +50,9 @@ pub struct PodContext {
     pub puller: Arc<ImagePuller>,
     /// The node's cgroups.
     pub cgroups: Cgroups,
-    /// The ConfigMaps and Secrets of pods.
+    /// The ConfigMaps and Secrets that pods refer to.
     pub references: ReferenceManager,
-    /// The checkpoints for a start without a server. None if the feature is off.
+    /// The checkpoints that let the node start pods while no server is reachable. None if the feature is off.
     pub checkpoints: Option<Arc<CheckpointStore>>,
     /// The service account tokens.
     pub tokens: TokenManager,
@@ -60,7 +60,7 @@ pub struct PodContext {
     pub csi: Arc<CsiVolumes>,
     /// Writes with the node's identity.
     pub writer: Writer,
-    /// Writes pods' status. Fails at once while no server is connected, because the pod would wait as well.
+    /// Writes pod statuses. Fails immediately while no server is connected, so that pod workers are not blocked.
     pub status_writer: Writer,
     /// Records events.
     pub events: EventRecorder,
@@ -88,27 +88,27 @@ pub struct PodContext {
     pub resources: Arc<ResourceManagers>,
     /// The features of the node and its runtime.
     pub features: RuntimeFeatures,
-    /// The users and groups of pods with their own.
+    /// The UID and GID ranges of pods that have their own user namespace.
     pub user_namespaces: UserNamespaces,
     /// True if the kernel supports seccomp.
     pub seccomp: bool,
-    /// True if pods can get a network.
+    /// True once the pod network is ready.
     pub network_ready: watch::Receiver<bool>,
-    /// True while the machine shuts down.
+    /// True while the machine is shutting down.
     pub shutting_down: watch::Receiver<bool>,
     /// The resources under pressure.
     pub pressures: watch::Receiver<Vec<Pressure>>,
-    /// The resource `pods`.
+    /// The `pods` API resource.
     pub pod_resource: Resource,
-    /// The node's uid in the API, once it is known.
+    /// The UID of the Node object, once it is known.
     pub node_uid: watch::Receiver<Option<String>>,
-    /// The mirror pods, by the static pods' uids.
+    /// The mirror pods, by the UID of their static pod.
     pub mirror_pods: Mutex<HashMap<String, Object>>,
     /// Limits how many pods start at the same time. More would only slow each other down.
     pub start_permits: Arc<Semaphore>,
     /// The sandboxes that are being created.
     pub sandbox_creations: SandboxCreations,
-    /// The pod to notify when a sandbox or container changes, by id.
+    /// Wakes the owning pod's worker when a sandbox or container changes. Keyed by sandbox or container ID.
     pub notifiers: Mutex<HashMap<String, Arc<Notify>>>,
 }
 
@@ -116,7 +116,7 @@ pub struct PodContext {
 /// before that.
 #[derive(Debug, Default)]
 pub struct SandboxCreations {
-    /// The start of each creation, which exists until the creation ends.
+    /// The start time of each creation. An entry is alive until its creation ends.
     starts: Mutex<Vec<Weak<Instant>>>,
 }
 
@@ -136,18 +136,18 @@ impl SandboxCreations {
     }
 }
 
-/// The permits for each CPU. A starting pod mostly waits for disks and kernel locks.
+/// The number of pods per CPU that may start at once. A starting pod mostly waits for disks and kernel locks.
 const PERMITS_PER_CPU: usize = 8;
 
-/// Returns the permits for this machine.
+/// Returns the semaphore that limits concurrent pod starts, sized for this machine.
 pub fn start_permits() -> Arc<Semaphore> {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     Arc::new(Semaphore::new(processors * PERMITS_PER_CPU))
 }
 
 impl PodContext {
-    /// Notifies a pod of changes to its sandbox and containers from now on. Forgets those that have been removed since
-    /// `before`.
+    /// Subscribes a pod to changes of its sandbox and containers, and unsubscribes it from those that have been removed
+    /// since `before`.
     pub(super) fn register_containers(&self, observed: &ObservedPod, before: &ObservedPod, notify: &Arc<Notify>) {
         let ids = observed.sandbox.iter().map(|s| &s.id).chain(observed.containers.iter().map(|c| &c.id));
         let mut notifiers = self.notifiers.lock();
@@ -173,15 +173,15 @@ impl PodContext {
     pub(super) fn own_node(&self) -> Option<Node> {
         self.nodes.get(&NamespacedName::new("", &*self.config.name))?.object.deserialize().ok()
     }
-    /// Returns the resources available to pods: those that the agent measures, its devices, and other extended ones
-    /// from the node's object.
+    /// Returns the resources available to pods: those that the agent measures, the devices of plugins, and other
+    /// extended resources from the Node object.
     pub(super) fn allocatable_resources(&self, node: Option<&Node>) -> ResourceList {
         let from_node = node.and_then(|n| n.status.as_ref()?.allocatable.as_ref()).into_iter().flatten();
         let from_node = from_node.filter_map(|(name, q)| Some((name.clone(), q.0.parse::<Quantity>().ok()?.value())));
         let measured = self.allocatable.resource_list(self.config.max_pods);
         from_node.chain(measured).chain(self.resources.devices.allocatable()).collect()
     }
-    /// Returns the pods that a previous agent admitted, and that this one has not processed yet.
+    /// Returns the pods that were admitted before the agent restarted, and that it has not processed since.
     fn previously_admitted(&self, admitted: &AdmittedPods, except: &str) -> Vec<(String, PodRequests)> {
         let is_untracked = |i: &&Item| i.object.metadata.uid != except && !admitted.contains(&i.object.metadata.uid);
         let store = self.node_pods.store();
@@ -191,8 +191,8 @@ impl PodContext {
             .map(|pod| (pod.metadata.uid.clone().unwrap_or_default(), PodRequests::from_pod(&pod)))
             .collect()
     }
-    /// Admits a pod and returns the uids of the pods to preempt, or the reason for its rejection. A pod that already
-    /// `is_running` is always admitted.
+    /// Admits a pod and returns the UIDs of the pods to preempt, or the reason for rejecting it. A pod that is already
+    /// running is always admitted.
     pub(super) fn admit_pod(
         &self,
         pod: &Pod,
@@ -266,14 +266,14 @@ impl PodContext {
     }
 }
 
-/// Returns true if an agent of this node has admitted the pod before.
+/// Returns true if the pod's status shows that this node has already admitted it.
 pub(super) fn was_started(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let phase = status.and_then(|s| s.phase.as_deref()).unwrap_or_default();
     !matches!(phase, "" | "Pending") || status.is_some_and(|s| s.start_time.is_some())
 }
 
-/// Returns true if the pod's status says that it has ended.
+/// Returns true if the pod's phase is `Succeeded` or `Failed`.
 pub(super) fn has_ended(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
     matches!(phase, "Succeeded" | "Failed")

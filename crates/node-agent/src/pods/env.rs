@@ -1,4 +1,4 @@
-//! A container's environment variables. Those of Services have the lowest precedence, followed by `envFrom` and
+//! A container's environment variables. In order of increasing precedence, they come from Services, `envFrom` and
 //! `env`.
 
 use super::env_file;
@@ -154,8 +154,8 @@ impl EnvSources<'_> {
     }
 }
 
-/// Returns the Services' variables, such as `NAME_SERVICE_HOST`. Of other namespaces, only the API's Service is
-/// included.
+/// Returns the Service variables, such as `NAME_SERVICE_HOST`. The only Service included from another namespace is
+/// `default/kubernetes`.
 fn service_variables(sources: &EnvSources<'_>) -> Vec<(String, String)> {
     let links = sources.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
     let mut vars = Vec::new();

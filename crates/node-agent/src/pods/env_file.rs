@@ -16,7 +16,7 @@ const BLANK: [char; 2] = [' ', '\t'];
 /// value counts as missing.
 ///
 /// # Errors
-/// When the file cannot be read, or has another format.
+/// When the file cannot be read or parsed.
 pub fn read_value(volume: &Path, path: &str, key: &str) -> Result<Option<String>> {
     let parse_error = |reason: String| Error::Pod(format!("couldn't parse env file {path:?}: {reason}"));
     let text = match sub_path::read_file(volume, path, MAX_FILE_SIZE) {
@@ -46,7 +46,7 @@ fn find_value<'a>(text: &'a str, key: &str) -> std::result::Result<Option<&'a st
         let raw_value = &rest[name.len() + 1..];
         let (value, after) = match raw_value.strip_prefix('\'') {
             Some(quoted) => quoted.split_once('\'').ok_or_else(|| syntax_error("unclosed single quote"))?,
-            // To a shell, the variable is then empty, and the rest of the line is a command.
+            // A shell would set the variable to the empty string, and run the rest of the line as a command.
             None if raw_value.starts_with(BLANK) => ("", &rest[line.len()..]),
             None => return Err(syntax_error("value must be enclosed in single quotes")),
         };

@@ -1,4 +1,4 @@
-//! Eviction of pods that exceed their limits of local ephemeral storage. Pure.
+//! Eviction of pods that exceed their local ephemeral storage limits. Does no I/O.
 
 use super::status::Termination;
 use super::{resources, spec};
@@ -20,7 +20,7 @@ pub struct DiskUsage {
     pub files: i64,
 }
 
-/// Returns true if the pod has limits of ephemeral storage. Others need not be measured.
+/// Returns true if the pod has any ephemeral storage limit. Other pods don't need to be measured.
 pub fn has_disk_limits(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let has_container_limit = spec::declared(spec).any(|(c, _)| resources::limit(c, EPHEMERAL_STORAGE).is_some());

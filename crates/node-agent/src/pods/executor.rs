@@ -10,11 +10,11 @@ use crate::error::Result;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 
-/// The wait before a failed removal is retried.
+/// The delay before a failed removal is retried.
 const REMOVAL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 impl PodWorker {
-    /// Runs the planned actions. Returns false if the pod can only wait.
+    /// Runs the planned actions. Returns false if nothing was changed, so the worker has to wait for an event.
     pub(super) async fn run_plan(&mut self, pod: &Pod, observed: &ObservedPod, plan: &PodActions) -> Result<bool> {
         let mut acted = false;
         let starting: Vec<&str> = plan
@@ -34,7 +34,7 @@ impl PodWorker {
                 && !plan.removed.is_empty()
                 && self.flags.lock().failed_removals.contains_key(id)
             {
-                // No container starts again before all have been removed.
+                // In a restart of all containers, none may start until all have been removed.
                 return Ok(true);
             }
         }
@@ -92,7 +92,7 @@ impl PodWorker {
         Ok(true)
     }
 
-    /// Records the error of a resize, which is retried later. Returns true if there is none.
+    /// Records a failed resize and schedules a retry. Returns true if the resize succeeded.
     fn record_resize(&mut self, result: Result<()>) -> bool {
         let Err(e) = result else { return true };
         self.resize_error = Some(e.to_string());
@@ -112,7 +112,8 @@ impl PodWorker {
         }
     }
 
-    /// Shortens the running stops if the pod is deleted again with a shorter grace period, or if the node now stops it.
+    /// Shortens the grace period of stops in progress if the pod is deleted again with a shorter one, or if the node is
+    /// now terminating it.
     fn shorten_grace_period(&mut self, pod: &Pod, observed: &ObservedPod) {
         let node_grace = self.state.termination().and_then(|termination| termination.grace);
         let Some(grace) = plan::requested_grace_period(pod, node_grace) else { return };

@@ -7,7 +7,7 @@ use kybern_api::meta::quantity::Quantity;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// Values that only the node knows.
+/// Downward API values that come from the node instead of the Pod object.
 #[derive(Debug, Clone, Default)]
 pub struct FieldContext {
     /// The pod's addresses.

@@ -7,19 +7,19 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// The number of characters of a failed command's output in the error.
+/// The maximum number of characters of a failed command's output to include in the error.
 const MAX_OUTPUT: usize = 1024;
 
 /// The failure of a probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandlerError {
-    /// The container answered with a failure, or not in time.
+    /// The container responded with a failure, or timed out.
     #[error("{0}")]
     Failed(String),
-    /// The handler could not run. This says nothing about the container.
+    /// The handler could not run, so the container's health is unknown.
     #[error("{0}")]
     Errored(String),
-    /// The handler could not run because the runtime did not answer.
+    /// The handler could not run because the runtime did not respond.
     #[error("{0}")]
     RuntimeUnavailable(String),
 }
@@ -33,7 +33,7 @@ impl From<String> for HandlerError {
 /// A container as the target of a handler.
 #[derive(Debug, Clone)]
 pub struct HandlerTarget {
-    /// The runtime id.
+    /// The container's runtime ID.
     pub id: String,
     /// The pod's address.
     pub ip: String,
@@ -62,7 +62,8 @@ impl HandlerTarget {
     }
 }
 
-/// Runs a command in the container. The runtime measures the time; only its timeout counts as a failure.
+/// Runs a command in the container. The runtime enforces the timeout. A timeout counts as a failure; other runtime
+/// errors do not.
 ///
 /// # Errors
 /// Returns the command's output if its exit code is not 0.
@@ -109,7 +110,7 @@ const SERVING: i32 = 1;
 /// Calls the container's gRPC health service.
 ///
 /// # Errors
-/// Returns the failure.
+/// When the call fails or times out, or the status is not `SERVING`.
 pub async fn grpc(target: &HandlerTarget, action: &GRPCAction, timeout: Duration) -> Result<(), HandlerError> {
     let port = u16::try_from(action.port).map_err(|_| format!("invalid port number: {}", action.port))?;
     let address = std::net::SocketAddr::new(target.ip.parse().map_err(|_| "the pod has no address".to_owned())?, port);
@@ -143,7 +144,7 @@ pub async fn grpc(target: &HandlerTarget, action: &GRPCAction, timeout: Duration
 /// Opens a TCP connection to the container.
 ///
 /// # Errors
-/// Returns the failure.
+/// When the port is invalid, or the connection fails or times out.
 pub async fn tcp(target: &HandlerTarget, action: &TCPSocketAction, timeout: Duration) -> Result<(), HandlerError> {
     let port = target.port(&action.port)?;
     let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(&target.ip);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-/// The number of redirects on one host that are followed.
+/// The maximum number of same-host redirects to follow.
 const MAX_REDIRECTS: usize = 10;
 const USER_AGENT: &str = "kube-probe/1.36";
 const TIMEOUT_MESSAGE: &str = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
@@ -33,7 +33,7 @@ impl fmt::Display for ProbeUrl {
     }
 }
 
-/// The result of a response.
+/// What a response means for the probe.
 #[derive(Debug, PartialEq, Eq)]
 enum HttpOutcome {
     Success,
@@ -45,7 +45,7 @@ enum HttpOutcome {
 /// another host.
 ///
 /// # Errors
-/// Returns the failure.
+/// When the port is invalid, the request fails or times out, or the status code is outside that range.
 pub async fn get(target: &HandlerTarget, action: &HTTPGetAction, timeout: Duration) -> Result<(), HandlerError> {
     let url = ProbeUrl {
         tls: action.scheme.as_deref() == Some("HTTPS"),
@@ -115,7 +115,7 @@ async fn send_over(
 ) -> Result<HttpOutcome, String> {
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|e| e.to_string())?;
-    // The connection's task is aborted on drop, also when the probe times out.
+    // The connection's task is aborted on drop, including when the probe times out.
     let _driver = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
     let response = sender.send_request(request).await;
     let response = response.map_err(|e| if e.is_incomplete_message() { "EOF".into() } else { e.to_string() })?;
@@ -147,7 +147,7 @@ fn resolve_location(location: &str, from: &ProbeUrl) -> Option<ProbeUrl> {
     Some(ProbeUrl { tls, host: authority.host().to_owned(), port, path })
 }
 
-/// Probes check whether the server answers, not its identity.
+/// Probes only check that the server responds; they do not verify its identity.
 static ANY_CERTIFICATE: LazyLock<Arc<rustls::ClientConfig>> = LazyLock::new(|| insecure_tls_config(&[]));
 
 #[cfg(test)]

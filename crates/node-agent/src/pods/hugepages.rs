@@ -1,4 +1,4 @@
-//! Huge pages: the machine's supply, resource names, and the pods' requests.
+//! Huge pages: the machine's capacity, resource names, and the pods' requests.
 
 use super::spec;
 use crate::error::{Error, Result};
@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// The prefix of the resources' names.
 pub const RESOURCE_PREFIX: &str = "hugepages-";
-/// The medium of a volume on huge pages. A page size may follow.
+/// The emptyDir medium for huge pages. It may be followed by a page size, as in `HugePages-2Mi`.
 const MEDIUM: &str = "HugePages";
 
 /// Returns the resource name for a page size in bytes, such as `hugepages-2Mi`.

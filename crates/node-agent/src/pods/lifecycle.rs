@@ -6,13 +6,13 @@ use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::LifecycleHandler;
 use std::time::Duration;
 
-/// The time limit of hooks without a limit of their own. Otherwise such a container could never be stopped.
+/// The maximum duration of any hook. Without it, a container whose hook hangs could never be stopped.
 const MAX_DURATION: Duration = Duration::from_secs(3600);
 
-/// Runs a hook for at most `timeout`.
+/// Runs a hook with a timeout.
 ///
 /// # Errors
-/// Returns the failure.
+/// When the hook fails or times out.
 pub async fn run_hook(
     runtime: &dyn Runtime,
     target: &HandlerTarget,
@@ -21,7 +21,7 @@ pub async fn run_hook(
 ) -> Result<(), HandlerError> {
     let timeout = timeout.min(MAX_DURATION);
     if let Some(a) = &hook.exec {
-        // A runtime that does not answer must not delay the container's termination.
+        // An unresponsive runtime must not delay the container's termination.
         let result = tokio::time::timeout(timeout, handlers::exec(runtime, target, a, timeout)).await;
         result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned().into()))
     } else if let Some(a) = &hook.http_get {

@@ -1,5 +1,5 @@
-//! Log rotation. A large log is renamed, and the runtime opens a new one. A few rotated logs are kept, all but the
-//! latest compressed.
+//! Log rotation. A large log is renamed, and the runtime opens a new one. A few rotated logs are kept, and all but the
+//! latest are compressed.
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -38,7 +38,8 @@ pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, timestamp: &str) 
     Ok(())
 }
 
-/// Symbolic links are not followed, because the runtime creates logs as regular files.
+/// Returns true if the log exceeds `MAX_SIZE`. Symbolic links are not followed, because the runtime creates logs as
+/// regular files.
 fn needs_rotation(log: &Path) -> bool {
     std::fs::symlink_metadata(log).is_ok_and(|m| m.is_file() && m.len() > MAX_SIZE)
 }
@@ -52,7 +53,7 @@ async fn rotate_log(runtime: &dyn Runtime, id: &str, log: PathBuf, timestamp: &s
     let rotated = with_suffix(&log, timestamp);
     std::fs::rename(&log, &rotated).map_err(Error::file("rename", &log))?;
     if let Err(e) = runtime.reopen_log(id).await {
-        // The runtime continues to write to the open file, so that gets its name back.
+        // The runtime keeps writing to the open file, so restore its name.
         std::fs::rename(&rotated, &log).map_err(Error::file("rename", &rotated))?;
         return Err(e);
     }
@@ -79,7 +80,7 @@ fn clean_rotated_logs(log: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the rotated files of a log, oldest first. Their names end with the time.
+/// Returns the rotated files of a log, oldest first. Their names end with a timestamp.
 fn rotated_logs(log: &Path) -> Result<Vec<PathBuf>> {
     let dir = log.parent().unwrap_or(log);
     let prefix = format!("{}.", log.file_name().unwrap_or_default().to_string_lossy());

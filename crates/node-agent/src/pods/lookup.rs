@@ -15,9 +15,9 @@ use std::sync::Arc;
 /// A container of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerRef {
-    /// The runtime id.
+    /// The container's runtime ID.
     pub id: String,
-    /// The id of its sandbox.
+    /// The ID of its sandbox.
     pub sandbox_id: String,
     /// The path of its log (CRI format).
     pub log_path: PathBuf,
@@ -30,9 +30,9 @@ pub struct ContainerRef {
 /// Finds pods, containers and sandboxes.
 #[async_trait::async_trait]
 pub trait ContainerLookup: Send + Sync + 'static {
-    /// Returns the current instance of a container. With `previous`, returns the one in the pod status's `lastState`:
-    /// the latest that ended, whether or not the container runs again. An empty `uid` matches any pod; an empty
-    /// `container` means the pod's only one.
+    /// Returns the current instance of a container. With `previous`, returns the instance in the pod status's
+    /// `lastState`: the last one to terminate, whether or not the container has been restarted since. An empty `uid`
+    /// matches any pod; an empty `container` selects the pod's only container.
     ///
     /// # Errors
     /// Returns 404 if the pod is not on this node, and 400 if it does not have the container.
@@ -73,7 +73,7 @@ impl RuntimeContainerLookup {
         Self { runtime, paths, pods }
     }
 
-    /// Returns the runtime id in a container's `lastState`.
+    /// Returns the runtime ID in a container's `lastState`.
     fn last_terminated_id(&self, namespace: &str, pod: &str, container: &str) -> Option<String> {
         let status = self.pods.get(&NamespacedName::new(namespace, pod))?.object.deserialize::<Pod>().ok()?.status?;
         let statuses = [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
@@ -232,7 +232,7 @@ mod tests {
         };
         let ended = |id: &str| json!({"terminated": {"exitCode": 1, "containerID": format!("containerd://{id}")}});
         assert_eq!(find(json!({}), "c", false).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
-        // The container runs again, or waits for its restart.
+        // The container is running again, or is waiting to be restarted.
         assert_eq!(find(ended(&ids[0]), "", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/0.log"));
         assert_eq!(find(ended(&ids[1]), "c", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
         assert_eq!(find(json!({}), "c", true).await.unwrap_err().code, 400, "the container has not ended yet");

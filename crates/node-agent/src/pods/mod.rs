@@ -1,7 +1,7 @@
-//! Pods: runs the pods of the API and of static manifests, and reports their status.
+//! Runs the pods from the API and from static manifests, and reports their status.
 //!
-//! One task ([`PodWorkers::run`]) distributes changes to one task per pod. Nothing else changes a pod's state in the
-//! runtime. `plan` and `status` are pure.
+//! One task ([`PodWorkers::run`]) dispatches changes to one worker task per pod. Nothing else changes a pod's state in
+//! the runtime. The `plan` and `status` modules do no I/O.
 
 mod admission;
 pub mod admit;
@@ -77,7 +77,7 @@ use worker::PodWorker;
 pub use command::Command;
 pub use context::{PodContext, SandboxCreations, start_permits};
 
-/// The time that an agent waits for the API before it restores pods from checkpoints, if that is enabled.
+/// How long the agent waits for the API before it restores pods from checkpoints, if checkpoints are enabled.
 const API_WAIT: Duration = Duration::from_secs(5);
 /// The interval for listing all sandboxes and containers, in case an event was lost.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,7 +93,8 @@ struct PodWorkerHandle {
 }
 
 impl PodWorkerHandle {
-    /// Returns true if the pod exists although its worker has removed it.
+    /// Returns true if the pod exists and is not being deleted. If its worker has already finished, the pod has
+    /// reappeared.
     fn is_desired(&self) -> bool {
         self.pod.borrow().as_ref().is_some_and(|pod| pod.metadata.deletion_timestamp.is_none())
     }
@@ -104,7 +105,7 @@ pub struct PodWorkers {
     context: Arc<PodContext>,
     handles: HashMap<String, PodWorkerHandle>,
     workers: JoinSet<()>,
-    /// The pods' uids by worker task.
+    /// The pod UID of each worker task.
     task_uids: HashMap<task::Id, String>,
     /// The state of each sandbox and container at the last relist.
     last_states: HashMap<String, i32>,
@@ -112,14 +113,14 @@ pub struct PodWorkers {
     last_relist: Option<Instant>,
     /// The static pods in the current manifests.
     static_pods: Vec<Object>,
-    /// True once the API's pods are known.
+    /// True once the pod informer has synced.
     synced: bool,
     network_cleanup: NetworkCleanup,
     orphans: OrphanCleanup,
 }
 
 impl PodWorkers {
-    /// Creates the workers' manager without pods.
+    /// Creates an empty set of workers.
     pub fn new(context: Arc<PodContext>) -> Self {
         Self {
             context,
@@ -135,8 +136,8 @@ impl PodWorkers {
         }
     }
 
-    /// Runs the pods of the API and of static manifests until cancelled. The tasks then end, but the containers keep
-    /// running. Static pods do not wait for the API.
+    /// Runs the pods from the API and from static manifests until cancelled. The workers then stop, but the containers
+    /// keep running. Static pods do not wait for the API.
     pub async fn run(
         mut self,
         mut manifests: watch::Receiver<Vec<Object>>,
@@ -198,7 +199,7 @@ impl PodWorkers {
         }
     }
 
-    /// Terminates restored pods that no longer exist in the API, which can now be reached.
+    /// Once the API is reachable, terminates the restored pods that no longer exist in it.
     fn reconcile_restored_pods(&self, pods: &Informer) {
         let restored_uids = self.context.checkpoints.as_ref().map(|o| o.take_restored()).unwrap_or_default();
         let store = pods.store();
@@ -226,7 +227,7 @@ impl PodWorkers {
         }
     }
 
-    /// Notifies the pod of a container that has ended. An empty id notifies all pods.
+    /// Notifies the pod that owns a container that has exited. An empty ID notifies all pods.
     fn notify_worker(&mut self, id: &str) {
         if id.is_empty() {
             self.handles.values().for_each(|h| h.notify.notify_one());
@@ -235,7 +236,7 @@ impl PodWorkers {
         }
     }
 
-    /// Handles the end of a worker. The pod is gone, or the worker panicked and is restarted.
+    /// Handles a worker that has finished, either because its pod is gone or because it panicked and must be restarted.
     fn handle_worker_end(&mut self, result: std::result::Result<(task::Id, ()), JoinError>) {
         let id = result.as_ref().map_or_else(JoinError::id, |(id, ())| *id);
         let Some(uid) = self.task_uids.remove(&id) else { return };
@@ -244,7 +245,8 @@ impl PodWorkers {
             let delay = handle.panics.record_panic(&handle.involved_object, error);
             return self.start_worker(&uid, delay);
         }
-        // For example, the manifest of a static pod may return while the pod terminates.
+        // The pod has reappeared, for example because a static pod's manifest was put back while the pod was
+        // terminating.
         if let Some(handle) = self.handles.get(&uid).filter(|handle| handle.is_desired()) {
             handle.termination.send_replace(None);
             return self.start_worker(&uid, Duration::ZERO);
@@ -257,7 +259,7 @@ impl PodWorkers {
         }
     }
 
-    /// Starts the worker of a pod after a pause.
+    /// Starts a pod's worker after a delay.
     fn start_worker(&mut self, uid: &str, delay: Duration) {
         let Some(handle) = self.handles.get(uid) else { return };
         let (context, pod) = (self.context.clone(), handle.pod.subscribe());
@@ -286,8 +288,8 @@ impl PodWorkers {
         self.start_static_pods();
     }
 
-    /// Starts the static pods. A changed manifest is another pod of the same name. It waits until the old one is gone,
-    /// because both may use the same ports of the node.
+    /// Starts the static pods. A changed manifest counts as a new pod with the same name. It waits until the old pod is
+    /// gone, because both may use the same host ports.
     fn start_static_pods(&mut self) {
         for pod in self.static_pods.clone() {
             let new = &pod.metadata;
@@ -368,9 +370,9 @@ impl PodWorkers {
         }
     }
 
-    /// Notifies the pods whose containers changed without an event, and removes the remains of deleted pods.
+    /// Notifies the pods whose containers changed without an event, and cleans up after deleted pods.
     async fn relist(&mut self) -> Result<()> {
-        // The list contains the sandboxes of all creations that have ended by now.
+        // Read this before listing: every creation that has ended by now has its sandbox in the list.
         let oldest_creation = self.context.sandbox_creations.oldest();
         let sandboxes = self.context.runtime.sandboxes(None).await?;
         self.clean_up_network(&sandboxes, oldest_creation).await;
@@ -390,11 +392,11 @@ impl PodWorkers {
             current_states.insert(id, state);
         }
         self.last_states = current_states;
-        // Until the API's pods are known, any pod may still exist.
+        // Until the informer has synced, any pod might still exist in the API.
         if self.synced {
             let orphaned = sandboxes.iter().map(|s| owner(&s.labels)).chain(self.pod_directories());
             let orphaned = orphaned.chain(self.context.resources.pods()).chain(self.orphans.pending());
-            // Other programs may have made sandboxes without a pod.
+            // Other programs may have created sandboxes that belong to no pod.
             let orphaned: BTreeSet<String> =
                 orphaned.filter(|uid| !uid.is_empty() && !self.handles.contains_key(uid)).collect();
             self.orphans.remove(&self.context, orphaned);
@@ -402,17 +404,18 @@ impl PodWorkers {
         Ok(())
     }
 
-    /// Removes the network of lost sandboxes. The CNI plugin has no configuration before the pod network is ready.
+    /// Removes the network resources leaked by lost sandboxes. Does nothing until the pod network is ready, because the
+    /// CNI plugin has no configuration before that.
     async fn clean_up_network(&mut self, sandboxes: &[pb::PodSandbox], oldest_creation: Option<Instant>) {
         let (runtime, paths) = (&*self.context.runtime, &self.context.paths);
         let is_ready = *self.context.network_ready.borrow();
         if is_ready && let Err(e) = self.network_cleanup.remove_stale(runtime, paths, sandboxes, oldest_creation).await
         {
-            tracing::warn!(error = %e, "cannot remove the network of lost sandboxes");
+            tracing::warn!(error = %e, "cannot remove leaked sandbox network resources");
         }
     }
 
-    /// Returns the uids of pods that have a directory, CSI volumes or logs on the node.
+    /// Returns the UIDs of the pods that have a directory, CSI volumes or logs on the node.
     fn pod_directories(&self) -> Vec<String> {
         let names = |dir: PathBuf| {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -437,8 +440,9 @@ async fn delete_mirror_pod(context: Arc<PodContext>, mirror: Object) {
     }
 }
 
-/// Notifies a pod when CRI reports the end of a container. CRI updates its state shortly after the event and sends
-/// none itself, so this polls with growing pauses. After the last attempt, the relist finds the change.
+/// Notifies a pod once CRI reports that a container has exited. CRI updates its state shortly after the exit event and
+/// sends no event itself, so this polls with growing delays. If all attempts are too early, the relist finds the
+/// change.
 async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<Notify>) {
     let (mut delay, mut is_sandbox) = (Duration::from_millis(5), false);
     for _ in 0..9 {

@@ -1,12 +1,12 @@
-//! Limits the events about volumes that cannot be set up or unmounted.
+//! Rate-limits the events about volumes that cannot be set up or unmounted.
 
 use super::worker::PodWorker;
 use jiff::{SignedDuration, Timestamp};
 
 /// The interval between the first two events. It doubles each time.
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// The longest interval. The recorder allows a pod one event in this time after its first 25, so these events leave
-/// room for those about the pod's start.
+/// The longest interval. After a pod's first 25 events, the recorder only allows it one event per such interval, so
+/// backing off this far leaves room for the events about the pod's start.
 const MAX_INTERVAL: SignedDuration = SignedDuration::from_secs(300);
 
 /// The last reported failure of a pod's volumes.
@@ -18,8 +18,8 @@ pub(super) struct MountFailure {
 }
 
 impl MountFailure {
-    /// Returns the failure to report after an attempt that failed at `now`, or none if it is too early. Attempts are more
-    /// frequent than events, so that a pod starts soon after its volumes can be set up.
+    /// Returns the failure to report after an attempt that failed at `now`, or None if it is too early. Attempts are
+    /// more frequent than events, so that a pod starts soon after its volumes become available.
     pub(super) fn next(last: Option<&Self>, message: &str, now: Timestamp) -> Option<Self> {
         let wait = match last.filter(|l| l.message == message) {
             Some(last) if now < last.next_report => return None,

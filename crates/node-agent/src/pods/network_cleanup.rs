@@ -1,8 +1,8 @@
-//! Removes the network that lost sandboxes have left: addresses with their links, and network namespaces.
+//! Removes network resources leaked by lost sandboxes: IP addresses with their links, and network namespaces.
 //!
-//! The runtime removes them together with the sandbox, but not if it was killed while it created the sandbox, if its
-//! CNI plugin failed, or if the plugin outlived it. This can happen at any time, so every relist compares them with the
-//! runtime's sandboxes.
+//! The runtime normally removes them along with the sandbox. They leak if the runtime was killed while creating the
+//! sandbox, if the CNI plugin failed, or if the plugin outlived the runtime. This can happen at any time, so every
+//! relist compares them with the runtime's sandboxes.
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -18,14 +18,14 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time without a sandbox after which a resource is removed. The runtime may still be creating a sandbox that
-/// another program or an earlier agent has requested.
+/// How long a resource must be without a sandbox before it is removed. The runtime may still be creating a sandbox that
+/// was requested by another program, or by the agent before it restarted.
 const MIN_AGE: Duration = Duration::from_secs(10);
 
 /// A resource that belongs to a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum SandboxResource {
-    /// The address and link of an owner, as the CNI plugin names it. Empty if the plugin has not recorded the owner.
+    /// An address and its link, identified by the owner that the CNI plugin recorded. Empty if it recorded none.
     Address(String),
     /// A network namespace, by its name in the runtime's directory.
     Namespace(OsString),
@@ -35,7 +35,7 @@ enum SandboxResource {
 #[derive(Debug, Clone, Copy)]
 struct Suspect {
     first_seen: Instant,
-    /// The first later check at which no creation was left that may have made the resource.
+    /// The time of the first check at which all sandbox creations that could own the resource had ended.
     unused_since: Option<Instant>,
 }
 
@@ -43,13 +43,13 @@ struct Suspect {
 #[derive(Debug, Default)]
 pub(super) struct NetworkCleanup {
     suspects: BTreeMap<SandboxResource, Suspect>,
-    /// The network namespaces of the sandboxes, by sandbox id. None for sandboxes that use the node's.
+    /// The network namespaces by sandbox ID. None for host-network sandboxes.
     namespaces: HashMap<String, Option<OsString>>,
 }
 
 impl NetworkCleanup {
     /// Removes the resources that have belonged to none of the runtime's sandboxes for [`MIN_AGE`]. `oldest_creation`
-    /// is the start of the oldest creation of a sandbox that had not ended when the sandboxes were listed.
+    /// is the start time of the oldest sandbox creation that was still in progress when the sandboxes were listed.
     ///
     /// # Errors
     /// When the addresses cannot be listed, or a resource cannot be removed. The next check tries again.
@@ -64,7 +64,7 @@ impl NetworkCleanup {
         let mut unowned = find_unowned_addresses(paths, &ids)?;
         match self.find_unused_namespaces(runtime, paths, &ids).await {
             Ok(names) => unowned.extend(names.into_iter().map(SandboxResource::Namespace)),
-            // The addresses do not depend on them.
+            // The addresses can still be cleaned up.
             Err(e) => tracing::warn!(error = %e, "cannot get the network namespaces of the sandboxes"),
         }
         let stale = self.update_suspects(unowned, oldest_creation);
@@ -106,7 +106,7 @@ impl NetworkCleanup {
         names
     }
 
-    /// Remembers the resources that have no sandbox, and returns the stale ones.
+    /// Records the resources that have no sandbox, and returns those that are stale.
     fn update_suspects(
         &mut self,
         unowned: BTreeSet<SandboxResource>,
@@ -115,7 +115,7 @@ impl NetworkCleanup {
         let (now, previous) = (Instant::now(), std::mem::take(&mut self.suspects));
         let check = |resource: SandboxResource| {
             let suspect = match previous.get(&resource) {
-                // Creations that began later have made other resources.
+                // A creation that started after the resource was first seen cannot own it.
                 Some(s) if oldest_creation.is_none_or(|started| started > s.first_seen) => {
                     Suspect { unused_since: s.unused_since.or(Some(now)), ..*s }
                 }
@@ -142,7 +142,7 @@ fn find_unowned_addresses(paths: &Paths, sandboxes: &BTreeSet<&str>) -> Result<B
     Ok(unowned.map(|h| SandboxResource::Address(h.owner)).collect())
 }
 
-/// Returns the network namespace of a sandbox. None if it uses the node's.
+/// Returns the name of a sandbox's network namespace. None for a host-network sandbox.
 async fn sandbox_netns_name(runtime: &dyn Runtime, sandbox: &str) -> Result<Option<OsString>> {
     let response = match runtime.sandbox_status(sandbox, true).await {
         Err(e) if e.is_not_found() => return Ok(None),
@@ -161,7 +161,7 @@ fn remove(paths: &Paths, resource: &SandboxResource) -> io::Result<()> {
         SandboxResource::Address(owner) => cni::remove_attachment(&cni::read_installed(&paths.cni())?, owner)?,
         SandboxResource::Namespace(name) => netns::remove(&paths.sandbox_netns_dir().join(name))?,
     }
-    tracing::info!(?resource, "removed the network of a lost sandbox");
+    tracing::info!(?resource, "removed a leaked sandbox network resource");
     Ok(())
 }
 
@@ -174,7 +174,7 @@ mod tests {
 
     const POD_CIDR: &str = "10.42.9.0/24";
 
-    /// A node with the network of a sandbox, `s1`, and a network check.
+    /// A node with one sandbox, `s1`, and the address of the node's own network check.
     struct TestNode {
         cleanup: NetworkCleanup,
         runtime: FakeRuntime,
@@ -206,7 +206,7 @@ mod tests {
             store.allocate(&format!("{owner}\neth0"), pod).unwrap();
         }
 
-        /// Creates what the runtime and the plugin create for a sandbox before the runtime lists it.
+        /// Creates the namespace and address that a sandbox gets before the runtime lists it.
         fn add_network(&self, sandbox: &str) {
             std::fs::write(self.namespace(sandbox), "").unwrap();
             self.allocate(sandbox, "d/p");
@@ -222,7 +222,7 @@ mod tests {
             state.namespaces.insert(id.into(), self.namespace(id));
         }
 
-        /// Runs this number of checks as the relist does. Returns the last result.
+        /// Runs `count` checks the way the relist does. Returns the last result.
         async fn check(&mut self, count: usize) -> Result<()> {
             let mut outcome = Ok(());
             for _ in 0..count {
@@ -248,13 +248,13 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// The runtime was killed before it had recorded the sandbox. Its plugin may end later than that.
+    /// The runtime was killed before it recorded the sandbox. The CNI plugin may finish even later.
     #[tokio::test(start_paused = true)]
     async fn the_network_of_an_incomplete_sandbox_is_removed() {
         let mut node = TestNode::new();
         node.add_network("dead");
         node.check(2).await.unwrap();
-        assert_eq!(node.remaining().0, ["s1", "check", "dead"], "the sandbox may still be in creation");
+        assert_eq!(node.remaining().0, ["s1", "check", "dead"], "the sandbox's creation may still be in progress");
         node.add_network("late");
         node.check(1).await.unwrap();
         assert_eq!(node.remaining(), (list(&["s1", "check", "late"]), list(&["cni-late", "cni-s1"])));
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-s1"])));
     }
 
-    /// For example, containerd ignores errors of the plugin if the sandbox was never complete.
+    /// For example, containerd ignores CNI errors when it removes a sandbox that was never fully created.
     #[tokio::test(start_paused = true)]
     async fn network_leaked_by_a_removed_sandbox_is_removed() {
         let mut node = TestNode::new();
@@ -288,11 +288,7 @@ mod tests {
         // Later creations do not delay the removal.
         let _later = node.creations.register();
         node.check(1).await.unwrap();
-        assert_eq!(
-            node.remaining().0,
-            ["s1", "check", "slow", "failed"],
-            "the runtime may not have ended the creation"
-        );
+        assert_eq!(node.remaining().0, ["s1", "check", "slow", "failed"], "the runtime may still be creating it");
         node.check(1).await.unwrap();
         assert_eq!(node.remaining(), (list(&["s1", "check", "slow"]), list(&["cni-s1", "cni-slow"])));
     }

@@ -9,11 +9,12 @@ use kybern_wire::cri as pb;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
-/// The annotation of containers with the number of consecutive restarts (see [`super::plan::backoff`]). A restarted
-/// agent continues with the same backoff.
+/// The container annotation that holds the number of consecutive restarts (see [`super::plan::backoff`]). It lets a
+/// restarted agent continue with the same backoff.
 pub const BACKOFF_STEP: &str = "kybern.io/backoff-step";
 
-/// The annotation of containers with the image in the pod's spec. The runtime only knows the resolved image.
+/// The container annotation that holds the image as named in the pod's spec. The runtime only stores the resolved
+/// image.
 pub const REQUESTED_IMAGE: &str = "kybern.io/image";
 
 /// A pod's state in the runtime.
@@ -22,7 +23,7 @@ pub const REQUESTED_IMAGE: &str = "kybern.io/image";
 pub struct ObservedPod {
     /// The latest sandbox.
     pub sandbox: Option<Sandbox>,
-    /// The ids of earlier sandboxes.
+    /// The IDs of earlier sandboxes.
     pub old_sandboxes: Vec<String>,
     /// All containers. Those with the same name are sorted by attempt, the latest first.
     pub containers: Vec<ObservedContainer>,
@@ -32,7 +33,7 @@ pub struct ObservedPod {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Sandbox {
-    /// The runtime id.
+    /// The sandbox's runtime ID.
     pub id: String,
     /// True if its process and network are running.
     pub ready: bool,
@@ -52,7 +53,7 @@ pub enum RuntimeState {
     Created,
     /// Running.
     Running,
-    /// Ended.
+    /// Exited.
     Exited,
     /// The runtime has lost the container.
     #[default]
@@ -63,13 +64,13 @@ pub enum RuntimeState {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct ObservedContainer {
-    /// The runtime id.
+    /// The container's runtime ID.
     pub id: String,
     /// The name in the pod.
     pub name: String,
     /// The restart count of this instance.
     pub attempt: u32,
-    /// The id of its sandbox.
+    /// The ID of its sandbox.
     pub sandbox: String,
     /// The state.
     pub state: RuntimeState,
@@ -79,7 +80,7 @@ pub struct ObservedContainer {
     pub finished: Option<Timestamp>,
     /// The exit code.
     pub exit_code: i32,
-    /// The runtime's reason for the end, for example `OOMKilled`.
+    /// The runtime's reason for the exit, for example `OOMKilled`.
     pub reason: String,
     /// The runtime's message.
     pub message: String,
@@ -92,7 +93,7 @@ pub struct ObservedContainer {
     pub image_ref: String,
     /// The user and groups with which it was started, if the runtime reports them.
     pub user: Option<core::ContainerUser>,
-    /// The paths of the volumes whose mounts are read-only, too.
+    /// The container paths of the mounts that are recursively read-only.
     pub recursive_read_only: BTreeSet<String>,
     /// The backoff step with which it was started.
     #[serde(rename = "step")]
@@ -100,7 +101,7 @@ pub struct ObservedContainer {
 }
 
 impl ObservedContainer {
-    /// Returns true if the pod's spec now has another image.
+    /// Returns true if the image in the pod's spec has changed since the container was created.
     pub fn is_outdated(&self, c: &core::Container) -> bool {
         !self.requested_image.is_empty() && c.image.as_deref().is_some_and(|image| image != self.requested_image)
     }
@@ -119,12 +120,12 @@ impl ObservedPod {
     pub fn is_latest(&self, sandbox: &str) -> bool {
         self.sandbox.as_ref().is_some_and(|s| s.id == sandbox)
     }
-    /// Returns the ids of the pod's sandboxes and containers.
+    /// Returns the IDs of the pod's sandboxes and containers.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
         let sandboxes = self.sandbox.iter().map(|sandbox| &sandbox.id).chain(&self.old_sandboxes);
         sandboxes.chain(self.containers.iter().map(|container| &container.id)).map(String::as_str)
     }
-    /// Returns true if the id belongs to one of the pod's sandboxes or containers.
+    /// Returns true if the ID belongs to one of the pod's sandboxes or containers.
     pub fn contains(&self, id: &str) -> bool {
         self.ids().any(|other| other == id)
     }
@@ -142,7 +143,7 @@ fn timestamp_from_nanos(nanos: i64) -> Option<Timestamp> {
 /// addresses, and a running container keeps its status.
 ///
 /// # Errors
-/// When the runtime does not answer. Objects that disappear meanwhile are skipped.
+/// When a runtime call fails. Objects that disappear in the meantime are skipped.
 pub async fn observe(runtime: &dyn Runtime, uid: &str, before: &ObservedPod) -> Result<ObservedPod> {
     let (mut sandboxes, listed) = tokio::try_join!(runtime.sandboxes(Some(uid)), runtime.containers(Some(uid)))?;
     sandboxes.sort_by_key(|s| (s.metadata.as_ref().map_or(0, |m| m.attempt), s.created_at));
@@ -160,7 +161,7 @@ pub async fn observe(runtime: &dyn Runtime, uid: &str, before: &ObservedPod) -> 
     Ok(ObservedPod { sandbox, old_sandboxes: sandboxes.into_iter().map(|s| s.id).collect(), containers })
 }
 
-/// Returns a listed container. None if it no longer exists.
+/// Returns the state of a listed container. None if it no longer exists.
 async fn observe_container(
     runtime: &dyn Runtime,
     c: pb::Container,

@@ -1,5 +1,5 @@
-//! Removes what deleted pods have left: sandboxes, volumes, logs and cgroups. This runs beside the pods' workers.
-//! Failed removals are retried with a growing backoff.
+//! Cleans up the sandboxes, volumes, logs and cgroups that deleted pods have left behind. This runs independently of
+//! the pod workers. Failed removals are retried with exponential backoff.
 
 use super::PodContext;
 use super::stop::MIN_GRACE_PERIOD;
@@ -37,7 +37,7 @@ pub(super) struct OrphanCleanup {
 }
 
 impl OrphanCleanup {
-    /// Removes what is left of these pods if an attempt is due.
+    /// Starts cleaning up each of these pods for which an attempt is due.
     pub(super) fn remove(&mut self, context: &Arc<PodContext>, uids: impl IntoIterator<Item = String>) {
         while self.tasks.try_join_next().is_some() {}
         for uid in uids {
@@ -48,21 +48,21 @@ impl OrphanCleanup {
                 match remove(&context, &uid).await {
                     Ok(()) => drop(removals.lock().remove(&uid)),
                     Err(e) if is_first => {
-                        tracing::warn!(uid, error = %e, "cannot remove everything of a deleted pod; retrying");
+                        tracing::warn!(uid, error = %e, "cannot clean up a deleted pod; retrying");
                     }
-                    Err(e) => tracing::debug!(uid, error = %e, "cannot remove everything of a deleted pod yet"),
+                    Err(e) => tracing::debug!(uid, error = %e, "cannot clean up a deleted pod yet"),
                 }
             });
         }
     }
 
-    /// Retries all removals that have failed, because their reason may be gone.
+    /// Retries all failed removals now, because the cause may have been fixed.
     pub(super) fn retry(&mut self, context: &Arc<PodContext>) {
         self.make_due();
         self.remove(context, self.pending());
     }
 
-    /// Returns the pods whose removal has not succeeded yet. There may be nothing left of them but a cgroup.
+    /// Returns the pods whose removal has not succeeded yet. Only a cgroup may be left of such a pod.
     pub(super) fn pending(&self) -> Vec<String> {
         self.removals.lock().keys().cloned().collect()
     }
@@ -72,7 +72,7 @@ impl OrphanCleanup {
         self.removals.lock().values_mut().for_each(|removal| removal.next_attempt = now);
     }
 
-    /// Cancels the removal of a pod that exists again, as static pods may, and waits for a running attempt.
+    /// Cancels the removal of a pod that has reappeared, as a static pod can. The future waits for any running attempt.
     pub(super) fn give_up(&self, uid: &str) -> impl Future<Output = ()> + use<> {
         let lock = self.removals.lock().remove(uid).map(|r| r.lock);
         async move {
@@ -98,14 +98,14 @@ impl OrphanCleanup {
         removal.next_attempt = now + removal.backoff;
         removal.backoff = (removal.backoff * 2).min(MAX_BACKOFF);
         if is_first {
-            tracing::info!(uid, "removing the remains of a deleted pod");
+            tracing::info!(uid, "cleaning up a deleted pod");
         }
         Some((guard, is_first))
     }
 }
 
-/// Removes everything of a pod. An error does not stop the remaining steps, but the containers must have stopped
-/// first.
+/// Removes everything that belongs to a pod. Once its sandboxes have been stopped, an error does not prevent the
+/// remaining steps.
 async fn remove(context: &PodContext, uid: &str) -> Result<()> {
     let mut result = stop_containers(context, uid).await;
     for sandbox in context.runtime.sandboxes(Some(uid)).await? {
@@ -121,7 +121,7 @@ async fn remove(context: &PodContext, uid: &str) -> Result<()> {
     result
 }
 
-/// Stops a pod's containers. A sandbox that is stopped kills them without a signal.
+/// Stops a pod's containers gracefully. Stopping the sandbox would kill them without sending the stop signal.
 async fn stop_containers(context: &PodContext, uid: &str) -> Result<()> {
     let containers = context.runtime.containers(Some(uid)).await?;
     let running = containers.iter().filter(|c| c.state() == pb::ContainerState::ContainerRunning);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 /// The backoff after the first panic. It doubles each time.
 pub(super) const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// The longest backoff. A task that ran longer than this before it panicked starts with the shortest one again.
+/// The longest backoff. The backoff is reset if the task ran for longer than this before it panicked.
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// The panics of one task.
@@ -28,7 +28,7 @@ impl PanicBackoff {
         Self { count: 0, backoff: MIN_BACKOFF, started_at: Instant::now() }
     }
 
-    /// Records and logs a panic. Returns the pause before the task is restarted.
+    /// Records and logs a panic. Returns the delay before the task is restarted.
     pub(super) fn record_panic(&mut self, pod: &InvolvedObject, error: JoinError) -> Duration {
         if self.started_at.elapsed() > MAX_BACKOFF {
             self.backoff = MIN_BACKOFF;

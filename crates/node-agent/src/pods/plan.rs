@@ -24,7 +24,7 @@ pub(super) const UNKNOWN_EXIT_CODE: i32 = 137;
 /// A container that has run this long restarts without backoff.
 const BACKOFF_RESET_AFTER: SignedDuration = SignedDuration::from_secs(600);
 
-/// The agent's own knowledge about running containers. The keys are runtime ids.
+/// The container state that the agent tracks itself, because the runtime does not. Keyed by runtime ID.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ContainerFlags {
@@ -39,7 +39,7 @@ pub struct ContainerFlags {
     /// The postStart hook is running. The containers after this one wait for it.
     #[serde(rename = "hooking")]
     pub post_start_running: BTreeSet<String>,
-    /// Sandboxes and ended containers that the runtime could not remove, and the times of the next attempts. The pod
+    /// Sandboxes and exited containers that the runtime could not remove, with the time of the next attempt. The pod
     /// does not wait for them.
     #[serde(rename = "leftovers")]
     pub failed_removals: BTreeMap<String, Timestamp>,
@@ -58,10 +58,10 @@ pub struct Unhealthy {
     pub grace: Option<i64>,
 }
 
-/// An action.
+/// One step of a plan.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub enum Action {
-    /// Create a sandbox with this attempt.
+    /// Create a sandbox with this attempt number.
     CreateSandbox(u32),
     /// Stop a sandbox and its containers.
     StopSandbox(String),
@@ -78,7 +78,7 @@ pub enum Action {
     },
     /// Stop a container.
     Stop {
-        /// The runtime id.
+        /// The container's runtime ID.
         id: String,
         /// The name in the pod.
         name: String,
@@ -86,19 +86,19 @@ pub enum Action {
         grace: i64,
         /// The message for the event.
         why: String,
-        /// The runtime ids of containers that must end first, as far as the grace period allows.
+        /// The runtime IDs of the containers that must exit first, for as long as the grace period allows.
         after: Vec<String>,
     },
     /// Apply the allocated resources to a running container.
     Resize {
-        /// The runtime id.
+        /// The container's runtime ID.
         id: String,
         /// The name in the pod.
         name: String,
     },
     /// Apply the allocated pod-level resources to the pod's cgroup.
     ResizePod,
-    /// Remove an ended container that is no longer needed.
+    /// Remove an exited container that is no longer needed.
     Remove(String),
 }
 
@@ -107,15 +107,15 @@ pub enum Action {
 pub struct PodActions {
     /// The actions in order.
     pub actions: Vec<Action>,
-    /// The time to plan again without an event.
+    /// When to plan again, even if no event arrives.
     #[serde(skip)]
     pub requeue_at: Option<Timestamp>,
-    /// Containers in restart backoff: name and full length of the backoff in seconds.
+    /// The containers in restart backoff, by name, with the full length of the backoff in seconds.
     pub backing_off: BTreeMap<String, i64>,
     /// The containers that these actions remove to restart all containers of the pod, by name.
     #[serde(skip)]
     pub removed: BTreeMap<String, RemovedContainer>,
-    /// True if nothing of the pod runs or will run again.
+    /// True if no part of the pod is running or will run again.
     pub finished: bool,
 }
 
@@ -140,11 +140,11 @@ pub struct PlanInput<'a> {
     pub pod: &'a Pod,
     /// The pod's state in the runtime.
     pub observed: &'a ObservedPod,
-    /// The agent's own knowledge about the containers.
+    /// The container state that the agent tracks itself.
     pub flags: &'a ContainerFlags,
     /// True if the pod must terminate without being deleted (deadline, eviction, rejection).
     pub terminating: bool,
-    /// The grace period in seconds for that case. None means the pod's.
+    /// The grace period in seconds if `terminating` is set. None means the pod's own grace period.
     pub grace_override: Option<i64>,
     /// The allocated and applied resources. The pod's spec already contains the allocated ones.
     pub resources: &'a PodResourceState,
@@ -196,8 +196,8 @@ fn exit_code(c: &ObservedContainer) -> Option<i32> {
     }
 }
 
-/// Returns true if a container with this exit code is restarted. If its image has changed, or if all containers of the
-/// pod restart, this is regardless of the policy.
+/// Returns true if a container with this exit code is restarted. The restart policy is ignored if the container's image
+/// has changed, or if all of the pod's containers are being restarted.
 pub(super) fn should_restart(
     pod: &Pod,
     observed: &ObservedPod,
@@ -211,7 +211,7 @@ pub(super) fn should_restart(
         || role != ContainerType::Ephemeral && restart_all::is_interrupted(pod, observed, instance)
 }
 
-/// Returns the final instance of a container and its exit code. None if the container has not ended for good.
+/// Returns the final instance of a container and its exit code. None if the container has not exited or will restart.
 fn final_instance<'a>(
     input: &PlanInput<'a>,
     c: &core::Container,
@@ -222,7 +222,7 @@ fn final_instance<'a>(
     (!should_restart(input.pod, input.observed, c, role, latest, code)).then_some((latest, code))
 }
 
-/// Returns true if all containers have ended for good.
+/// Returns true if all main containers have exited and will not restart, or an init container has failed permanently.
 fn is_completed(input: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
     let started = spec.containers.iter().any(|c| input.observed.latest(&c.name).is_some());
     let mut init = spec::declared(spec).filter(|(_, role)| *role == ContainerType::Init);
@@ -240,15 +240,14 @@ fn grace_period(input: &PlanInput<'_>, spec: &core::PodSpec) -> i64 {
     requested.unwrap_or(from_spec).max(0)
 }
 
-/// Returns the grace period in seconds with which the pod was deleted or with which the node stops it, whichever is
-/// shorter.
+/// Returns the shorter of the pod's deletion grace period and the grace period that the node imposes, in seconds.
 pub(super) fn requested_grace_period(pod: &Pod, node_grace: Option<i64>) -> Option<i64> {
     [pod.metadata.deletion_grace_period_seconds, node_grace].into_iter().flatten().min()
 }
 
-/// Terminates the pod. All containers are stopped at once, except that sidecars wait for the others and stop in
-/// reverse order. The sandbox follows. A deleted pod is removed completely; one that only ended keeps its containers
-/// for their logs.
+/// Plans the pod's termination. All containers are stopped in parallel, except that sidecars wait for the others and
+/// stop in reverse order. The sandbox is stopped last. A deleted pod is removed completely; a pod that has merely
+/// finished keeps its containers for their logs.
 fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
     let mut out = PodActions::default();
     let sidecars = spec::sidecars(spec);
@@ -289,10 +288,10 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
 /// Plans the ephemeral containers, then the init containers in order, then the main containers.
 fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, out: &mut PodActions) {
     let in_sandbox = |name: &str| input.observed.latest(name).filter(|c| c.sandbox == sandbox);
-    // Ended init containers may have been removed already. A main container proves that they have finished.
+    // Exited init containers may already have been removed. If a main container exists, they must have finished.
     let initialized = spec.containers.iter().any(|c| in_sandbox(&c.name).is_some());
-    // A main container that had ended for good before the sandbox was lost must not run again. Its old sandbox is
-    // kept as the record of that.
+    // A main container that had finished before the sandbox was lost must not run again. Its old sandbox is kept as the
+    // record that it finished.
     let finished_instance =
         |c: &core::Container| final_instance(input, c, ContainerType::Main).map(|(instance, _)| instance);
     let is_needed = |old: &str| spec.containers.iter().filter_map(finished_instance).any(|c| c.sandbox == old);
@@ -384,8 +383,8 @@ fn resets_backoff(c: &ObservedContainer) -> bool {
     matches!((c.started, c.finished), (Some(start), Some(end)) if end.duration_since(start) >= BACKOFF_RESET_AFTER)
 }
 
-/// Returns true if an ended container is in restart backoff. A container without an end time has never failed and
-/// need not wait.
+/// Returns true if an exited container is in restart backoff, and records that in `out`. A container without a finish
+/// time has never failed and does not have to wait.
 fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32, out: &mut PodActions) -> bool {
     let due = instance.finished.map_or(input.now, |end| end + backoff(step));
     if input.now < due {

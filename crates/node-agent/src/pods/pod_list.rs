@@ -1,4 +1,4 @@
-//! The kubelet's list of the node's pods.
+//! The list of the node's pods that the kubelet API returns.
 
 use super::spec::CONFIG_MIRROR;
 use super::static_pods::mirrored_uid;
@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use kybern_api::object::Object;
 use serde_json::Value;
 
-/// Returns a PodList of API pods as JSON. It contains static pods instead of their mirror pods.
+/// Encodes pods as a JSON PodList, with each mirror pod replaced by its static pod.
 ///
 /// # Errors
 /// When a mirror pod cannot be read.

@@ -1,10 +1,10 @@
-//! Selects the pods that are preempted for a critical pod. Pure.
+//! Selects the pods to preempt for a critical pod. Does no I/O.
 
 use super::admitted_pods::{self, PodRequests, PreemptionRank, ResourceList};
 use super::status::Termination;
 use crate::cgroup::QosClass;
 
-/// A pod of the node: its uid and requests.
+/// The UID and requests of another pod on the node.
 pub type OtherPod<'a> = (&'a str, &'a PodRequests);
 
 /// Returns the pods to preempt so that this one fits. None if that is impossible. As few pods of the higher QoS
@@ -23,7 +23,7 @@ pub fn pods_to_preempt<'a>(
     };
     let (best_effort, burstable, guaranteed) =
         (candidates(QosClass::BestEffort), candidates(QosClass::Burstable), candidates(QosClass::Guaranteed));
-    // Each class only provides what the lower classes cannot provide together.
+    // From each class, only preempt what the lower classes cannot free together.
     let guaranteed =
         select_by_distance(guaranteed, subtract_requests(&subtract_requests(&missing, &best_effort), &burstable))?;
     let burstable =
@@ -46,7 +46,7 @@ pub fn preemption() -> Termination {
 /// The missing amounts by resource.
 type MissingResources = Vec<(String, i64)>;
 
-/// Returns true if a pod can be preempted for another.
+/// Returns true if `pod` may be preempted for `preemptor`.
 fn is_preemptible(preemptor: PreemptionRank, pod: PreemptionRank) -> bool {
     preemptor.critical && !pod.critical || preemptor.priority > pod.priority
 }
@@ -59,7 +59,7 @@ fn subtract_requests(missing: &MissingResources, pods: &[OtherPod<'_>]) -> Missi
     missing.iter().map(remaining).filter(|(_, amount)| *amount > 0).collect()
 }
 
-/// Selects pods until nothing is missing. Each time, it takes the one that comes closest to the missing amounts.
+/// Selects pods until nothing is missing, each time taking the pod whose requests are closest to the missing amounts.
 fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResources) -> Option<Vec<OtherPod<'a>>> {
     let mut selected = Vec::new();
     while !missing.is_empty() {
@@ -75,7 +75,8 @@ fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResou
     Some(selected)
 }
 
-/// Returns the distance between a pod's requests and the missing amounts: the sum of the squared missing shares.
+/// Returns the distance between a pod's requests and the missing amounts: the sum, over all resources, of the squared
+/// fraction that would still be missing.
 fn distance(missing: &MissingResources, pod: &PodRequests) -> f64 {
     let share = |(resource, amount): &(String, i64)| {
         let rest = amount.saturating_sub(pod.request(resource)).max(0);
@@ -112,15 +113,15 @@ mod tests {
         let others = [
             ("small", requests("500m", "Burstable", 0)),
             ("large", requests("1500m", "Burstable", 0)),
-            ("sure", requests("1500m", "Guaranteed", 0)),
-            ("vital", requests("500m", "Burstable", CRITICAL)),
+            ("guaranteed", requests("1500m", "Guaranteed", 0)),
+            ("critical", requests("500m", "Burstable", CRITICAL)),
         ];
         let victims_for = |cpu: &str| victims(cpu, CRITICAL, &others);
         assert_eq!(victims_for("500m").unwrap(), ["small"]);
         assert_eq!(victims_for("1").unwrap(), ["large"], "one large pod instead of two");
         assert_eq!(victims_for("1800m").unwrap(), ["large", "small"]);
-        assert_eq!(victims_for("3").unwrap(), ["large", "sure"], "a guaranteed one only for what the others lack");
-        assert_eq!(victims_for("3800m"), None, "critical pods stay");
+        assert_eq!(victims_for("3").unwrap(), ["large", "guaranteed"], "the burstable pods are not enough");
+        assert_eq!(victims_for("3800m"), None, "critical pods are never preempted");
         assert_eq!(victims("500m", 0, &others), None, "an ordinary pod preempts none");
         assert_eq!(victims("500m", 5, &others).unwrap(), ["small"], "a pod with a higher priority preempts others");
     }

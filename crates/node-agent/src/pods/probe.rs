@@ -27,11 +27,11 @@ pub struct ProbeWorker {
     pub notify: Arc<Notify>,
     /// Records the `Unhealthy` events.
     pub events: EventRecorder,
-    /// The object of the events.
+    /// The object that the events refer to.
     pub involved_object: InvolvedObject,
     /// True if the container has just been started, so postStart must run.
     pub is_new: bool,
-    /// The container's start. The initial delays of its probes begin here.
+    /// The time at which the container started. The probes' initial delays count from here.
     pub started_at: Instant,
 }
 
@@ -54,8 +54,8 @@ pub(super) fn mark_unprobed(c: &Container, id: &str, flags: &mut ContainerFlags)
 }
 
 impl ProbeWorker {
-    /// Runs until the task is aborted after the container's end. After a panic, it continues with the flags as they
-    /// are.
+    /// Runs until the task is aborted, after the container has exited. After a panic, the probes restart with the
+    /// current flags.
     pub async fn run(mut self) {
         let mut backoff = MIN_BACKOFF;
         while catch_panic("probes", self.run_probes()).await.is_none() {
@@ -97,7 +97,7 @@ impl ProbeWorker {
             return false;
         }
         self.events.warn(&self.involved_object, "FailedPostStartHook", format!("PostStartHook failed: {error}"));
-        // If the runtime does not answer, it cannot stop the container either, so that keeps running.
+        // An unresponsive runtime could not stop the container either, so the container keeps running.
         let is_failure = !matches!(error, HandlerError::RuntimeUnavailable(_));
         if is_failure {
             self.mark_unhealthy("FailedPostStartHook".into(), None);
@@ -139,8 +139,8 @@ impl ProbeWorker {
         }
     }
 
-    /// Runs a probe periodically until `is_done` returns true. `is_done` gets the numbers of consecutive successes and
-    /// failures. While a container is being stopped, only its readiness probe continues, because it may still serve
+    /// Runs a probe periodically until `is_done` returns true. `is_done` receives the numbers of consecutive successes
+    /// and failures. While a container is being stopped, only its readiness probe continues, because it may still serve
     /// requests.
     async fn repeat_probe(&self, kind: &str, probe: &Probe, mut is_done: impl FnMut(u32, u32) -> bool) {
         let delay = Duration::from_secs(probe.initial_delay_seconds.map_or(0, |s| s.max(0).unsigned_abs().into()));
@@ -259,7 +259,8 @@ mod tests {
         task.abort();
     }
 
-    /// An error of the runtime is no result, whether the runtime does not answer or cannot run the probe.
+    /// A runtime error leaves the probe's result unchanged, whether the runtime is unavailable or cannot run the
+    /// command.
     #[tokio::test(start_paused = true)]
     async fn a_runtime_error_does_not_change_the_probe_result() {
         for is_unavailable in [true, false] {
@@ -276,7 +277,7 @@ mod tests {
                 state.failing.insert("ExecSync", "OCI runtime exec failed".into());
             }
             tokio::time::sleep(Duration::from_secs(30)).await;
-            assert!(flags.lock().ready.contains("c1") && flags.lock().unhealthy.is_empty(), "away: {is_unavailable}");
+            assert!(flags.lock().ready.contains("c1") && flags.lock().unhealthy.is_empty(), "{is_unavailable}");
             task.abort();
         }
     }
@@ -291,7 +292,7 @@ mod tests {
             let (worker, flags, _) = probe_worker(&fake, hook.clone());
             let task = tokio::spawn(worker.run());
             tokio::time::sleep(Duration::from_secs(1)).await;
-            assert_eq!(flags.lock().unhealthy.contains_key("c1"), is_unhealthy, "away: {is_unavailable}");
+            assert_eq!(flags.lock().unhealthy.contains_key("c1"), is_unhealthy, "unavailable: {is_unavailable}");
             assert_eq!(flags.lock().started.contains("c1"), !is_unhealthy);
             task.abort();
         }
@@ -353,7 +354,7 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(9500)).await;
         fake.state.lock().exec_code = 0;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(flags.lock().ready.contains("c1"), "the delay is over when the container has started");
+        assert!(flags.lock().ready.contains("c1"), "the delay elapsed while the startup probe was failing");
         task.abort();
     }
 

@@ -1,5 +1,5 @@
-//! In-place resize: the resources allocated to a pod, those applied to its containers, and the actions for a
-//! difference.
+//! In-place resize: the resources allocated to a pod, the resources applied to its containers, and the actions that
+//! reconcile the two.
 
 use super::plan::PodActions;
 use super::spec;
@@ -17,10 +17,11 @@ use std::path::Path;
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 const STATE_FILE: &str = "resources.json";
 
-/// The pod's resources. They are stored beside the pod's other files, so that a restarted agent continues with them.
+/// A pod's allocated and applied resources. They are saved in the pod's directory, so that they survive a restart of
+/// the agent.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PodResourceState {
-    /// The allocated resources by container: those in the spec, as far as the node has accepted them.
+    /// The allocated resources by container: the last resources from the spec that the node accepted.
     pub allocated: BTreeMap<String, ResourceRequirements>,
     /// The resources of the running containers, with the limits that they inherit from the pod.
     pub applied: BTreeMap<String, ResourceRequirements>,
@@ -49,12 +50,12 @@ pub struct AvailableResources {
     pub allocatable: (i64, i64),
     /// The requests of the node's other pods.
     pub requested: (i64, i64),
-    /// The policy because of which guaranteed pods keep their resources, if there is one.
+    /// The static resource manager policy that prevents resizing Guaranteed pods, if any.
     pub static_policy: Option<&'static str>,
 }
 
 impl PodResourceState {
-    /// Loads the state that an earlier agent has stored. Empty if there is none that can be read.
+    /// Loads the saved state. Returns an empty state if the file is missing or unreadable.
     pub fn load(dir: &Path) -> Self {
         std::fs::read(dir.join(STATE_FILE))
             .ok()
@@ -92,8 +93,8 @@ fn is_any_resized(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
     RESIZABLE.iter().any(|name| is_resized(a, b, name))
 }
 
-/// Returns a container's resources as they are applied. A container without a limit for CPU or memory has that of the
-/// pod.
+/// Returns a container's resources as they are applied. A container without a CPU or memory limit inherits the
+/// pod-level limit.
 pub fn with_inherited_limits(
     container: &ResourceRequirements,
     pod_level: &ResourceRequirements,
@@ -112,8 +113,8 @@ fn resizable(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec::declared(spec).map(|(c, _)| c)
 }
 
-/// Allocates the resources in the spec if the node has them. Otherwise returns the reason. The first allocation of a
-/// pod is always accepted, because the scheduler has checked it.
+/// Allocates the resources in the spec if they fit on the node. Otherwise returns why the resize is pending. A pod's
+/// first allocation is always accepted, because the scheduler has checked it.
 pub fn allocate_resources(
     state: &mut PodResourceState,
     pod: &Pod,
@@ -124,8 +125,8 @@ pub fn allocate_resources(
         resizable(spec).map(|c| (c.name.clone(), container_resources(c))).collect();
     let pod_level = spec.resources.clone().unwrap_or_default();
     if state.pod_allocated.is_none() {
-        // The pod is new, or an older agent has allocated its resources. That did not apply the pod's limits to the
-        // containers, which get these when they restart.
+        // The pod is new, or an older version of the agent allocated its resources. That version did not apply
+        // pod-level limits to containers, which pick them up when they restart.
         state.applied.values_mut().for_each(|r| *r = with_inherited_limits(r, &pod_level));
         // The pod's cgroup is created with the first allocation.
         state.pod_applied = Some(pod_level.clone());
@@ -219,8 +220,8 @@ pub fn total(pod: &Pod, list: &str) -> Option<BTreeMap<String, ApiQuantity>> {
     (!total.is_empty()).then_some(total)
 }
 
-/// Returns the resources that a pod has as a whole. `pod` has its allocated resources, which may not be applied yet.
-/// CPU and memory are limited only if the pod or all of its containers have limits.
+/// Returns the resources that are applied to the pod as a whole. `pod` contains the allocated resources, which may not
+/// be applied yet. CPU and memory are limited only if the pod or all of its containers have limits.
 pub fn applied_resources(
     pod: &Pod,
     state: &PodResourceState,
@@ -254,8 +255,8 @@ pub fn applied_resources(
     (applied != ResourceRequirements::default()).then_some(applied)
 }
 
-/// Plans the actions that apply the allocated resources to running containers and their pod. `pod` has its allocated
-/// resources, and `running` lists the containers' names and runtime ids.
+/// Plans the actions that apply the allocated resources to running containers and their pod. `pod` contains the
+/// allocated resources, and `running` lists the containers' names and runtime IDs.
 pub fn plan_resizes(pod: &Pod, state: &PodResourceState, running: &[(&str, &str)], grace: i64, out: &mut PodActions) {
     let Some(spec) = &pod.spec else { return };
     let pod_level = spec.resources.clone().unwrap_or_default();
@@ -375,7 +376,7 @@ mod tests {
         assert_eq!(planned(&state, &pod("1500m")), []);
     }
 
-    /// An older agent has stored neither the pod's resources nor the limits that containers inherit.
+    /// Older versions of the agent saved neither the pod-level resources nor the limits that containers inherit.
     #[test]
     fn state_saved_by_an_older_version_is_upgraded() {
         let pod = |cpu: &str| -> Pod {

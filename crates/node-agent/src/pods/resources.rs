@@ -38,8 +38,8 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
 }
 
 /// Returns a pod's requests: CPU in millicores and memory in bytes. This is the pod-level request if there is one.
-/// Otherwise it is the sum of the containers' requests, or the maximum that the init containers need. The overhead is
-/// added.
+/// Otherwise it is the sum of the containers' requests, or the peak during initialization if that is higher. The
+/// overhead is added.
 pub fn pod_requests(pod: &Pod) -> (i64, i64) {
     let Some(spec) = &pod.spec else { return (0, 0) };
     let overhead =
@@ -89,7 +89,7 @@ pub fn qos_class(pod: &Pod) -> QosClass {
 }
 
 /// Returns the limits of the pod's cgroup: the pod-level limits, or the sum of the containers' limits if all of them
-/// have one. The overhead is added. Huge pages of the sizes `huge_page_sizes` are limited to the requests.
+/// have one. The overhead is added. Huge pages of each size in `huge_page_sizes` are limited to the requests.
 pub fn pod_limits(pod: &Pod, huge_page_sizes: &[i64]) -> Limits {
     let Some(spec) = &pod.spec else { return Limits::default() };
     let overhead = |name: &str| {
@@ -141,7 +141,8 @@ pub struct NodeResources<'a> {
     pub memory_control: MemoryControl,
 }
 
-/// Returns a container's resources in CRI's format. A container without a limit for CPU or memory has that of the pod.
+/// Returns a container's resources in CRI's format. A container without a CPU or memory limit inherits the pod-level
+/// limit.
 pub fn linux_resources(pod: &Pod, container: &Container, machine: NodeResources<'_>) -> pb::LinuxContainerResources {
     let limit_of = |name: &str| limit(container, name).or_else(|| pod_level_limit(pod, name));
     let huge_pages =
@@ -152,7 +153,7 @@ pub fn linux_resources(pod: &Pod, container: &Container, machine: NodeResources<
     let requested = request(container, "cpu").or_else(|| limit_of("cpu")).map_or(0, Quantity::milli);
     let quota = limit_of("cpu").filter(|q| !q.is_zero()).map(|q| cgroup::cpu_quota(q.milli()));
     let memory = limit_of("memory").map_or(0, Quantity::value);
-    // Pods get no swap. Version 1 limits swap together with memory, so only containers with a memory limit can be
+    // Pods get no swap. Cgroup v1 limits swap together with memory, so there only containers with a memory limit can be
     // restricted.
     let no_swap = machine.memory_control.swap == SwapControl::Separate;
     let files = [("memory.oom.group", "1", machine.memory_control.oom_group), ("memory.swap.max", "0", no_swap)];

@@ -14,7 +14,7 @@ use kybern_client::transport::Resource;
 
 /// The interval for repeating the event about an unsupported feature, because events expire.
 const EVENT_INTERVAL: SignedDuration = SignedDuration::from_secs(300);
-/// The wait before the devices of a pod's claims are prepared again after a failure.
+/// The delay before retrying to prepare the devices of a pod's claims.
 const CLAIM_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// Creates a sandbox. Returns false if the pod has to wait. Errors are recorded as events.

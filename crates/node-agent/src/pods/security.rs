@@ -39,7 +39,7 @@ fn namespace_options(spec: &PodSpec) -> pb::NamespaceOption {
         network: if is_set(spec.host_network) { Node } else { Pod }.into(),
         pid: pid.into(),
         ipc: if is_set(spec.host_ipc) { Node } else { Pod }.into(),
-        // A user namespace of the pod's own is added when it is known.
+        // If the pod has its own user namespace, it is added later, once its ID range is allocated.
         ..pb::NamespaceOption::default()
     }
 }
@@ -61,7 +61,7 @@ fn supplemental_groups_policy(pod: Option<&PodSecurityContext>) -> i32 {
     .into()
 }
 
-/// The directory of the node's own seccomp profiles. It is the kubelet's, so tools already install profiles there.
+/// The directory of `Localhost` seccomp profiles. It is the same as the kubelet's, where tools already install them.
 const SECCOMP_PROFILE_DIR: &str = "/var/lib/kubelet/seccomp";
 
 /// Returns the seccomp profile in the spec. The default is the runtime's profile if the kernel supports seccomp.
@@ -130,7 +130,7 @@ pub struct SecurityContextParams<'a> {
     pub container: &'a Container,
     /// The image, which may specify a user.
     pub image: &'a pb::Image,
-    /// The runtime id of the container whose processes this one sees.
+    /// The runtime ID of the container whose PID namespace this one joins.
     pub target: Option<&'a str>,
     /// True if the kernel supports seccomp.
     pub seccomp: bool,
@@ -170,7 +170,7 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
         capabilities: Some(capabilities(&context)),
         privileged,
         namespace_options: Some(namespaces),
-        // CRI requires a user with a group: the image's, or root.
+        // CRI requires a user whenever a group is set, so fall back to the image's user, or root.
         run_as_user: int64_value(user.or(image_uid).or(group.filter(|_| !by_name).map(|_| 0))),
         run_as_group: int64_value(group),
         run_as_username: if by_name { image.username.clone() } else { String::new() },

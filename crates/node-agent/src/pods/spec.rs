@@ -3,13 +3,13 @@
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, EphemeralContainer, Pod, PodSpec};
 use std::borrow::Cow;
 
-/// The annotation of mirror pods with the static pod's uid.
+/// The mirror pod annotation that holds the static pod's UID.
 pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// The lowest priority of system-critical pods, which are not evicted.
 pub const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// Returns the uid of the static pod that an API pod mirrors. None for ordinary pods.
+/// Returns the UID of the static pod that an API pod mirrors. None for ordinary pods.
 pub fn static_uid(pod: &Pod) -> Option<&str> {
     pod.metadata.annotations.as_ref()?.get(CONFIG_MIRROR).map(String::as_str)
 }
@@ -25,7 +25,7 @@ pub fn is_critical(pod: &Pod) -> bool {
 pub enum ContainerType {
     /// Runs to completion before the next container starts.
     Init,
-    /// An init container with `restartPolicy: Always`, which runs beside the others.
+    /// An init container with `restartPolicy: Always`, which runs alongside the others.
     Sidecar,
     /// A container in `spec.containers`.
     Main,
@@ -110,7 +110,7 @@ fn to_container(e: &EphemeralContainer) -> Container {
 }
 
 /// Returns true if a container with this exit code is restarted. A restart rule takes precedence over the container's
-/// policy, and that over the pod's.
+/// restart policy, which takes precedence over the pod's.
 pub fn is_restartable(pod: &Pod, c: &Container, role: ContainerType, exit_code: i32) -> bool {
     match role {
         ContainerType::Ephemeral => return false,
@@ -131,7 +131,7 @@ pub fn restarts_all_containers(c: &Container, exit_code: i32) -> bool {
     restart_rule_action(c, exit_code) == Some(RESTART_ALL_CONTAINERS)
 }
 
-/// Returns true if there is an exit code with which the container restarts all containers of the pod.
+/// Returns true if the container has a restart rule that restarts all containers of the pod.
 pub fn can_restart_all_containers(c: &Container) -> bool {
     c.restart_policy_rules.iter().flatten().any(|rule| rule.action == RESTART_ALL_CONTAINERS)
 }

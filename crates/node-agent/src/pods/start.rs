@@ -24,10 +24,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The wait before a container that could not be created is retried.
+/// The delay before retrying a container that could not be created.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
-/// Reasons that are checked again at every change: a missing object may have been created, and the image puller has
-/// its own backoff. The empty reason means that a pull is running.
+/// Waiting reasons for which every sync retries immediately: a missing object may have been created, and the image
+/// puller has its own backoff. The empty reason means that a pull is in progress.
 const IMMEDIATE_RETRY_REASONS: [&str; 5] =
     ["ErrImagePull", "ImagePullBackOff", "CreateContainerConfigError", "FailedMount", ""];
 
@@ -111,8 +111,8 @@ pub(super) async fn start_container(
     }
 }
 
-/// Records that a container has to wait, with events for new reasons. During a pull or while a volume is missing, the
-/// status keeps showing the last failure.
+/// Records that a container has to wait, and emits events if the reason is new. Always returns false. During a pull or
+/// while a volume is missing, the status keeps showing the last failure.
 fn record_waiting(
     worker: &mut PodWorker,
     pod: &Pod,
@@ -159,7 +159,7 @@ enum StartError {
     Image { outcome: WaitingReason, until: Option<Timestamp>, image: String },
     /// The pod is being deleted.
     PodTerminating,
-    /// The runtime does not answer.
+    /// Another error, for example because the runtime does not respond.
     Error(Error),
 }
 
@@ -182,10 +182,10 @@ struct ContainerStart<'a> {
 }
 
 impl ContainerStart<'_> {
-    /// Gets the image and the volumes, then creates and starts the container. Returns its id.
+    /// Pulls the image and sets up the volumes, then creates and starts the container. Returns its ID.
     async fn run(&self, worker: &mut PodWorker) -> std::result::Result<String, StartError> {
         let (pod, c) = (self.pod, self.container);
-        // The references include the Secrets for the image's registry.
+        // The referenced objects include the image pull Secrets.
         wait_for_sync(std::mem::take(&mut worker.unsynced_references)).await;
         let reference = c.image.as_deref().unwrap_or_default();
         let event_object = worker.container_object(pod, &c.name);
@@ -207,7 +207,7 @@ impl ContainerStart<'_> {
         self.bind_sub_paths(worker, sub_paths).await?;
         let edits = tokio::select! {
             edits = worker.context.resources.prepare_container(pod, c, worker.context.features.cdi) => edits,
-            // A device plugin may take long or hang.
+            // A device plugin may be slow or hang.
             () = worker.wait_for_termination() => return Err(StartError::PodTerminating),
         };
         edits.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))?.apply(&mut container_config);
@@ -221,12 +221,12 @@ impl ContainerStart<'_> {
         self.create_and_start(worker, sandbox, container_config, &event_object).await
     }
 
-    /// Returns the error of a container that has to wait.
+    /// Returns the error that makes the container wait with this reason.
     fn wait(&self, reason: &str, message: String) -> StartError {
         StartError::Waiting { outcome: WaitingReason { reason: reason.into(), message }, until: self.retry_at }
     }
 
-    /// Returns the error of a call that the runtime refused or did not answer.
+    /// Converts a runtime error. The container waits, unless the runtime is unavailable.
     fn runtime_error(&self, reason: &str, e: Error) -> StartError {
         if e.is_unavailable() { StartError::Error(e) } else { self.wait(reason, e.to_string()) }
     }
@@ -266,8 +266,8 @@ impl ContainerStart<'_> {
         })
     }
 
-    /// Mounts the parts of volumes that the container uses. A file server may not answer, so this has a thread of its
-    /// own, and is given up when the pod must terminate. A later mount is removed with the other remains of the pod.
+    /// Mounts the container's subpaths. A file server may hang, so this runs on a blocking thread and is abandoned if
+    /// the pod must terminate. A mount that completes afterwards is removed by the orphan cleanup.
     async fn bind_sub_paths(&self, worker: &PodWorker, sub_paths: Vec<SubPath>) -> std::result::Result<(), StartError> {
         if sub_paths.is_empty() {
             return Ok(());
@@ -280,8 +280,8 @@ impl ContainerStart<'_> {
         result.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))
     }
 
-    /// Creates the directory of the container's logs. Keeps the logs of the instances that the runtime still has, and
-    /// that of the previous attempt.
+    /// Creates the container's log directory and removes old logs. Keeps the logs of the previous attempt and of all
+    /// instances that the runtime still has.
     fn prepare_log_dir(&self, context: &PodContext) -> Result<()> {
         let (namespace, pod_name, uid) = config::identity(self.pod);
         let name = &self.container.name;
@@ -292,7 +292,7 @@ impl ContainerStart<'_> {
         Ok(())
     }
 
-    /// Creates the container in its sandbox and starts it. Returns its id.
+    /// Creates the container in its sandbox and starts it. Returns its ID.
     async fn create_and_start(
         &self,
         worker: &PodWorker,
@@ -324,7 +324,7 @@ impl ContainerStart<'_> {
     }
 }
 
-/// Pulls the images that are mounted as volumes. Returns their ids by volume name.
+/// Pulls the images that are mounted as volumes. Returns their IDs by volume name.
 async fn ensure_image_volumes(
     worker: &mut PodWorker,
     pod: &Pod,
@@ -340,8 +340,8 @@ async fn ensure_image_volumes(
     Ok(image_ids)
 }
 
-/// Pulls an image if its policy requires it. `event_object` is the object of the events. Returns the pull, too, if there was
-/// one.
+/// Pulls an image if its policy requires it, and records events on `event_object`. Returns the image, and the details
+/// of the pull if there was one.
 async fn ensure_image(
     worker: &mut PodWorker,
     pod: &Pod,
@@ -371,7 +371,7 @@ async fn ensure_image(
             (WaitingReason::default(), None)
         }
         ImageReadiness::Waiting { reason, message, retry_at } => {
-            // A failure turns into a backoff when it is checked again.
+            // Check again soon, so that `ErrImagePull` turns into `ImagePullBackOff`.
             let soon = context.clock.now() + RETRY_DELAY;
             let until = if reason == "ErrImagePull" { retry_at.map(|at| at.min(soon)) } else { retry_at };
             (WaitingReason { reason: reason.into(), message }, until)
@@ -420,14 +420,14 @@ fn pulled_message(image: &str, pulled: Option<PulledImage>) -> String {
     }
 }
 
-/// Returns the runtime id of the container that an ephemeral container debugs.
+/// Returns the runtime ID of the container that an ephemeral container targets.
 fn target_container_id<'a>(pod: &Pod, observed: &'a ObservedPod, name: &str) -> Option<&'a str> {
     let target = spec::target_container(pod.spec.as_ref()?, name)?;
     observed.latest(target).map(|c| c.id.as_str())
 }
 
-/// Starts the probes of a running container. If it was started before the agent, it keeps its last reported readiness
-/// until its probes have results.
+/// Starts the probes of a running container. A container that was started before the agent restarted keeps its last
+/// reported readiness until its probes have results.
 pub(super) fn start_probes(
     worker: &mut PodWorker,
     pod: &Pod,

@@ -1,5 +1,5 @@
-//! Static pods from manifests in a directory of the node. They run without the API, which only has a mirror pod for
-//! each.
+//! Static pods, read from manifests in a directory on the node. They run without the API, where each is only
+//! represented by a mirror pod.
 
 use super::spec::CONFIG_MIRROR;
 use crate::error::{Error, Result};
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The annotation of a static pod with its uid.
+/// The annotation that holds a static pod's UID.
 const CONFIG_HASH: &str = "kubernetes.io/config.hash";
-/// The annotation of a static pod with its source.
+/// The annotation that holds a static pod's source.
 const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
-/// The annotation of a static pod with the time when it was first seen.
+/// The annotation that holds the time when a static pod was first seen.
 const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
 /// The size limit of a manifest in bytes.
 const MAX_MANIFEST: u64 = 1 << 20;
@@ -146,7 +146,7 @@ fn apply_defaults(
     Ok(())
 }
 
-/// Returns a kind of API object that a manifest refers to.
+/// Returns a description of the first kind of API object that a manifest refers to, if any.
 fn find_api_reference(pod: &Value) -> Option<&'static str> {
     let text = pod["spec"].to_string();
     let patterns = [
@@ -164,7 +164,7 @@ fn find_api_reference(pod: &Value) -> Option<&'static str> {
     patterns.iter().find(|(pattern, _)| text.contains(pattern)).map(|(_, kind_name)| *kind_name)
 }
 
-/// Returns the uid of the static pod that an API pod mirrors. None for ordinary pods.
+/// Returns the UID of the static pod that an API pod mirrors. None for ordinary pods.
 pub fn mirrored_uid(pod: &Object) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct View {
@@ -228,9 +228,13 @@ mod tests {
         assert_eq!(tree["spec"]["tolerations"], json!([{"effect": "NoExecute", "operator": "Exists"}]));
         let tolerant = VALID_MANIFEST.replace("hostNetwork: true", "tolerations: [{key: a, operator: Exists}]");
         let tolerant: Value = parsed(&tolerant).unwrap().tree().unwrap();
-        assert_eq!(tolerant["spec"]["tolerations"].as_array().map(Vec::len), Some(2), "its own ones stay");
+        assert_eq!(
+            tolerant["spec"]["tolerations"].as_array().map(Vec::len),
+            Some(2),
+            "the manifest's tolerations are kept"
+        );
         let changed = parsed(&VALID_MANIFEST.replace("a.b/c:1", "a.b/c:2")).unwrap();
-        assert_ne!(pod.metadata.uid, changed.metadata.uid, "a changed manifest is another pod");
+        assert_ne!(pod.metadata.uid, changed.metadata.uid, "a changed manifest is a new pod");
         let mirror = mirror_pod(&pod, "n1", "node-uid").unwrap();
         let mirror = kybern_client::codec::parse_object(mirror.to_string().as_bytes()).unwrap();
         assert_eq!(mirrored_uid(&mirror).as_deref(), Some(pod.metadata.uid.as_str()));

@@ -1,4 +1,4 @@
-//! Computes a pod's status: a pure function of the pod, its state in the runtime and the agent's own knowledge.
+//! Computes a pod's status: a pure function of the pod, its state in the runtime, and the state that the agent tracks.
 
 use super::conditions::conditions;
 use super::observe::{ObservedContainer, ObservedPod, RuntimeState};
@@ -24,7 +24,7 @@ pub struct WaitingReason {
     pub message: String,
 }
 
-/// The termination of a pod for another reason than its deletion.
+/// The termination of a pod for a reason other than deletion.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Termination {
     /// `status.reason`, for example `DeadlineExceeded`.
@@ -39,20 +39,20 @@ pub struct Termination {
     pub disruption: bool,
 }
 
-/// The input of a status.
+/// The inputs for computing a pod's status.
 #[derive(Debug, Clone, Copy)]
 pub struct StatusContext<'a> {
     /// The pod from the API.
     pub pod: &'a Pod,
     /// The pod's state in the runtime.
     pub observed: &'a ObservedPod,
-    /// The agent's own knowledge about the containers.
+    /// The container state that the agent tracks itself.
     pub flags: &'a ContainerFlags,
     /// The reasons why containers are waiting, by name.
     pub waiting: &'a BTreeMap<String, WaitingReason>,
     /// The termination, if the pod ends without being deleted.
     pub termination: Option<&'a Termination>,
-    /// True if all containers have stopped for good.
+    /// True if all containers have stopped and will not restart.
     pub finished: bool,
     /// The allocated and applied resources.
     pub resources: &'a PodResourceState,
@@ -64,7 +64,7 @@ pub struct StatusContext<'a> {
     pub host_ips: &'a [String],
     /// True if the pod uses the node's network.
     pub host_network: bool,
-    /// The container runtime's name, which is the scheme of container ids.
+    /// The container runtime's name, which is the URL scheme of container IDs.
     pub runtime: &'a str,
     /// The current time.
     pub now: Timestamp,
@@ -220,12 +220,12 @@ fn any_started(ctx: &StatusContext<'_>, spec: &core::PodSpec) -> bool {
     spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some_and(|l| l.started.is_some()))
 }
 
-/// Some containers are waiting. A pod that was running before stays running; a new one is pending.
+/// Returns the phase of a pod in which some containers are waiting. A running pod stays running; a new one is pending.
 fn phase_while_waiting(reported: &str) -> String {
     if reported == "Running" { "Running".into() } else { "Pending".into() }
 }
 
-/// Returns the state of a container whose end was not observed.
+/// Returns the state of a container whose exit was not observed.
 fn unknown_state() -> ContainerState {
     let terminated = ContainerStateTerminated {
         exit_code: UNKNOWN_EXIT_CODE,
@@ -251,8 +251,8 @@ fn restart_count(attempt: u32) -> i32 {
     i32::try_from(attempt).unwrap_or(i32::MAX)
 }
 
-/// Sets the unknown state for the containers of an ended pod that have no known end. Init containers that never
-/// started, and the containers after them, stay waiting.
+/// Marks the containers of a finished pod as terminated with an unknown status if their exit was not observed. Init
+/// containers that never started, and the containers after them, stay waiting.
 fn terminate_unknown(init: &mut [ContainerStatus], main: &mut [ContainerStatus]) {
     let ended = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.terminated.is_some());
     let is_waiting = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.waiting.is_some());
@@ -356,7 +356,7 @@ fn container_status(
     }
 }
 
-/// Returns the status of a container's volume mounts. `recursive` has the paths at which everything is read-only.
+/// Returns the status of a container's volume mounts. `recursive` holds the mount paths that are recursively read-only.
 fn mount_statuses(c: &core::Container, recursive: &BTreeSet<String>) -> Option<Vec<VolumeMountStatus>> {
     let mode = |m: &core::VolumeMount| if recursive.contains(&m.mount_path) { "Enabled" } else { "Disabled" };
     let mounts: Vec<VolumeMountStatus> = c
@@ -374,8 +374,8 @@ fn mount_statuses(c: &core::Container, recursive: &BTreeSet<String>) -> Option<V
     (!mounts.is_empty()).then_some(mounts)
 }
 
-/// Returns the state of a container that has an instance. If that instance has ended and will be restarted, returns
-/// it as the last state, too.
+/// Returns the state of a container that has an instance. If that instance has exited and is waiting to restart, also
+/// returns it as the last state.
 fn container_states(
     ctx: &StatusContext<'_>,
     c: &core::Container,
@@ -411,7 +411,7 @@ fn default_waiting_state(ctx: &StatusContext<'_>, c: &core::Container, role: Con
     }
 }
 
-/// Returns the status of a container that has no instance yet, or no longer.
+/// Returns the status of a container that has no instance, because it has not been created yet or has been removed.
 fn missing_container_status(
     ctx: &StatusContext<'_>,
     old_status: Option<&ContainerStatus>,

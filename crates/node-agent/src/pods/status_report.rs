@@ -1,4 +1,4 @@
-//! Reports a pod's status to the API, and releases the resources of an ended pod.
+//! Reports a pod's status to the API, and releases the resources of a finished pod.
 
 use super::observe::ObservedPod;
 use super::plan::PodActions;
@@ -20,11 +20,11 @@ use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The time that the watch gets to report a pod's deletion after a write was forbidden.
+/// How long to wait for the watch to report a pod's deletion after a write was forbidden.
 const DELETION_WAIT: Duration = Duration::from_secs(1);
 
 impl PodWorker {
-    /// Reports the pod's status, unless the API no longer has the pod.
+    /// Reports the pod's status, unless the pod no longer exists in the API.
     pub(super) async fn report_status(
         &mut self,
         pod: &Pod,
@@ -37,8 +37,7 @@ impl PodWorker {
         }
         let status = self.current_status(pod, observed, plan.finished);
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
-            // The resources are released first, because a client may send the next pod as soon as it reads the
-            // status.
+            // Release the resources first, because a client may create the next pod as soon as it sees this status.
             self.release_devices().await?;
             self.context.release_pod(&self.involved_object.uid);
         }
@@ -89,7 +88,7 @@ impl PodWorker {
     /// Writes the changes since the last report to the API.
     async fn write_status(&mut self, pod: &Pod, status: Value) -> Result<()> {
         let pod_revision = pod.metadata.resource_version.as_deref().and_then(|r| r.parse::<u64>().ok());
-        // This pod may have been read before the last report.
+        // This copy of the pod may be older than the last report.
         let (revision, old) = match &self.last_status {
             Some(reported) if self.last_revision > pod_revision => (self.last_revision, reported.clone()),
             _ => (pod_revision, encode_status(&pod.status.clone().unwrap_or_default())?),
@@ -97,8 +96,8 @@ impl PodWorker {
         let Some(diff) = merge_diff(&old, &status).filter(|_| self.last_status.as_ref() != Some(&status)) else {
             return Ok(());
         };
-        // The patch replaces lists as a whole, so the resource version protects conditions that others have set
-        // meanwhile.
+        // The patch replaces whole lists, so the resource version is needed to protect conditions that others have set
+        // in the meantime.
         let mut patch = json!({ "metadata": { "uid": self.involved_object.uid }, "status": diff });
         if let Some(revision) = revision {
             patch["metadata"]["resourceVersion"] = revision.to_string().into();
@@ -174,10 +173,10 @@ impl PodWorker {
             return Ok(SyncResult::Wait(None));
         }
         volumes::tear_down(&self.context.paths, uid).await?;
-        // The deletion does not wait for the logs. Remaining ones are removed after the pod.
+        // A failure to remove the logs does not block the deletion. The orphan cleanup removes them later.
         let logs = self.context.paths.pod_logs(namespace, name, uid);
         if let Err(e) = std::fs::remove_dir_all(&logs)
-            // A name that the file system does not accept has no logs.
+            // If the file system rejects the name, no logs were ever written.
             && !matches!(e.kind(), ErrorKind::NotFound | ErrorKind::InvalidFilename)
         {
             tracing::warn!(pod = %self.involved_object, logs = %logs.display(), error = %e, "cannot remove a pod's logs");
@@ -197,7 +196,7 @@ impl PodWorker {
         }
     }
 
-    /// Releases what the pod's containers used. Idempotent, because every step of a removal may be repeated.
+    /// Releases everything that the pod's containers used. Idempotent, because every step of a removal may be repeated.
     async fn release_resources(&mut self, pod: &Pod) -> Result<()> {
         let (context, uid) = (self.context.clone(), self.involved_object.uid.clone());
         context.cgroups.remove(&context.cgroups.pod_cgroup(resources::qos_class(pod), &uid))?;
@@ -219,8 +218,8 @@ fn encode_status(status: &PodStatus) -> Result<Value> {
     serde_json::to_value(status).map_err(|source| Error::Decode { what: "PodStatus", source })
 }
 
-/// Returns the error of a write, unless the pod no longer exists. The Node authorizer answers 403 for a deleted pod,
-/// but so does admission for an existing one. Only the watch of the pod, `latest`, tells them apart.
+/// Returns the error of a write, unless the pod no longer exists. The Node authorizer returns 403 for a deleted pod,
+/// but admission also returns 403 for an existing one. Only the pod's watch, `latest`, can distinguish the two.
 async fn ignore_if_gone<T>(error: Status, mut latest: watch::Receiver<Option<T>>) -> Result<()> {
     let is_gone = if error.reason == Reason::Forbidden {
         let deleted = async move { latest.wait_for(Option::is_none).await.is_ok() };

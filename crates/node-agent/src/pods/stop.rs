@@ -14,18 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The least time between the stop signal and the kill, also without a grace period.
+/// The minimum time between the stop signal and the kill, even if the grace period is zero.
 pub(super) const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// The wait before a failed stop is retried.
+/// The delay before a failed stop is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A request to stop a container.
 pub(super) struct StopRequest<'a> {
     pub(super) id: &'a str,
     pub(super) name: &'a str,
-    /// The grace period in seconds, including the hook and the wait.
+    /// The grace period in seconds, including the preStop hook and the wait for the containers in `after`.
     pub(super) grace: i64,
-    /// The ids of containers that must end first.
+    /// The IDs of the containers that must exit first.
     pub(super) after: &'a [String],
 }
 
@@ -81,7 +81,7 @@ impl StopTask {
         {
             self.events.warn(&self.subject, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }
-        // After the grace period, the container is stopped even if the others still run.
+        // After the grace period, the container is stopped even if the others are still running.
         let _ = tokio::time::timeout(grace.saturating_sub(start.elapsed()), wait_for_others(self.running, &self.after))
             .await;
         let remaining = grace.saturating_sub(start.elapsed()).max(MIN_GRACE_PERIOD);

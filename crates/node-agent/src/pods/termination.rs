@@ -1,4 +1,4 @@
-//! Termination messages: the text that an ended container leaves in its status.
+//! Termination messages: the text that an exited container leaves in its status.
 
 use super::observe::ObservedContainer;
 use super::{PodContext, config, spec};
@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::Pod;
 
 /// The longest termination message in bytes.
 const MAX_MESSAGE: u64 = 4096;
-/// The longest message that is taken from a log, in bytes and in lines.
+/// The maximum size of a message that is taken from a log, in bytes and in lines.
 const MAX_LOG_MESSAGE: usize = 2048;
 const MAX_LOG_LINES: usize = 80;
 /// The number of bytes read from the end of a log. The runtime writes lines of at most 16 KiB, so this contains a
 /// complete one.
 const LOG_TAIL: u64 = 32 << 10;
 
-/// Returns an ended container's message: the runtime's, followed by what the container wrote.
+/// Returns an exited container's message: the runtime's message, followed by the one that the container wrote.
 pub(super) fn termination_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
     let from_container = written_message(context, pod, c);
     match (c.message.is_empty(), from_container.is_empty()) {
@@ -37,8 +37,8 @@ fn written_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> St
     log_tail(&tail(&log, LOG_TAIL))
 }
 
-/// Returns the output in the last lines of a CRI log (time, stream, tag, text). A line with the tag for partial lines
-/// had no line break.
+/// Returns the container's output from the last lines of a CRI log, whose fields are time, stream, tag and text. The
+/// tag `P` marks a partial line, which had no line break.
 fn log_tail(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
     let mut output = String::new();

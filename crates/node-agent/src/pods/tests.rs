@@ -1,4 +1,4 @@
-//! Tests the workers of pods on a fake runtime, with an API in memory and without cgroups.
+//! Tests the pod workers with a fake runtime, an in-memory API and fake cgroups.
 
 use super::admit::RuntimeFeatures;
 use super::*;
@@ -31,7 +31,7 @@ use tokio_util::sync::DropGuard;
 
 const IMAGE: &str = "a.b/c:1";
 
-/// The workers with their surroundings.
+/// The pod workers and the fakes that they use.
 struct TestNode {
     api: MemoryApi,
     writer: Writer,
@@ -49,7 +49,7 @@ fn start_node() -> TestNode {
     start_node_with(&[])
 }
 
-/// Creates cgroups in this directory, with these controllers of version 1.
+/// Creates a fake cgroup v1 hierarchy with these controllers in a directory.
 fn create_cgroups(dir: &Path, controllers: &[&str]) -> Cgroups {
     for controller in controllers {
         std::fs::create_dir_all(dir.join(controller)).unwrap();
@@ -58,7 +58,7 @@ fn create_cgroups(dir: &Path, controllers: &[&str]) -> Cgroups {
     Cgroups::with_mount(dir, "n1")
 }
 
-/// Starts a node with these cgroup controllers of version 1.
+/// Starts a node with these cgroup v1 controllers.
 fn start_node_with(controllers: &[&str]) -> TestNode {
     let (dir, cancel, api) = (tempfile::tempdir().unwrap(), CancellationToken::new(), MemoryApi::default());
     let transport: Arc<dyn Transport> = Arc::new(api.clone());
@@ -148,7 +148,7 @@ impl TestNode {
     fn path<'a>(&'a self, name: &'a str, subresource: &'a str) -> ObjectPath<'a> {
         ObjectPath { resource: &self.pods, namespace: "ns", name, subresource }
     }
-    /// Creates the usual pod in the API and returns its uid.
+    /// Creates the default test pod in the API and returns its UID.
     async fn create_pod(&self) -> String {
         self.create(&pod()).await
     }
@@ -162,7 +162,7 @@ impl TestNode {
     fn status(&self) -> Value {
         self.api.tree(&self.pods, "ns", "p").unwrap_or_default()["status"].clone()
     }
-    /// Returns the ids of the pod's running containers.
+    /// Returns the IDs of the pod's running containers.
     fn running(&self, uid: &str) -> Vec<String> {
         let state = self.runtime.state.lock();
         let containers = state.containers.values().map(|(_, c)| c).filter(|c| c.labels[POD_UID] == uid);
@@ -176,7 +176,7 @@ impl TestNode {
     }
 }
 
-/// Waits up to a minute of the paused clock.
+/// Waits for a condition for up to a minute on Tokio's clock, which most tests pause.
 async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     for _ in 0..6000 {
         if condition() {
@@ -184,10 +184,10 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("not within a minute: {description}");
+    panic!("timed out waiting until {description}");
 }
 
-/// The informer sees a deletion and a creation, or one change of the object if it has to list again.
+/// The informer sees a deletion and a creation, or a single update if it has to relist.
 #[tokio::test(start_paused = true)]
 async fn a_recreated_pod_is_treated_as_a_new_pod() {
     for relists in [false, true] {
@@ -209,7 +209,7 @@ async fn a_recreated_pod_is_treated_as_a_new_pod() {
     }
 }
 
-/// A container may restart for months.
+/// A container may keep restarting for months, so the notifiers must not accumulate.
 #[tokio::test(start_paused = true)]
 async fn notifiers_of_removed_containers_are_dropped() {
     let (node, mut test_pod) = (start_node(), pod());
@@ -221,7 +221,7 @@ async fn notifiers_of_removed_containers_are_dropped() {
         node.runtime.exit(&old[0], 1);
         wait_until("the container has restarted", || node.running(&uid).iter().any(|id| !old.contains(id))).await;
     }
-    wait_until("only present containers are known", || {
+    wait_until("only existing containers have notifiers", || {
         let state = node.runtime.state.lock();
         let exists = |id: &String| state.containers.contains_key(id) || state.sandboxes.contains_key(id);
         node.context.notifiers.lock().keys().all(exists)
@@ -244,10 +244,10 @@ async fn an_evicted_pod_fails_and_keeps_its_reason() {
     assert_eq!((&node.status()["reason"], &node.status()["message"]), (&json!("Evicted"), &json!("low")));
 }
 
-/// A directory of a file system whose server does not answer.
+/// A mounted file system whose server never responds.
 struct HungDirectory {
     path: PathBuf,
-    /// The connection of the server. When it is closed, all accesses fail.
+    /// The server's end of the FUSE connection. Once it is closed, all accesses fail.
     server: Option<File>,
 }
 
@@ -268,7 +268,7 @@ impl Drop for HungDirectory {
     }
 }
 
-/// Returns true if a thread of this process waits for `openat2`, with which the agent opens parts of volumes.
+/// Returns true if a thread of this process is blocked in `openat2`, which the agent uses to open subpaths.
 fn is_opening_volume() -> bool {
     let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     let mut calls = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("syscall")).ok());
@@ -291,7 +291,7 @@ async fn a_pod_whose_volume_hangs_is_evicted() {
     assert_eq!(node.status()["reason"], "Evicted");
 }
 
-/// The node may decide to evict a pod that ends at the same time, and a deadline may pass later.
+/// The node may decide to evict a pod just as it finishes, and its deadline may pass afterwards.
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_ended_by_itself_is_not_terminated_later() {
     let node = start_node();
@@ -318,14 +318,14 @@ async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
     node.manifests.send_replace(Vec::new());
     wait_until("the pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
     node.manifests.send_replace(vec![manifest]);
-    // The agent reads the manifest.
+    // Give the agent time to see the manifest.
     tokio::time::sleep(Duration::from_millis(10)).await;
     node.runtime.state.lock().failing.clear();
     wait_until("the pod runs again", || !node.running("u1").is_empty()).await;
     assert_eq!(node.count_calls("RunPodSandbox"), 2);
 }
 
-/// Both use the same port of the node.
+/// The old and the new pod use the same host port.
 #[tokio::test(start_paused = true)]
 async fn a_changed_static_pod_starts_after_the_old_one_is_gone() {
     let node = start_node();
@@ -356,7 +356,7 @@ async fn a_pod_deleted_by_force_still_gets_a_stop_signal() {
     assert_eq!(node.runtime.state.lock().grace_periods, [Duration::from_secs(2)]);
 }
 
-/// The pod was deleted while the agent was off.
+/// The pod was deleted while the agent was not running.
 #[tokio::test(start_paused = true)]
 async fn the_containers_of_an_unknown_pod_get_a_stop_signal() {
     let node = start_node();
@@ -386,7 +386,7 @@ async fn the_network_of_a_lost_sandbox_is_removed_while_the_agent_runs() {
     wait_until("the namespace is removed", || !namespace.exists()).await;
 }
 
-/// The container waits for its preStop hook.
+/// The termination is slow because of a long preStop hook.
 #[tokio::test(start_paused = true)]
 async fn the_node_shortens_the_termination_of_a_deleted_pod() {
     let (node, mut test_pod) = (start_node(), pod());
@@ -435,7 +435,7 @@ fn limited_containers(cpu: &str, resize_policy: &str) -> Value {
     json!([{"name": "c", "image": IMAGE, "resizePolicy": policy, "resources": {"limits": {"cpu": cpu}}}])
 }
 
-/// Version 1 refuses a CPU limit of a pod below those of its containers.
+/// Cgroup v1 rejects a pod CPU limit that is below the limits of its containers.
 #[tokio::test(start_paused = true)]
 async fn a_pods_cpu_limit_is_lowered_after_its_containers() {
     let (node, mut test_pod) = (start_node_with(&["cpu"]), pod());

@@ -1,8 +1,8 @@
-//! User namespaces. A pod with `hostUsers: false` gets users and groups of the node that no other pod has. In the pod,
-//! their ids begin with 0.
+//! User namespaces. A pod with `hostUsers: false` gets its own range of the node's UIDs and GIDs. Inside the pod, these
+//! IDs start at 0.
 //!
-//! As with a kubelet, the pod's directory has a file with its ids. So they outlive the agent, and are free again when
-//! the file is removed.
+//! As with the kubelet, the range is recorded in a file in the pod's directory. It therefore survives a restart of the
+//! agent, and becomes free when the file is removed.
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -16,27 +16,27 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
 
-/// The number of ids of each pod. Its first id is a multiple of this, too.
+/// The number of IDs per pod. A pod's first ID is also a multiple of this.
 const IDS_PER_POD: u32 = 65_536;
-/// The end of all ids, in multiples of [`IDS_PER_POD`].
+/// The end of the 32-bit ID space, in units of [`IDS_PER_POD`].
 const SLOT_COUNT: u32 = 65_536;
-/// The file with a pod's ids.
+/// The file that records a pod's IDs.
 const FILE: &str = "userns";
-/// The beginning of the line with the ids that pods may have, in the files of subordinate ids.
+/// The prefix of the line in `/etc/subuid` and `/etc/subgid` that lists the IDs available to pods.
 const SUBID_LINE_PREFIX: &str = "kubelet:";
 
-/// Allocates the ids of the node's pods.
+/// Allocates ID ranges to the node's pods.
 #[derive(Debug, Default)]
 pub struct UserNamespaces {
-    /// Locked while ids are allocated.
+    /// Held while a range is being allocated.
     lock: Mutex<()>,
 }
 
 impl UserNamespaces {
-    /// Returns the user namespace of a pod. None if it uses that of the node.
+    /// Returns a pod's user namespace, allocating its IDs if necessary. None if the pod uses the node's user namespace.
     ///
     /// # Errors
-    /// When all ids are in use, or the files with ids cannot be read or written.
+    /// When all IDs are in use, or the files that record them cannot be read or written.
     pub(super) fn for_pod(&self, paths: &Paths, pod: &Pod) -> Result<Option<pb::UserNamespace>> {
         if !is_wanted(pod) {
             return Ok(None);
@@ -61,7 +61,7 @@ pub(super) fn is_wanted(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false))
 }
 
-/// Releases the ids of a pod whose containers have ended.
+/// Releases the IDs of a pod whose containers have exited.
 ///
 /// # Errors
 /// When its file cannot be removed.
@@ -89,20 +89,20 @@ pub(super) fn apply_to_container(userns: &pb::UserNamespace, container: &mut pb:
     }
 }
 
-/// Returns the first of the lowest ids that no pod has.
+/// Returns the first ID of the lowest free range.
 fn find_free_ids(pods: &Path) -> Result<u32> {
     let mut used = BTreeSet::new();
     for pod in std::fs::read_dir(pods).into_iter().flatten().flatten() {
         used.extend(read_first_id(&pod.path())?);
     }
-    // Without these files, all ids are available.
+    // Without these files, all IDs are available.
     let [users, groups] = ["/etc/subuid", "/etc/subgid"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
     let mut free = available_ids(&users, &groups)?.map(|n| n * IDS_PER_POD).filter(|first| !used.contains(first));
     free.next().ok_or_else(|| Error::Pod("could not find an empty slot to allocate a user namespace".into()))
 }
 
-/// Returns the ids that pods may have, in multiples of [`IDS_PER_POD`]: the subordinate ids of the user `kubelet`, or
-/// all that are not usual for the node itself.
+/// Returns the IDs available to pods, in units of [`IDS_PER_POD`]: the subordinate IDs of the user `kubelet`, or else
+/// all IDs from 65536 up.
 fn available_ids(users: &str, groups: &str) -> Result<Range<u32>> {
     let [users, groups] =
         [users, groups].map(|file| file.lines().find_map(|line| line.trim().strip_prefix(SUBID_LINE_PREFIX)));
@@ -120,7 +120,7 @@ fn available_ids(users: &str, groups: &str) -> Result<Range<u32>> {
     }
 }
 
-/// Returns the first id of the pod with this directory. None if it has no user namespace.
+/// Returns the first ID of the pod with this directory. None if it has no user namespace.
 fn read_first_id(dir: &Path) -> Result<Option<u32>> {
     let file = dir.join(FILE);
     let text = match std::fs::read(&file) {
@@ -128,7 +128,7 @@ fn read_first_id(dir: &Path) -> Result<Option<u32>> {
         text => text.map_err(Error::file("read", &file))?,
     };
     if private_file::is_lost(&text) {
-        // The machine has restarted, so no container runs with these ids.
+        // The file's contents were lost in a reboot, so no container is running with these IDs.
         return Ok(None);
     }
     let record: Value =
@@ -138,7 +138,7 @@ fn read_first_id(dir: &Path) -> Result<Option<u32>> {
     first.map(Some).ok_or_else(missing)
 }
 
-/// Writes the file of a pod in the kubelet's format.
+/// Records a pod's IDs in the kubelet's file format.
 fn write_first_id(dir: &Path, first: u32) -> Result<()> {
     std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
     let (file, ids) = (dir.join(FILE), json!([{ "hostId": first, "containerId": 0, "length": IDS_PER_POD }]));
@@ -158,7 +158,7 @@ mod tests {
             let spec = json!({"containers": [], "hostUsers": host_users});
             serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).unwrap()
         };
-        // Each time as if the agent had restarted.
+        // A new allocator for each call simulates a restart of the agent.
         let first_id = |uid: &str| {
             let userns = UserNamespaces::default().for_pod(&paths, &pod(uid, false)).unwrap().unwrap();
             assert_eq!((&userns.uids, userns.uids[0].length), (&userns.gids, 65_536));

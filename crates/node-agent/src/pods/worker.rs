@@ -25,27 +25,27 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The number of rounds after which the status is reported even if there is more to do.
+/// The maximum number of plan rounds per sync. If there is still more to do, the worker continues after a delay.
 const MAX_ROUNDS: usize = 32;
 /// The first retry delay. It doubles with each failure, up to [`MAX_RETRY_DELAY`].
 pub(super) const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(2);
 const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
-/// The time that a pod waits for a start permit. Other pods may hang.
+/// How long a pod waits for a start permit before it starts without one. The pods that hold the permits may be stuck.
 const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A container that cannot be started now.
 pub(super) struct WaitingContainer {
-    /// The reason in the pod's status: the last failure, also during the next attempt.
+    /// The reason shown in the pod's status: the last failure, which stays visible during the next attempt.
     pub(super) reported: WaitingReason,
-    /// The reason and message of the last attempt. Empty while an image is pulled.
+    /// The reason and message of the last attempt. Empty while an image is being pulled.
     pub(super) outcome: WaitingReason,
     pub(super) retry_at: Option<Timestamp>,
 }
 
 /// The result of a sync.
 pub(super) enum SyncResult {
-    /// Wait for a change, at most until this time.
+    /// Wait for a change, but no longer than until this time.
     Wait(Option<Timestamp>),
     /// The pod is gone.
     Removed,
@@ -61,17 +61,17 @@ pub(super) struct PodWorker {
     pub(super) latest: watch::Receiver<Option<Object>>,
     pub(super) notify: Arc<Notify>,
     pub(super) flags: Arc<Mutex<ContainerFlags>>,
-    /// The tasks of running containers (postStart, probes), by container id.
+    /// The tasks of running containers (postStart, probes), by container ID.
     pub(super) tasks: HashMap<String, AbortOnDropHandle<()>>,
     /// The waiting containers by name.
     pub(super) waiting_containers: BTreeMap<String, WaitingContainer>,
     /// The time at which the volumes must be updated again.
     pub(super) refresh_at: Option<Timestamp>,
-    /// The ids of the containers that were running at the last observation.
+    /// The IDs of the containers that were running at the last observation.
     pub(super) running_ids: watch::Sender<BTreeSet<String>>,
     /// True for static pods.
     pub(super) is_static: bool,
-    /// The static pod as in its manifest.
+    /// The static pod as read from its manifest.
     pub(super) manifest: Option<Object>,
     /// The allocated and applied resources of the pod's containers.
     pub(super) resources: PodResourceState,
@@ -79,7 +79,7 @@ pub(super) struct PodWorker {
     pub(super) pending_resize: Option<PendingResize>,
     /// The error that prevents the allocated resources from being applied.
     pub(super) resize_error: Option<String>,
-    /// True if the event about the missing network has been recorded.
+    /// True if the `NetworkNotReady` event has been recorded.
     pub(super) network_wait_reported: bool,
     /// The last reported failure to set up volumes.
     pub(super) mount_failure: Option<MountFailure>,
@@ -87,18 +87,18 @@ pub(super) struct PodWorker {
     termination_request: Arc<watch::Sender<Option<Termination>>>,
     /// The last observed state.
     last_observed: ObservedPod,
-    /// Held while the pod starts.
+    /// Held while the pod is starting.
     start_permit: Option<OwnedSemaphorePermit>,
-    /// The informers of referenced objects that have not been awaited yet.
+    /// The informers of referenced objects whose initial sync has not been awaited yet.
     pub(super) unsynced_references: Vec<Arc<Informer>>,
-    /// The grace period in seconds with which each container is being stopped, by id.
+    /// The grace period in seconds with which each container is being stopped, by container ID.
     pub(super) stop_grace_periods: HashMap<String, i64>,
     /// The number of consecutive failures.
     failures: u32,
     pub(super) last_status: Option<serde_json::Value>,
     /// The pod's revision after the last report.
     pub(super) last_revision: Option<u64>,
-    /// The generation whose references are watched.
+    /// The generation of the pod whose referenced objects are being watched.
     registered_generation: Option<i64>,
     /// The time at which the pod arrived on the node, or the agent started.
     first_seen: Instant,
@@ -173,7 +173,7 @@ impl PodWorker {
     pub(super) fn apply(&mut self, event: StateEvent) -> bool {
         let Some(next) = self.state.next(event) else { return false };
         let uid = &self.involved_object.uid;
-        tracing::debug!(pod = %self.involved_object, uid, from = ?self.state, to = ?next, "the state of a pod changes");
+        tracing::debug!(pod = %self.involved_object, uid, from = ?self.state, to = ?next, "pod state changed");
         self.state = next;
         true
     }
@@ -189,7 +189,7 @@ impl PodWorker {
         InvolvedObject { field_path: field, ..self.involved_object.clone() }
     }
 
-    /// Returns the node's CSI volumes for this pod.
+    /// Returns this pod's handle to the node's CSI volumes.
     pub(super) fn csi(&self) -> PodCsi {
         let user = VolumeUser {
             notify: self.notify.clone(),
@@ -206,7 +206,7 @@ impl PodWorker {
         let mut vanished = false;
         loop {
             let current = pod.borrow_and_update().clone();
-            // A pod that returns gets a new worker after its removal.
+            // If the pod reappears, it gets a new worker once this one has removed it.
             vanished |= current.is_none();
             last = current.or(last);
             let Some(object) = &last else { return };
@@ -222,7 +222,7 @@ impl PodWorker {
                     self.failures = 0;
                     wake_at
                 }
-                // The pod has changed, and the new version will arrive soon. Or no server can be reached.
+                // Either the pod has changed and the new version will arrive soon, or no server is reachable.
                 Err(Error::Api(e)) if matches!(e.reason, Reason::Conflict | Reason::ServiceUnavailable) => {
                     Some(self.context.clock.now() + RETRY_DELAY)
                 }
@@ -241,25 +241,26 @@ impl PodWorker {
         self.context.release_pod(&self.involved_object.uid);
     }
 
-    /// Returns true if the pod must terminate although this sync started before. Then nothing more is started.
+    /// Returns true if the pod must terminate, even if that was requested after this sync began. Nothing more is
+    /// started in that case.
     pub(super) fn is_termination_requested(&self) -> bool {
         is_deleted(&self.latest.borrow()) || self.termination_request.borrow().is_some()
     }
 
-    /// Returns when the pod must terminate.
+    /// Waits until the pod must terminate.
     pub(super) async fn wait_for_termination(&self) {
         let (mut latest, mut requested) = (self.latest.clone(), self.termination_request.subscribe());
         let deleted = async { latest.wait_for(is_deleted).await.map(drop) };
         let stopped = async { requested.wait_for(Option::is_some).await.map(drop) };
-        // The senders end with the agent.
+        // The waits only fail when the agent is shutting down.
         tokio::select! {
             _ = deleted => {}
             _ = stopped => {}
         }
     }
 
-    /// Waits until the pod must be synced again. The watch event for its own status report is ignored, unless
-    /// checkpoints are enabled, which include the status.
+    /// Waits until the pod must be synced again. The watch event caused by the worker's own status report is ignored,
+    /// unless checkpoints are enabled, because they include the status.
     async fn wait_for_change(&self, pod: &mut watch::Receiver<Option<Object>>, wake_at: Option<Timestamp>) {
         let timer = self.sleep_until(wake_at);
         tokio::pin!(timer);
@@ -286,8 +287,8 @@ impl PodWorker {
         }
     }
 
-    /// Saves a checkpoint for a start without a server. Static pods have their manifests, and terminated ones do not
-    /// start again.
+    /// Saves a checkpoint from which the pod can be started while no server is reachable. Static pods don't need one,
+    /// because they have manifests, and terminated pods never start again.
     fn save_checkpoint(&self, object: &Object, pod: &Pod) {
         if self.is_static || matches!(self.state, WorkerState::Terminated { .. }) {
             return;
@@ -310,15 +311,16 @@ impl PodWorker {
 
     fn decode(&self, object: &Object, vanished: bool) -> Result<Pod> {
         let mut pod: Pod = object.deserialize().map_err(|source| Error::Decode { what: "Pod", source })?;
-        // Only this worker updates the status of a static pod. Other pods may be older than the last report.
+        // Only this worker updates the status of a static pod. For other pods, the object may be older than the last
+        // report.
         let has_old_status = self.is_static || self.last_revision > Some(object.revision);
         if let Some(status) = self.last_status.clone().filter(|_| has_old_status) {
             pod.status =
                 Some(serde_json::from_value(status).map_err(|source| Error::Decode { what: "PodStatus", source })?);
         }
         if vanished && pod.metadata.deletion_timestamp.is_none() {
-            // The pod was deleted by force, so there is no grace period. For a static pod, the removal of the
-            // manifest is an orderly deletion.
+            // A pod that vanishes from the API was force-deleted, so it gets no grace period. For a static pod,
+            // removing the manifest is a graceful deletion.
             let now = self.context.clock.now();
             pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now));
             let spec_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds);
@@ -328,7 +330,8 @@ impl PodWorker {
     }
 
     async fn sync_pod(&mut self, pod: &Pod, vanished: bool) -> Result<SyncResult> {
-        // This sync handles the times that are due. Otherwise they would cause another sync at once.
+        // Clear a refresh time that is due, because this sync handles it. Otherwise it would immediately trigger
+        // another sync.
         self.refresh_at = self.refresh_at.filter(|due| self.context.clock.now() < *due);
         self.register_references(pod);
         if self.state == WorkerState::Admitting {
@@ -369,7 +372,8 @@ impl PodWorker {
         self.check_deadline(pod);
     }
 
-    /// Observes the pod, runs its next actions and reports its status. Returns None if there is more to do at once.
+    /// Observes the pod, runs its next actions and reports its status. Returns None if another round is needed
+    /// immediately.
     async fn run_round(&mut self, pod: &Pod, vanished: bool) -> Result<Option<SyncResult>> {
         let observed = self.observe(pod).await?;
         let actions = self.plan(pod, &observed);
@@ -394,7 +398,7 @@ impl PodWorker {
                 return Err(e);
             }
         }
-        // The report comes before the volumes, because clients may be waiting for the pod to run.
+        // Report before refreshing the volumes, because clients may be waiting for the pod to run.
         let reported = self.report_status(pod, &observed, &actions, vanished).await;
         self.refresh_volumes(pod, &observed).await;
         reported?;
@@ -406,7 +410,7 @@ impl PodWorker {
         Ok(Some(SyncResult::Wait(wake_at)))
     }
 
-    /// Reports how the containers ended, before they are removed.
+    /// Reports the containers' final states before they are removed.
     async fn report_before_removal(
         &mut self,
         pod: &Pod,
@@ -420,9 +424,9 @@ impl PodWorker {
             self.apply(StateEvent::FinalStatusReported);
         }
         if !actions.removed.is_empty() {
-            // The restart does not wait for a server.
+            // The restart of all containers proceeds even if no server is reachable.
             if let Err(e) = self.report_status(pod, observed, actions, vanished).await {
-                tracing::debug!(pod = %self.involved_object, error = %e, "cannot report the end of all containers");
+                tracing::debug!(pod = %self.involved_object, error = %e, "cannot report the containers' exits");
             }
             self.flags.lock().removed.extend(actions.removed.clone());
         }
@@ -443,7 +447,7 @@ impl PodWorker {
         self.registered_generation = generation;
     }
 
-    /// Returns the end of the pod's activeDeadlineSeconds.
+    /// Returns the time at which the pod's activeDeadlineSeconds expires.
     fn deadline(&self, pod: &Pod) -> Option<Timestamp> {
         let seconds = pod.spec.as_ref()?.active_deadline_seconds.filter(|_| self.state.can_be_stopped())?;
         let start_time = pod.status.as_ref().and_then(|s| Some(s.start_time.as_ref()?.0));

@@ -1,18 +1,18 @@
-//! The state machine of a pod's worker. Pure.
+//! The state machine of a pod's worker. Does no I/O.
 
 use super::status::Termination;
 
-/// The state of a pod on this node. There is no way back: a pod that terminates never runs again.
+/// The state of a pod on this node. Transitions only go forward: a pod that is terminating never runs again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum WorkerState {
     /// The node has not decided yet whether it can run the pod.
     #[default]
     Admitting,
-    /// The pod's containers run, or will be started.
+    /// The pod's containers are running or will be started.
     Running,
-    /// Nothing is started any more. Containers may still run, and the pod's resources are in use.
+    /// No more containers are started. Some may still be running, and the pod's resources are in use.
     Terminating { cause: TerminationCause },
-    /// Nothing runs, and the pod's resources have been released.
+    /// Nothing is running, and the pod's resources have been released.
     Terminated { cause: TerminationCause },
     /// The final status of the deleted pod has been reported. The sandbox and the containers that it describes are
     /// being removed.
@@ -22,7 +22,7 @@ pub(super) enum WorkerState {
 /// The reason why a pod terminates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TerminationCause {
-    /// Its containers have ended by themselves.
+    /// Its containers have exited on their own.
     Completed,
     /// It has been deleted.
     Deleted,
@@ -35,15 +35,15 @@ pub(super) enum TerminationCause {
 /// An event that may change the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StateEvent {
-    /// The node runs the pod.
+    /// The node has admitted the pod.
     Admitted,
     /// The node cannot run the pod.
     Rejected(Termination),
-    /// The node terminates the pod.
+    /// The node has decided to terminate the pod.
     Stopped(Termination),
     /// The pod has been deleted.
     Deleted,
-    /// All containers have ended for good.
+    /// All containers have exited and will not restart.
     Completed,
     /// The pod's resources have been released.
     ResourcesReleased,
@@ -80,12 +80,12 @@ impl WorkerState {
         matches!(self, Self::Admitting | Self::Running | Self::Terminating { cause: TerminationCause::Deleted })
     }
 
-    /// Returns true if nothing of the pod may be started any more.
+    /// Returns true if no more of the pod's containers may be started.
     pub(super) fn is_terminating(&self) -> bool {
         !matches!(self, Self::Admitting | Self::Running)
     }
 
-    /// Returns the node's reason for the end of the pod, which its status reports.
+    /// Returns the node's reason for terminating the pod, which is reported in the pod's status.
     pub(super) fn termination(&self) -> Option<&Termination> {
         match self.cause()? {
             TerminationCause::Stopped(termination) | TerminationCause::Rejected(termination) => Some(termination),
@@ -118,7 +118,7 @@ mod tests {
         Termination { reason: reason.into(), ..Termination::default() }
     }
 
-    /// Returns the states that a new pod passes.
+    /// Returns the states that a new pod goes through for these events.
     fn states(events: &[StateEvent]) -> Vec<WorkerState> {
         let mut state = WorkerState::default();
         let next = |event: &StateEvent| {

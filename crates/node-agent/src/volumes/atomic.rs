@@ -16,11 +16,11 @@ const NEW_DATA_LINK: &str = "..data_tmp";
 /// Writes the payload to `dir`. Does nothing if the content is the same.
 ///
 /// # Errors
-/// When a file cannot be written. The old content then stays.
+/// When a file cannot be written. The old content is then kept.
 pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) -> Result<()> {
     let current = std::fs::read_link(dir.join(DATA_LINK)).ok().filter(|c| is_plain_name(c));
     if current.as_ref().is_some_and(|c| is_current(&dir.join(c), payload)) {
-        // An agent that was killed may have written the files, but not the links.
+        // The agent may have been killed after writing the files but before creating the links.
         return link_names(dir, payload);
     }
     let version = unused_version_name(dir, now);
@@ -66,8 +66,8 @@ fn replace_data_link(dir: &Path, version: &Path) -> Result<()> {
     std::fs::rename(&next, &data).map_err(Error::file("replace", &data))
 }
 
-/// Returns false if a link leads out of its directory. Content that a container was able to change cannot make the
-/// agent remove other directories.
+/// Returns false if a link target points outside its directory. A container may be able to change the link, and that
+/// must not make the agent remove other directories.
 fn is_plain_name(target: &Path) -> bool {
     target.file_name() == Some(target.as_os_str())
 }
@@ -91,8 +91,8 @@ fn unused_version_name(dir: &Path, now: Timestamp) -> PathBuf {
     names.map(PathBuf::from).find(|n| !dir.join(n).exists()).unwrap_or_default()
 }
 
-/// Creates and removes the visible links to match the payload's first path components. Everything else, such as the
-/// mount points of other volumes, stays.
+/// Creates and removes the visible links to match the first path components of the payload. Everything else, such as
+/// the mount points of other volumes, is left alone.
 fn link_names(dir: &Path, payload: &Payload) -> Result<()> {
     let names: BTreeSet<&str> = payload.keys().filter_map(|p| p.split('/').next()).collect();
     for name in &names {

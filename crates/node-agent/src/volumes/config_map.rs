@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{ConfigMapVolumeSource, KeyToPath, Volume};
 use std::path::PathBuf;
 
-/// The type `configMap`.
+/// The `configMap` volume type.
 pub(super) struct ConfigMapVolume;
 
 #[async_trait::async_trait]

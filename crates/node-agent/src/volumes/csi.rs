@@ -1,12 +1,12 @@
-//! CSI volumes, inline and persistent. Their drivers run in pods of the node, register as plugins, and mount the
+//! CSI volumes, both inline and persistent. Their drivers run in pods on the node, register as plugins, and mount the
 //! volumes on request.
 //!
-//! A volume passes the steps of a kubelet: the node reports it as in use, the control plane attaches it, the driver
-//! stages it once for the node, and publishes it for each pod. Each pod's mount has a task that repeats failed steps;
-//! the pod's worker only asks for the result. Calls for the same volume follow one another, and different volumes do
-//! not wait for each other.
+//! A volume goes through the same steps as with the kubelet: the node reports it as in use, the control plane attaches
+//! it, and the driver stages it once per node and publishes it once per pod. Each pod's mount has a task that retries
+//! failed steps; the pod's worker only polls the result. Calls for the same volume are serialized, while different
+//! volumes proceed independently.
 //!
-//! Mounts outlive the agent. Their records let the next one continue.
+//! Mounts outlive the agent. They are recorded on disk, so that the agent can resume after a restart.
 
 mod attachment;
 mod driver;
@@ -60,9 +60,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The wait after the first failed attempt of a step. It doubles each time.
+/// The delay before a failed step is first retried. It doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(500);
-/// The longest wait between two attempts.
+/// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(122);
 
 /// The CSI drivers and volumes of a node.
@@ -72,7 +72,7 @@ pub struct CsiVolumes {
     /// Reads and writes with the node's identity.
     writer: Writer,
     clock: Arc<dyn Clock>,
-    /// The tokens of pods for drivers.
+    /// The pods' service account tokens that are passed to drivers.
     tokens: TokenManager,
     records: RecordStore,
     attachments: Attachments,
@@ -85,12 +85,13 @@ pub struct CsiVolumes {
     /// The informer for all CSIDriver objects. Started with the first driver or volume, because most nodes have none.
     driver_objects: OnceLock<Arc<Informer>>,
     stats: StatsCache,
-    /// Ends all tasks.
+    /// Stops all tasks.
     cancel: CancellationToken,
 }
 
 impl CsiVolumes {
-    /// Creates the volumes of a node, with those that an earlier agent has mounted. Volumes without pods are unmounted.
+    /// Creates the node's volume manager, and restores the volumes that were mounted before the agent restarted.
+    /// Volumes that no pod uses are unmounted.
     pub fn new(
         node: &str,
         paths: Paths,
@@ -122,7 +123,8 @@ impl CsiVolumes {
         this
     }
 
-    /// Keeps the volumes and drivers in the node's objects up to date. `nodes` is an informer that includes the node.
+    /// Keeps the volumes in the Node's status and the drivers in the CSINode up to date. `nodes` is an informer that
+    /// includes this node.
     pub fn report_to_api(self: &Arc<Self>, nodes: &Arc<Informer>) {
         let (this, source) = (self.clone(), nodes.clone());
         supervise::spawn(&self.cancel, "csi-attachments", move || {
@@ -145,7 +147,7 @@ impl CsiVolumes {
         })
     }
 
-    /// Returns the properties in a driver's CSIDriver object. None if there is no such object.
+    /// Returns the spec of a driver's CSIDriver object. None if there is no such object.
     async fn driver_spec(&self, name: &str) -> Result<Option<CSIDriverSpec>> {
         let drivers = self.driver_objects();
         drivers.wait_for_sync().await;
@@ -178,7 +180,7 @@ impl CsiVolumes {
         run_blocking(move || records.write(&record, mode)).await
     }
 
-    /// Waits until nobody else changes the file with a volume's record. None if no pod uses the volume any more.
+    /// Locks the file that holds a volume's record. None if no pod uses the volume any more.
     async fn lock_record(&self, id: &VolumeId) -> Option<OwnedMutexGuard<()>> {
         let lock = self.volumes.lock().get(id).map(|volume| volume.record_lock.clone())?;
         Some(lock.lock_owned().await)
@@ -198,25 +200,26 @@ impl CsiVolumes {
     }
 }
 
-/// Returns the volumes of an earlier agent. A mount counts only if it still exists: a reboot removes all of them.
+/// Restores the volumes from their records. A recorded mount counts only if it still exists, because a reboot removes
+/// all mounts.
 fn restore(records: Vec<VolumeRecord>, paths: &Paths) -> HashMap<VolumeId, VolumeState> {
     if records.is_empty() {
         return HashMap::new();
     }
-    // The mount table has no symbolic links.
+    // The mount table contains canonical paths.
     let kubelet_dir = std::fs::canonicalize(paths.kubelet_dir()).unwrap_or_else(|_| paths.kubelet_dir().to_owned());
     let paths = paths.clone().with_kubelet_dir(&kubelet_dir);
     let mounts = mounts_below(&[&kubelet_dir]);
     let mounts = mounts.inspect_err(|error| tracing::error!(%error, "cannot find the mounts of CSI volumes"));
     let mounts: HashSet<PathBuf> = mounts.unwrap_or_default().into_iter().collect();
-    // Some drivers publish a block device as a device file or a link. It outlives a reboot, and may then lead to
-    // another disk, so such a volume is published again.
+    // Some drivers publish a block device as a device file or a link instead of a mount. That survives a reboot, and
+    // may then refer to a different disk, so such a volume is published again.
     let is_mounted = |record: &VolumeRecord, pod: &str| mounts.contains(&paths.on_machine(&record.target_path(pod)));
     let restore = |record: VolumeRecord| (record.id.clone(), VolumeState::restore(record, is_mounted));
     records.into_iter().map(restore).collect()
 }
 
-/// The node's CSI volumes, as one pod uses them.
+/// One pod's handle to the node's CSI volumes.
 #[derive(Clone)]
 pub struct PodCsi {
     /// The node's volumes.
@@ -225,7 +228,7 @@ pub struct PodCsi {
     pub user: VolumeUser,
 }
 
-/// The type `csi`. Drivers mount their volumes in the kubelet's directory themselves.
+/// The `csi` volume type. The drivers themselves mount their volumes in the kubelet's directory.
 pub(super) struct CsiVolume;
 
 #[async_trait::async_trait]
@@ -264,7 +267,7 @@ fn set_up_inline(context: &mut VolumeContext<'_>, volume: &Volume, source: &CSIV
     set_up(context, request)
 }
 
-/// Returns the path of a PersistentVolume, and expands it if its claim says so.
+/// Returns the path of a PersistentVolume, and expands the volume if its claim's status calls for it.
 fn set_up_persistent(
     context: &mut VolumeContext<'_>,
     volume: &Volume,
@@ -275,7 +278,7 @@ fn set_up_persistent(
     let can_expand = !request.read_only && context.csi.volumes.can_expand(&request.id.driver);
     let path = set_up(context, request.clone())?;
     if can_expand {
-        // The control plane expands the volume first, and then asks the node in the claim's status.
+        // The control plane expands the volume first, and then requests the node expansion through the claim's status.
         let claim = context.lookup.watched_claim(context.pod, claim.name, &context.csi.user.notify);
         if claim.is_some_and(|claim| context.csi.volumes.needs_expansion(&request, &claim)) {
             context.csi.volumes.start_expansion(request);

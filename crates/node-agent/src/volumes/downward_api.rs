@@ -9,7 +9,7 @@ use crate::pods::{fields, spec};
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, DownwardAPIVolumeSource, Volume};
 use std::path::PathBuf;
 
-/// The type `downwardAPI`.
+/// The `downwardAPI` volume type.
 pub(super) struct DownwardApiVolume;
 
 #[async_trait::async_trait]

@@ -11,7 +11,7 @@ use kybern_api::meta::quantity::Quantity;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// The type `emptyDir`.
+/// The `emptyDir` volume type.
 pub(super) struct EmptyDirVolume;
 
 #[async_trait::async_trait]

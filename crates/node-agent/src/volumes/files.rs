@@ -5,7 +5,7 @@ use nix::mount::{MsFlags, mount};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Mounts a memory file system on a directory. Returns false if one is mounted already.
+/// Mounts an in-memory file system on a directory. Returns false if one is already mounted.
 pub(super) fn ensure_mounted(dir: &Path, kind: &str, options: &str) -> Result<bool> {
     if is_mounted(dir) {
         return Ok(false);
@@ -14,7 +14,7 @@ pub(super) fn ensure_mounted(dir: &Path, kind: &str, options: &str) -> Result<bo
         mount(Some(kind), dir, Some(kind), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options))
             .map_err(|e| Error::file("mount a memory file system on", dir)(e.into()))
     };
-    // Secrets must not be written to disk. Kernels before 6.4 reject the option.
+    // Use `noswap`, because secrets must not be written to disk. Kernels before 6.4 reject that option.
     if kind != "tmpfs" || mount(&format!("{options},noswap")).is_err() {
         mount(options)?;
     }
@@ -28,14 +28,14 @@ pub(super) fn is_mounted(dir: &Path) -> bool {
     device(dir) != dir.parent().and_then(device)
 }
 
-/// Runs a step that may take long, because a volume has many files or a file server does not answer. It has a thread of
-/// its own, so the rest of the agent continues.
+/// Runs a step that may block for a long time, because a volume has many files or a file server does not respond. It
+/// runs on a blocking thread, so the rest of the agent continues.
 pub(super) async fn run_blocking(step: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
     tokio::task::spawn_blocking(step).await.unwrap_or_else(|e| Err(Error::Pod(e.to_string())))
 }
 
-/// Removes a file, or a directory with its files. Fails if something is mounted on the directory: the mount of a volume
-/// may end late, for example when its server answers again, and then the files are those of the volume.
+/// Removes a file, or a directory with its contents. Fails if something is mounted on the directory: a mount may
+/// complete late, for example when its server responds again, and the contents would then be the volume's files.
 pub(super) fn remove(path: &Path) -> Result<()> {
     match std::fs::remove_dir(path) {
         Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {
@@ -57,7 +57,7 @@ pub(super) fn remove_empty(path: &Path) -> Result<()> {
     }
 }
 
-/// Returns the paths in a directory, which may not exist.
+/// Returns the paths in a directory. Empty if the directory does not exist.
 pub(super) fn entries(dir: &Path) -> Vec<PathBuf> {
     std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::HostPathVolumeSource;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-/// The type `hostPath`. A kubelet does not have these volumes in its directory either.
+/// The `hostPath` volume type. As with the kubelet, these volumes do not appear in the kubelet's directory.
 pub(super) struct HostPathVolume;
 
 #[async_trait::async_trait]

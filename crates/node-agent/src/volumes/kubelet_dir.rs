@@ -1,4 +1,4 @@
-//! Shows the volumes of pods in the kubelet's directory, where backup programs and other tools of nodes look for them.
+//! Exposes the volumes of pods in the kubelet's directory, where backup programs and other node tools look for them.
 //!
 //! Their files are in the agent's own directory or elsewhere on the machine, so they are bind-mounted. CSI drivers
 //! mount their volumes in the kubelet's directory themselves.
@@ -19,31 +19,33 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
 
-/// Limits the log to the first failure, because the next volumes have the same problem.
+/// Only the first failure is logged, because later volumes will have the same problem.
 static LOG_ONCE: Once = Once::new();
 
-/// The time that a pod waits until a remote volume is shown.
+/// How long a pod waits for a remote volume to be exposed.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The places of the remote volumes that are being shown. While a server does not answer, each keeps a thread.
+/// The mount points of the remote volumes that are being exposed. Each occupies a thread while its server is
+/// unresponsive.
 static PENDING_REMOTE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
-/// The place of a volume in the kubelet's directory.
+/// A volume's mount point in the kubelet's directory.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct VolumePlace {
     path: PathBuf,
-    /// True if the files are on a server, which may not answer.
+    /// True if the files are on a server, which may be unresponsive.
     is_remote: bool,
 }
 
 impl VolumePlace {
-    /// Returns the place of a pod's volume. `name` is that of its PersistentVolume, or else its name in the pod. None
-    /// if volumes of this type are not shown.
+    /// Returns the mount point for a pod's volume. `name` is the name of its PersistentVolume, or else its name in the
+    /// pod. None if volumes of this type are not exposed.
     pub(super) fn new(paths: &Paths, uid: &str, kind: &dyn VolumeType, name: &str) -> Option<Self> {
         let path = paths.kubelet_volumes(uid).join(kind.plugin_dir()?).join(name);
         Some(Self { path, is_remote: kind.is_remote() })
     }
 
-    /// Shows the volume at its place. The pod does not need it, so it does not wait long for a server.
+    /// Bind-mounts the volume at this mount point. The pod does not depend on that, so this waits only briefly for a
+    /// remote server.
     pub(super) async fn show(self, volume: &Path) {
         if !self.is_remote {
             return self.expose_or_log(volume);
@@ -62,7 +64,7 @@ impl VolumePlace {
 
     fn expose_or_log(&self, volume: &Path) {
         if let Err(error) = self.try_expose(volume) {
-            LOG_ONCE.call_once(|| tracing::warn!(%error, "cannot show volumes in the kubelet's directory"));
+            LOG_ONCE.call_once(|| tracing::warn!(%error, "cannot expose volumes in the kubelet's directory"));
         }
     }
 
@@ -76,7 +78,7 @@ impl VolumePlace {
         } else if !volume.is_dir() || is_same_directory(mount_point, volume) {
             return Ok(());
         }
-        // The volume may have been mounted again.
+        // The volume may have been remounted, which leaves a stale bind mount here.
         unmount(mount_point).map_err(Error::file("unmount", mount_point))?;
         DirBuilder::new()
             .recursive(true)
@@ -92,8 +94,8 @@ fn is_same_directory(a: &Path, b: &Path) -> bool {
     id(a).is_some_and(|a| Some(a) == id(b))
 }
 
-/// Removes a pod's volumes from the kubelet's directory, except those of CSI drivers. Only mount points and empty
-/// directories are removed, so no file can be lost. The pod does not wait for it, because its files are elsewhere.
+/// Removes a pod's volumes from the kubelet's directory, except for CSI volumes. Only mount points and empty
+/// directories are removed, so no file can be lost. Failures are only logged, because the pod's files are elsewhere.
 pub(super) fn remove(paths: &Paths, uid: &str) {
     if uid.is_empty() {
         return;
@@ -102,12 +104,12 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
     for plugin in TYPES.iter().filter_map(|kind| kind.plugin_dir()).map(|name| volumes.join(name)) {
         for mount_point in entries(&plugin) {
             if let Err(error) = unbind(&mount_point) {
-                tracing::warn!(mount_point = %mount_point.display(), %error, "cannot remove a volume from the kubelet's directory");
+                tracing::warn!(path = %mount_point.display(), %error, "cannot remove a volume from the kubelet's directory");
             }
         }
         remove_dir(plugin).ok();
     }
-    // They stay if they have volumes of CSI drivers.
+    // The pod's directories stay if they still contain CSI volumes.
     volumes.ancestors().take(2).for_each(|dir| drop(remove_dir(dir)));
 }
 
@@ -116,9 +118,10 @@ pub(crate) fn remove_all(paths: &Paths) {
     entries(&paths.pods()).iter().for_each(|pod| remove(paths, &uid(pod)));
 }
 
-/// Removes the volumes of pods that no longer exist: an older agent has removed them, which does not know this place.
+/// Removes the volumes of pods that no longer exist. They are left behind when a pod is removed by an older version of
+/// the agent, which did not expose volumes here.
 pub(crate) fn remove_stale(paths: &Paths) {
-    // In the directory of another kubelet, they are that kubelet's.
+    // If the directory belongs to another kubelet, so do the pods in it.
     if is_own(paths.kubelet_dir()) {
         let pods = entries(&paths.kubelet_dir().join("pods"));
         let stale = pods.iter().map(|pod| uid(pod)).filter(|uid| !paths.pod(uid).exists());
@@ -126,7 +129,7 @@ pub(crate) fn remove_stale(paths: &Paths) {
     }
 }
 
-/// Returns the uid of the pod with this directory.
+/// Returns the UID of the pod with this directory.
 fn uid(pod: &Path) -> String {
     pod.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
@@ -186,7 +189,7 @@ mod tests {
         assert!(mounts_below(&[dir.path()]).unwrap().is_empty());
     }
 
-    /// After an update of the agent, the volumes of running pods are shown, and their server may be away.
+    /// After an upgrade of the agent, the volumes of running pods are exposed, and their server may be unreachable.
     #[tokio::test]
     async fn a_remote_volume_has_at_most_one_thread() {
         let dir = tempfile::tempdir().unwrap();
@@ -195,7 +198,7 @@ mod tests {
         let show = || VolumePlace { path: path.clone(), is_remote: true }.show(&volume);
         PENDING_REMOTE.lock().insert(path.clone());
         show().await;
-        assert!(!path.exists(), "an earlier thread still waits for the server");
+        assert!(!path.exists(), "an earlier thread is still waiting for the server");
         PENDING_REMOTE.lock().remove(&path);
         for _ in 0..2 {
             show().await;

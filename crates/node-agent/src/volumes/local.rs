@@ -17,16 +17,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The annotation of a Node with the directory for its volumes.
+/// The Node annotation that holds the directory for its volumes.
 pub const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
-/// The prefix of a Node's annotations that request the removal of a volume. The volume's name follows.
+/// The prefix of the Node annotations that request the removal of a volume. It is followed by the volume's name.
 const RECLAIM_PREFIX: &str = "reclaim.kybern.io/";
-/// The annotation of a volume with its node.
+/// The PersistentVolume annotation that holds the name of its node.
 const NODE_ANNOTATION: &str = "kybern.io/node";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const PROVISIONER: &str = "kybern.io/local-path";
 
-/// The type `local`, which only PersistentVolumes have.
+/// The `local` volume type, which only PersistentVolumes have.
 pub(super) struct LocalVolume;
 
 #[async_trait::async_trait]
@@ -48,13 +48,13 @@ impl VolumeType for LocalVolume {
         let Some(source) = &bound.spec.local else { return Ok(None) };
         let node = context.pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or_default();
         let path = resolve(target.paths, bound.volume, source, node)?;
-        // The link in the pod's directory is created when the pod's group has been given the files.
+        // This also creates a link in the pod's directory, which records that the fsGroup has been applied.
         ownership::apply_fs_group(&path, target.dir, &target.paths.pods(), bound.group).await?;
         Ok(Some(path))
     }
 }
 
-/// Returns the directory of a volume. A directory of the provisioner is created on first use.
+/// Returns the directory of a volume. The directory of a provisioned volume is created on first use.
 fn resolve(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource, node: &str) -> Result<PathBuf> {
     let path = PathBuf::from(&source.path);
     let name = volume.metadata.name.as_deref().unwrap_or_default();
@@ -70,7 +70,7 @@ fn resolve(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource,
     if path.exists() { Ok(path) } else { Err(Error::Pod(format!("path {:?} does not exist", source.path))) }
 }
 
-/// Returns the directory of a provisioned volume. None for a name that would lead elsewhere.
+/// Returns the directory of a provisioned volume. None if the name would escape the storage directory.
 fn volume_dir(paths: &Paths, name: &str) -> Option<PathBuf> {
     let plain = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
     plain.then(|| paths.storage().join(name))
@@ -80,14 +80,14 @@ fn volume_dir(paths: &Paths, name: &str) -> Option<PathBuf> {
 pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths, node: String) {
     let mut changes = nodes.subscribe();
     while let Some(change) = changes.recv().await {
-        // Older versions may request what has been done since.
+        // Only use the latest version of the Node, because older ones may request removals that are already done.
         let queued = std::iter::once(change).chain(std::iter::from_fn(|| changes.try_recv().ok()));
         let latest = queued.filter_map(|change| change.new).filter(|n| n.object.metadata.name == node).last();
         let Some(this_node) = latest else { continue };
         let this_node: Node = match this_node.object.deserialize() {
             Ok(this_node) => this_node,
             Err(error) => {
-                tracing::error!(%error, "cannot read this node's object");
+                tracing::error!(%error, "cannot read this node's Node object");
                 continue;
             }
         };
@@ -115,12 +115,12 @@ fn volumes_to_reclaim(node: &Node) -> Vec<String> {
 
 async fn remove(paths: &Paths, volume: &str) -> Result<()> {
     let dir = volume_dir(paths, volume).ok_or_else(|| Error::Pod(format!("invalid volume name {volume:?}")))?;
-    // Removing many files takes long and blocks.
+    // Removing many files is slow and blocks.
     run_blocking(move || remove_files(&dir)).await
 }
 
-/// Removes the directory of a volume. The mounts that pods have left in it (Bidirectional propagation) have the files
-/// of other file systems, so they are unmounted first.
+/// Removes the directory of a volume. Mounts that pods have left in it (Bidirectional propagation) contain the files of
+/// other file systems, so they are unmounted first.
 fn remove_files(dir: &Path) -> Result<()> {
     unmount_inside(&[dir])?;
     match std::fs::remove_dir_all(dir) {
@@ -129,7 +129,7 @@ fn remove_files(dir: &Path) -> Result<()> {
     }
 }
 
-/// Reports all removed volumes at once, because each write changes the Node for everybody who watches it.
+/// Reports all removed volumes in one patch, because each write to the Node is sent to all its watchers.
 async fn report_removed(volumes: &[String], writer: &Writer, node: &str) -> Result<()> {
     let path = ObjectPath { resource: &Resource::new("", "v1", "nodes"), namespace: "", name: node, subresource: "" };
     let done: BTreeMap<String, &str> = volumes.iter().map(|v| (format!("{RECLAIM_PREFIX}{v}"), "done")).collect();

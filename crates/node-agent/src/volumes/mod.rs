@@ -1,5 +1,5 @@
-//! Pods' volumes, with one file per type and their table in `types.rs`. Setting up a volume is idempotent, and
-//! repeating it updates its content. Tearing down unmounts everything below the pod's directory.
+//! The volumes of pods. Each type has its own file, and is listed in `types.rs`. Setting up a volume is idempotent, and
+//! repeating it updates the content. Tearing down unmounts everything below the pod's directory.
 
 pub mod atomic;
 mod config_map;
@@ -46,7 +46,7 @@ use volume_type::PodVolume;
 pub struct MountedVolumes {
     /// The path of each volume on the node, by name.
     pub paths: BTreeMap<String, PathBuf>,
-    /// The ids of image volumes, by name, once the images are present.
+    /// The image IDs of image volumes, by volume name, once the images are present.
     pub images: BTreeMap<String, String>,
     /// The names of the volumes that are read-only for all containers.
     pub read_only: BTreeSet<String>,
@@ -54,8 +54,8 @@ pub struct MountedVolumes {
     pub refresh_at: Option<Timestamp>,
 }
 
-/// Sets up all volumes of a pod, or updates their content. A volume that fails does not keep the others from being
-/// updated, above all the pod's token.
+/// Sets up all volumes of a pod, or updates their content. A failing volume does not prevent the others from being
+/// updated, which matters most for the pod's token.
 ///
 /// # Errors
 /// When a volume's type is not supported, or an object that it refers to is missing. Returns the first error, or
@@ -127,7 +127,7 @@ pub fn unsupported(pod: &Pod, image_volumes: bool) -> Option<Error> {
     })
 }
 
-/// Unmounts and removes a pod's volumes. Its termination messages stay. Idempotent.
+/// Unmounts and removes a pod's volumes. Its termination messages are kept. Idempotent.
 ///
 /// # Errors
 /// When a mount or file cannot be removed.
@@ -158,7 +158,7 @@ fn remove_volumes(paths: &Paths, uid: &str) -> Result<()> {
     remove_empty(&volumes)
 }
 
-/// Removes the directory of a pod without volumes. If one was mounted late, this fails and has to be repeated.
+/// Removes the directory of a pod whose volumes are gone. If a mount completed late, this fails and has to be retried.
 fn remove_pod_dir(paths: &Paths, uid: &str) -> Result<()> {
     let dir = paths.pod(uid);
     let mounts = [dir.join("volumes"), paths.sub_paths(uid)];
@@ -219,7 +219,7 @@ mod tests {
         }
     }
 
-    /// The thread of a mount may still run when the pod is removed.
+    /// A thread may still be mounting the volume when the pod is removed.
     #[test]
     fn the_files_of_a_volume_that_is_mounted_late_are_not_removed() {
         let dir = tempfile::tempdir().unwrap();

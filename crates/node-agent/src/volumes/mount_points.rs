@@ -6,8 +6,8 @@ use crate::pods::spec;
 use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use std::path::{Component, Path, PathBuf};
 
-/// Creates a directory in the volume `name` for each mount below it. The runtime cannot create them, because
-/// containers have the volume read-only.
+/// Creates a directory in the volume `name` for each mount nested below it. The runtime cannot create them, because the
+/// volume is mounted read-only in containers.
 ///
 /// # Errors
 /// When a directory cannot be created.

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-/// The time limit for mounting, which hangs if the server does not answer. Other pods do not wait for it.
+/// The timeout for mounting, which hangs if the server does not respond. Other pods are not blocked by it.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The program, which is searched in PATH.
+/// The mount program, which is looked up in `PATH`.
 const MOUNT_PROGRAM: &str = "mount";
 
-/// The type `nfs`.
+/// The `nfs` volume type.
 pub(super) struct NfsVolume;
 
 #[async_trait::async_trait]
@@ -61,7 +61,7 @@ struct NfsMount {
 }
 
 impl NfsMount {
-    /// Creates the mount of a volume, with the mount options of a persistent volume.
+    /// Describes the mount of a volume. `options` are the mount options of its PersistentVolume, if it has one.
     fn from_source(volume: &NFSVolumeSource, options: Vec<String>) -> Self {
         let is_v6 = volume.server.parse::<std::net::Ipv6Addr>().is_ok();
         let server = if is_v6 { format!("[{}]", volume.server) } else { volume.server.clone() };
@@ -75,7 +75,7 @@ impl NfsMount {
             let options: Vec<&str> = self.options.iter().map(String::as_str).collect();
             args.extend(["-o".into(), options.join(",").into()]);
         }
-        // After `--`, neither is parsed as an option.
+        // After `--`, neither the source nor the directory can be parsed as an option.
         args.extend(["--".into(), self.source.clone().into(), dir.into()]);
         args
     }
@@ -83,7 +83,7 @@ impl NfsMount {
 
 /// Mounts the export on a directory, unless something is mounted there already.
 async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
-    // Accessing the directory itself could block until the server answers.
+    // Accessing the directory itself could block until the server responds.
     if is_mount_point(dir)? {
         return Ok(());
     }
@@ -98,7 +98,7 @@ async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
     let mut command = tokio::process::Command::new(program);
     command.args(&arguments).stdin(Stdio::null()).kill_on_drop(true);
     let result = tokio::time::timeout(MOUNT_TIMEOUT, command.output()).await;
-    let result = result.map_err(|_| mount_error(format!("no answer within {} s", MOUNT_TIMEOUT.as_secs()), b""))?;
+    let result = result.map_err(|_| mount_error(format!("timed out after {} s", MOUNT_TIMEOUT.as_secs()), b""))?;
     let result = result.map_err(|e| mount_error(e.to_string(), b""))?;
     if result.status.success() {
         return Ok(());

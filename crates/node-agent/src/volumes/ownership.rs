@@ -16,15 +16,15 @@ const DIRECTORY_MODE: u32 = 0o2770;
 /// The fsGroup settings for a volume.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FsGroup {
-    /// The group's id.
+    /// The group's ID.
     pub(super) id: u32,
     /// True if the files are only changed when the volume's root directory does not belong to the group
     /// (`fsGroupChangePolicy: OnRootMismatch`).
     pub(super) on_root_mismatch: bool,
 }
 
-/// Creates a directory that everyone may write to, if it does not exist. It is renamed last, so an interrupted call
-/// leaves no incomplete directory.
+/// Creates a world-writable directory if it does not exist. It is prepared under a temporary name, so an interrupted
+/// call leaves no incomplete directory.
 pub(super) fn create_shared_dir(dir: &Path, group: Option<u32>) -> Result<()> {
     if dir.exists() {
         return Ok(());
@@ -48,10 +48,10 @@ pub(super) fn make_writable(dir: &Path, group: Option<u32>) -> Result<()> {
     set_permissions(dir, Permissions::from_mode(mode)).map_err(Error::file("chmod", dir))
 }
 
-/// Gives the files of a persistent volume to the pod's fsGroup, once per pod. If another pod of the node (all have
-/// their directories in `pods`) uses the volume, nothing is changed.
+/// Applies the pod's fsGroup to the files of a persistent volume, once per pod. Nothing is changed if another pod on
+/// the node uses the volume. `pods` is the directory that contains all pod directories.
 ///
-/// Afterwards, `link` in the pod's directory leads to the volume.
+/// Afterwards, `link` in the pod's directory points to the volume.
 pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods: &Path, group: Option<FsGroup>) -> Result<()> {
     if link.is_symlink() {
         return Ok(());
@@ -64,18 +64,18 @@ pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods: &Path, grou
     symlink(volume, link).map_err(Error::file("link", link))
 }
 
-/// Gives everything below a directory to the pod's fsGroup. Ends early if the future is dropped. Errors are ignored,
+/// Applies the pod's fsGroup to everything below a directory. Stops early if the future is dropped. Errors are ignored,
 /// because not every file system supports groups.
 pub(super) async fn change_group(root: &Path, group: FsGroup) {
     let (root, stop) = (root.to_owned(), CancellationToken::new());
     let _stop = stop.clone().drop_guard();
-    // There may be very many files, and a file server may not answer. Other pods must not wait for either.
+    // There may be many files, and a file server may not respond. Neither may block other pods.
     let task = tokio::task::spawn_blocking(move || {
         if !(group.on_root_mismatch && belongs_to_group(&root, group.id)) {
             chgrp_recursive(&root, group.id, &stop);
         }
     });
-    // A panic has been logged.
+    // A panic in the task has already been logged.
     task.await.ok();
 }
 
@@ -91,7 +91,7 @@ fn is_used(volume: &Path, pods: &Path) -> bool {
     links.filter_map(|link| std::fs::read_link(link).ok()).any(|target| target == volume)
 }
 
-/// Changes the directory itself last. Its group tells the next pod that everything below has been changed.
+/// Changes the group of a directory tree. The root is changed last, so its group shows that the whole tree is done.
 fn chgrp_recursive(root: &Path, group: u32, stop: &CancellationToken) {
     let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
     let change = |path: &Path| {
@@ -191,6 +191,6 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         set_permissions(&shared_dir, Permissions::from_mode(0o700)).unwrap();
         create_shared_dir(&shared_dir, Some(2000)).unwrap();
-        assert_eq!(gid_and_mode(&shared_dir), (2000, 0o700), "a complete one is not changed");
+        assert_eq!(gid_and_mode(&shared_dir), (2000, 0o700), "a complete directory is not changed");
     }
 }

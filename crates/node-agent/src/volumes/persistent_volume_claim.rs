@@ -1,4 +1,4 @@
-//! persistentVolumeClaim volumes, and ephemeral volumes, which have a claim of the pod's own.
+//! persistentVolumeClaim volumes, and generic ephemeral volumes, whose claim is created for the pod.
 
 use super::context::VolumeContext;
 use super::kubelet_dir::VolumePlace;
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Volume;
 use kybern_api::csi_migration;
 use std::path::PathBuf;
 
-/// The types that lead to a PersistentVolume, which has a type of its own.
+/// The volume types that refer to a PersistentVolume, which in turn has its own type.
 pub(super) struct ClaimVolume;
 
 #[async_trait::async_trait]

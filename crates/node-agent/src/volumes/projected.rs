@@ -1,4 +1,4 @@
-//! projected volumes: several sources in one directory, which is in memory.
+//! projected volumes: several sources in one in-memory directory.
 
 use super::content::write_files;
 use super::context::VolumeContext;
@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{ProjectedVolumeSource, ServiceAccountTokenProjection, Volume};
 use std::path::{Path, PathBuf};
 
-/// The type `projected`.
+/// The `projected` volume type.
 pub(super) struct ProjectedVolume;
 
 #[async_trait::async_trait]
@@ -61,13 +61,14 @@ async fn token(
 ) -> Result<Payload> {
     let path = check_relative_path(&projection.path)?;
     let owner = context.common_user();
-    // If the token can be restricted to a user or group, nobody else can read it.
+    // If the pod has a single user or an fsGroup, make the token unreadable for everyone else.
     let is_private = owner.or(context.fs_group()).is_some();
     let mode = if is_private { 0o600 } else { mode.unwrap_or(DEFAULT_MODE) };
     let file = |text: String| Payload::from([(path.to_owned(), VolumeFile { owner, ..VolumeFile::new(text, mode) })]);
     let last = std::fs::read_to_string(dir.join(path)).ok();
     if context.lookup.is_restored(context.pod) {
-        // No server can issue tokens now. Until one answers, the pod has the last token, or none after a reboot.
+        // No server is reachable to issue tokens. Until one is, the pod keeps its last token, or has none after a
+        // reboot.
         return Ok(last.map(file).unwrap_or_default());
     }
     let token = context.tokens.get(context.pod, projection, last, context.now).await?;

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{KeyToPath, SecretVolumeSource, Volume};
 use std::path::PathBuf;
 
-/// The type `secret`.
+/// The `secret` volume type.
 pub(super) struct SecretVolume;
 
 #[async_trait::async_trait]

@@ -1,8 +1,8 @@
-//! subPath: mounts a part of a volume, which must not lead out of the volume.
+//! subPath: mounts a file or directory from inside a volume. The path must not escape the volume.
 //!
-//! A running container may change the volume while another one is created, so a path that was checked could change
-//! before it is used. Instead, the part is opened without ever leaving the volume, and the open file is bind-mounted
-//! to a path of the agent.
+//! A running container may change the volume while another container is being created, so a path could change between
+//! being checked and being used. The subpath is therefore opened without ever leaving the volume, and the open file is
+//! bind-mounted to a path that the agent controls.
 
 use crate::error::{Error, Result};
 use nix::errno::Errno;
@@ -14,10 +14,10 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
-/// Bind-mounts `sub` of a volume on `mount_point`. A missing `sub` is created as a directory.
+/// Bind-mounts the subpath `sub` of a volume on `mount_point`. A missing subpath is created as a directory.
 ///
 /// # Errors
-/// When the path leads out of the volume, by `..` or through a link.
+/// When the path escapes the volume, through `..` or a link.
 pub fn bind(volume: &Path, sub: &str, mount_point: &Path) -> Result<()> {
     let open_error = |e: Errno| match e {
         Errno::EXDEV => Error::Pod(format!("subPath {sub:?} leads out of the volume")),
@@ -40,12 +40,12 @@ pub fn bind(volume: &Path, sub: &str, mount_point: &Path) -> Result<()> {
 pub(super) fn mount_bind(source: &Path, mount_point: &Path) -> Result<()> {
     let none = None::<&str>;
     mount(Some(source), mount_point, none, MsFlags::MS_BIND, none)
-        // As a slave, unmounting something below it does not affect the volume.
+        // With slave propagation, unmounting something below the bind mount does not affect the volume.
         .and_then(|()| mount(none, mount_point, none, MsFlags::MS_SLAVE, none))
         .map_err(|e| Error::file("bind", mount_point)(e.into()))
 }
 
-/// Creates a directory in a volume if nothing has this path yet. Links cannot lead out of the volume.
+/// Creates a directory in a volume unless the path already exists. Links cannot escape the volume.
 ///
 /// # Errors
 /// When it cannot be created.
@@ -53,7 +53,7 @@ pub(super) fn create_dir(volume: &Path, sub: &Path) -> Result<()> {
     open_beneath(volume, sub).map(drop).map_err(|e| Error::file("create", &volume.join(sub))(e.into()))
 }
 
-/// Unmounts all bind mounts below a directory (two levels down) and removes it. The mounted files are not touched.
+/// Unmounts and removes all bind mounts at `<root>/<volume>/<container>/<index>`. The mounted files are not touched.
 ///
 /// # Errors
 /// When something is still mounted.
@@ -72,7 +72,7 @@ pub fn remove_binds(root: &Path) -> Result<()> {
 }
 
 /// Returns the text of a file in a volume, at most `limit` bytes. The volume's content is not trusted: links cannot
-/// lead out, and pipes and devices are not opened.
+/// escape the volume, and pipes and devices are not opened.
 ///
 /// # Errors
 /// When the file does not exist or is not text.
@@ -109,13 +109,13 @@ fn open_beneath(volume: &Path, sub: &Path) -> nix::Result<OwnedFd> {
     openat_beneath(&root, sub, OFlag::O_PATH)
 }
 
-/// Opens a path below a directory. Neither links nor `..` can lead out of it.
+/// Opens a path below a directory. Neither links nor `..` can escape it.
 fn openat_beneath(root: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     let inside = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
     openat2(root, path, OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(inside))
 }
 
-/// Creates the mount point, a directory or a file like `fd`.
+/// Creates the mount point: a directory if `fd` is one, and a file otherwise.
 fn create_mount_point(fd: &OwnedFd, mount_point: &Path) -> io::Result<()> {
     if file_type(fd)? == SFlag::S_IFDIR {
         return std::fs::create_dir_all(mount_point);

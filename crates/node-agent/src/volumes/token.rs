@@ -11,13 +11,13 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// The share of a token's lifetime after which it is renewed, in percent.
+/// The percentage of a token's lifetime after which it is renewed.
 const RENEW_AT_PERCENT: i32 = 80;
-/// The longest time after which a token is renewed.
+/// The maximum age of a token before it is renewed.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
-/// The time limit for a renewal, because the pod waits for it and still has a valid token.
+/// The timeout for a renewal. It is short, because the pod is blocked meanwhile and still has a valid token.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The wait before a failed renewal is retried.
+/// The delay before a failed renewal is retried.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(30);
 /// The default lifetime of a token in seconds.
 const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
@@ -50,7 +50,7 @@ impl Token {
     }
 }
 
-/// The pod's uid, the audience and the lifetime in seconds.
+/// The pod's UID, the audience and the lifetime in seconds.
 type TokenKey = (String, String, i64);
 
 /// Requests tokens and keeps them until they must be renewed.
@@ -69,7 +69,7 @@ impl TokenManager {
     /// can restart while no server can be reached.
     ///
     /// # Errors
-    /// When there is no last token and the API refuses a new one.
+    /// When there is no last token and the request for a new one fails.
     pub async fn get(
         &self,
         pod: &Pod,

@@ -11,20 +11,20 @@ use std::path::{Path, PathBuf};
 /// A type of volume. Setting it up is idempotent, and repeating it updates the volume's content.
 #[async_trait::async_trait]
 pub(super) trait VolumeType: Sync {
-    /// Returns the fields of a pod's volume that select this type. Pods with fields of no type wait.
+    /// Returns the fields of a pod's volume that select this type. A pod whose volume matches no type stays pending.
     fn pod_fields(&self) -> &'static [&'static str];
 
-    /// Returns the directory of the kubelet's plugin, in which the agent shows the volumes to the tools of nodes. None
-    /// if it does not show them.
+    /// Returns the kubelet's directory name for this volume plugin, under which the agent exposes the volumes to node
+    /// tools. None if they are not exposed.
     fn plugin_dir(&self) -> Option<&'static str>;
 
-    /// Returns true if the files are on a server, which may not answer.
+    /// Returns true if the files are on a server, which may be unresponsive.
     fn is_remote(&self) -> bool {
         false
     }
 
-    /// Returns true if a volume has this type and containers cannot write to it, whatever their mounts say. This must
-    /// hold for the files and links that the agent writes, because it trusts them (CVE-2017-1002102).
+    /// Returns true if a volume has this type and is read-only for containers, regardless of their mounts. This must be
+    /// true for volumes whose files and links the agent writes, because it trusts them (CVE-2017-1002102).
     fn is_read_only(&self, _volume: &Volume) -> bool {
         false
     }
@@ -48,10 +48,10 @@ pub(super) trait VolumeType: Sync {
 /// A volume of a pod.
 pub(super) struct PodVolume<'a> {
     pub(super) paths: &'a Paths,
-    /// The pod's uid.
+    /// The pod's UID.
     pub(super) uid: &'a str,
     pub(super) volume: &'a Volume,
-    /// The volume's place in the pod's directory. It is absent at first, and is unmounted and removed with the pod.
+    /// The volume's path in the pod's directory. It does not exist at first, and is unmounted and removed with the pod.
     pub(super) dir: &'a Path,
 }
 
@@ -60,6 +60,6 @@ pub(super) struct BoundVolume<'a> {
     pub(super) claim: ClaimRef<'a>,
     pub(super) volume: &'a PersistentVolume,
     pub(super) spec: &'a PersistentVolumeSpec,
-    /// The group that gets the files.
+    /// The fsGroup to apply to the files.
     pub(super) group: Option<FsGroup>,
 }

@@ -1,4 +1,4 @@
-//! The claims that are prepared on this node, and those that pods and containers use. Pure.
+//! The ResourceClaims that are prepared on this node, and which of them a pod or container uses. Does no I/O.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PreparedDevice {
-    /// The requests of the claim. Empty for all.
+    /// The claim's requests that this device satisfies. Empty means all of them.
     pub requests: Vec<String>,
     /// The pool of the device.
     pub pool: String,
     /// The device's name in the pool.
     pub device: String,
-    /// The names with which the container runtime finds the device.
+    /// The CDI names by which the container runtime finds the device.
     pub cdi_devices: Vec<String>,
     /// Set if several claims share the device.
     pub share_id: Option<String>,
@@ -24,7 +24,7 @@ pub struct PreparedDevice {
 impl PreparedDevice {
     /// Returns true if the device belongs to this request. An empty name means all requests.
     fn belongs_to(&self, request: &str) -> bool {
-        // The name of an alternative follows that of its request.
+        // A subrequest is named `<request>/<subrequest>`.
         let is_request = |name: &String| name.split('/').next() == Some(request);
         request.is_empty() || self.requests.is_empty() || self.requests.iter().any(is_request)
     }
@@ -38,23 +38,23 @@ pub struct ClaimState {
     pub namespace: String,
     /// The name.
     pub name: String,
-    /// The uids of the pods.
+    /// The UIDs of the pods that use the claim.
     pub pods: BTreeSet<String>,
-    /// The prepared devices by driver. The claim has devices of each of these drivers.
+    /// The prepared devices by driver name. Has an entry for every driver in the claim's allocation.
     pub drivers: BTreeMap<String, Vec<PreparedDevice>>,
-    /// True if this agent has prepared the claim. The next agent prepares it again for a new sandbox, because the
-    /// machine may have restarted.
+    /// True if this agent process has prepared the claim. After a restart, the agent prepares it again for a new
+    /// sandbox, because the machine may have rebooted.
     #[serde(skip)]
     pub is_prepared: bool,
 }
 
-/// The claims by uid.
+/// The claims by UID.
 pub type Claims = BTreeMap<String, ClaimState>;
 
 /// A claim that a pod refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodClaim {
-    /// The name in the pod. Empty for the claim of its extended resources.
+    /// The claim's name in `spec.resourceClaims`. Empty for the claim that backs the pod's extended resources.
     pub pod_name: String,
     /// The name of the ResourceClaim.
     pub name: String,
@@ -62,7 +62,7 @@ pub struct PodClaim {
     pub made_for_pod: bool,
 }
 
-/// Returns a pod's claims. Those that are not necessary are left out.
+/// Returns a pod's claims, except for templates for which the controller decided that no claim is needed.
 ///
 /// # Errors
 /// When a claim has not been created yet.
@@ -127,7 +127,7 @@ pub struct ContainerClaim<'a> {
     pub claim: &'a ClaimState,
     /// The claim's name in the pod. Empty for the claim of extended resources.
     pub pod_name: String,
-    /// The request in the claim. Empty for all.
+    /// The name of the request in the claim. Empty means all requests.
     pub request: String,
 }
 
@@ -139,7 +139,7 @@ impl<'a> ContainerClaim<'a> {
     }
 }
 
-/// Returns the claims that a container uses, as far as they are known to this node.
+/// Returns the claims that a container uses, skipping any that are not in `claims`.
 pub fn container_claims<'a>(claims: &'a Claims, pod: &Pod, container: &Container) -> Vec<ContainerClaim<'a>> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let referenced = pod_claims(pod).unwrap_or_default();

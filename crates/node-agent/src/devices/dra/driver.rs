@@ -1,4 +1,4 @@
-//! The connection to a driver of dynamic resource allocation.
+//! The gRPC client of a Dynamic Resource Allocation (DRA) driver.
 
 use super::claims::PreparedDevice;
 use crate::error::{Error, Result};
@@ -24,13 +24,14 @@ use tonic_prost::ProstCodec;
 /// The time limit for preparing devices. It is the same as the kubelet's.
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The supported services by their names in the registration, and their gRPC names. Their messages are the same.
+/// The supported services, as pairs of the name in the plugin registration and the full gRPC name. Both versions use
+/// the same messages.
 const SERVICES: [(&str, &str); 2] = [
     ("v1.DRAPlugin", "k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin"),
     ("v1beta1.DRAPlugin", "k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin"),
 ];
 
-/// The result for each claim by uid.
+/// The result for each claim, by claim UID.
 pub(super) type Results<T> = BTreeMap<String, std::result::Result<T, String>>;
 
 /// Calls a driver.
@@ -41,23 +42,23 @@ pub(super) struct DriverClient {
     service: &'static str,
 }
 
-/// Returns the gRPC name of the service to use: the first that the agent supports.
+/// Returns the gRPC name of the first offered service that the agent supports.
 ///
 /// # Errors
-/// When it supports none.
+/// When the agent supports none of them.
 pub(super) fn choose_service(offered: &[String]) -> std::result::Result<&'static str, String> {
     if offered.is_empty() {
         return Err("empty list of supported gRPC services (aka supported versions)".into());
     }
-    let known = |name: &String| SERVICES.iter().find(|(known, _)| known == name).map(|(_, service)| *service);
-    offered.iter().find_map(known).ok_or_else(|| {
+    let grpc_name = |name: &String| SERVICES.iter().find(|(short, _)| short == name).map(|(_, service)| *service);
+    offered.iter().find_map(grpc_name).ok_or_else(|| {
         let supported = SERVICES.map(|(name, _)| name);
         format!("none of services supported by the plugin ({offered:?}) are supported by the kubelet ({supported:?})")
     })
 }
 
 impl DriverClient {
-    /// Connects to a driver's socket on first use.
+    /// Creates a client that connects to the driver's socket on first use.
     pub(super) fn new(socket: &Path, service: &'static str) -> Result<Self> {
         Ok(Self { channel: channel(socket)?, service })
     }
@@ -88,7 +89,7 @@ impl DriverClient {
         Ok(response.claims.into_iter().map(|(uid, claim)| (uid, result(claim.error))).collect())
     }
 
-    /// Calls a method of the service in the driver's version.
+    /// Calls a method, using the service version that the driver supports.
     async fn call<T, R>(&self, method: &str, request: T) -> Result<R>
     where
         T: Message + 'static,
@@ -106,7 +107,7 @@ impl DriverClient {
     }
 }
 
-/// An open connection to a driver. It shows whether the driver is running.
+/// An idle connection to a driver, held open to detect when the driver exits.
 pub(super) struct OpenConnection {
     _requests: http2::SendRequest<Empty<Bytes>>,
     connection: http2::Connection<TokioIo<UnixStream>, Empty<Bytes>, TokioExecutor>,
@@ -121,7 +122,7 @@ impl OpenConnection {
         Ok(Self { _requests: requests, connection })
     }
 
-    /// Waits until the driver closes the connection, for example because it has ended.
+    /// Waits until the driver closes the connection, for example by exiting.
     pub(super) async fn closed(self) {
         let Self { _requests, connection } = self;
         // Any error means that the connection no longer exists.

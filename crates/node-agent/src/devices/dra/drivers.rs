@@ -1,5 +1,5 @@
-//! The drivers that have registered with the node. The devices of a driver that is gone are removed from the API, so
-//! that no pod is placed here for them.
+//! The DRA drivers that have registered with the node. When a driver goes away, its ResourceSlices are deleted, so that
+//! no pod is scheduled to this node for its devices.
 
 use super::driver::{DriverClient, OpenConnection, choose_service};
 use super::health::{DeviceHealth, DeviceKey, DriverHealth};
@@ -20,33 +20,33 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
-/// The time in which a driver can return before its devices are removed. It is the same as the kubelet's.
+/// How long a driver may be absent before its ResourceSlices are deleted. The same as in the kubelet.
 const REMOVAL_DELAY: Duration = Duration::from_secs(30);
-/// The first wait after a failure. It doubles each time.
+/// The delay before the first retry. It doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// The longest wait.
+/// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
 /// A registered instance of a driver. There may be two during an update.
 struct Driver {
-    /// The socket with which it has registered.
+    /// The driver's registration socket.
     socket: PathBuf,
     client: DriverClient,
     is_connected: bool,
-    /// Follows the connection and the health of the devices.
+    /// The tasks that monitor the connection and the health of the devices.
     _tasks: [AbortOnDropHandle<()>; 2],
 }
 
 #[derive(Default)]
 struct State {
-    /// The instances by driver name, the latest last.
+    /// The instances by driver name, oldest first.
     drivers: BTreeMap<String, Vec<Driver>>,
     health: HashMap<String, DriverHealth>,
-    /// The pending removals of devices by driver name.
+    /// The scheduled deletions of ResourceSlices, by driver name.
     removals: HashMap<String, AbortOnDropHandle<()>>,
 }
 
-/// Receives the devices of a driver whose health has changed.
+/// Called with a driver's name and the devices whose health has changed.
 pub(super) type HealthCallback = Box<dyn Fn(&str, &[DeviceKey]) + Send + Sync>;
 
 /// The registered drivers.
@@ -65,7 +65,7 @@ impl Drivers {
     /// Adds a driver.
     ///
     /// # Errors
-    /// When the agent does not support its services.
+    /// When the driver's name is invalid or the agent supports none of its services.
     pub(super) fn add(self: &Arc<Self>, plugin: &Plugin) -> Result<()> {
         let (name, endpoint) = (&plugin.name, &plugin.endpoint);
         if !names::subdomain(name).is_empty() {
@@ -86,7 +86,7 @@ impl Drivers {
             client: client.clone(),
         };
         {
-            // The lock delays the first results of the tasks until the driver is known.
+            // Holding the lock keeps the tasks from reporting before the driver is in the map.
             let mut state = self.state.lock();
             let tasks = [tokio::spawn(watch.clone().monitor_connection()), tokio::spawn(watch.monitor_health())];
             let tasks = tasks.map(AbortOnDropHandle::new);
@@ -110,7 +110,7 @@ impl Drivers {
         self.schedule_removal(&plugin.name);
     }
 
-    /// Returns the client of a driver, if possible of an instance that is running.
+    /// Returns the client for a driver, preferring an instance that is connected.
     ///
     /// # Errors
     /// When the driver has not registered.
@@ -134,7 +134,7 @@ impl Drivers {
         self.schedule_removal(name);
     }
 
-    /// Changes the health of a driver's devices, and reports those that have changed.
+    /// Applies `change` to a driver's health records, and passes the devices whose health changed to the callback.
     fn change_health(&self, driver: &str, change: impl FnOnce(&mut DriverHealth) -> Vec<DeviceKey>) {
         let changed = change(self.state.lock().health.entry(driver.to_owned()).or_default());
         if !changed.is_empty() {
@@ -142,7 +142,7 @@ impl Drivers {
         }
     }
 
-    /// Removes the devices of a driver after a while if it is not running, and keeps them if it is.
+    /// Schedules the deletion of a driver's ResourceSlices if no instance is connected, and cancels it otherwise.
     fn schedule_removal(self: &Arc<Self>, name: &str) {
         let mut state = self.state.lock();
         let is_running = state.drivers.get(name).into_iter().flatten().any(|driver| driver.is_connected);
@@ -158,7 +158,8 @@ impl Drivers {
         }
     }
 
-    /// Removes the devices of the drivers that have not registered again since the start of the agent.
+    /// Waits for `REMOVAL_DELAY`, then deletes the ResourceSlices of drivers that have not registered since the agent
+    /// started.
     pub(super) async fn remove_absent_devices(self: Arc<Self>) {
         tokio::time::sleep(REMOVAL_DELAY).await;
         let drivers = Arc::downgrade(&self);
@@ -170,7 +171,7 @@ impl Drivers {
     }
 }
 
-/// Deletes the ResourceSlices of the node that match a further selector. Retries until it succeeds.
+/// Deletes the node's ResourceSlices that match the additional field selector. Retries until it succeeds.
 async fn delete_resource_slices(drivers: Weak<Drivers>, selector: impl Fn() -> String) {
     let mut backoff = MIN_BACKOFF;
     while let Some(drivers) = drivers.upgrade() {
@@ -185,8 +186,8 @@ async fn delete_resource_slices(drivers: Weak<Drivers>, selector: impl Fn() -> S
         };
         let options = Bytes::from(DeleteOptions::default().to_json().to_string());
         match drivers.transport.write(&target, Write::Delete(options)).await {
-            Ok(_) => return tracing::debug!(fields, "removed the devices of drivers that are gone"),
-            Err(error) => tracing::debug!(fields, %error, "cannot remove the devices of drivers that are gone yet"),
+            Ok(_) => return tracing::debug!(fields, "deleted the ResourceSlices of absent drivers"),
+            Err(error) => tracing::debug!(fields, %error, "cannot delete the ResourceSlices of absent drivers yet"),
         }
         drop(drivers);
         tokio::time::sleep(backoff).await;
@@ -194,7 +195,7 @@ async fn delete_resource_slices(drivers: Weak<Drivers>, selector: impl Fn() -> S
     }
 }
 
-/// Follows an instance of a driver.
+/// Monitors one instance of a driver.
 #[derive(Clone)]
 struct DriverWatch {
     drivers: Weak<Drivers>,
@@ -205,7 +206,7 @@ struct DriverWatch {
 }
 
 impl DriverWatch {
-    /// Keeps a connection open, which shows whether the driver is running.
+    /// Keeps a connection open to track whether the driver is running.
     async fn monitor_connection(self) {
         let mut backoff = MIN_BACKOFF;
         loop {
@@ -226,7 +227,7 @@ impl DriverWatch {
         }
     }
 
-    /// Receives the health of the driver's devices. Ends if the driver does not report it.
+    /// Watches the health of the driver's devices. Returns if the driver does not implement the health service.
     async fn monitor_health(self) {
         let mut backoff = MIN_BACKOFF;
         loop {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The time after which a device's health is unknown unless its driver reports it again.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest message in characters.
+/// The maximum length of a health message in characters.
 const MESSAGE_MAX: usize = 1024;
 
 /// The health of a device.
@@ -55,7 +55,7 @@ impl DriverHealth {
         changed
     }
 
-    /// Removes expired reports. Returns the devices whose health is unknown now.
+    /// Removes expired reports. Returns the devices whose health is now unknown.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<DeviceKey> {
         let expired = self.0.iter().filter(|(_, (_, expires))| *expires <= now);
         let expired: Vec<DeviceKey> = expired.map(|(key, _)| key.clone()).collect();

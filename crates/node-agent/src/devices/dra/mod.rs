@@ -33,9 +33,9 @@ pub struct ClaimManager {
     transport: Arc<dyn Transport>,
     drivers: Arc<Drivers>,
     claims: Arc<Mutex<Claims>>,
-    /// Held while a claim is prepared or unprepared, by its uid.
+    /// One lock per claim UID, held while the claim is being prepared or unprepared.
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// Pods that wait for a driver.
+    /// The UIDs of the pods that are waiting for a driver to register.
     waiting: Mutex<BTreeSet<String>>,
     file: StateFile,
     pods: PodNotifier,
@@ -48,7 +48,7 @@ struct RequiredClaim {
 }
 
 impl ClaimManager {
-    /// Creates a manager with the claims that an earlier agent has stored.
+    /// Creates a manager and loads the claims that were saved before the agent restarted.
     pub fn new(transport: Arc<dyn Transport>, node: &str, file: StateFile, pods: PodNotifier) -> Self {
         let claims = Arc::new(Mutex::new(file.load::<Claims>()));
         let (shared_claims, notifier) = (claims.clone(), pods.clone());
@@ -63,7 +63,7 @@ impl ClaimManager {
         Self { transport, drivers, claims, locks, waiting, file, pods }
     }
 
-    /// Removes the devices of drivers that do not return, until cancelled.
+    /// Deletes the ResourceSlices of drivers that do not register again after startup. Stops early if cancelled.
     pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
         cancel.run_until_cancelled(self.drivers.clone().remove_absent_devices()).await;
     }
@@ -71,7 +71,7 @@ impl ClaimManager {
     /// Prepares the devices of a pod's claims. Does nothing if they are prepared.
     ///
     /// # Errors
-    /// When a claim cannot be used, or its driver is not there or refuses. The pod has to wait.
+    /// When a claim cannot be used, or its driver is not registered or returns an error. The pod cannot start yet.
     pub async fn prepare(&self, pod: &Pod) -> Result<()> {
         let mut required = BTreeMap::new();
         for claim in claims::pod_claims(pod).map_err(Error::Pod)? {
@@ -89,7 +89,7 @@ impl ClaimManager {
                 batches.entry(name).or_insert((driver, Vec::new())).1.push(claim.request.clone());
             }
         }
-        // A driver that fails later has to release even what it has not prepared.
+        // Save first, so that the claims are unprepared later even if a driver fails halfway.
         self.save();
         for (name, (driver, requests)) in batches {
             let prepared = driver.prepare(requests.clone()).await?;
@@ -108,7 +108,7 @@ impl ClaimManager {
         Ok(())
     }
 
-    /// Reads a claim from the API, and checks that the pod and its drivers can use it.
+    /// Fetches a claim, and checks that the pod may use it and that its drivers are registered.
     async fn check_claim(&self, pod: &Pod, claim: &PodClaim) -> Result<RequiredClaim> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let found = self.transport.get(&typed::resource::<ResourceClaim>(), namespace, &claim.name).await;
@@ -141,11 +141,11 @@ impl ClaimManager {
         state.is_prepared
     }
 
-    /// Waits until nobody else prepares these claims.
+    /// Locks these claims, waiting for any other task that is preparing or unpreparing them.
     async fn lock_claims(&self, uids: BTreeSet<String>) -> Vec<OwnedMutexGuard<()>> {
         let mut guards = Vec::new();
         self.locks.lock().retain(|_, lock| Arc::strong_count(lock) > 1);
-        // All pods lock claims in the same order, so they cannot wait for each other.
+        // All pods lock claims in the same order, so they cannot deadlock.
         for uid in uids {
             let lock = self.locks.lock().entry(uid).or_default().clone();
             guards.push(lock.lock_owned().await);
@@ -156,7 +156,7 @@ impl ClaimManager {
     /// Releases the devices of a pod whose containers have ended, unless other pods use them.
     ///
     /// # Errors
-    /// When a driver is not there or refuses. The pod then cannot end yet.
+    /// When a driver is not registered or returns an error. The pod cannot finish terminating yet.
     pub async fn unprepare(&self, pod: &str) -> Result<()> {
         self.waiting.lock().remove(pod);
         let claims_of_pod = |claims: &Claims| -> BTreeSet<String> {
@@ -181,7 +181,7 @@ impl ClaimManager {
     }
 
     async fn unprepare_claim(&self, uid: &str, claim: &ClaimState) -> Result<()> {
-        // If this fails, a pod that uses the claim next must not rely on what is left of its devices.
+        // If unpreparing fails halfway, the next pod that uses the claim must prepare it again.
         if let Some(state) = self.claims.lock().get_mut(uid) {
             state.is_prepared = false;
         }
@@ -194,7 +194,7 @@ impl ClaimManager {
         Ok(())
     }
 
-    /// Returns the names with which the container runtime finds a container's devices.
+    /// Returns the CDI names of a container's devices.
     ///
     /// # Errors
     /// When a claim is not prepared.
@@ -237,7 +237,7 @@ impl ClaimManager {
         self.claims.lock().clone()
     }
 
-    /// Returns the uids of the pods that use claims.
+    /// Returns the UIDs of the pods that use claims.
     pub fn pods(&self) -> BTreeSet<String> {
         self.claims.lock().values().flat_map(|claim| claim.pods.clone()).collect()
     }

@@ -1,4 +1,4 @@
-//! Tests drivers that really listen on sockets.
+//! Tests the claim manager against fake drivers that listen on real sockets.
 
 use super::*;
 use crate::config::Paths;
@@ -28,7 +28,7 @@ const DRIVER: &str = "x.example.com";
 type RpcResult<T> = std::result::Result<Response<T>, Status>;
 type HealthReport = std::result::Result<health_pb::NodeWatchResourcesResponse, Status>;
 
-/// An API that sends the field selector of each removal of several objects to the test.
+/// An API that sends the field selector of each delete-collection request to the test.
 struct TestApi {
     objects: MemoryApi,
     removals: mpsc::UnboundedSender<String>,
@@ -127,7 +127,7 @@ impl DraResourceHealth for FakeDriver {
     }
 }
 
-/// A running driver. It ends when it is dropped.
+/// A running driver. It stops when dropped.
 struct RunningDriver {
     plugin: Plugin,
     calls: Arc<Mutex<Vec<String>>>,
@@ -151,7 +151,7 @@ fn start_driver(dir: &Path) -> RunningDriver {
     RunningDriver { plugin, calls, health: sender, _running: cancel.drop_guard() }
 }
 
-/// The manager of a node.
+/// A node's claim manager and the commands that it sends to the pods.
 struct TestNode {
     manager: Arc<ClaimManager>,
     commands: mpsc::Receiver<Command>,
@@ -219,7 +219,7 @@ async fn shared_claims_are_released_after_their_last_pod() {
     node.manager.unprepare("p").await.unwrap();
     assert_eq!(*driver.calls.lock(), ["prepare shared"]);
 
-    // The next agent knows the claim.
+    // The claim survives a restart of the agent.
     drop(node);
     let node = TestNode::start(dir.path(), &api);
     assert_eq!(cdi_devices(&node.manager, &q), [format!("{DRIVER}/device=d")]);
@@ -257,7 +257,7 @@ async fn a_failed_claim_is_released_as_well() {
     let broken = pod("p", "broken");
     let error = node.manager.prepare(&broken).await.unwrap_err().to_string();
     assert_eq!(error, "NodePrepareResources failed for ResourceClaim broken: no power");
-    assert!(node.manager.prepare(&pod("stranger", "broken")).await.is_err(), "the claim is not reserved for it");
+    assert!(node.manager.prepare(&pod("other", "broken")).await.is_err(), "the claim is not reserved for it");
     node.manager.unprepare("p").await.unwrap();
     assert_eq!(*driver.calls.lock(), ["prepare broken", "unprepare broken"]);
 }
@@ -283,7 +283,7 @@ async fn pods_are_notified_when_their_claimed_devices_break() {
         }
     }
 
-    // The driver ends. Its devices are removed after a while.
+    // The driver exits. Its ResourceSlices are deleted after a delay.
     drop(driver);
     while health(&node) != "Unknown" {
         node.next_synced_pod().await;

@@ -19,8 +19,8 @@ pub struct RemovedContainer {
     pub step: u32,
 }
 
-/// Returns the container whose exit code restarts all containers. If there are several, it is the one that ended
-/// first.
+/// Returns the container whose exit code triggers a restart of all containers. If there are several, returns the one
+/// that exited first.
 pub(in crate::pods) fn find_trigger<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a ObservedContainer> {
     let triggers = spec::declared(pod.spec.as_ref()?).filter_map(|(c, _)| {
         let latest = observed.latest(&c.name).filter(|latest| latest.state == RuntimeState::Exited)?;
@@ -29,17 +29,17 @@ pub(in crate::pods) fn find_trigger<'a>(pod: &Pod, observed: &'a ObservedPod) ->
     triggers.min_by_key(|c| c.finished)
 }
 
-/// Returns true if a container ended after all containers had to restart. It was killed for that.
+/// Returns true if a container exited after the trigger did, which means that it was killed for the restart.
 pub(super) fn is_interrupted(pod: &Pod, observed: &ObservedPod, instance: &ObservedContainer) -> bool {
     find_trigger(pod, observed).is_some_and(|trigger| instance.finished > trigger.finished)
 }
 
-/// Plans the restart if a container requires it, and returns true.
+/// Plans the restart of all containers. Returns false if no container has triggered one.
 pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out: &mut PodActions) -> bool {
     let Some(trigger) = find_trigger(input.pod, input.observed) else { return false };
     let is_declared = |c: &&ObservedContainer| spec::declared(spec).any(|(d, _)| d.name == c.name);
     let mut containers: Vec<&ObservedContainer> = input.observed.containers.iter().filter(is_declared).collect();
-    // The trigger is removed last, so that an interrupted plan is computed again.
+    // The trigger is removed last, so that it is still there to trigger the restart if this plan is interrupted.
     containers.sort_by_key(|c| c.id == trigger.id);
     let running = || containers.iter().filter(|c| c.state == RuntimeState::Running);
     for c in running().filter(|c| !input.flags.stopping.contains(&c.id)) {

@@ -1,7 +1,8 @@
 //! Volumes that the control plane attaches to the node.
 //!
-//! It detaches a volume only when the node's status no longer lists it in `volumesInUse`. So a volume is listed before
-//! it is mounted, and until it has been unmounted. It is mounted once the same status lists it in `volumesAttached`.
+//! The control plane detaches a volume only when the node's status no longer lists it in `volumesInUse`. A volume is
+//! therefore listed there from before it is mounted until it has been unmounted. It is mounted only once the status
+//! also lists it in `volumesAttached`.
 
 use crate::error::{Error, Result};
 use kybern_api::object::Object;
@@ -14,24 +15,25 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The wait before a failed report is retried. It doubles each time.
+/// The delay before a failed report is first retried. It doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
-/// The longest wait.
+/// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The volumes in a node's status.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct StoredVolumes {
-    /// The revision of the node's object. 0 before it is known.
+    /// The revision of the Node object. 0 until it is known.
     revision: u64,
     in_use: BTreeSet<String>,
     attached: BTreeSet<String>,
-    /// The list that is being written to `in_use`. It may be stored at any time.
+    /// The new `in_use` list while a write is in flight. The server may apply it at any moment.
     pending_in_use: Option<BTreeSet<String>>,
 }
 
 impl StoredVolumes {
-    /// Returns true if a volume is attached, and stays so because the list has it.
+    /// Returns true if a volume is attached and will stay attached, because it is in use in both the stored and the
+    /// pending list.
     fn is_attached(&self, volume: &str) -> bool {
         [Some(&self.in_use), Some(&self.attached), self.pending_in_use.as_ref()]
             .into_iter()
@@ -59,7 +61,7 @@ struct AttachedView {
     name: String,
 }
 
-/// Reports the attachable volumes that the node uses, and follows which ones are attached.
+/// Reports the attachable volumes that the node uses, and tracks which of them are attached.
 pub(super) struct Attachments {
     node: String,
     writer: Writer,
@@ -75,7 +77,7 @@ impl Attachments {
         Self { node: node.into(), writer, in_use: watch::Sender::default(), stored: watch::Sender::default() }
     }
 
-    /// Changes the volumes that the node uses, by their unique names.
+    /// Sets the volumes that the node uses, by their unique names.
     pub(super) fn set_in_use(&self, volumes: BTreeSet<String>) {
         self.in_use.send_if_modified(|current| std::mem::replace(current, volumes.clone()) != volumes);
     }
@@ -87,7 +89,7 @@ impl Attachments {
         stored.wait_for(|stored| stored.is_attached(volume)).await.map(drop).ok();
     }
 
-    /// Keeps the node's status up to date. `node` is the informer for the node's object.
+    /// Keeps the node's status up to date. `node` is the informer for the Node object.
     pub(super) async fn run(&self, node: &Informer) {
         let (mut changes, mut desired) = (node.subscribe(), self.in_use.subscribe());
         let mut backoff = MIN_BACKOFF;
@@ -114,7 +116,8 @@ impl Attachments {
         }
     }
 
-    /// Returns true if the stored status is known and lists other volumes as in use.
+    /// Returns true if the stored status is known and either lists different volumes as in use or has an unconfirmed
+    /// write.
     fn must_report(&self, volumes: &BTreeSet<String>) -> bool {
         let stored = self.stored.borrow();
         stored.revision > 0 && (stored.in_use != *volumes || stored.pending_in_use.is_some())
@@ -138,11 +141,12 @@ impl Attachments {
         }
         match object.deserialize() {
             Ok(view) => self.store(view, object.revision),
-            Err(error) => tracing::error!(%error, "cannot read this node's object"),
+            Err(error) => tracing::error!(%error, "cannot read this node's Node object"),
         }
     }
 
-    /// Keeps the volumes of the latest revision. A written list has been stored, because the calls follow one another.
+    /// Records the volumes, unless a later revision is already known. This clears the pending list: `run` retries a
+    /// write until it succeeds before it handles anything else.
     fn store(&self, view: NodeView, revision: u64) {
         let StatusView { volumes_in_use, volumes_attached } = view.status;
         let attached = volumes_attached.into_iter().flatten().map(|v| v.name).collect();

@@ -16,12 +16,12 @@ use tonic::transport::Channel;
 
 /// The time limit for mounting and unmounting, as in the kubelet.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time limit for questions.
+/// The timeout for calls that only query information.
 const INFO_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time limit for a volume's usage. The clients of the node's statistics wait for it.
+/// The timeout for `NodeGetVolumeStats`. It is short, because clients of the node's statistics wait for it.
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A driver whose socket is known. Clones share a connection.
+/// The client of a driver. Clones share a connection.
 #[derive(Debug, Clone)]
 pub(super) struct Driver {
     /// The driver's name.
@@ -34,7 +34,7 @@ impl Driver {
     /// Connects to the driver of a plugin.
     ///
     /// # Errors
-    /// When it does not answer, or has another name than its registration says.
+    /// When the driver does not respond, or its name differs from the one in its registration.
     pub(super) async fn connect(plugin: &Plugin) -> Result<Self> {
         let channel = channel(&plugin.endpoint)?;
         let mut identity = IdentityClient::new(channel.clone());
@@ -57,7 +57,7 @@ impl Driver {
         self.capabilities.contains(&i32::from(capability))
     }
 
-    /// Returns true if the driver mounts a volume for the node before it mounts it for pods.
+    /// Returns true if the driver stages this volume on the node before publishing it to pods.
     pub(super) fn stages(&self, volume: &VolumeRecord) -> bool {
         !volume.ephemeral && self.has(Capability::StageUnstageVolume)
     }
@@ -72,7 +72,7 @@ impl Driver {
         call(INFO_TIMEOUT, self.client.clone().node_get_info(pb::NodeGetInfoRequest {})).await
     }
 
-    /// Returns true if the driver answers.
+    /// Returns true if the driver responds.
     pub(super) async fn is_alive(&self) -> bool {
         self.node_info().await.is_ok()
     }
@@ -106,7 +106,7 @@ impl Driver {
     }
 }
 
-/// Returns true if the driver may still work on a call that has failed with this error.
+/// Returns true if the driver may still be working on a call that failed with this error.
 pub(super) fn may_continue(error: &Error) -> bool {
     let Error::Plugin { code, .. } = error else { return false };
     matches!(
@@ -115,12 +115,12 @@ pub(super) fn may_continue(error: &Error) -> bool {
     )
 }
 
-/// Turns the error about an unknown volume into success. The driver has forgotten a volume that is to be unmounted, so
-/// it would never answer otherwise.
+/// Treats `NotFound` as success. If the driver no longer has a volume that is being unmounted, retrying would never
+/// succeed.
 fn ignore_not_found<T>(response: Result<T>) -> Result<()> {
     match response {
         Err(Error::Plugin { code: Code::NotFound, message }) => {
-            tracing::warn!(error = message, "a driver does not know a volume that is unmounted");
+            tracing::warn!(error = message, "a CSI driver cannot find a volume that is being unmounted");
             Ok(())
         }
         response => response.map(drop),

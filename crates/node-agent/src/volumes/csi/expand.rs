@@ -1,7 +1,7 @@
-//! Growing the file systems of volumes. The control plane expands the volume first, and then asks the node to do the
-//! rest, in the claim's status. The node reports the new capacity there.
+//! Expands the file systems of volumes. The control plane expands the volume first, and then requests the node
+//! expansion through the claim's status. The node reports the new capacity there too.
 //!
-//! Each node that has mounted a ReadWriteMany volume grows it, although only the first one reports that.
+//! Every node that has a ReadWriteMany volume mounted expands it, but only the first one reports the new capacity.
 
 use super::driver::{Driver, may_continue};
 use super::request::{Step, VolumeRequest, storage_bytes};
@@ -23,19 +23,19 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-/// The conditions of a claim that end with its expansion.
+/// The claim conditions that are removed when an expansion completes.
 const RESIZE_CONDITIONS: [&str; 4] =
     ["Resizing", "FileSystemResizePending", "ControllerResizeError", NODE_RESIZE_ERROR];
-/// The condition of a claim with the driver's error.
+/// The claim condition that holds the driver's error.
 const NODE_RESIZE_ERROR: &str = "NodeResizeError";
-/// The state of an expansion that the node does not repeat. The control plane may begin another one.
+/// The state of an expansion that the node does not retry. The control plane may start a new one.
 const INFEASIBLE: &str = "NodeResizeInfeasible";
-/// The annotation of a claim whose last expansion needed no call on nodes.
+/// The annotation on a claim whose last expansion did not require a `NodeExpandVolume` call.
 const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 
-/// An expansion that the control plane has begun.
+/// An expansion that the control plane has started.
 pub(super) struct Expansion {
-    /// The claim that waits for it.
+    /// The claim that is being expanded.
     claim: PersistentVolumeClaim,
     /// The new capacity.
     capacity: Quantity,
@@ -45,7 +45,7 @@ pub(super) struct Expansion {
     secrets: HashMap<String, String>,
 }
 
-/// Returns the state of a claim's expansion. Empty without one.
+/// Returns the state of a claim's expansion. Empty if it is not being expanded.
 fn resize_state(claim: &PersistentVolumeClaim) -> &str {
     let states = claim.status.as_ref().and_then(|status| status.allocated_resource_statuses.as_ref());
     states.and_then(|states| states.get("storage")).map_or("", String::as_str)
@@ -55,7 +55,7 @@ fn conditions(claim: &PersistentVolumeClaim) -> &[PersistentVolumeClaimCondition
     claim.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
 }
 
-/// Returns true if a claim waits for the node.
+/// Returns true if a claim is waiting for the node expansion.
 fn is_pending(claim: &PersistentVolumeClaim) -> bool {
     match resize_state(claim) {
         "NodeResizePending" | "NodeResizeInProgress" => true,
@@ -65,17 +65,18 @@ fn is_pending(claim: &PersistentVolumeClaim) -> bool {
 }
 
 impl CsiVolumes {
-    /// Returns true if a driver grows file systems.
+    /// Returns true if a driver supports `NodeExpandVolume`.
     pub(super) fn can_expand(&self, driver: &str) -> bool {
         self.drivers.borrow().get(driver).is_some_and(|d| d.driver.has(Capability::ExpandVolume))
     }
 
-    /// Returns true if a claim waits for the node, or has grown on another node only.
+    /// Returns true if a claim is waiting for the node expansion, or has only been expanded on another node.
     pub(super) fn needs_expansion(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> bool {
         self.sizes(request, claim).is_some_and(|(local, reported)| local < reported) || is_pending(claim)
     }
 
-    /// Returns the size of a file system on this node, and the one in the claim's status. They are equal at first.
+    /// Returns the file system's size on this node and the size in the claim's status. The local size starts out as the
+    /// reported one.
     fn sizes(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> Option<(i64, i64)> {
         let reported = storage_bytes(claim.status.as_ref()?.capacity.as_ref())?;
         let mut volumes = self.volumes.lock();
@@ -116,7 +117,7 @@ impl CsiVolumes {
         object.deserialize().map_err(|source| Error::Decode { what: resource, source })
     }
 
-    /// Grows the file system of a mounted volume. The caller has locked the volume.
+    /// Expands the file system of a mounted volume. The caller must hold the volume's lock.
     pub(super) async fn expand(&self, request: &VolumeRequest, driver: &Driver, expansion: &Expansion) -> Result<()> {
         let Some(record) = self.record(&request.id) else { return Ok(()) };
         let expand_request = pb::NodeExpandVolumeRequest {
@@ -134,7 +135,7 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Reports the outcome of an expansion that is a step of mounting.
+    /// Reports the outcome of an expansion that was done while mounting.
     ///
     /// # Errors
     /// When the pod has to wait for another attempt.
@@ -152,15 +153,16 @@ impl CsiVolumes {
             return Ok(());
         };
         self.report_failure(expansion, &error).await;
-        // The driver cannot do it on this node now, or the claim does not wait. The pod can use the volume as it is.
+        // Either another node has already completed the claim's expansion, or the driver cannot expand the volume on
+        // this node right now. The pod can use the volume as it is.
         if expansion.is_reported || matches!(error, Error::Plugin { code: Code::FailedPrecondition, .. }) {
-            tracing::warn!(volume = request.name, %error, "a volume keeps its old size for now");
+            tracing::warn!(volume = request.name, %error, "cannot expand a volume; using it at its old size");
             return Ok(());
         }
         Err(error)
     }
 
-    /// Changes the status of a claim, unless it has changed since it was read.
+    /// Patches a claim's status. Fails if the claim has changed since it was read.
     async fn patch_status(&self, claim: &PersistentVolumeClaim, status: Value) -> Result<()> {
         let metadata = &claim.metadata;
         let preconditions = json!({ "uid": metadata.uid, "resourceVersion": metadata.resource_version });
@@ -184,7 +186,7 @@ impl CsiVolumes {
         let Some(status) = failure_status(&expansion.claim, error, self.clock.now()) else { return };
         if let Err(error) = self.patch_status(&expansion.claim, status).await {
             // The next attempt reports it.
-            tracing::debug!(%error, "cannot report that a volume has not grown");
+            tracing::debug!(%error, "cannot report a failed volume expansion");
         }
     }
 
@@ -200,7 +202,7 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Grows the file system of a volume that pods use, in a task that repeats failed steps.
+    /// Starts a task that expands the file system of a volume in use, and retries failed steps.
     pub(super) fn start_expansion(self: &Arc<Self>, request: VolumeRequest) {
         let cancel = {
             let mut volumes = self.volumes.lock();
@@ -250,7 +252,7 @@ impl CsiVolumes {
     }
 }
 
-/// Returns the change of a claim's status after its expansion.
+/// Returns the patch for a claim's status after a successful expansion.
 fn success_status(expansion: &Expansion) -> Value {
     let old = conditions(&expansion.claim).iter();
     let other_conditions: Vec<_> = old.filter(|c| !RESIZE_CONDITIONS.contains(&c.type_.as_str())).collect();
@@ -261,7 +263,7 @@ fn success_status(expansion: &Expansion) -> Value {
     })
 }
 
-/// Returns the change of a claim's status after an error of the driver. None if the status has this error.
+/// Returns the patch for a claim's status after a driver error. None if the status already shows this error.
 fn failure_status(claim: &PersistentVolumeClaim, error: &Error, now: Timestamp) -> Option<Value> {
     let is_infeasible =
         matches!(error, Error::Plugin { code: Code::InvalidArgument | Code::OutOfRange | Code::NotFound, .. });

@@ -1,6 +1,6 @@
 //! Removes the mounts that a driver makes after its call has timed out and the pod is gone.
 //!
-//! A driver should refuse to unmount a volume while it still mounts it, but not all do.
+//! A driver should reject an unmount while it is still mounting the volume, but not all drivers do.
 
 use super::record::{VolumeRecord, WriteMode};
 use super::state::VolumeState;
@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time after the removal of a pod in which a mount may still appear.
+/// How long to watch for a late mount after a pod has been removed.
 const WATCH_PERIOD: Duration = Duration::from_secs(3600);
 
 impl CsiVolumes {
-    /// Starts a task that unmounts a volume again if it appears for a removed pod. `record` still has the pod.
+    /// Starts a task that unmounts a volume again if a mount appears for a removed pod. `record` must still list the
+    /// pod.
     pub(super) fn watch_for_late_mounts(self: &Arc<Self>, record: VolumeRecord, uid: String) {
         let this = self.clone();
         supervise::spawn(&self.cancel, "csi-late-mounts", move || {
@@ -40,13 +41,14 @@ impl CsiVolumes {
         }
     }
 
-    /// Adds a removed pod to its volume again if a mount has appeared. Returns true if it has to be unmounted.
+    /// Adds a removed pod back to its volume if a mount has appeared. Returns true if the volume has to be unmounted.
     fn adopt_late_mount(&self, record: &VolumeRecord, uid: &str) -> bool {
         let is_mounted = |path: PathBuf| is_mount_point(&self.paths.on_machine(&path)).unwrap_or_default();
         let (is_published, is_staged) = (is_mounted(record.target_path(uid)), is_mounted(record.staging_path()));
         let mut volumes = self.volumes.lock();
         let is_leftover = match volumes.get(&record.id) {
-            // A known volume is unstaged anyway. A static pod keeps its uid when it returns.
+            // A tracked volume gets unstaged anyway. The pod may be mounted again, because a static pod that reappears
+            // keeps its UID.
             Some(volume) => volume.mounts.get(uid).map_or(is_published, |mount| mount.cancel.is_cancelled()),
             None => is_published || is_staged,
         };

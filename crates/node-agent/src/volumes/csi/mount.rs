@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The time after which a volume that is not attached is reported.
+/// How long to wait for a volume to be attached before reporting an error.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval at which drivers with `requiresRepublish` are called, as in the kubelet.
 const REPUBLISH_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
@@ -34,31 +34,32 @@ type StepResult<T> = std::result::Result<T, StepError>;
 pub(super) struct ReadyVolume {
     /// The directory or block device on this machine.
     pub(super) path: PathBuf,
-    /// The time at which the pod must ask for the volume again.
+    /// The time at which the pod's worker must call `mount` again, so that the volume is republished.
     pub(super) refresh_at: Option<Timestamp>,
 }
 
-/// The details for the driver besides the request. All of them are read before the volume is locked, so an unmount
-/// never waits for the API.
+/// Everything that the driver calls need in addition to the request. It is all read before the volume is locked, so an
+/// unmount never has to wait for the API.
 struct MountContext {
     driver: Driver,
-    /// The properties in the CSIDriver object.
+    /// The spec of the CSIDriver object.
     spec: CSIDriverSpec,
-    /// The uid of the VolumeAttachment. Empty without one.
+    /// The UID of the VolumeAttachment. Empty if there is none.
     attachment: String,
-    /// The result of attaching the volume.
+    /// The metadata that the driver returned when it attached the volume.
     publish_context: HashMap<String, String>,
-    /// The content of the Secret for staging. An error counts only if the volume is not staged yet.
+    /// The content of the Secret for staging. An error only matters if the volume is not staged yet.
     stage_secrets: StepResult<HashMap<String, String>>,
     parameters: Parameters,
     expansion: Option<Expansion>,
 }
 
 impl CsiVolumes {
-    /// Returns the place of a mounted volume. If it is not mounted, a task mounts it and notifies the pod.
+    /// Returns the path of a mounted volume. If it is not mounted yet, starts a task that mounts it and notifies the
+    /// pod.
     ///
     /// # Errors
-    /// Returns [`Error::VolumePending`] during the first attempt, and then the error of the last one.
+    /// Returns [`Error::VolumePending`] during the first attempt, and after that the error of the latest attempt.
     pub(super) fn mount(
         self: &Arc<Self>,
         request: VolumeRequest,
@@ -84,7 +85,7 @@ impl CsiVolumes {
         }
         if mount.republish_at.is_some_and(|at| at <= now) {
             mount.republish_at = Some(now + REPUBLISH_INTERVAL);
-            // A driver that does not answer would get more and more calls.
+            // Allow only one call at a time, so that calls to an unresponsive driver don't pile up.
             if !std::mem::replace(&mut mount.is_republishing, true) {
                 let (this, request, cancel) = (self.clone(), request.clone(), mount.cancel.clone());
                 supervise::spawn(&self.cancel, "csi-republish", move || {
@@ -101,7 +102,7 @@ impl CsiVolumes {
         Ok(ReadyVolume { path, refresh_at })
     }
 
-    /// Repeats the steps until the volume is mounted or no longer needed.
+    /// Retries the steps until the volume is mounted or no longer needed.
     async fn mount_with_retries(self: Arc<Self>, request: VolumeRequest, cancel: CancellationToken) {
         let (mut drivers, mut backoff) = (self.drivers.subscribe(), MIN_BACKOFF);
         loop {
@@ -121,14 +122,14 @@ impl CsiVolumes {
             tokio::select! {
                 () = cancel.cancelled() => return,
                 () = tokio::time::sleep(backoff) => {}
-                // The volume may wait for its driver.
+                // Retry immediately when a driver registers, because the volume may be waiting for it.
                 Ok(()) = drivers.changed() => {}
             }
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
-    /// Takes all steps once. Returns early if the volume is no longer needed.
+    /// Runs all steps once. Returns early if the volume is no longer needed.
     async fn try_mount(self: &Arc<Self>, request: &VolumeRequest, cancel: &CancellationToken) -> StepResult<()> {
         let Some(context) = cancel.run_until_cancelled(self.prepare(request)).await else { return Ok(()) };
         let context = context?;
@@ -183,8 +184,8 @@ impl CsiVolumes {
         })
     }
 
-    /// Waits until the control plane has attached the volume. Returns the uid of the VolumeAttachment and the
-    /// driver's information in it.
+    /// Waits until the control plane has attached the volume. Returns the UID of the VolumeAttachment and its
+    /// attachment metadata.
     async fn attach(&self, request: &VolumeRequest) -> Result<(String, HashMap<String, String>)> {
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
             volume.record.attachable = true;
@@ -216,8 +217,8 @@ impl CsiVolumes {
         Ok((attachment.metadata.uid.unwrap_or_default(), status.attachment_metadata.into_iter().flatten().collect()))
     }
 
-    /// Unstages a volume that was detached by force while it was staged. That mount belongs to a device that is gone,
-    /// and its cache lacks what other nodes have written since.
+    /// Unstages a volume that was force-detached while it was staged. That mount belongs to a device that is gone, and
+    /// its cache is missing whatever other nodes have written since.
     async fn unstage_if_detached(&self, request: &VolumeRequest, context: &MountContext) -> Result<()> {
         let record = {
             let volumes = self.volumes.lock();
@@ -239,14 +240,14 @@ impl CsiVolumes {
         run_blocking(move || record.remove_staging(&paths)).await
     }
 
-    /// Mounts the volume for the node, if the driver does that separately.
+    /// Stages the volume on the node, if the driver supports staging.
     async fn stage(&self, request: &VolumeRequest, context: &MountContext) -> StepResult<()> {
         let stage_error = |e: Error| request.failed(Step::Stage, &e);
         self.unstage_if_detached(request, context).await.map_err(stage_error)?;
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
             volume.record.attachment.clone_from(&context.attachment);
         }
-        // The next agent must know everything that may be mounted.
+        // Sync the record first, so that a restarted agent finds everything that may be mounted.
         self.save_record(&request.id, WriteMode::AppendAndSync).await.map_err(stage_error)?;
         let Some(record) = self.record(&request.id) else { return Ok(()) };
         let is_staged = self.volumes.lock().get(&request.id).is_some_and(|v| v.staging == Staging::Done);
@@ -274,7 +275,7 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Remembers if the driver may mount the volume although its call has failed.
+    /// Records whether the driver may still mount the volume even though the call failed.
     fn note_failed_call(&self, request: &VolumeRequest, error: &Error) {
         self.change_mount(request, |mount| mount.may_mount_late |= may_continue(error));
     }
@@ -303,25 +304,25 @@ impl CsiVolumes {
         self.change_mount(request, |mount| mount.is_published = true);
         if let Err(error) = driver.publish(publish_request).await {
             self.note_failed_call(request, &error);
-            // The driver may have forgotten the volume. Staging is idempotent.
+            // The driver may have lost its staging state, so stage again on the next attempt. Staging is idempotent.
             self.set_staging(&request.id, Staging::Unknown);
             return Err(error);
         }
         if request.block { record.link_device(&self.paths, uid) } else { Ok(()) }
     }
 
-    /// Gives the files to the pod's group, unless the driver does it or does not want it.
+    /// Applies the pod's fsGroup to the files, unless the driver does that itself or its `fsGroupPolicy` rules it out.
     async fn apply_group(&self, request: &VolumeRequest, context: &MountContext, cancel: &CancellationToken) {
         let policy = context.spec.fs_group_policy.as_deref();
         let group = request.group_to_apply(policy).filter(|_| !context.driver.has(Capability::VolumeMountGroup));
         if let (Some(group), Some(record)) = (group, self.record(&request.id)) {
             let target = self.paths.on_machine(&record.target_path(request.pod_uid()));
-            // A large volume takes long, and its files may be in use when it is unmounted.
+            // This is slow for a large volume. It is cancelled on unmount, because it would keep the volume busy.
             cancel.run_until_cancelled(change_group(&target, group)).await;
         }
     }
 
-    /// Notes in the record that all steps have been taken.
+    /// Marks the pod's mount as ready in the record, and schedules republishing if the driver requires it.
     fn mark_ready(&self, request: &VolumeRequest, spec: &CSIDriverSpec) {
         let mut volumes = self.volumes.lock();
         let Some(volume) = volumes.get_mut(&request.id) else { return };
@@ -334,7 +335,7 @@ impl CsiVolumes {
         }
     }
 
-    /// Calls the driver again for a mounted volume, if it wants that.
+    /// Publishes a mounted volume again if its driver has `requiresRepublish` set.
     async fn republish(&self, request: &VolumeRequest, cancel: &CancellationToken) {
         let spec = cancel.run_until_cancelled(self.driver_spec(&request.id.driver)).await;
         let Some(Ok(spec)) = spec else { return };
@@ -342,7 +343,8 @@ impl CsiVolumes {
             return self.change_mount(request, |mount| mount.republish_at = None);
         }
         if let Err(error) = self.driver(&request.id.driver) {
-            // It registers soon after the start of the agent. The next attempt follows anyway.
+            // The agent may have just restarted, and the driver will register soon. Another attempt is already
+            // scheduled.
             return tracing::warn!(volume = request.name, %error, "cannot update the content of a volume");
         }
         if let Err(failure) = self.try_republish(request, cancel).await

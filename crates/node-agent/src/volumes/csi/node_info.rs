@@ -1,4 +1,5 @@
-//! The drivers in the node's CSINode object, and their topology labels and node ids in the Node object.
+//! Keeps the drivers in the node's CSINode object up to date, and their topology labels and node IDs in the Node
+//! object.
 
 use crate::error::{Error, Result};
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
@@ -14,13 +15,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The annotation of a Node with its id for each driver, as JSON.
+/// The Node annotation that maps each driver to its ID for the node, as JSON.
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 /// The time limit for reading the node's labels.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The wait before a failed write is retried. It doubles each time.
+/// The delay before a failed write is first retried. It doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
-/// The longest wait.
+/// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// A driver's description of the node.
@@ -31,10 +32,10 @@ pub(super) struct DriverInfo {
 }
 
 impl DriverInfo {
-    /// Creates the description from the driver's answer.
+    /// Creates the description from the driver's `NodeGetInfo` response.
     ///
     /// # Errors
-    /// When the driver has no id for the node.
+    /// When the driver has no ID for the node.
     pub(super) fn new(name: &str, info: pb::NodeGetInfoResponse) -> Result<Self> {
         if info.node_id.is_empty() {
             return Err(Error::Pod(format!("the CSI driver {name} has no id for this node")));
@@ -57,7 +58,7 @@ impl DriverInfo {
 pub(super) struct NodeInfo {
     node: String,
     writer: Writer,
-    /// The drivers to add or to remove (None), by name, until they are written.
+    /// The changes that have not been written yet, by driver name. None removes the driver.
     changes: Mutex<BTreeMap<String, Option<DriverInfo>>>,
     changed: Notify,
 }
@@ -74,8 +75,8 @@ impl NodeInfo {
         self.changed.notify_one();
     }
 
-    /// Checks that a driver's topology does not contradict the labels that the node has. Passes if no server answers,
-    /// because pods with mounted volumes need their drivers then, too.
+    /// Checks that a driver's topology does not conflict with the node's labels. Passes if no server responds, because
+    /// pods with mounted volumes still need their drivers in that case.
     pub(super) async fn check_topology(&self, info: &DriverInfo) -> Result<()> {
         if info.topology.is_empty() {
             return Ok(());
@@ -94,7 +95,7 @@ impl NodeInfo {
         Ok(())
     }
 
-    /// Creates the node's CSINode, and writes all changes to it. `node` is the informer for the node's object.
+    /// Creates the node's CSINode, and writes all changes to it. `node` is the informer for the Node object.
     pub(super) async fn run(&self, node: &Informer) {
         self.ensure_csi_node(node).await;
         let mut backoff = MIN_BACKOFF;
@@ -106,12 +107,13 @@ impl NodeInfo {
             }
             let mut is_done = true;
             for (driver, change) in changes {
-                // The API may refuse a driver, for example because of an invalid id. The others must not wait for it.
+                // Write each driver separately: the API may reject one, for example for an invalid ID, and that must
+                // not block the others.
                 let change = BTreeMap::from([(driver.clone(), change)]);
                 match self.write(&change, node).await {
                     Ok(()) => self.changes.lock().retain(|name, latest| change.get(name) != Some(latest)),
                     Err(error) => {
-                        tracing::warn!(driver, %error, "cannot write a CSI driver of the node; retrying");
+                        tracing::warn!(driver, %error, "cannot update a driver in the CSINode; retrying");
                         is_done = false;
                     }
                 }
@@ -127,8 +129,7 @@ impl NodeInfo {
         }
     }
 
-    /// Creates the CSINode as soon as the node is registered. A node without drivers has one, too. Retries until it
-    /// exists.
+    /// Creates the CSINode as soon as the node is registered, even if it has no drivers. Retries until it succeeds.
     async fn ensure_csi_node(&self, node: &Informer) {
         let mut backoff = MIN_BACKOFF;
         while let Err(error) = self.write(&BTreeMap::new(), node).await {
@@ -148,13 +149,13 @@ impl NodeInfo {
         let stored = self.stored_drivers(&uid).await?;
         let (retained, drivers) = merge(stored.as_deref().unwrap_or_default(), changes);
         if !changes.is_empty() {
-            // The label of a topology must exist before the scheduler reads its key.
+            // A topology label must exist before the scheduler sees its key in the CSINode.
             self.patch_node(changes, &drivers).await?;
         }
         match stored {
             None => self.create(&uid, &drivers).await,
             Some(stored) => {
-                // An entry cannot change, except for its number of volumes. So it is removed first.
+                // An entry is immutable, except for its volume limit, so a changed entry is removed first.
                 let written = if retained.len() < stored.len() {
                     self.patch(&retained).await?;
                     retained
@@ -166,8 +167,8 @@ impl NodeInfo {
         }
     }
 
-    /// Returns the drivers in the node's CSINode. None if there is no such object. Deletes that of a previous node with
-    /// the same name.
+    /// Returns the drivers in the node's CSINode. None if there is no such object. A CSINode that belongs to an earlier
+    /// node with the same name is deleted.
     async fn stored_drivers(&self, uid: &str) -> Result<Option<Vec<CSINodeDriver>>> {
         let resource = csi_nodes();
         let object = match self.writer.transport().get(&resource, "", &self.node).await {
@@ -197,7 +198,7 @@ impl NodeInfo {
         self.writer.patch(cluster_path(&resource, &self.node), MERGE_PATCH, &patch).await.map(drop).map_err(Into::into)
     }
 
-    /// Adds the topology labels of new drivers to the Node, and writes its ids.
+    /// Adds the topology labels of new drivers to the Node, and updates its node ID annotation.
     async fn patch_node(
         &self,
         changes: &BTreeMap<String, Option<DriverInfo>>,
@@ -220,7 +221,7 @@ fn csi_nodes() -> Resource {
     Resource::new("storage.k8s.io", "v1", "csinodes")
 }
 
-/// Returns the entries that stay as they are, and all entries after the changes.
+/// Returns the stored entries that don't have to be removed first, and the full list after the changes.
 fn merge(
     stored: &[CSINodeDriver],
     changes: &BTreeMap<String, Option<DriverInfo>>,

@@ -1,4 +1,4 @@
-//! The parameters of calls that come from the API: Secrets, and properties and tokens of the pod.
+//! The call parameters that come from the API: Secrets, pod information and service account tokens.
 
 use super::CsiVolumes;
 use super::request::VolumeRequest;
@@ -10,10 +10,10 @@ use kybern_client::transport::Resource;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-/// The key of the pod's tokens.
+/// The key under which the pod's tokens are passed to the driver.
 const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
-/// The parameters of a call to a driver. They have secrets, so they cannot be printed.
+/// The parameters of a call to a driver. They contain secrets, so they don't implement `Debug`.
 pub(super) struct Parameters {
     pub(super) secrets: HashMap<String, String>,
     /// The volume's options, and information about the pod if the driver requires it.
@@ -37,7 +37,8 @@ impl CsiVolumes {
         Ok(parameters)
     }
 
-    /// Returns the content of a Secret. Without a reference, it is empty. `field` has the reference.
+    /// Returns the content of a Secret, or an empty map if there is no reference. `field` is the name of the
+    /// reference's field, for error messages.
     pub(super) async fn secret(
         &self,
         field: &str,
@@ -70,7 +71,7 @@ impl CsiVolumes {
     }
 }
 
-/// Returns the properties of the pod for drivers with `podInfoOnMount`.
+/// Returns the pod information for drivers with `podInfoOnMount`.
 fn pod_info(request: &VolumeRequest) -> [(String, String); 5] {
     let metadata = &request.pod.metadata;
     let account = request.pod.spec.as_ref().and_then(|s| s.service_account_name.clone());

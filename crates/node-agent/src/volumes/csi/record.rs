@@ -1,8 +1,8 @@
 //! Records of the volumes that drivers have mounted, and the paths at which drivers and tools expect them.
 //!
-//! A record is written before the driver is called, and removed after everything has been unmounted. So the next agent
-//! finds every mount. Records survive a power cut, because drivers have more to undo than mounts: sessions, locks, and
-//! the files of inline volumes.
+//! A record is written before the driver is called, and removed after everything has been unmounted, so a restarted
+//! agent finds every mount. Records survive a power failure, because drivers have more than mounts to undo: sessions,
+//! locks, and the files of inline volumes.
 
 use crate::config::{KUBELET_DIR, Paths};
 use crate::error::{Error, Result};
@@ -18,9 +18,9 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The file with a volume's properties beside its mount, which drivers and tools read.
+/// The file next to a mount that describes the volume. Drivers and tools read it.
 const DATA_FILE: &str = "vol_data.json";
-/// The size in bytes above which a record's file is replaced instead of extended.
+/// The size in bytes above which a record's file is rewritten instead of appended to.
 const MAX_FILE_SIZE: u64 = 64 * 1024;
 
 /// A volume of a driver.
@@ -28,12 +28,12 @@ const MAX_FILE_SIZE: u64 = 64 * 1024;
 pub(super) struct VolumeId {
     /// The driver's name.
     pub(super) driver: String,
-    /// The driver's id for the volume.
+    /// The driver's ID for the volume.
     pub(super) handle: String,
 }
 
 impl VolumeId {
-    /// Returns the volume's name in the status of nodes.
+    /// Returns the volume's name in a Node's `volumesInUse` and `volumesAttached`.
     pub(super) fn unique_name(&self) -> String {
         format!("kubernetes.io/csi/{}^{}", self.driver, self.handle)
     }
@@ -43,7 +43,7 @@ impl VolumeId {
     }
 }
 
-/// Returns the hash of several texts together.
+/// Returns the hex-encoded SHA-256 hash of the concatenated parts.
 pub(super) fn sha256_hex(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     parts.iter().for_each(|part| hash.update(part));
@@ -72,14 +72,14 @@ pub(super) struct VolumeRecord {
     pub(super) ephemeral: bool,
     /// True if the control plane attaches the volume to the node.
     pub(super) attachable: bool,
-    /// The uid of the VolumeAttachment with which the volume was last mounted. Empty without one.
+    /// The UID of the VolumeAttachment with which the volume was last mounted. Empty if there was none.
     #[serde(default)]
     pub(super) attachment: String,
-    /// The pods that use the volume, by uid.
+    /// The pods that use the volume, by UID.
     pub(super) pods: BTreeMap<String, PodRecord>,
 }
 
-/// The directory of CSI volumes that belong to no pod.
+/// Returns the directory for CSI mounts that are not inside a pod's directory.
 fn plugin_dir() -> PathBuf {
     Path::new(KUBELET_DIR).join("plugins/kubernetes.io/csi")
 }
@@ -89,7 +89,7 @@ fn pod_dir(pod: &str) -> PathBuf {
     Path::new(KUBELET_DIR).join("pods").join(pod)
 }
 
-/// All paths are those that drivers see.
+/// All paths are returned as drivers see them.
 impl VolumeRecord {
     /// Returns the directory in which the driver stages the volume.
     pub(super) fn staging_path(&self) -> PathBuf {
@@ -114,7 +114,7 @@ impl VolumeRecord {
         pod_dir(pod).join("volumeDevices/kubernetes.io~csi").join(name)
     }
 
-    /// Returns the directory with the properties of a pod's mount.
+    /// Returns the directory that holds `vol_data.json` for a pod's mount.
     fn pod_data_dir(&self, pod: &str) -> PathBuf {
         if self.block {
             return plugin_dir().join("volumeDevices").join(&self.name).join("data");
@@ -149,7 +149,7 @@ impl VolumeRecord {
         write_data(paths, &self.pod_data_dir(pod), &data)
     }
 
-    /// Links a published block device to the pod's directory.
+    /// Creates a link to a published block device in the pod's directory.
     pub(super) fn link_device(&self, paths: &Paths, pod: &str) -> Result<()> {
         let link = self.device_link(pod);
         create_dir(paths, link.parent().unwrap_or(&link))?;
@@ -193,7 +193,7 @@ impl VolumeRecord {
 
 fn create_dir(paths: &Paths, dir: &Path) -> Result<()> {
     let dir = paths.on_machine(dir);
-    // As with a kubelet, other users have no access: many drivers leave the files readable for everybody.
+    // As with the kubelet, other users get no access, because many drivers leave the files world-readable.
     DirBuilder::new().recursive(true).mode(0o750).create(&dir).map_err(Error::file("create", &dir))
 }
 
@@ -204,7 +204,7 @@ fn write_data(paths: &Paths, dir: &Path, data: &Value) -> Result<()> {
 }
 
 /// Removes the empty directories above a path, up to and including `top`, which belongs to the volume or to its pod.
-/// Those above have to stay: drivers mount them in their containers, and would not see new ones.
+/// Directories above `top` must stay: drivers mount them in their containers, and would not see recreated ones.
 fn remove_empty_parents(paths: &Paths, path: &Path, top: &Path) {
     for dir in path.ancestors().skip(1).take_while(|dir| dir.starts_with(top)) {
         match std::fs::remove_dir(paths.on_machine(dir)) {
@@ -215,19 +215,19 @@ fn remove_empty_parents(paths: &Paths, path: &Path, top: &Path) {
     }
 }
 
-/// The way in which a record is written.
+/// How a record is written.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WriteMode {
-    /// Replaces all versions. A power cut leaves the new one or the old ones.
+    /// Replaces all versions. After a power failure, the file has either the new version or the old ones.
     Replace,
-    /// Adds a version, which a power cut may lose.
+    /// Appends a version, which may be lost in a power failure.
     Append,
-    /// Adds a version that survives a power cut.
+    /// Appends a version that survives a power failure.
     AppendAndSync,
 }
 
-/// The records of a node, with one file per volume. Each line is a version of the record, and the last complete one
-/// counts. Appending cannot damage the earlier ones, so only the version before the driver's call is synced.
+/// The records of a node, with one file per volume. Each line is a version of the record, and the last complete line
+/// wins. Appending cannot damage earlier versions, so only the version written before a driver call has to be synced.
 #[derive(Debug, Clone)]
 pub(super) struct RecordStore {
     dir: PathBuf,
@@ -246,11 +246,11 @@ impl RecordStore {
         let records = complete.filter_map(|file| {
             let text = std::fs::read(&file).map_err(|e| e.to_string());
             if text.as_deref().is_ok_and(private_file::is_lost) {
-                // The disk has lost it in a power cut, so nothing is mounted.
+                // The contents were lost in a power failure, so nothing is mounted.
                 std::fs::remove_file(&file).ok();
                 return None;
             }
-            text.and_then(|text| last_version(&text).ok_or_else(|| "no line is a record".to_owned()))
+            text.and_then(|text| last_version(&text).ok_or_else(|| "no valid record found".to_owned()))
                 .inspect_err(
                     |reason| tracing::error!(file = %file.display(), reason, "cannot read the record of a volume"),
                 )
@@ -303,18 +303,19 @@ impl RecordStore {
     }
 }
 
-/// Returns a version of a record. It begins with a line break, because the previous one may be incomplete.
+/// Encodes a version of a record. It starts with a line break, because the previous line may be incomplete.
 fn encode(record: &VolumeRecord) -> Result<String> {
     let text = serde_json::to_string(record).map_err(|source| Error::Decode { what: "record of a volume", source })?;
     Ok(format!("\n{text}"))
 }
 
-/// Returns the last complete version in a record's file. A power cut may leave zeros in place of a line.
+/// Returns the last complete version in a record's file. A power failure may leave zeros in place of a line.
 fn last_version(text: &[u8]) -> Option<VolumeRecord> {
     text.rsplit(|byte| matches!(*byte, b'\n' | 0)).find_map(|line| serde_json::from_slice(line).ok())
 }
 
-/// Unmounts all volumes of a node whose drivers no longer run, and removes their directories.
+/// Unmounts all recorded volumes without calling their drivers, which are no longer running, and removes their
+/// directories.
 ///
 /// # Errors
 /// When a volume cannot be unmounted.
@@ -337,7 +338,7 @@ pub(super) mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    /// Returns what is left of volumes in the directory that belongs to no pod.
+    /// Returns the files and directories that volumes have left in the plugin directory.
     pub(in crate::volumes::csi) fn leftovers(paths: &Paths) -> Vec<String> {
         let (top, mut found) = (paths.on_machine(&plugin_dir()), Vec::new());
         let mut todo = vec![top.clone()];

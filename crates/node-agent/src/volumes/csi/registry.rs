@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The shortest interval for asking a driver. The API allows no shorter one either.
+/// The shortest interval between `NodeGetInfo` calls. The API has the same minimum.
 const MIN_PERIOD_SECONDS: u64 = 10;
 
 /// A registered driver.
 pub(super) struct RegisteredDriver {
     pub(super) driver: Driver,
-    /// The socket with which it has registered.
+    /// The driver's registration socket.
     socket: PathBuf,
-    /// Keeps the number of volumes that the node can use up to date.
+    /// The task that keeps the node's volume limit up to date.
     _refresh: AbortOnDropHandle<()>,
 }
 
@@ -67,7 +67,7 @@ impl PluginHandler for CsiDriverHandler {
     }
 }
 
-/// Checks that a driver supports version 1 of the interface.
+/// Checks that a driver supports CSI version 1.
 fn check_versions(plugin: &Plugin) -> Result<()> {
     let is_supported = |version: &String| version.trim_start_matches('v').split('.').next() == Some("1");
     if plugin.versions.iter().any(is_supported) {
@@ -77,8 +77,8 @@ fn check_versions(plugin: &Plugin) -> Result<()> {
     Err(Error::Pod(format!("CSI driver {name} failed. None of the versions specified {versions:?} are supported")))
 }
 
-/// Asks a driver for its number of volumes in the interval of its CSIDriver object. Without an interval, this only
-/// waits for one.
+/// Refreshes a driver's volume limit at the `nodeAllocatableUpdatePeriodSeconds` of its CSIDriver object. Stays idle
+/// while that field is not set.
 async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: DriverInfo) {
     let cancel = volumes.cancel.clone();
     let refresh = async {
@@ -99,7 +99,7 @@ async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: Dri
     cancel.run_until_cancelled(refresh).await;
 }
 
-/// Waits until a driver's CSIDriver object has an interval, and returns it.
+/// Waits until a driver's CSIDriver object has an update period, and returns it.
 async fn update_period(volumes: &Arc<CsiVolumes>, driver: &str) -> Duration {
     let (drivers, key) = (volumes.driver_objects(), NamespacedName::new("", driver));
     let period = |store: &Store| {

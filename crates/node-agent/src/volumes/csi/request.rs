@@ -28,7 +28,7 @@ pub(super) enum Step {
     Stage,
     /// The driver mounts the volume for one pod.
     Publish,
-    /// The driver grows the file system.
+    /// The driver expands the file system.
     Expand,
 }
 
@@ -37,21 +37,21 @@ pub(super) enum Step {
 pub(super) struct StepError {
     step: &'static str,
     volume: String,
-    why: String,
+    detail: String,
 }
 
 impl StepError {
-    /// Describes a failure with the name of the driver. `step` is the kubelet's name for the step.
+    /// Creates an error whose message includes the driver's name. `step` is the kubelet's name for the step.
     pub(super) fn new(step: &'static str, volume: &str, driver: &str, cause: &Error) -> Self {
         let cause = cause.to_string();
-        let why = if cause.contains(driver) { cause } else { format!("CSI driver {driver}: {cause}") };
-        Self { step, volume: volume.into(), why }
+        let detail = if cause.contains(driver) { cause } else { format!("CSI driver {driver}: {cause}") };
+        Self { step, volume: volume.into(), detail }
     }
 }
 
 impl From<StepError> for Error {
     fn from(e: StepError) -> Self {
-        Self::VolumeStep { step: e.step, volume: e.volume, why: e.why }
+        Self::VolumeStep { step: e.step, volume: e.volume, why: e.detail }
     }
 }
 
@@ -76,7 +76,7 @@ pub(super) struct VolumeRequest {
     pub(super) stage_secret: Option<SecretReference>,
     /// The Secret for publishing.
     pub(super) publish_secret: Option<SecretReference>,
-    /// The Secret for growing the file system.
+    /// The Secret for expanding the file system.
     pub(super) expand_secret: Option<SecretReference>,
     /// The pod's fsGroup.
     pub(super) fs_group: Option<FsGroup>,
@@ -88,7 +88,7 @@ pub(super) struct VolumeRequest {
 }
 
 impl VolumeRequest {
-    /// Returns the request for an inline volume. Its id is derived from the pod.
+    /// Returns the request for an inline volume. Its ID is derived from the pod's UID and the volume's name.
     pub(super) fn inline(context: &VolumeContext<'_>, volume: &Volume, source: &CSIVolumeSource) -> Result<Self> {
         let uid = context.pod.metadata.uid.as_deref().unwrap_or_default();
         let handle = format!("csi-{}", sha256_hex(&[uid, &volume.name]));
@@ -147,7 +147,7 @@ impl VolumeRequest {
         })
     }
 
-    /// Returns the pod's uid.
+    /// Returns the pod's UID.
     pub(super) fn pod_uid(&self) -> &str {
         self.pod.metadata.uid.as_deref().unwrap_or_default()
     }
@@ -181,7 +181,7 @@ impl VolumeRequest {
         StepError::new(step, &self.name, &self.id.driver, cause)
     }
 
-    /// Checks that the driver supports inline or persistent volumes, as its CSIDriver object says.
+    /// Checks that the driver's CSIDriver object allows this kind of volume: inline or persistent.
     pub(super) fn check_lifecycle_mode(&self, driver: Option<&CSIDriverSpec>) -> Result<()> {
         let (name, mode) = (&self.id.driver, if self.is_ephemeral() { "Ephemeral" } else { "Persistent" });
         let Some(spec) = driver else {
@@ -195,7 +195,7 @@ impl VolumeRequest {
         Err(Error::Pod(format!("volume mode {mode:?} not supported by driver {name} (only supports {modes:?})")))
     }
 
-    /// Returns how the pod uses the volume.
+    /// Returns the CSI volume capability, which describes how the pod uses the volume.
     pub(super) fn capability(&self, driver: &Driver) -> pb::VolumeCapability {
         let group = self.fs_group.filter(|_| driver.has(Capability::VolumeMountGroup));
         let access_type = if self.block {
@@ -211,7 +211,8 @@ impl VolumeRequest {
         pb::VolumeCapability { access_type: Some(access_type), access_mode: Some(AccessMode { mode: mode.into() }) }
     }
 
-    /// Returns the access mode. Older drivers do not distinguish one pod from several pods of a node.
+    /// Returns the CSI access mode. Drivers without the `SINGLE_NODE_MULTI_WRITER` capability cannot distinguish one
+    /// pod from several pods on a node.
     fn access_mode(&self, has_multi_writer: bool) -> Mode {
         match self.access_modes.first().map_or("ReadWriteOnce", String::as_str) {
             "ReadWriteOnce" if has_multi_writer => Mode::SingleNodeMultiWriter,
@@ -223,8 +224,8 @@ impl VolumeRequest {
         }
     }
 
-    /// Returns the group to which the agent gives the files of the volume, according to the driver's fsGroupPolicy. A
-    /// driver with the capability VOLUME_MOUNT_GROUP does it itself.
+    /// Returns the fsGroup that the agent applies to the volume's files, according to the driver's fsGroupPolicy. A
+    /// driver with the `VOLUME_MOUNT_GROUP` capability applies it itself.
     pub(super) fn group_to_apply(&self, policy: Option<&str>) -> Option<FsGroup> {
         let group = self.fs_group.filter(|_| !self.block && !self.read_only);
         let is_for_one_node = self.access_modes.iter().any(|m| m.starts_with("ReadWriteOnce"));
@@ -236,7 +237,7 @@ impl VolumeRequest {
     }
 }
 
-/// The driver's name becomes a part of paths.
+/// Checks that a driver's name is safe to use as a path component.
 fn check_driver_name(name: &str) -> Result<()> {
     if name.is_empty() || name.starts_with('.') || name.contains('/') {
         return Err(Error::Pod(format!("invalid name of a CSI driver: {name:?}")));
@@ -244,7 +245,7 @@ fn check_driver_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks that containers use a device as a device, and a file system as a file system.
+/// Checks that containers list a block volume in `volumeDevices`, and a file system volume in `volumeMounts`.
 fn check_usage(pod: &Pod, name: &str, block: bool) -> Result<()> {
     let containers = pod.spec.iter().flat_map(spec::declared).map(|(c, _)| c);
     for c in containers {
@@ -271,7 +272,7 @@ fn pod_summary(pod: &Pod) -> Pod {
     }
 }
 
-/// Returns the bytes of the quantity `storage` in a list of resources.
+/// Returns the `storage` quantity of a resource list in bytes.
 pub(super) fn storage_bytes(
     resources: Option<&BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>>,
 ) -> Option<i64> {

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 /// The pod that uses volumes.
 #[derive(Debug, Clone)]
 pub struct VolumeUser {
-    /// Notified when a volume has been mounted, or cannot be.
+    /// Notified when an attempt to mount a volume has succeeded or failed.
     pub notify: Arc<Notify>,
     /// Records events about the pod.
     pub events: EventRecorder,
@@ -24,9 +24,9 @@ pub struct VolumeUser {
 /// The state of a pod's mount.
 #[derive(Debug)]
 pub(super) enum MountStatus {
-    /// Nothing mounts the volume now. After a restart of the agent, some of it may be mounted.
+    /// No task is mounting the volume. After a restart of the agent, it may be partially mounted.
     Idle,
-    /// A task mounts the volume. Contains the error of its last attempt.
+    /// A task is mounting the volume. Contains the error of its last attempt.
     Mounting(Option<StepError>),
     /// The pod's containers can use the volume.
     Ready,
@@ -37,18 +37,18 @@ pub(super) struct PodMount {
     pub(super) status: MountStatus,
     /// True if the driver may have published the volume for the pod.
     pub(super) is_published: bool,
-    /// True if the driver may still work on a call that stages or publishes the volume.
+    /// True if the driver may still be working on a call that stages or publishes the volume.
     pub(super) may_mount_late: bool,
     /// Cancelled when the volume is to be unmounted.
     pub(super) cancel: CancellationToken,
-    /// The pod, once it has asked for the volume since the agent started.
+    /// The pod. None if it has not requested the volume since the agent started.
     pub(super) user: Option<VolumeUser>,
     /// The volume's name in the pod, and its claim.
     pub(super) pod_volume: String,
     pub(super) claim: Option<String>,
-    /// The time at which the driver is called again to update the volume's content. None if it does not need that.
+    /// When to publish the volume again to update its content. None if the driver does not require that.
     pub(super) republish_at: Option<Timestamp>,
-    /// True while the driver updates the volume's content.
+    /// True while the volume is being republished.
     pub(super) is_republishing: bool,
     /// True while the file system is being expanded.
     pub(super) is_expanding: bool,
@@ -89,9 +89,9 @@ impl PodMount {
 /// The staging state of a volume on the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Staging {
-    /// The driver has not been asked.
+    /// `NodeStageVolume` has not been called.
     None,
-    /// The driver has been asked, by this agent or an earlier one, and may have staged the volume.
+    /// `NodeStageVolume` has been called, possibly before the agent restarted, so the volume may be staged.
     Unknown,
     /// The volume is staged.
     Done,
@@ -107,9 +107,9 @@ pub(super) struct VolumeState {
     pub(super) staging: Staging,
     /// The size in bytes that the file system has on this node. Only known for ReadWriteMany volumes.
     pub(super) size: Option<i64>,
-    /// True while a task unstages the volume.
+    /// True while a task is unstaging the volume.
     pub(super) is_unstaging: bool,
-    /// The mounts by the uid of their pod. The record has the same pods. Without any, a task unstages and removes the
+    /// The mounts by pod UID. The record lists the same pods. When there are none left, a task unstages and removes the
     /// volume.
     pub(super) mounts: HashMap<String, PodMount>,
 }
@@ -141,15 +141,15 @@ impl VolumeState {
         }
     }
 
-    /// Returns the state of a volume that an earlier agent has recorded. `is_mounted` tells whether a pod's mount still
-    /// exists.
+    /// Restores the state of a volume from its record. `is_mounted` returns true if a pod's mount still exists.
     pub(super) fn restore(record: VolumeRecord, is_mounted: impl Fn(&VolumeRecord, &str) -> bool) -> Self {
         let restore = |(pod, pod_record): (&String, &PodRecord)| {
             let is_ready = pod_record.ready && is_mounted(&record, pod);
             let status = if is_ready { MountStatus::Ready } else { MountStatus::Idle };
             let mut mount = PodMount::new(status, true);
             mount.may_mount_late = !pod_record.ready;
-            // It is unknown when the driver was last called, and whether it needs that.
+            // The record has neither the time of the last call nor whether the driver requires republishing, so check
+            // now.
             mount.republish_at = is_ready.then_some(Timestamp::UNIX_EPOCH);
             (pod.clone(), mount)
         };
@@ -157,7 +157,7 @@ impl VolumeState {
         Self::with_record(record, Staging::Unknown, mounts)
     }
 
-    /// Adds a pod again for which the volume has to be unmounted once more. `name` is that of its [`PodRecord`].
+    /// Adds back a removed pod for which the volume has to be unmounted again. `name` is the name in its [`PodRecord`].
     pub(super) fn add_removed_pod(&mut self, uid: &str, name: &str) {
         self.record.pods.insert(uid.to_owned(), PodRecord { name: name.to_owned(), ready: false });
         self.mounts.entry(uid.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, true)).cancel.cancel();
@@ -183,7 +183,7 @@ impl VolumeState {
         self.record.pods.entry(pod.to_owned()).or_insert_with(new_record);
         let mount = self.mounts.entry(pod.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, false));
         if mount.cancel.is_cancelled() {
-            // A static pod keeps its uid when it returns.
+            // A static pod keeps its UID when it reappears.
             *mount = PodMount::new(MountStatus::Idle, true);
         }
         if mount.user.is_none() {

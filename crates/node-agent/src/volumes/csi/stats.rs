@@ -1,4 +1,4 @@
-//! The usage and the health of mounted volumes, for the node's statistics. Drivers are asked on request, at most once a
+//! The usage and health of mounted volumes, for the node's statistics. Drivers are queried on demand, at most once a
 //! minute.
 
 use super::CsiVolumes;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time for which answers are used again, as in the kubelet.
+/// How long the drivers' responses are cached, as in the kubelet.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// The total, the available and the used amount.
@@ -42,14 +42,14 @@ const METRICS: [Metric; 7] = [
     ("health_status_abnormal", "Abnormal volume health status: 1 or 0", |v| v.is_abnormal.map(i64::from)),
 ];
 
-/// The last answers of the drivers, with their time.
+/// The cached usage of all volumes, and when it was fetched.
 #[derive(Default)]
 pub(super) struct StatsCache(tokio::sync::Mutex<Option<(Instant, Arc<Vec<VolumeUsage>>)>>);
 
 /// The usage of a pod's volume.
 #[derive(Debug, Clone, Default)]
 struct VolumeUsage {
-    /// The pod's uid.
+    /// The pod's UID.
     pod: String,
     namespace: String,
     /// The volume's name in the pod.
@@ -62,7 +62,7 @@ struct VolumeUsage {
     is_abnormal: Option<bool>,
 }
 
-/// A question about the usage of a pod's volume.
+/// A query for the usage of a pod's volume.
 struct UsageQuery {
     driver: Driver,
     request: pb::NodeGetVolumeStatsRequest,
@@ -120,7 +120,7 @@ impl CsiVolumes {
         mounts.filter_map(query).collect()
     }
 
-    /// Asks a driver. Returns None if it does not answer.
+    /// Queries a driver. Returns None if the call fails.
     async fn query_usage(&self, query: UsageQuery) -> Option<VolumeUsage> {
         let response = query.driver.stats(query.request.clone()).await;
         let response = response.inspect_err(|error| {

@@ -1,4 +1,4 @@
-//! Tests volumes with a driver that really listens on a socket and mounts file systems.
+//! Tests CSI volumes against a fake driver that listens on a real socket and mounts real file systems.
 
 mod expansion;
 mod fake_driver;
@@ -37,10 +37,10 @@ fn now() -> Timestamp {
     "2026-01-01T00:00:00Z".parse().unwrap()
 }
 
-/// The API refuses all objects with this driver.
+/// The test API rejects every write that mentions this driver.
 const REJECTED_DRIVER: &str = "a.example.com";
 
-/// An API in memory that issues tokens, too.
+/// An in-memory API that also issues tokens.
 struct TestApi(MemoryApi);
 
 #[async_trait::async_trait]
@@ -72,7 +72,7 @@ impl Transport for TestApi {
     }
 }
 
-/// A node with a driver. Its agent can be started again.
+/// A node with a driver. Its agent can be restarted.
 struct TestNode {
     api: MemoryApi,
     writer: Writer,
@@ -93,7 +93,7 @@ impl Drop for TestNode {
     }
 }
 
-/// Starts the part of an agent that has to do with CSI.
+/// Starts the CSI part of an agent.
 fn start_agent(paths: &Paths, writer: &Writer) -> (Arc<CsiVolumes>, Arc<Informer>, DropGuard) {
     let (clock, cancel) = (Arc::new(FixedClock::new(now())), CancellationToken::new());
     let csi = CsiVolumes::new("n1", paths.clone(), writer.clone(), clock, cancel.clone());
@@ -175,7 +175,7 @@ impl TestNode {
         self.create("persistentvolumes", "", json!({ "metadata": { "name": name }, "spec": spec })).await;
     }
 
-    /// Asks for a pod's volume once.
+    /// Makes one attempt to set up a pod's volume.
     async fn ask(&self, pod: &Pod, now: Timestamp) -> Result<PathBuf> {
         let (fields, tokens) = (FieldContext::default(), TokenManager::new(self.writer.clone()));
         let uid = pod.metadata.uid.clone().unwrap();
@@ -186,7 +186,7 @@ impl TestNode {
         Ok(mounted.paths["data"].clone())
     }
 
-    /// Asks for a pod's volume until `is_final` accepts the answer.
+    /// Retries setting up a pod's volume until `is_final` accepts the result.
     async fn ask_until(&self, pod: &Pod, is_final: impl Fn(&Result<PathBuf>) -> bool) -> Result<PathBuf> {
         let attempts = async {
             loop {
@@ -200,7 +200,7 @@ impl TestNode {
         tokio::time::timeout(Duration::from_secs(30), attempts).await.unwrap()
     }
 
-    /// Mounts a pod's volume, whatever fails at first.
+    /// Mounts a pod's volume, retrying after errors.
     async fn mount(&self, pod: &Pod) -> PathBuf {
         self.ask_until(pod, Result::is_ok).await.unwrap()
     }
@@ -216,7 +216,7 @@ impl TestNode {
         self.wait_for_node(|node| condition(&node["status"])).await;
     }
 
-    /// Waits until the node's object satisfies a condition.
+    /// Waits until the Node object satisfies a condition.
     async fn wait_for_node(&self, condition: impl Fn(&Value) -> bool) {
         let fits = |item: &kybern_client::store::Item| condition(&item.object.tree().unwrap());
         let reached = self.nodes.wait_until(|nodes| nodes.iter().any(fits));
@@ -319,13 +319,13 @@ async fn a_restarted_agent_restores_its_mounts() {
     node.driver.state.send_modify(|state| state.errors.push(("unstage", Code::Unavailable)));
     node.csi.unmount_pod("u1").await.unwrap();
     assert_eq!(node.driver.wait_for_calls(4).await, ["stage v", "publish v", "unpublish v", "unstage v"]);
-    // This agent has no pod with the volume, but its predecessor has not unstaged it.
+    // No pod uses the volume after the restart, but it still has to be unstaged.
     node.restart();
     node.register().await;
     assert_eq!(node.driver.wait_for_calls(5).await[4], "unstage v");
 }
 
-/// After a reboot, the number in a device file may be that of another disk.
+/// After a reboot, the device number in a device file may belong to a different disk.
 #[tokio::test]
 async fn a_restarted_agent_does_not_trust_a_device_file() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
@@ -382,7 +382,7 @@ async fn sub_paths_are_unmounted_before_their_volume() {
     assert_eq!(mounts_below(&[node.dir.path()]).unwrap(), [path]);
 }
 
-/// The driver of a raw block volume without a common mount for all pods of the node.
+/// Uses a raw block volume whose driver does not stage volumes.
 #[tokio::test]
 async fn a_shutdown_waits_until_volumes_are_unmounted() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
@@ -400,7 +400,7 @@ async fn a_shutdown_waits_until_volumes_are_unmounted() {
     node.assert_nothing_left();
 }
 
-/// Otherwise the pod would get the empty directory below the volume.
+/// Otherwise the pod would get the empty staging directory instead of the volume.
 #[tokio::test]
 async fn a_volume_is_staged_again_after_it_could_not_be_unstaged() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
@@ -423,7 +423,7 @@ async fn a_volume_is_unstaged_while_the_disk_is_full() {
     node.create_claim("v", "1Gi").await;
     node.mount(&with_claim("u1", "v")).await;
     let mut records = std::fs::read_dir(node.paths.csi_volumes()).unwrap();
-    // No new content can be written to this place.
+    // A directory in place of the temporary file makes rewriting the record fail, as a full disk would.
     std::fs::create_dir(records.next().unwrap().unwrap().path().with_extension("new")).unwrap();
     node.csi.unmount_pod("u1").await.unwrap();
     assert_eq!(node.driver.wait_for_calls(4).await[2..], ["unpublish v", "unstage v"]);
@@ -489,7 +489,7 @@ async fn only_one_republish_runs_at_a_time() {
     }
     drop(busy);
     node.driver.wait_for_calls(2).await;
-    // Earlier calls come first.
+    // The lock is fair, so this waits for all queued calls.
     drop(lock.lock().await);
     assert_eq!(node.driver.state.borrow().calls.len(), 2);
 }

@@ -13,20 +13,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl CsiVolumes {
-    /// Returns the uids of the pods that use volumes.
+    /// Returns the UIDs of the pods that use volumes.
     pub fn pods(&self) -> BTreeSet<String> {
         self.volumes.lock().values().flat_map(|volume| volume.mounts.keys().cloned()).collect()
     }
 
-    /// Unmounts the volumes of a pod whose containers have stopped, with the parts mounted from them (subPath).
-    /// Idempotent.
+    /// Unmounts the volumes of a pod whose containers have stopped, including their subpath mounts. Idempotent.
     ///
     /// # Errors
-    /// When a driver fails or is not registered. The other volumes are unmounted nevertheless.
+    /// When a driver fails or is not registered. The other volumes are still unmounted.
     pub async fn unmount_pod(self: &Arc<Self>, uid: &str) -> Result<()> {
         let volumes = self.cancel_mounts(uid);
         if !volumes.is_empty() {
-            // They keep the file systems in use. The latest data would not be written before the volumes are detached.
+            // Subpath mounts keep the file systems in use, so the latest data would not be flushed before the detach.
             sub_path::remove_binds(&self.paths.sub_paths(uid))?;
         }
         let results = join_all(volumes.iter().map(|id| self.unmount(id, uid))).await;
@@ -34,7 +33,7 @@ impl CsiVolumes {
         results.into_iter().collect()
     }
 
-    /// Waits until the volumes that these pods use now have been unmounted. Those of other pods stay mounted.
+    /// Waits until the volumes that these pods currently use have been unmounted. Volumes of other pods stay mounted.
     pub fn wait_until_unmounted(&self, pods: BTreeSet<String>) -> impl Future<Output = ()> {
         let used: Vec<VolumeId> = {
             let volumes = self.volumes.lock();
@@ -46,7 +45,7 @@ impl CsiVolumes {
                 unmounted.as_mut().enable();
                 let is_mounted = {
                     let volumes = self.volumes.lock();
-                    // A volume without pods has to be unstaged.
+                    // A volume without pods still has to be unstaged.
                     used.iter().filter_map(|id| volumes.get(id)).any(|v| v.mounts.is_empty() || is_used(v, &pods))
                 };
                 if !is_mounted {
@@ -57,7 +56,7 @@ impl CsiVolumes {
         }
     }
 
-    /// Stops mounting a pod's volumes, and returns them.
+    /// Cancels the mounting of a pod's volumes, and returns their IDs.
     fn cancel_mounts(&self, uid: &str) -> Vec<VolumeId> {
         let volumes = self.volumes.lock();
         let used = volumes.iter().filter_map(|(id, volume)| Some((id, volume.mounts.get(uid)?)));
@@ -75,7 +74,7 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Unmounts a volume for a pod, and forgets the pod. The caller has locked the volume.
+    /// Unpublishes a volume for a pod, and removes the pod from its state. The caller must hold the volume's lock.
     async fn unpublish(self: &Arc<Self>, id: &VolumeId, uid: &str) -> Result<()> {
         let Some(record) = self.record(id) else { return Ok(()) };
         let name = record.pods.get(uid).map_or(&record.name, |pod| &pod.name);
@@ -94,15 +93,16 @@ impl CsiVolumes {
         if removed.is_some_and(|mount| mount.may_mount_late) {
             self.watch_for_late_mounts(record.clone(), uid.to_owned());
         }
-        // This must not fail: nobody would ask again, and the volume would stay staged. On a full disk the file cannot
-        // be written, but it can be removed soon. A next agent that still finds the pod in it unmounts once more.
+        // Don't return this error: nothing would retry, and the volume would stay staged. On a full disk the file
+        // cannot be rewritten, but it can still be removed later. If a restarted agent finds the pod in it, it just
+        // unmounts again.
         if let Err(error) = self.save_record(id, WriteMode::Replace).await {
             tracing::warn!(driver = id.driver, volume = id.handle, %error, "cannot record that a volume is unmounted");
         }
         Ok(())
     }
 
-    /// Unstages a volume that no pod uses any more, in a task that repeats failed attempts.
+    /// Starts a task that unstages a volume that no pod uses any more, and retries failed attempts.
     pub(super) fn start_unstaging(self: &Arc<Self>, id: &VolumeId) {
         {
             let mut volumes = self.volumes.lock();
@@ -129,14 +129,14 @@ impl CsiVolumes {
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}
-                // The volume may wait for its driver.
+                // Retry immediately when a driver registers, because the volume may be waiting for it.
                 Ok(()) = drivers.changed() => {}
             }
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
-    /// Unstages a volume, unless a pod has asked for it meanwhile.
+    /// Unstages a volume, unless a pod has requested it in the meantime.
     async fn unstage(&self, id: &VolumeId) -> Result<()> {
         let Some(lock) = self.volume_lock(id) else { return Ok(()) };
         let _guard = lock.lock().await;
@@ -153,7 +153,7 @@ impl CsiVolumes {
             if staging != Staging::None {
                 let driver = self.driver(&id.driver)?;
                 if driver.stages(&record) {
-                    // If this fails, a pod that asks for the volume meanwhile must not rely on what is left of it.
+                    // If unstaging fails halfway, the next pod that requests the volume must stage it again.
                     self.set_staging(id, Staging::Unknown);
                     driver.unstage(&id.handle, &record.staging_path()).await?;
                 }
@@ -168,7 +168,7 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Removes an unstaged volume, unless a pod has asked for it meanwhile and stages it again.
+    /// Removes an unstaged volume, unless a pod has requested it in the meantime and will stage it again.
     fn remove_if_unused(&self, id: &VolumeId) -> Result<()> {
         let mut volumes = self.volumes.lock();
         match volumes.get_mut(id).filter(|volume| !volume.mounts.is_empty()) {

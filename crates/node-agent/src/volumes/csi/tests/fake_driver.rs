@@ -1,4 +1,4 @@
-//! A CSI driver that mounts memory file systems, and records its calls.
+//! A CSI driver that mounts tmpfs file systems and records its calls.
 
 use crate::config::Paths;
 use crate::mounts::{mounts_below, unmount_below};
@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status};
 
 /// The driver's name.
 pub(super) const DRIVER: &str = "d.example.com";
-/// The driver never answers calls about this volume.
+/// The driver never responds to calls for this volume.
 pub(super) const HANGING: &str = "hanging";
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -29,12 +29,12 @@ fn empty_response<T: Default>() -> RpcResult<T> {
     Ok(Response::new(T::default()))
 }
 
-/// The calls until now.
+/// The calls so far, and the driver's settings.
 #[derive(Default)]
 pub(super) struct DriverState {
     /// The method and the volume of each call.
     pub(super) calls: Vec<String>,
-    /// The methods that fail when they are called next.
+    /// The methods that fail on their next call, with the error code.
     pub(super) errors: Vec<(&'static str, Code)>,
     /// True if the driver does not stage volumes.
     pub(super) publishes_only: bool,
@@ -73,7 +73,7 @@ impl FakeDriver {
         self.state.borrow().calls.clone()
     }
 
-    /// Records a call. Fails if the test wants that.
+    /// Records a call. Fails if the test has injected an error for the method.
     async fn record(&self, method: &str, volume: &str) -> Result<(), Status> {
         let mut error = None;
         self.state.send_modify(|state| {

@@ -1,4 +1,4 @@
-//! Tests volumes after a power cut, a late driver or a forced detach.
+//! Tests volumes after a reboot, a late mount or a forced detach.
 
 use super::*;
 
