@@ -270,12 +270,8 @@ impl DeviceManager {
     pub async fn reserve(&self, request: DeviceRequest<'_>, nodes: Option<NodeMask>) -> Result<bool> {
         let DeviceRequest { uid, container, is_init, resource, .. } = request;
         let count = usize::try_from(request.count).unwrap_or(usize::MAX);
-        let allocated_count = self
-            .state
-            .lock()
-            .inventory
-            .allocation(uid, container, resource)
-            .map(|allocation_entry| allocation_entry.devices.len());
+        let allocated_count =
+            self.state.lock().inventory.allocation(uid, container, resource).map(|existing| existing.devices.len());
         if let Some(allocated_count) = allocated_count {
             if allocated_count != count {
                 let change = format!("from {allocated_count} to {count}");
@@ -311,13 +307,11 @@ impl DeviceManager {
         let DeviceRequest { uid, container, resource, .. } = request;
         let devices = {
             let state = self.state.lock();
-            let allocation_entry = state
-                .inventory
-                .allocation(uid, container, resource)
-                .filter(|allocation_entry| allocation_entry.edits.is_none());
-            let Some(allocation_entry) = allocation_entry else { return Ok(()) };
-            state.inventory.check_health(resource, &allocation_entry.devices).map_err(Error::Pod)?;
-            allocation_entry.devices.clone()
+            let existing =
+                state.inventory.allocation(uid, container, resource).filter(|existing| existing.edits.is_none());
+            let Some(existing) = existing else { return Ok(()) };
+            state.inventory.check_health(resource, &existing.devices).map_err(Error::Pod)?;
+            existing.devices.clone()
         };
         self.call_allocate(&self.plugin(resource)?, request, devices).await
     }
@@ -328,10 +322,10 @@ impl DeviceManager {
         {
             let mut state = self.state.lock();
             let pod_allocations = state.inventory.allocations.get_mut(request.uid).into_iter().flatten();
-            let mut allocation_entry =
+            let mut matching =
                 pod_allocations.filter(|a| a.container == request.container && a.resource == request.resource);
             // The pod may have been removed meanwhile.
-            if let Some(allocation) = allocation_entry.next() {
+            if let Some(allocation) = matching.next() {
                 allocation.edits = Some(edits);
             }
         }
@@ -354,15 +348,14 @@ impl DeviceManager {
         for request in requests.iter().filter(|request| self.is_managed(request.resource)) {
             self.allocate(*request).await?;
             let DeviceRequest { uid, container, resource, .. } = *request;
-            let Some(allocation_entry) = self.state.lock().inventory.allocation(uid, container, resource).cloned()
-            else {
+            let Some(existing) = self.state.lock().inventory.allocation(uid, container, resource).cloned() else {
                 continue;
             };
             let plugin = self.state.lock().plugins.get(resource).map(|plugin| plugin.client.clone());
             if let Some(plugin) = plugin {
-                plugin.prepare_start(allocation_entry.devices.into_iter().collect()).await?;
+                plugin.prepare_start(existing.devices.into_iter().collect()).await?;
             }
-            edits.merge(allocation_entry.edits.unwrap_or_default());
+            edits.merge(existing.edits.unwrap_or_default());
         }
         Ok(edits)
     }

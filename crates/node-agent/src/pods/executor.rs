@@ -81,8 +81,8 @@ impl PodWorker {
             Action::Start { name, attempt, step } => {
                 return start::start_container(self, pod, observed, name, *attempt, *step).await;
             }
-            Action::Stop { id, name, grace, why, after } => {
-                self.context.events.normal(&self.container_object(pod, name), "Killing", why.clone());
+            Action::Stop { id, name, grace, message, after } => {
+                self.context.events.normal(&self.container_object(pod, name), "Killing", message.clone());
                 let grace = *grace;
                 stop::stop_container(self, pod, observed, &StopRequest { id, name, grace, after });
                 self.stop_grace_periods.insert(id.clone(), grace);

@@ -87,7 +87,6 @@ pub struct ObservedContainer {
     /// The image that was requested from the runtime.
     pub image: String,
     /// The image in the pod's spec when the container was created. Empty if unknown.
-    #[serde(rename = "wanted")]
     pub requested_image: String,
     /// The resolved image.
     pub image_ref: String,

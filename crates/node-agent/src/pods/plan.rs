@@ -37,11 +37,9 @@ pub struct ContainerFlags {
     /// The container is being stopped.
     pub stopping: BTreeSet<String>,
     /// The postStart hook is running. The containers after this one wait for it.
-    #[serde(rename = "hooking")]
     pub post_start_running: BTreeSet<String>,
     /// Sandboxes and exited containers that the runtime could not remove, with the time of the next attempt. The pod
     /// does not wait for them.
-    #[serde(rename = "leftovers")]
     pub failed_removals: BTreeMap<String, Timestamp>,
     /// The containers that were removed to restart all containers of the pod, by name. The runtime no longer has
     /// their restart counts and backoff steps.
@@ -52,7 +50,7 @@ pub struct ContainerFlags {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Unhealthy {
     /// The message for the event.
-    pub why: String,
+    pub message: String,
     /// The probe's grace period in seconds. None means the pod's.
     #[serde(default)]
     pub grace: Option<i64>,
@@ -85,7 +83,7 @@ pub enum Action {
         /// The grace period in seconds.
         grace: i64,
         /// The message for the event.
-        why: String,
+        message: String,
         /// The runtime IDs of the containers that must exit first, for as long as the grace period allows.
         after: Vec<String>,
     },
@@ -262,9 +260,9 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
                 stop_first.map(|o| o.id.clone()).collect()
             }
         };
-        let why = format!("Stopping container {}", c.name);
+        let message = format!("Stopping container {}", c.name);
         let (id, name, grace) = (c.id.clone(), c.name.clone(), grace_period(input, spec));
-        out.actions.push(Action::Stop { id, name, grace, why, after });
+        out.actions.push(Action::Stop { id, name, grace, message, after });
     }
     if !running.is_empty() {
         return out;
@@ -343,14 +341,15 @@ fn plan_container(
     match latest.state {
         RuntimeState::Running => {
             let changed = latest.is_outdated(c).then(|| Unhealthy {
-                why: format!("Container {} definition changed, will be restarted", c.name),
+                message: format!("Container {} definition changed, will be restarted", c.name),
                 grace: None,
             });
-            let why = input.flags.unhealthy.get(&latest.id).cloned().or(changed);
-            if let Some(Unhealthy { why, grace }) = why.filter(|_| !input.flags.stopping.contains(&latest.id)) {
+            let unhealthy = input.flags.unhealthy.get(&latest.id).cloned().or(changed);
+            if let Some(Unhealthy { message, grace }) = unhealthy.filter(|_| !input.flags.stopping.contains(&latest.id))
+            {
                 let grace = grace.or(spec.termination_grace_period_seconds).unwrap_or(30);
                 let (id, name) = (latest.id.clone(), c.name.clone());
-                out.actions.push(Action::Stop { id, name, grace, why, after: Vec::new() });
+                out.actions.push(Action::Stop { id, name, grace, message, after: Vec::new() });
             }
         }
         // A failed or interrupted start leaves a container in this state.
@@ -444,13 +443,13 @@ mod tests {
         now: Timestamp,
         expect: Vec<String>,
         #[serde(default)]
-        wake: Option<Timestamp>,
+        requeue_at: Option<Timestamp>,
         #[serde(default)]
         finished: bool,
         #[serde(default)]
         resources: PodResourceState,
         #[serde(default)]
-        hurry: Option<i64>,
+        grace_override: Option<i64>,
     }
 
     fn describe(action: &Action) -> String {
@@ -479,14 +478,14 @@ mod tests {
                 observed: &case.observed,
                 flags: &case.flags,
                 terminating: case.evicted,
-                grace_override: case.hurry,
+                grace_override: case.grace_override,
                 resources: &case.resources,
                 now: case.now,
             };
             let out = compute_pod_actions(&input);
-            let lines: Vec<String> = out.actions.iter().map(line).collect();
+            let lines: Vec<String> = out.actions.iter().map(describe).collect();
             assert_eq!(lines, case.expect, "{}", case.name);
-            assert_eq!(out.requeue_at, case.wake, "{}: wake", case.name);
+            assert_eq!(out.requeue_at, case.requeue_at, "{}: requeue_at", case.name);
             assert_eq!(out.finished, case.finished, "{}: finished", case.name);
         }
     }

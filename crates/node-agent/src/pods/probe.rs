@@ -71,15 +71,15 @@ impl ProbeWorker {
             return;
         }
         let c = &self.target.container;
-        self.set_flag(|flags_mut, id| flags_mut.post_start_running.remove(&id));
+        self.set_flag(|flags, id| flags.post_start_running.remove(&id));
         // A container that has already started skips its startup probe when the agent restarts.
-        if let Some(startup) = c.startup_probe.as_ref().filter(|_| !self.has_flag(|flags_mut| &flags_mut.started))
+        if let Some(startup) = c.startup_probe.as_ref().filter(|_| !self.has_flag(|flags| &flags.started))
             && !self.wait_for_startup(startup).await
         {
             let message = format!("Container {} failed startup probe, will be restarted", c.name);
             return self.mark_unhealthy(message, startup.termination_grace_period_seconds);
         }
-        self.set_flag(|flags_mut, id| flags_mut.started.insert(id));
+        self.set_flag(|flags, id| flags.started.insert(id));
         tokio::join!(
             self.run_readiness_probe(c.readiness_probe.as_ref()),
             self.run_liveness_probe(c.liveness_probe.as_ref())
@@ -112,7 +112,7 @@ impl ProbeWorker {
     }
     /// Marks the container to be stopped, with the probe's grace period or the pod's.
     fn mark_unhealthy(&self, message: String, grace: Option<i64>) {
-        self.set_flag(|flags_mut, id| flags_mut.unhealthy.insert(id, Unhealthy { why: message, grace }).is_none());
+        self.set_flag(|flags, id| flags.unhealthy.insert(id, Unhealthy { message, grace }).is_none());
     }
 
     fn has_flag(&self, set: impl FnOnce(&ContainerFlags) -> &BTreeSet<String>) -> bool {
@@ -120,7 +120,7 @@ impl ProbeWorker {
     }
 
     fn is_stopping(&self) -> bool {
-        self.has_flag(|flags_mut| &flags_mut.stopping)
+        self.has_flag(|flags| &flags.stopping)
     }
 
     /// Runs a probe once.
@@ -184,17 +184,17 @@ impl ProbeWorker {
     }
 
     async fn run_readiness_probe(&self, probe: Option<&Probe>) {
-        let Some(probe) = probe else { return self.set_flag(|flags_mut, id| flags_mut.ready.insert(id)) };
+        let Some(probe) = probe else { return self.set_flag(|flags, id| flags.ready.insert(id)) };
         let (success_threshold, failure_threshold) =
             (threshold(probe.success_threshold, 1), threshold(probe.failure_threshold, 3));
-        let mut ready = self.has_flag(|flags_mut| &flags_mut.ready);
+        let mut ready = self.has_flag(|flags| &flags.ready);
         self.repeat_probe("Readiness", probe, |successes, failures| {
             if !ready && successes >= success_threshold {
                 ready = true;
-                self.set_flag(|flags_mut, id| flags_mut.ready.insert(id));
+                self.set_flag(|flags, id| flags.ready.insert(id));
             } else if ready && failures >= failure_threshold {
                 ready = false;
-                self.set_flag(|flags_mut, id| flags_mut.ready.remove(&id));
+                self.set_flag(|flags, id| flags.ready.remove(&id));
             }
             false
         })
@@ -374,7 +374,7 @@ mod tests {
         assert!(flags.lock().started.contains("c1"));
         fake.state.lock().exec_code = 1;
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert!(flags.lock().unhealthy["c1"].why.contains("liveness"));
+        assert!(flags.lock().unhealthy["c1"].message.contains("liveness"));
         task.abort();
     }
 }

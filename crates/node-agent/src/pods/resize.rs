@@ -270,8 +270,8 @@ pub fn plan_resizes(pod: &Pod, state: &PodResourceState, running: &[(&str, &str)
         }
         let (id, name) = ((*id).to_owned(), c.name.clone());
         out.actions.push(if needs_restart(c, &changed) {
-            let why = format!("Container {name} resize requires restart");
-            Action::Stop { id, name, grace, why, after: Vec::new() }
+            let message = format!("Container {name} resize requires restart");
+            Action::Stop { id, name, grace, message, after: Vec::new() }
         } else {
             Action::Resize { id, name }
         });

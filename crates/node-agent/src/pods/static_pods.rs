@@ -72,8 +72,9 @@ impl StaticPodSource {
         let hidden = |p: &PathBuf| p.file_name().is_none_or(|n| n.as_encoded_bytes().starts_with(b"."));
         files.retain(|p| !hidden(p) && p.is_file());
         let pods = files.iter().filter_map(|path| {
-            let warn =
-                |reason: String| tracing::warn!(manifest = %path.display(), reason, "cannot read the static pod manifest");
+            let warn = |reason: String| {
+                tracing::warn!(manifest = %path.display(), reason, "cannot read the static pod manifest");
+            };
             self.read_manifest(path).map_err(warn).ok()
         });
         pods.collect()
@@ -211,7 +212,8 @@ mod tests {
     use super::*;
     use kybern_api::environment::FixedClock;
 
-    const VALID_MANIFEST: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web, namespace: kube-system}\nspec:\n  hostNetwork: true\n  containers: [{name: c, image: \"a.b/c:1\"}]\n";
+    const VALID_MANIFEST: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web, namespace: kube-system}\n\
+                                  spec:\n  hostNetwork: true\n  containers: [{name: c, image: \"a.b/c:1\"}]\n";
 
     fn parsed(text: &str) -> std::result::Result<Object, String> {
         parse_manifest(text.as_bytes(), Path::new("/m/web.yaml"), "n1", jiff::Timestamp::UNIX_EPOCH)

@@ -458,7 +458,6 @@ mod tests {
         #[serde(default)]
         waiting: BTreeMap<String, WaitingReason>,
         #[serde(default)]
-        #[serde(rename = "ending")]
         termination: Option<Termination>,
         #[serde(default)]
         finished: bool,
@@ -467,7 +466,7 @@ mod tests {
         #[serde(default)]
         pending: Option<PendingResize>,
         #[serde(default)]
-        stuck: Option<String>,
+        resize_error: Option<String>,
         /// JSON pointers into the status, with the expected values.
         expect: BTreeMap<String, serde_json::Value>,
     }
@@ -488,7 +487,7 @@ mod tests {
                 finished: case.finished,
                 resources: &case.resources,
                 pending_resize: case.pending.as_ref(),
-                resize_error: case.stuck.as_deref(),
+                resize_error: case.resize_error.as_deref(),
                 host_ips: &["192.0.2.1".to_owned()],
                 host_network: pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false),
                 runtime: "cri-o",

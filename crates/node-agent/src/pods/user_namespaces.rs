@@ -106,7 +106,7 @@ fn find_free_ids(pods: &Path) -> Result<u32> {
 fn available_ids(users: &str, groups: &str) -> Result<Range<u32>> {
     let [users, groups] =
         [users, groups].map(|file| file.lines().find_map(|line| line.trim().strip_prefix(SUBID_LINE_PREFIX)));
-    let invalid = |why: &str| Error::Settings { path: "/etc/subuid".into(), why: format!("user kubelet: {why}") };
+    let invalid = |reason: &str| Error::Settings { path: "/etc/subuid".into(), why: format!("user kubelet: {reason}") };
     if users != groups {
         return Err(invalid("/etc/subgid must have the same ids"));
     }

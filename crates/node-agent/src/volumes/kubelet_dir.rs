@@ -104,7 +104,7 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
     for plugin in TYPES.iter().filter_map(|kind| kind.plugin_dir()).map(|name| volumes.join(name)) {
         for mount_point in entries(&plugin) {
             if let Err(error) = unbind(&mount_point) {
-                tracing::warn!(path = %mount_point.display(), %error, "cannot remove a volume from the kubelet's directory");
+                tracing::warn!(path = %mount_point.display(), %error, "cannot remove an exposed volume");
             }
         }
         remove_dir(plugin).ok();

@@ -31,7 +31,7 @@
     containers: [{id: a1, name: a, attempt: 1, step: 1, sandbox: s0, state: exited, exit_code: 1, started: 2026-01-01T00:00:00Z, finished: 2026-01-01T00:00:01Z}]
   now: 2026-01-01T00:00:05Z
   expect: []
-  wake: 2026-01-01T00:00:11Z
+  requeue_at: 2026-01-01T00:00:11Z
 
 - name: running for ten minutes resets the backoff
   pod: *one
@@ -147,14 +147,14 @@
 - name: an unhealthy container is stopped
   pod: *one
   observed: {sandbox: {id: s0, ready: true}, containers: [{id: a0, name: a, sandbox: s0, state: running}]}
-  flags: {unhealthy: {a0: {why: Container a failed liveness probe}}}
+  flags: {unhealthy: {a0: {message: Container a failed liveness probe}}}
   now: 2026-01-01T00:00:00Z
   expect: [stop a0 within 30]
 
 - name: a stopping container is not stopped again
   pod: *one
   observed: {sandbox: {id: s0, ready: true}, containers: [{id: a0, name: a, sandbox: s0, state: running}]}
-  flags: {unhealthy: {a0: {why: Container a failed liveness probe}}, stopping: [a0]}
+  flags: {unhealthy: {a0: {message: Container a failed liveness probe}}, stopping: [a0]}
   now: 2026-01-01T00:00:00Z
   expect: []
 
@@ -185,7 +185,7 @@
 - name: a deleted pod does not wait for sandboxes that the runtime cannot remove
   pod: *gone
   observed: {sandbox: {id: s1, ready: false, attempt: 1}, old_sandboxes: [s0], containers: [{id: a0, name: a, sandbox: s1, state: exited}]}
-  flags: {leftovers: {s0: 2026-01-01T00:01:00Z, s1: 2026-01-01T00:01:00Z}}
+  flags: {failed_removals: {s0: 2026-01-01T00:01:00Z, s1: 2026-01-01T00:01:00Z}}
   now: 2026-01-01T00:00:00Z
   expect: []
   finished: true
@@ -193,7 +193,7 @@
 - name: a running pod later retries the removal of sandboxes
   pod: *one
   observed: {sandbox: {id: s1, ready: true, attempt: 1}, old_sandboxes: [s0], containers: [{id: a1, name: a, attempt: 1, sandbox: s1, state: running}]}
-  flags: {leftovers: {s0: 2026-01-01T00:01:00Z}}
+  flags: {failed_removals: {s0: 2026-01-01T00:01:00Z}}
   now: 2026-01-01T00:01:00Z
   expect: [remove sandbox s0]
 
@@ -219,7 +219,7 @@
 - name: a probe's grace period takes precedence over the pod's
   pod: *one
   observed: {sandbox: {id: s0, ready: true}, containers: [{id: a0, name: a, sandbox: s0, state: running}]}
-  flags: {unhealthy: {a0: {why: x, grace: 3}}}
+  flags: {unhealthy: {a0: {message: x, grace: 3}}}
   now: 2026-01-01T00:00:00Z
   expect: [stop a0 within 3]
 
@@ -264,7 +264,7 @@
 - name: later containers wait while the hook is running
   pod: *hooked
   observed: {sandbox: {id: s0, ready: true}, containers: [{id: a0, name: a, sandbox: s0, state: running}]}
-  flags: {hooking: [a0]}
+  flags: {post_start_running: [a0]}
   now: 2026-01-01T00:00:00Z
   expect: []
 
@@ -291,7 +291,7 @@
 - name: an eviction may shorten the grace period
   pod: *one
   evicted: true
-  hurry: 1
+  grace_override: 1
   observed: {sandbox: {id: s0, ready: true}, containers: [{id: a0, name: a, sandbox: s0, state: running}]}
   now: 2026-01-01T00:00:00Z
   expect: [stop a0 within 1]
@@ -299,7 +299,7 @@
 - name: the shutdown of the node shortens the grace period of a deleted pod
   pod: {metadata: {name: p, deletionTimestamp: 2026-01-01T00:00:00Z, deletionGracePeriodSeconds: 600}, spec: {containers: [{name: a}]}}
   evicted: true
-  hurry: 20
+  grace_override: 20
   observed: {sandbox: {id: s0, ready: true}, containers: [{id: a0, name: a, sandbox: s0, state: running}]}
   now: 2026-01-01T00:00:00Z
   expect: [stop a0 within 20]
@@ -315,7 +315,7 @@
   pod: &renewed {metadata: {name: p}, spec: {restartPolicy: Never, containers: [{name: a, image: "x:2"}]}}
   observed:
     sandbox: {id: s0, ready: true}
-    containers: [{id: a0, name: a, sandbox: s0, state: running, wanted: "x:1"}]
+    containers: [{id: a0, name: a, sandbox: s0, state: running, requested_image: "x:1"}]
   now: 2026-01-01T00:00:00Z
   expect: [stop a0 within 30]
 
@@ -323,7 +323,7 @@
   pod: *renewed
   observed:
     sandbox: {id: s0, ready: true}
-    containers: [{id: a0, name: a, step: 5, sandbox: s0, state: exited, exit_code: 143, started: 2026-01-01T00:00:00Z, finished: 2026-01-01T00:00:01Z, wanted: "x:1"}]
+    containers: [{id: a0, name: a, step: 5, sandbox: s0, state: exited, exit_code: 143, started: 2026-01-01T00:00:00Z, finished: 2026-01-01T00:00:01Z, requested_image: "x:1"}]
   now: 2026-01-01T00:00:01Z
   expect: [start a attempt 1 step 1]
 
@@ -362,7 +362,7 @@
     containers: [{id: b1, name: b, attempt: 1, step: 1, sandbox: s0, state: exited, exit_code: 88, started: 2026-01-01T00:00:00Z, finished: 2026-01-01T00:00:01Z}]
   now: 2026-01-01T00:00:05Z
   expect: []
-  wake: 2026-01-01T00:00:11Z
+  requeue_at: 2026-01-01T00:00:11Z
 
 - name: after RestartAllContainers, the pod starts with its init containers
   pod: *anew
@@ -388,10 +388,10 @@
   observed:
     sandbox: {id: s0, ready: true}
     containers: [{id: a0, name: a, sandbox: s0, state: exited, exit_code: 137}, {id: b0, name: b, sandbox: s0, state: exited, exit_code: 88}]
-  flags: {leftovers: {a0: 2026-01-01T00:01:00Z}}
+  flags: {failed_removals: {a0: 2026-01-01T00:01:00Z}}
   now: 2026-01-01T00:00:00Z
   expect: []
-  wake: 2026-01-01T00:01:00Z
+  requeue_at: 2026-01-01T00:01:00Z
 
 - name: a sidecar restarts all containers, also ended ones, but not ephemeral ones
   pod: &watched

@@ -105,7 +105,7 @@
 - name: a deadline fails the pod once everything has stopped
   pod: *one
   observed: {containers: [{id: a0, name: a, state: exited, exit_code: 137, started: 2026-01-01T00:00:10Z}]}
-  ending: {reason: DeadlineExceeded, message: Pod was active on the node longer than the specified deadline}
+  termination: {reason: DeadlineExceeded, message: Pod was active on the node longer than the specified deadline}
   finished: true
   expect: {/phase: Failed, /reason: DeadlineExceeded}
 
@@ -175,7 +175,7 @@
     allocated: {a: {requests: {cpu: "1"}}}
     applied: {a: {requests: {cpu: 500m}}}
   pending: {reason: Deferred, message: no room}
-  stuck: the runtime says no
+  resize_error: the runtime says no
   expect:
     condition PodResizeInProgress: "True"
     /containerStatuses/0/resources/requests/cpu: 500m
@@ -208,7 +208,7 @@
 - name: an evicted pod has the DisruptionTarget condition
   pod: *one
   observed: {sandbox: {id: s, ready: false}}
-  ending: {reason: Evicted, message: low, disruption: true}
+  termination: {reason: Evicted, message: low, disruption: true}
   finished: true
   expect:
     /phase: Failed
@@ -219,7 +219,7 @@
   pod: {metadata: {name: p}, spec: {restartPolicy: Never, containers: [{name: a, image: "x:2"}]}, status: {phase: Running}}
   observed:
     sandbox: {id: s, ready: true, ips: [10.42.0.5]}
-    containers: [{id: a0, name: a, sandbox: s, state: exited, exit_code: 143, started: 2026-01-01T00:00:10Z, finished: 2026-01-01T00:00:11Z, wanted: "x:1"}]
+    containers: [{id: a0, name: a, sandbox: s, state: exited, exit_code: 143, started: 2026-01-01T00:00:10Z, finished: 2026-01-01T00:00:11Z, requested_image: "x:1"}]
   waiting: {a: {reason: ""}}
   expect: {/phase: Running, /containerStatuses/0/state/terminated/exitCode: 143}
 
@@ -270,7 +270,7 @@
 - name: containers of an ended pod without a known end have an unknown state
   pod: *one
   observed: {sandbox: {id: s, ready: false}}
-  ending: {reason: DeadlineExceeded, message: late}
+  termination: {reason: DeadlineExceeded, message: late}
   finished: true
   expect:
     /phase: Failed

@@ -44,8 +44,8 @@ pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out:
     let running = || containers.iter().filter(|c| c.state == RuntimeState::Running);
     for c in running().filter(|c| !input.flags.stopping.contains(&c.id)) {
         // Without a grace period, preStop hooks do not run, as in Kubernetes.
-        let (id, name, why) = (c.id.clone(), c.name.clone(), "killing".to_owned());
-        out.actions.push(Action::Stop { id, name, grace: 0, why, after: Vec::new() });
+        let (id, name, message) = (c.id.clone(), c.name.clone(), "killing".to_owned());
+        out.actions.push(Action::Stop { id, name, grace: 0, message, after: Vec::new() });
     }
     let retries = containers.iter().filter_map(|c| input.flags.failed_removals.get(&c.id).copied());
     let retry_at = retries.filter(|due| input.now < *due).min();
