@@ -135,7 +135,7 @@ impl Agent {
             tasks.spawn_once("image-rewriter", rewriter.run(tasks.cancel.clone()));
         }
         self.rotate_certificate(credential, &api, &node_tls, &tasks);
-        let parts = Components {
+        let components = Components {
             node_pods: self.pod_informer(&api, &tasks.cancel),
             stats: Arc::new(self.stats_provider(engine.runtime())),
             csi: self.csi_volumes(&api, &tasks.cancel),
@@ -151,8 +151,8 @@ impl Agent {
             mirror,
             policies,
         };
-        self.serve_node(&engine, &parts, &tasks);
-        let outcome = self.run_components(engine, parts, &tasks).await;
+        self.serve_node(&engine, &components, &tasks);
+        let outcome = self.run_components(engine, components, &tasks).await;
         if outcome.is_err() {
             tasks.cancel.cancel();
         }
@@ -183,13 +183,13 @@ impl Agent {
     }
 
     /// Returns the node's CSI volumes, with those that an earlier agent has mounted.
-    fn csi_volumes(&self, feed: &ApiConnection, cancel: &CancellationToken) -> Arc<CsiVolumes> {
-        let writer = Writer::new(Arc::new(feed.clone()), "kubelet", 0);
+    fn csi_volumes(&self, api: &ApiConnection, cancel: &CancellationToken) -> Arc<CsiVolumes> {
+        let writer = Writer::new(Arc::new(api.clone()), "kubelet", 0);
         CsiVolumes::new(&self.config.name, self.config.paths(), writer, self.clock.clone(), cancel.clone())
     }
 
     /// Returns the check of the traffic that the node needs.
-    fn net_check(&self, feed: &ApiConnection) -> Arc<NetCheck> {
+    fn net_check(&self, api: &ApiConnection) -> Arc<NetCheck> {
         NetCheck::new(NetCheckConfig {
             node: self.config.name.clone(),
             address: self.config.node_ip,
@@ -198,15 +198,15 @@ impl Agent {
             backend: self.networks.backend,
             dns: self.config.cluster_dns.clone(),
             domain: self.config.cluster_domain.clone(),
-            servers: feed.servers(),
+            servers: api.servers(),
         })
     }
 
     /// Starts the informer for the node's pods.
-    fn pod_informer(&self, feed: &ApiConnection, cancel: &CancellationToken) -> Arc<Informer> {
+    fn pod_informer(&self, api: &ApiConnection, cancel: &CancellationToken) -> Arc<Informer> {
         let selection = Selection { fields: format!("spec.nodeName={}", self.config.name), ..Selection::default() };
         let pods = Resource::new("", "v1", "pods");
-        Informer::start(Arc::new(feed.clone()), pods, selection, None, cancel.clone())
+        Informer::start(Arc::new(api.clone()), pods, selection, None, cancel.clone())
     }
 
     fn new_node_tls(&self, credential: Option<&Credential>) -> Result<Arc<NodeTls>> {
@@ -217,13 +217,13 @@ impl Agent {
     /// authenticates this request, so a node can return after a long time offline.
     async fn load_or_request_credential(&self, cancel: &CancellationToken) -> Result<Credential> {
         let store = CertificateStore::new(&self.config.paths().pki());
-        let kept = store.load().unwrap_or_else(|error| {
+        let stored = store.load().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the node's certificate; requesting a new one");
             None
         });
-        let expired = match kept {
-            Some(kept) if kept.is_valid(self.clock.now()) => return Ok(kept),
-            kept => kept,
+        let expired = match stored {
+            Some(stored) if stored.is_valid(self.clock.now()) => return Ok(stored),
+            stored => stored,
         };
         let bearer = self.join.bootstrap_token.clone();
         if expired.is_none() && bearer.is_none() {
@@ -234,15 +234,15 @@ impl Agent {
         if let Some(expired) = &expired {
             tracing::warn!(?expired, "the node's certificate has expired; requesting a new one");
         }
-        let trust = self.new_node_tls(expired.as_ref())?;
-        let feed = self.new_api_connection(move || trust.client_config(), bearer)?;
+        let node_tls = self.new_node_tls(expired.as_ref())?;
+        let api = self.new_api_connection(move || node_tls.client_config(), bearer)?;
         let stop = cancel.child_token();
-        let _carry = stop.clone().drop_guard();
+        let _stop_on_return = stop.clone().drop_guard();
         tokio::spawn({
-            let feed = feed.clone();
-            async move { feed.run(stop).await }
+            let api = api.clone();
+            async move { api.run(stop).await }
         });
-        let credential = certificate::request_certificate(Arc::new(feed), &self.config.name, &*self.ids).await?;
+        let credential = certificate::request_certificate(Arc::new(api), &self.config.name, &*self.ids).await?;
         store.save(&credential)?;
         Ok(credential)
     }
@@ -252,10 +252,10 @@ impl Agent {
         tls: impl Fn() -> Arc<rustls::ClientConfig> + Send + Sync + 'static,
         bearer: Option<String>,
     ) -> Result<ApiConnection> {
-        let known = self.config.paths().data_dir().join("servers");
+        let known_servers_file = self.config.paths().data_dir().join("servers");
         let config = ApiConnectionConfig {
             servers: self.join.servers.clone(),
-            known_servers_file: known,
+            known_servers_file,
             connect: tls_connect(tls),
             bearer_token: bearer,
         };
@@ -264,27 +264,27 @@ impl Agent {
 
     /// Keeps a reverse stream to every server, which carries logs, exec, attach and port-forward. Serves the kubelet's
     /// API if it is on.
-    fn serve_node(&self, engine: &ContainerEngine, parts: &Components, tasks: &AgentTasks) {
-        let (runtime, paths) = (parts.runtime.clone(), self.config.paths());
+    fn serve_node(&self, engine: &ContainerEngine, components: &Components, tasks: &AgentTasks) {
+        let (runtime, paths) = (components.runtime.clone(), self.config.paths());
         let services = Arc::new(StreamServices {
-            containers: Arc::new(RuntimeContainerLookup::new(runtime.clone(), paths, parts.node_pods.clone())),
+            containers: Arc::new(RuntimeContainerLookup::new(runtime.clone(), paths, components.node_pods.clone())),
             runtime,
             clock: self.clock.clone(),
-            stats: parts.stats.clone(),
-            volumes: parts.csi.clone(),
+            stats: components.stats.clone(),
+            volumes: components.csi.clone(),
             content_store: engine.content_store().filter(|_| self.config.share_images),
-            net_check: parts.check.clone(),
+            net_check: components.check.clone(),
             ingress_metrics: self.ingress.clone(),
             host: self.host.clone(),
         });
-        let (node, connect) = (self.config.name.clone(), parts.connect.clone());
-        let streams = (ReverseStreams { node, connect, services: services.clone() }, parts.api.clone());
+        let (node, connect) = (self.config.name.clone(), components.connect.clone());
+        let streams = (ReverseStreams { node, connect, services: services.clone() }, components.api.clone());
         tasks.spawn(
             "reverse-streams",
             streams,
             |(streams, api), cancel| async move { streams.run(&api, cancel).await },
         );
-        let api = KubeletApi::new(&self.config, Arc::new(parts.api.fail_fast()), services, self.ids.clone());
+        let api = KubeletApi::new(&self.config, Arc::new(components.api.fail_fast()), services, self.ids.clone());
         if let Some(api) = api {
             tasks.spawn_once("kubelet API", api.run(tasks.cancel.clone()));
         }
@@ -294,16 +294,16 @@ impl Agent {
     fn rotate_certificate(
         &self,
         credential: Credential,
-        feed: &ApiConnection,
-        trust: &Arc<NodeTls>,
+        api: &ApiConnection,
+        node_tls: &Arc<NodeTls>,
         tasks: &AgentTasks,
     ) {
-        let transport: Arc<dyn Transport> = Arc::new(feed.clone());
-        let replaced = {
-            let (feed, trust) = (feed.clone(), trust.clone());
+        let transport: Arc<dyn Transport> = Arc::new(api.clone());
+        let on_renewed = {
+            let (api, node_tls) = (api.clone(), node_tls.clone());
             move |c: &Credential| {
-                trust.set_credential(c)?;
-                feed.reconnect();
+                node_tls.set_credential(c)?;
+                api.reconnect();
                 Ok(())
             }
         };
@@ -314,12 +314,15 @@ impl Agent {
             clock: self.clock.clone(),
             ids: self.ids.clone(),
         };
-        let (renew, orders) = mpsc::channel(1);
-        tasks.spawn_once("certificate-renewal", renewal.run(credential, replaced, orders, tasks.cancel.clone()));
+        let (renew, renewal_requests) = mpsc::channel(1);
+        tasks.spawn_once(
+            "certificate-renewal",
+            renewal.run(credential, on_renewed, renewal_requests, tasks.cancel.clone()),
+        );
         let rotation = CertificateRotation {
             node: self.config.name.clone(),
             writer: Writer::new(transport, "kubelet", 0),
-            node_tls: trust.clone(),
+            node_tls: node_tls.clone(),
             renew,
         };
         tasks.spawn("certificate-rotation", rotation, CertificateRotation::run);

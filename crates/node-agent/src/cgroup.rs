@@ -107,10 +107,10 @@ pub fn is_writable() -> bool {
 
 fn can_create_cgroups(hierarchy: &Path) -> bool {
     let probe = hierarchy.join(format!("kybern-probe-{}", std::process::id()));
-    let made = std::fs::create_dir(&probe);
+    let result = std::fs::create_dir(&probe);
     let _ = std::fs::remove_dir(&probe);
     // Another process may run the same check at the same time.
-    made.map_or_else(|e| e.kind() == std::io::ErrorKind::AlreadyExists, |()| true)
+    result.map_or_else(|e| e.kind() == std::io::ErrorKind::AlreadyExists, |()| true)
 }
 
 /// A mounted hierarchy.
@@ -171,8 +171,8 @@ impl Cgroups {
     }
 
     /// Returns the path of a cgroup below the root, in the driver's format.
-    fn path(&self, below: &str) -> String {
-        let path = format!("{}{below}", self.root);
+    fn path(&self, subpath: &str) -> String {
+        let path = format!("{}{subpath}", self.root);
         match self.driver {
             CgroupDriver::Cgroupfs => path,
             CgroupDriver::Systemd => systemd_slices(&path),
@@ -437,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_amounts() {
+    fn millicores_convert_to_shares_and_quota() {
         for (milli, expected) in [(0, 2), (1, 2), (100, 102), (1000, 1024), (i64::MAX, 262_144)] {
             assert_eq!(cpu_shares(milli), expected, "{milli}m");
         }
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_cgroup_is_made_limited_and_removed() {
+    fn pod_cgroup_is_created_limited_and_removed() {
         let mount = tempfile::tempdir().unwrap();
         for controller in ["cpu", "hugetlb", "memory", "pids"] {
             std::fs::create_dir(mount.path().join(controller)).unwrap();
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn systemds_cgroups_are_slices() {
+    fn systemd_cgroups_are_slices() {
         let mount = tempfile::tempdir().unwrap();
         let groups = Cgroups::with_mount(mount.path(), "/kybern/node-1").with_driver(CgroupDriver::Systemd);
         let node = "/kybern.slice/kybern-node_1.slice/kybern-node_1-kubepods.slice";
@@ -529,8 +529,8 @@ mod tests {
         for mount in [&v1, &v2] {
             let groups = Cgroups::with_mount(mount.path(), "x");
             assert!(!groups.can_limit_memory());
-            let refused = groups.ensure("/x/p", &Limits { memory: Some(1), ..Limits::default() }).unwrap_err();
-            assert!(refused.to_string().contains("cgroup_memory=1 cgroup_enable=memory"), "{refused}");
+            let error = groups.ensure("/x/p", &Limits { memory: Some(1), ..Limits::default() }).unwrap_err();
+            assert!(error.to_string().contains("cgroup_memory=1 cgroup_enable=memory"), "{error}");
             groups.ensure("/x/p", &Limits::default()).unwrap();
         }
         let none = tempfile::tempdir().unwrap();
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn joint_controllers_are_found() {
+    fn combined_controllers_are_found() {
         let mount = tempfile::tempdir().unwrap();
         std::fs::create_dir(mount.path().join("cpu,cpuacct")).unwrap();
         std::fs::write(mount.path().join("cpu,cpuacct/cgroup.procs"), "").unwrap();

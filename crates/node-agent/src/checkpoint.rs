@@ -66,7 +66,7 @@ impl CheckpointStore {
         &self,
         object: &Object,
         pod: &Pod,
-        referred: &[ReferencedObject],
+        referenced: &[ReferencedObject],
         volumes: BTreeMap<String, PersistentVolume>,
     ) -> Result<()> {
         let uid = object.metadata.uid.as_str();
@@ -74,24 +74,24 @@ impl CheckpointStore {
             return self.remove(uid);
         }
         let phase = pod.status.as_ref().and_then(|s| s.phase.clone()).unwrap_or_default();
-        let stamp = (object.metadata.generation, phase, referred.iter().map(|(_, o)| o.revision).collect());
-        if self.fingerprints.lock().get(uid) == Some(&stamp) {
+        let fingerprint = (object.metadata.generation, phase, referenced.iter().map(|(_, o)| o.revision).collect());
+        if self.fingerprints.lock().get(uid) == Some(&fingerprint) {
             return Ok(());
         }
-        let all_of = |resource: &str| {
-            let mine = referred.iter().filter(|(r, _)| *r == resource);
-            mine.map(|(_, o)| raw_json(o)).collect::<Result<Vec<_>>>()
+        let encode_all = |resource: &str| {
+            let objects = referenced.iter().filter(|(r, _)| *r == resource);
+            objects.map(|(_, o)| raw_json(o)).collect::<Result<Vec<_>>>()
         };
-        let kept = PodCheckpoint {
+        let checkpoint = PodCheckpoint {
             pod: raw_json(object)?,
-            config_maps: all_of("configmaps")?,
-            secrets: all_of("secrets")?,
+            config_maps: encode_all("configmaps")?,
+            secrets: encode_all("secrets")?,
             volumes,
         };
-        let encoded = serde_json::to_vec(&kept).map_err(|source| Error::Decode { what: "Pod", source })?;
+        let encoded = serde_json::to_vec(&checkpoint).map_err(|source| Error::Decode { what: "Pod", source })?;
         let file = self.file(uid);
         private_file::replace(&file, encoded).map_err(Error::file("write", &file))?;
-        self.fingerprints.lock().insert(uid.to_owned(), stamp);
+        self.fingerprints.lock().insert(uid.to_owned(), fingerprint);
         Ok(())
     }
 
@@ -110,14 +110,15 @@ impl CheckpointStore {
     /// skipped.
     pub fn restore(&self) -> Vec<Object> {
         let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|e| e.path());
-        let whole = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
-        let read = whole.filter_map(|file| {
-            let told = |why: String| tracing::warn!(file = %file.display(), why, "cannot read a pod's checkpoint");
-            std::fs::read(&file).map_err(|e| e.to_string()).and_then(|text| parse(&text)).map_err(told).ok()
+        let json_files = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
+        let pods = json_files.filter_map(|file| {
+            let log_error =
+                |error: String| tracing::warn!(file = %file.display(), error, "cannot read a pod's checkpoint");
+            std::fs::read(&file).map_err(|e| e.to_string()).and_then(|text| parse(&text)).map_err(log_error).ok()
         });
-        let mut recalled = self.restored.lock();
-        *recalled = read.map(|r| (r.pod.metadata.uid.to_string(), r)).collect();
-        recalled.values().map(|r| r.pod.clone()).collect()
+        let mut restored = self.restored.lock();
+        *restored = pods.map(|r| (r.pod.metadata.uid.to_string(), r)).collect();
+        restored.values().map(|r| r.pod.clone()).collect()
     }
 
     /// Returns the uids of the pods that run from a checkpoint, and clears the list. Called when the API can be
@@ -133,11 +134,11 @@ impl CheckpointStore {
 
     /// Returns an object that a restored pod refers to.
     pub fn referenced_object(&self, resource: &str, namespace: &str, name: &str) -> Option<Object> {
-        let recalled = self.restored.lock();
-        let mut referred = recalled.values().flat_map(|r| &r.referenced);
-        let is_it =
+        let restored = self.restored.lock();
+        let mut referenced = restored.values().flat_map(|r| &r.referenced);
+        let is_match =
             |(r, o): &&ReferencedObject| *r == resource && o.metadata.namespace == namespace && o.metadata.name == name;
-        referred.find(is_it).map(|(_, o)| o.clone())
+        referenced.find(is_match).map(|(_, o)| o.clone())
     }
 
     /// Returns the volume that a claim of a restored pod is bound to.
@@ -153,14 +154,14 @@ impl CheckpointStore {
 /// Returns true if a second instance of the pod elsewhere does no harm.
 fn can_restart_offline(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) -> bool {
     let owners = pod.metadata.owner_references.iter().flatten();
-    let is_one_of_a_kind = owners.filter(|o| o.controller == Some(true)).any(|o| o.kind == "StatefulSet");
+    let is_stateful = owners.filter(|o| o.controller == Some(true)).any(|o| o.kind == "StatefulSet");
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    let is_over = pod.metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
+    let is_terminated = pod.metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
     let is_shared = |v: &PersistentVolume| {
         let modes = v.spec.as_ref().and_then(|s| s.access_modes.as_ref());
         modes.is_some_and(|m| !m.is_empty() && m.iter().all(|m| m.ends_with("Many")))
     };
-    !is_one_of_a_kind && !is_over && claim_names(pod).iter().all(|c| volumes.get(c).is_some_and(is_shared))
+    !is_stateful && !is_terminated && claim_names(pod).iter().all(|c| volumes.get(c).is_some_and(is_shared))
 }
 
 /// Returns the names of a pod's claims.
@@ -180,12 +181,12 @@ fn raw_json(object: &Object) -> Result<Box<RawValue>> {
 }
 
 fn parse(text: &[u8]) -> std::result::Result<RestoredPod, String> {
-    let kept: PodCheckpoint = serde_json::from_slice(text).map_err(|e| e.to_string())?;
+    let checkpoint: PodCheckpoint = serde_json::from_slice(text).map_err(|e| e.to_string())?;
     let object = |raw: &RawValue| codec::parse_object(raw.get().as_bytes()).map_err(|e| e.to_string());
-    let config_maps = kept.config_maps.iter().map(|o| Ok(("configmaps", object(o)?)));
-    let secrets = kept.secrets.iter().map(|o| Ok(("secrets", object(o)?)));
-    let referred = config_maps.chain(secrets).collect::<std::result::Result<_, String>>()?;
-    Ok(RestoredPod { pod: object(&kept.pod)?, referenced: referred, volumes: kept.volumes })
+    let config_maps = checkpoint.config_maps.iter().map(|o| Ok(("configmaps", object(o)?)));
+    let secrets = checkpoint.secrets.iter().map(|o| Ok(("secrets", object(o)?)));
+    let referenced = config_maps.chain(secrets).collect::<std::result::Result<_, String>>()?;
+    Ok(RestoredPod { pod: object(&checkpoint.pod)?, referenced, volumes: checkpoint.volumes })
 }
 
 #[cfg(test)]
@@ -218,39 +219,40 @@ mod tests {
     #[test]
     fn a_pod_is_restored_with_its_references() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = CheckpointStore::new(&dir.path().join("offline"));
+        let store = CheckpointStore::new(&dir.path().join("offline"));
         let (running, view) = pod(|_| {});
-        memory.save(&running, &view, &[secret()], BTreeMap::new()).unwrap();
+        store.save(&running, &view, &[secret()], BTreeMap::new()).unwrap();
         let file = dir.path().join("offline/u1.json");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         std::fs::write(dir.path().join("offline/u2.json"), "{").unwrap();
 
-        let again = CheckpointStore::new(&dir.path().join("offline"));
-        assert!(!again.is_restored("u1") && again.referenced_object("secrets", "n", "s").is_none());
-        let pods: Vec<_> = again.restore().iter().map(|p| p.metadata.key()).collect();
+        let reopened = CheckpointStore::new(&dir.path().join("offline"));
+        assert!(!reopened.is_restored("u1") && reopened.referenced_object("secrets", "n", "s").is_none());
+        let pods: Vec<_> = reopened.restore().iter().map(|p| p.metadata.key()).collect();
         assert_eq!(pods, ["n/a"], "the damaged one is skipped");
         assert!(
-            again.is_restored("u1") && again.referenced_object("secrets", "n", "s").is_some_and(|o| o.revision == 3)
+            reopened.is_restored("u1")
+                && reopened.referenced_object("secrets", "n", "s").is_some_and(|o| o.revision == 3)
         );
         assert!(
-            again.referenced_object("configmaps", "n", "s").is_none()
-                && again.referenced_object("secrets", "m", "s").is_none()
+            reopened.referenced_object("configmaps", "n", "s").is_none()
+                && reopened.referenced_object("secrets", "m", "s").is_none()
         );
-        assert_eq!(again.take_restored(), ["u1"]);
-        assert!(!again.is_restored("u1") && again.referenced_object("secrets", "n", "s").is_none());
-        again.remove("u1").unwrap();
-        assert!(!file.exists() && again.remove("u1").is_ok());
+        assert_eq!(reopened.take_restored(), ["u1"]);
+        assert!(!reopened.is_restored("u1") && reopened.referenced_object("secrets", "n", "s").is_none());
+        reopened.remove("u1").unwrap();
+        assert!(!file.exists() && reopened.remove("u1").is_ok());
     }
 
     #[test]
-    fn only_pods_that_may_run_twice_are_kept() {
+    fn only_pods_that_may_run_twice_are_checkpointed() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = CheckpointStore::new(dir.path());
-        let kept = |change: &dyn Fn(&mut Value), volumes: BTreeMap<String, PersistentVolume>| {
+        let store = CheckpointStore::new(dir.path());
+        let checkpoint = |change: &dyn Fn(&mut Value), volumes: BTreeMap<String, PersistentVolume>| {
             let (ok, view) = pod(|_| {});
-            memory.save(&ok, &view, &[], BTreeMap::new()).unwrap();
+            store.save(&ok, &view, &[], BTreeMap::new()).unwrap();
             let (object, view) = pod(change);
-            memory.save(&object, &view, &[], volumes).unwrap();
+            store.save(&object, &view, &[], volumes).unwrap();
             dir.path().join("u1.json").exists()
         };
         let claim = |p: &mut Value| {
@@ -263,25 +265,28 @@ mod tests {
             }
         };
         let none = BTreeMap::new;
-        assert!(kept(&owner("ReplicaSet"), none()) && !kept(&owner("StatefulSet"), none()));
-        assert!(!kept(&|p| p["status"]["phase"] = "Succeeded".into(), none()));
-        assert!(!kept(&|p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(), none()));
-        assert!(kept(&claim, volume(&["ReadWriteMany"])) && kept(&claim, volume(&["ReadOnlyMany", "ReadWriteMany"])));
-        assert!(!kept(&claim, volume(&["ReadWriteOnce"])) && !kept(&claim, volume(&["ReadWriteOncePod"])));
-        assert!(!kept(&claim, volume(&["ReadWriteOnce", "ReadWriteMany"])) && !kept(&claim, volume(&[])));
-        assert!(!kept(&claim, none()), "an unknown volume");
+        assert!(checkpoint(&owner("ReplicaSet"), none()) && !checkpoint(&owner("StatefulSet"), none()));
+        assert!(!checkpoint(&|p| p["status"]["phase"] = "Succeeded".into(), none()));
+        assert!(!checkpoint(&|p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(), none()));
+        assert!(
+            checkpoint(&claim, volume(&["ReadWriteMany"]))
+                && checkpoint(&claim, volume(&["ReadOnlyMany", "ReadWriteMany"]))
+        );
+        assert!(!checkpoint(&claim, volume(&["ReadWriteOnce"])) && !checkpoint(&claim, volume(&["ReadWriteOncePod"])));
+        assert!(!checkpoint(&claim, volume(&["ReadWriteOnce", "ReadWriteMany"])) && !checkpoint(&claim, volume(&[])));
+        assert!(!checkpoint(&claim, none()), "an unknown volume");
     }
 
     #[test]
     fn unchanged_pods_are_not_written_again() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = CheckpointStore::new(dir.path());
+        let store = CheckpointStore::new(dir.path());
         let (running, view) = pod(|_| {});
-        memory.save(&running, &view, &[], BTreeMap::new()).unwrap();
+        store.save(&running, &view, &[], BTreeMap::new()).unwrap();
         std::fs::remove_file(dir.path().join("u1.json")).unwrap();
-        memory.save(&running, &view, &[], BTreeMap::new()).unwrap();
+        store.save(&running, &view, &[], BTreeMap::new()).unwrap();
         assert!(!dir.path().join("u1.json").exists());
-        memory.save(&running, &view, &[secret()], BTreeMap::new()).unwrap();
+        store.save(&running, &view, &[secret()], BTreeMap::new()).unwrap();
         assert!(dir.path().join("u1.json").exists());
     }
 }

@@ -182,11 +182,12 @@ impl Paths {
     /// Returns the path on this machine for a path that a pod or a plugin uses. They differ below [`KUBELET_DIR`] and
     /// `CDI_DIR` if this node has other directories for them.
     pub fn on_machine(&self, path: &Path) -> PathBuf {
-        let places = [(KUBELET_DIR, Some(&self.kubelet_dir)), (CDI_DIR, self.own_cdi_dir.as_ref())];
-        let moved = places.into_iter().find_map(|(seen, own)| Some((path.strip_prefix(seen).ok()?, own?)));
-        match moved {
-            Some((rest, own)) if rest.as_os_str().is_empty() => own.clone(),
-            Some((rest, own)) => own.join(rest),
+        let mappings = [(KUBELET_DIR, Some(&self.kubelet_dir)), (CDI_DIR, self.own_cdi_dir.as_ref())];
+        let relocated =
+            mappings.into_iter().find_map(|(pod_dir, host_dir)| Some((path.strip_prefix(pod_dir).ok()?, host_dir?)));
+        match relocated {
+            Some((rest, host_dir)) if rest.as_os_str().is_empty() => host_dir.clone(),
+            Some((rest, host_dir)) => host_dir.join(rest),
             None => path.to_owned(),
         }
     }
@@ -337,9 +338,10 @@ impl Paths {
     /// # Errors
     /// When they cannot be removed.
     pub fn remove_logs(&self, uid: &str) -> Result<()> {
-        let is_of = |dir: &std::ffi::OsStr| dir.to_string_lossy().rsplit_once('_').is_some_and(|(_, of)| of == uid);
+        let belongs_to_pod =
+            |dir: &std::ffi::OsStr| dir.to_string_lossy().rsplit_once('_').is_some_and(|(_, suffix)| suffix == uid);
         let entries = std::fs::read_dir(self.logs()).into_iter().flatten().flatten();
-        for entry in entries.filter(|e| !uid.is_empty() && is_of(&e.file_name())) {
+        for entry in entries.filter(|e| !uid.is_empty() && belongs_to_pod(&e.file_name())) {
             std::fs::remove_dir_all(entry.path()).map_err(Error::file("remove", &entry.path()))?;
         }
         Ok(())
@@ -351,22 +353,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_see_the_kubelets_directory_at_its_usual_place() {
+    fn kubelet_dir_paths_are_translated_to_host_paths() {
         let paths = Paths::new(Path::new("/d"), Path::new("/s"));
-        let own = paths.clone().with_kubelet_dir(Path::new("/d/kubelet"));
+        let relocated = paths.clone().with_kubelet_dir(Path::new("/d/kubelet"));
         for (path, expected) in [
             ("/var/lib/kubelet", "/d/kubelet"),
             ("/var/lib/kubelet/plugins/x.sock", "/d/kubelet/plugins/x.sock"),
             ("/var/lib/kubelet-2", "/var/lib/kubelet-2"),
             ("", ""),
         ] {
-            assert_eq!(own.on_machine(Path::new(path)).to_str(), Some(expected));
+            assert_eq!(relocated.on_machine(Path::new(path)).to_str(), Some(expected));
             assert_eq!(paths.on_machine(Path::new(path)).to_str(), Some(path));
         }
     }
 
     #[test]
-    fn nodes_of_one_machine_have_their_own_device_specifications() {
+    fn nodes_that_share_a_machine_have_separate_cdi_directories() {
         let mut config = Config::new("n1", Path::new("/d"), Path::new("/s"), [192, 0, 2, 1].into());
         let file = |config: &Config| config.paths().on_machine(Path::new("/var/run/cdi/gpu.json"));
         assert_eq!(file(&config), Path::new("/var/run/cdi/gpu.json"));

@@ -123,8 +123,8 @@ impl Error {
     /// answer.
     pub(crate) fn runtime(call: &'static str) -> impl FnOnce(tonic::Status) -> Self {
         move |s| {
-            let is_away = std::error::Error::source(&s).is_some() || s.message().ends_with(NOT_INITIALIZED);
-            let code = if is_away { tonic::Code::Unavailable } else { s.code() };
+            let is_unavailable = std::error::Error::source(&s).is_some() || s.message().ends_with(NOT_INITIALIZED);
+            let code = if is_unavailable { tonic::Code::Unavailable } else { s.code() };
             Self::Runtime { call, code, message: s.message().to_owned() }
         }
     }

@@ -52,19 +52,19 @@ impl IngressRunner {
     /// Serves until `cancel`.
     pub(crate) async fn run(self, cancel: CancellationToken) {
         match cancel.run_until_cancelled(self.connect_as_proxy()).await {
-            Some(Ok((own, first))) => self.serve(own, first, cancel).await,
+            Some(Ok((proxy_api, token))) => self.serve(proxy_api, token, cancel).await,
             Some(Err(e)) => tracing::error!(error = %e, "cannot serve Ingress"),
             None => {}
         }
     }
 
-    async fn serve(self, own: ApiConnection, first: Token, cancel: CancellationToken) {
+    async fn serve(self, proxy_api: ApiConnection, token: Token, cancel: CancellationToken) {
         let all = |group, version, plural| self.informers.all(&Resource::new(group, version, plural));
         let ingress = Ingress {
             node: self.node.clone(),
             config: self.config,
             sources: Sources {
-                own: Arc::new(own.clone()),
+                own: Arc::new(proxy_api.clone()),
                 node: Arc::new(self.api.clone()),
                 nodes: self.nodes(),
                 services: all("", "v1", "services"),
@@ -73,9 +73,9 @@ impl IngressRunner {
             provider: Arc::new(rustls::crypto::aws_lc_rs::default_provider()),
             metrics: self.metrics.clone(),
         };
-        let renewing = async { cancel.run_until_cancelled(self.renew_token(&own, first)).await };
-        let (served, _, ()) = tokio::join!(ingress.run(cancel.clone()), renewing, own.run(cancel.clone()));
-        if let Err(e) = served {
+        let renewal = async { cancel.run_until_cancelled(self.renew_token(&proxy_api, token)).await };
+        let (result, _, ()) = tokio::join!(ingress.run(cancel.clone()), renewal, proxy_api.run(cancel.clone()));
+        if let Err(e) = result {
             tracing::error!(error = %e, "cannot serve Ingress");
         }
     }
@@ -87,17 +87,19 @@ impl IngressRunner {
     /// Opens an API connection with the service account's first token. Waits while this node is labelled not to serve
     /// Ingress.
     async fn connect_as_proxy(&self) -> Result<(ApiConnection, Token)> {
-        let own = NamespacedName::new("", self.node.as_str());
+        let node_key = NamespacedName::new("", self.node.as_str());
         self.nodes()
-            .wait_until(|nodes| nodes.get(&own).is_some_and(|n| n.object.metadata.label(NODE_LABEL) != Some("false")))
+            .wait_until(|nodes| {
+                nodes.get(&node_key).is_some_and(|n| n.object.metadata.label(NODE_LABEL) != Some("false"))
+            })
             .await;
         let token = self.request_token_with_retry().await;
-        let trust = self.node_tls.clone();
+        let node_tls = self.node_tls.clone();
         let servers = self.api.servers().borrow().clone();
         let config = ApiConnectionConfig {
             servers,
             known_servers_file: self.known_servers_file.clone(),
-            connect: tls_connect(move || trust.anonymous_config()),
+            connect: tls_connect(move || node_tls.anonymous_config()),
             bearer_token: Some(token.text.clone()),
         };
         Ok((ApiConnection::new(config)?, token))
@@ -116,20 +118,20 @@ impl IngressRunner {
         }
     }
 
-    async fn renew_token(&self, own: &ApiConnection, mut token: Token) {
+    async fn renew_token(&self, proxy_api: &ApiConnection, mut token: Token) {
         loop {
-            let left = token.refresh_at.duration_since(self.clock.now());
-            tokio::time::sleep(Duration::try_from(left).unwrap_or_default().max(TOKEN_BACKOFF.0)).await;
+            let remaining = token.refresh_at.duration_since(self.clock.now());
+            tokio::time::sleep(Duration::try_from(remaining).unwrap_or_default().max(TOKEN_BACKOFF.0)).await;
             token = self.request_token_with_retry().await;
-            if let Err(e) = own.set_bearer_token(&token.text) {
+            if let Err(e) = proxy_api.set_bearer_token(&token.text) {
                 tracing::error!(error = %e, "cannot replace the Ingress proxy's token");
             }
         }
     }
 
     async fn request_token(&self) -> Result<Token> {
-        let own = self.nodes().get(&NamespacedName::new("", self.node.as_str()));
-        let uid = own.map(|n| n.object.metadata.uid.to_string());
+        let node = self.nodes().get(&NamespacedName::new("", self.node.as_str()));
+        let uid = node.map(|n| n.object.metadata.uid.to_string());
         let uid = uid.ok_or_else(|| Error::Pod("this node is not registered".into()))?;
         let body = json!({
             "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
@@ -139,7 +141,8 @@ impl IngressRunner {
             },
         });
         let accounts = Resource::new("", "v1", "serviceaccounts");
-        let at = ObjectPath { resource: &accounts, namespace: NAMESPACE, name: SERVICE_ACCOUNT, subresource: "token" };
-        Token::from_response(&self.writer.create(at, &body).await?, self.clock.now())
+        let path =
+            ObjectPath { resource: &accounts, namespace: NAMESPACE, name: SERVICE_ACCOUNT, subresource: "token" };
+        Token::from_response(&self.writer.create(path, &body).await?, self.clock.now())
     }
 }

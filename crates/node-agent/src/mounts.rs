@@ -115,17 +115,17 @@ mod tests {
     #[test]
     fn a_file_system_in_use_stays_mounted() {
         let dir = tempfile::tempdir().unwrap();
-        let nothing = None::<&str>;
-        nix::mount::mount(Some("tmpfs"), dir.path(), Some("tmpfs"), nix::mount::MsFlags::empty(), nothing).unwrap();
-        let open = std::fs::File::create(dir.path().join("file")).unwrap();
+        let no_data = None::<&str>;
+        nix::mount::mount(Some("tmpfs"), dir.path(), Some("tmpfs"), nix::mount::MsFlags::empty(), no_data).unwrap();
+        let open_file = std::fs::File::create(dir.path().join("file")).unwrap();
         assert!(unmount_unused(dir.path()).unwrap_err().to_string().contains("busy"));
-        drop(open);
+        drop(open_file);
         unmount_unused(dir.path()).unwrap();
         assert!(!is_mount_point(dir.path()).unwrap());
     }
 
     #[test]
-    fn escapes_in_the_mount_table() {
+    fn mount_table_escapes_are_decoded() {
         assert_eq!(unescape(r"/a\040b\134c"), r"/a b\c");
         assert_eq!(unescape("/plain"), "/plain");
     }

@@ -77,10 +77,10 @@ impl ReferenceManager {
     /// Creates a manager without watches. All watches end with `cancel`.
     pub fn new(
         transport: Arc<dyn Transport>,
-        offline: Option<Arc<CheckpointStore>>,
+        checkpoints: Option<Arc<CheckpointStore>>,
         cancel: CancellationToken,
     ) -> Self {
-        Self { transport, entries: Arc::default(), volumes: Arc::default(), checkpoints: offline, cancel }
+        Self { transport, entries: Arc::default(), volumes: Arc::default(), checkpoints, cancel }
     }
 
     /// Watches everything that a pod refers to, and notifies the pod of each change. Await the returned informers
@@ -155,15 +155,15 @@ impl ReferenceManager {
     /// When the checkpoint cannot be written.
     pub fn save_checkpoint(&self, object: &Object, pod: &Pod) -> Result<()> {
         let uid = object.metadata.uid.as_str();
-        let Some(offline) = self.checkpoints.as_ref().filter(|o| !o.is_restored(uid)) else { return Ok(()) };
+        let Some(checkpoints) = self.checkpoints.as_ref().filter(|o| !o.is_restored(uid)) else { return Ok(()) };
         let find = |(resource, name): (&'static str, String)| -> Option<ReferencedObject> {
             Some((resource, self.object(resource, &object.metadata.namespace, &name)?))
         };
-        let referred: Vec<ReferencedObject> = referenced_names(pod).into_iter().filter_map(find).collect();
-        let known = self.volumes.lock();
-        let mine = known.iter().filter(|((pod, _), _)| pod == uid);
-        let volumes = mine.map(|((_, claim), volume)| (claim.clone(), volume.clone())).collect();
-        offline.save(object, pod, &referred, volumes)
+        let referenced: Vec<ReferencedObject> = referenced_names(pod).into_iter().filter_map(find).collect();
+        let all_volumes = self.volumes.lock();
+        let pod_volumes = all_volumes.iter().filter(|((pod, _), _)| pod == uid);
+        let volumes = pod_volumes.map(|((_, claim), volume)| (claim.clone(), volume.clone())).collect();
+        checkpoints.save(object, pod, &referenced, volumes)
     }
 }
 
@@ -178,8 +178,9 @@ impl ReferenceManager {
         let owner = object.metadata.controller().map(|o| o.uid.as_str());
         if claim.made_for_pod && owner != pod.metadata.uid.as_deref() {
             let pod = pod.metadata.name.as_deref().unwrap_or_default();
-            let why = format!("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)");
-            return Err(Error::Pod(why));
+            let message =
+                format!("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)");
+            return Err(Error::Pod(message));
         }
         let claim: PersistentVolumeClaim = decode("PersistentVolumeClaim", &object)?;
         let is_bound = claim.status.and_then(|s| s.phase).as_deref() == Some("Bound");
@@ -202,11 +203,11 @@ fn decode<T: serde::de::DeserializeOwned>(what: &'static str, object: &Object) -
 impl ObjectLookup for ReferenceManager {
     async fn bound_volume(&self, pod: &Pod, claim: ClaimRef<'_>) -> Result<PersistentVolume> {
         let key = (pod.metadata.uid.clone().unwrap_or_default(), claim.name.to_owned());
-        if let Some(known) = self.volumes.lock().get(&key) {
-            return Ok(known.clone());
+        if let Some(cached) = self.volumes.lock().get(&key) {
+            return Ok(cached.clone());
         }
-        if let Some(kept) = self.checkpoints.as_ref().and_then(|o| o.bound_volume(&key.0, &key.1)) {
-            return Ok(kept);
+        if let Some(restored) = self.checkpoints.as_ref().and_then(|o| o.bound_volume(&key.0, &key.1)) {
+            return Ok(restored);
         }
         let volume = self.fetch_bound_volume(pod, claim).await?;
         self.volumes.lock().insert(key, volume.clone());

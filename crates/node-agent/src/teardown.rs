@@ -26,13 +26,13 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     // The runtime no longer runs, so its cgroup driver is unknown.
     let trees =
         [CgroupDriver::Cgroupfs, CgroupDriver::Systemd].map(|driver| Cgroups::new(cgroup_root).with_driver(driver));
-    let mut own = runtime_processes(paths);
+    let mut pids = runtime_processes(paths);
     // containerd and the shims go first, because they could start other processes.
-    kill_all(&own);
+    kill_all(&pids);
     let containers: Vec<i32> = trees.iter().flat_map(Cgroups::processes).collect();
     kill_all(&containers);
-    own.extend(containers);
-    wait_for_exit(&own).await;
+    pids.extend(containers);
+    wait_for_exit(&pids).await;
     kubelet_dir::remove_all(paths);
     let unmounted = csi::unmount_recorded(paths).and(directory::unmount(paths));
     let unmounted = unmounted.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));
@@ -46,16 +46,17 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
 
 /// Returns the processes of containerd and its shims: those with one of this node's paths among their arguments.
 fn runtime_processes(paths: &Paths) -> Vec<i32> {
-    let marks = [paths.containerd_config(), paths.containerd_socket()];
-    let is_ours = |pid: &i32| {
+    let node_paths = [paths.containerd_config(), paths.containerd_socket()];
+    let belongs_to_node = |pid: &i32| {
         let Ok(command) = std::fs::read(format!("/proc/{pid}/cmdline")) else { return false };
         let mut arguments = command.split(|b| *b == 0);
         let program = arguments.next().unwrap_or_default();
-        let runtime = String::from_utf8_lossy(program).rsplit('/').next().is_some_and(|p| p.starts_with("containerd"));
-        runtime && arguments.any(|a| marks.iter().any(|m| a == m.as_os_str().as_encoded_bytes()))
+        let is_containerd =
+            String::from_utf8_lossy(program).rsplit('/').next().is_some_and(|p| p.starts_with("containerd"));
+        is_containerd && arguments.any(|a| node_paths.iter().any(|m| a == m.as_os_str().as_encoded_bytes()))
     };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(is_ours).collect()
+    entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(belongs_to_node).collect()
 }
 
 fn kill_all(pids: &[i32]) {
@@ -68,12 +69,12 @@ fn kill_all(pids: &[i32]) {
 /// Waits until the processes have exited. They are not our children, so /proc is the only source. Zombies (state Z)
 /// count as exited.
 async fn wait_for_exit(pids: &[i32]) {
-    let lives = |pid: &i32| {
+    let is_alive = |pid: &i32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         stat.rsplit(')').next().is_some_and(|rest| !rest.trim().is_empty() && !rest.trim_start().starts_with('Z'))
     };
     let deadline = tokio::time::Instant::now() + EXIT_TIMEOUT;
-    while pids.iter().any(lives) && tokio::time::Instant::now() < deadline {
+    while pids.iter().any(is_alive) && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -78,8 +78,8 @@ async fn check_handlers(cri: &CriClient, container: &str) {
         let action = ExecAction { command: Some(command.iter().map(|s| (*s).to_owned()).collect()) };
         handlers::exec(cri, &target, &action, Duration::from_secs(1)).await.expect_err("it fails")
     };
-    let late = "command timed out: \"/bin/busybox sleep 100\" timed out after 1s";
-    assert_eq!(run(&["/bin/busybox", "sleep", "100"]).await, HandlerError::Failed(late.into()));
+    let timeout_message = "command timed out: \"/bin/busybox sleep 100\" timed out after 1s";
+    assert_eq!(run(&["/bin/busybox", "sleep", "100"]).await, HandlerError::Failed(timeout_message.into()));
     assert_eq!(run(&["/bin/busybox", "false"]).await, HandlerError::Failed(String::new()));
     let missing = run(&["/none"]).await;
     assert!(matches!(missing, HandlerError::Errored(_)), "{missing:?}");
@@ -96,8 +96,8 @@ fn containers_survive_containerd_and_the_agent() {
         let cri = containerd.cri();
         let container = start_sleeper(&cri, &cgroup, &paths.logs().join("p")).await;
         let echo = ["/bin/busybox", "echo", "hi"].map(str::to_owned);
-        let answer = cri.exec_sync(&container, &echo, Duration::from_secs(10)).await.expect("exec");
-        assert_eq!((answer.exit_code, &answer.stdout[..]), (0, &b"hi\n"[..]));
+        let response = cri.exec_sync(&container, &echo, Duration::from_secs(10)).await.expect("exec");
+        assert_eq!((response.exit_code, &response.stdout[..]), (0, &b"hi\n"[..]));
         assert_eq!(cri.cgroup_driver().await.expect("driver"), CgroupDriver::Cgroupfs);
         check_handlers(&cri, &container).await;
 
@@ -114,8 +114,9 @@ fn containers_survive_containerd_and_the_agent() {
         assert_eq!(changed.recv().await.expect("subscribed").id, "");
         let pid: i32 = std::fs::read_to_string(paths.containerd_pid()).expect("pid").parse().expect("number");
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).expect("kill");
-        let again = tokio::time::timeout(Duration::from_secs(60), changed.recv()).await.expect("restarted in time");
-        assert_eq!(again.expect("event").id, "");
+        let restart_event =
+            tokio::time::timeout(Duration::from_secs(60), changed.recv()).await.expect("restarted in time");
+        assert_eq!(restart_event.expect("event").id, "");
         let status = cri.container_status(&container).await.expect("status");
         assert_eq!(status.state(), pb::ContainerState::ContainerRunning);
 
@@ -131,7 +132,7 @@ fn containers_survive_containerd_and_the_agent() {
         // An event reports the container's exit.
         let (changes, mut changed) = tokio::sync::mpsc::channel(16);
         let cancel = CancellationToken::new();
-        let waits = tokio::spawn({
+        let second_supervisor = tokio::spawn({
             let cancel = cancel.clone();
             async move {
                 adopted.supervise(runtime_events(changes), cancel).await;
@@ -144,7 +145,7 @@ fn containers_survive_containerd_and_the_agent() {
             tokio::time::timeout(Duration::from_secs(10), changed.recv()).await.expect("in time").expect("event");
         assert_eq!(event.id, container);
         cancel.cancel();
-        waits.await.expect("supervisor").stop().await;
+        second_supervisor.await.expect("supervisor").stop().await;
         assert!(!paths.containerd_pid().exists());
     });
 }
@@ -156,27 +157,27 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
         let cri = containerd.cri();
         let content = ContentStore::new(containerd.channel());
         let (changes, mut changed) = tokio::sync::mpsc::channel(4);
-        let (told, cancel) = (runtime_events(changes), CancellationToken::new());
-        let (images, stop) = (told.images_changed.clone(), cancel.clone());
+        let (receivers, cancel) = (runtime_events(changes), CancellationToken::new());
+        let (images, stop) = (receivers.images_changed.clone(), cancel.clone());
         let channel = containerd.channel();
         let supervisor = tokio::spawn(async move {
-            containerd.supervise(told, stop).await;
+            containerd.supervise(receivers, stop).await;
             containerd
         });
         changed.recv().await.expect("subscribed");
         let path = paths.data_dir().join("busybox.tar");
         std::fs::write(&path, busybox_archive(BUSYBOX)).expect("archive");
         // containerd answers the subscription only with the first event, so earlier events may be missed.
-        let news = async {
+        let import_until_event = async {
             loop {
-                let bundle = archive::open(&path, &paths.data_dir().join("scratch")).expect("open");
-                Importer::new(channel.clone()).import(&bundle, &cri, "test").await.expect("import");
+                let archive = archive::open(&path, &paths.data_dir().join("scratch")).expect("open");
+                Importer::new(channel.clone()).import(&archive, &cri, "test").await.expect("import");
                 if tokio::time::timeout(Duration::from_secs(1), images.notified()).await.is_ok() {
                     return;
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), news).await.expect("the event arrives in time");
+        tokio::time::timeout(Duration::from_secs(30), import_until_event).await.expect("the event arrives in time");
 
         let image = cri.image(BUSYBOX).await.expect("image").expect("there");
         let digest = image.id;
@@ -211,7 +212,7 @@ fn archives_in_a_directory_are_imported() {
         std::fs::write(dir.join("bad.tar"), "no archive").expect("file");
         std::fs::write(dir.join("first.tar"), busybox_archive("test.local/first:1")).expect("file");
         let (changes, mut changed) = tokio::sync::mpsc::channel(4);
-        let watched = |changes| ArchiveDirectory {
+        let directory = |changes| ArchiveDirectory {
             dir: dir.clone(),
             record_file: paths.imported_images(),
             importer: Importer::new(containerd.channel()),
@@ -219,19 +220,19 @@ fn archives_in_a_directory_are_imported() {
             container_events: changes,
         };
         let cancel = CancellationToken::new();
-        let task = tokio::spawn(watched(changes.clone()).run(cancel.clone()));
-        let mut news = async || {
-            let told = tokio::time::timeout(Duration::from_secs(30), changed.recv()).await.expect("in time");
-            assert_eq!(told.expect("event").id, "");
+        let task = tokio::spawn(directory(changes.clone()).run(cancel.clone()));
+        let mut wait_for_import = async || {
+            let event = tokio::time::timeout(Duration::from_secs(30), changed.recv()).await.expect("in time");
+            assert_eq!(event.expect("event").id, "");
         };
-        news().await;
+        wait_for_import().await;
         let first = cri.image("test.local/first:1").await.expect("image").expect("there");
         assert!(first.repo_digests.is_empty(), "only pulled images have digests: {first:?}");
 
         // The archive is written elsewhere and then moved, which is atomic.
         std::fs::write(paths.data_dir().join("second"), busybox_archive("test.local/second:1")).expect("file");
         std::fs::rename(paths.data_dir().join("second"), dir.join("second.tar")).expect("move");
-        news().await;
+        wait_for_import().await;
         assert!(cri.image("test.local/second:1").await.expect("image").is_some());
         cancel.cancel();
         task.await.expect("task");
@@ -239,8 +240,8 @@ fn archives_in_a_directory_are_imported() {
         // A restarted agent only reads new archives, but imports a removed image again.
         cri.remove_image("test.local/second:1").await.expect("remove");
         let cancel = CancellationToken::new();
-        let task = tokio::spawn(watched(changes).run(cancel.clone()));
-        news().await;
+        let task = tokio::spawn(directory(changes).run(cancel.clone()));
+        wait_for_import().await;
         assert!(cri.image("test.local/second:1").await.expect("image").is_some());
         assert!(!paths.data_dir().join("images.scratch").exists(), "the temporary files are removed");
         cancel.cancel();

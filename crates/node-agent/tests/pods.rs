@@ -61,9 +61,9 @@ async fn start_node(paths: &Paths, cgroup: &str, api: FakeApi) -> TestNode {
     import_busybox(&containerd, paths.data_dir()).await;
     let (changes, changed) = mpsc::channel(64);
     let mut node = run_node(paths, cgroup, api, Arc::new(containerd.cri()), RuntimeFeatures::default(), changed);
-    let (tell, cancel) =
+    let (receivers, cancel) =
         (RuntimeEvents { container_events: changes, images_changed: Arc::default() }, node.cancel.clone());
-    node.tasks.push(tokio::spawn(async move { containerd.supervise(tell, cancel).await }));
+    node.tasks.push(tokio::spawn(async move { containerd.supervise(receivers, cancel).await }));
     node
 }
 
@@ -73,7 +73,7 @@ fn run_node(
     cgroup: &str,
     api: FakeApi,
     runtime: Arc<dyn Runtime>,
-    abilities: RuntimeFeatures,
+    runtime_features: RuntimeFeatures,
     changed: mpsc::Receiver<ContainerEvent>,
 ) -> TestNode {
     let cancel = CancellationToken::new();
@@ -86,11 +86,11 @@ fn run_node(
         let resource = Resource::new("", "v1", plural);
         Informer::start(transport.clone(), resource, Selection::default(), None, cancel.clone())
     };
-    let mine = informer("pods");
-    let (orders, commands) = mpsc::channel(4);
-    let statics = StaticPodSource::new(&config.static_pod_path, "n1", clock.clone()).start(cancel.clone());
+    let pod_informer = informer("pods");
+    let (command_sender, commands) = mpsc::channel(4);
+    let static_pods = StaticPodSource::new(&config.static_pod_path, "n1", clock.clone()).start(cancel.clone());
     let records = Arc::new(PullRecords::new(&paths.pull_records(), VerificationPolicy::default()));
-    let shared = PodContext {
+    let context = PodContext {
         paths: paths.clone(),
         puller: Arc::new(ImagePuller::new(runtime.clone(), clock.clone(), Registries::default(), records)),
         cgroups: Cgroups::new(cgroup),
@@ -104,17 +104,17 @@ fn run_node(
         runtime_name: "containerd".into(),
         clock,
         services: informer("services"),
-        node_pods: mine.clone(),
+        node_pods: pod_informer.clone(),
         capacity: Capacity::probe(paths.data_dir()),
         allocatable: Capacity { cpu_milli: 4000, memory: 4 << 30, disk: 4 << 30, ..Default::default() },
         nodes: informer("nodes"),
         huge_page_sizes: Vec::new(),
-        commands: orders.clone(),
+        commands: command_sender.clone(),
         admitted_pods: Default::default(),
         pod_released: Default::default(),
         checkpoints: None,
         resources: Arc::new(resource_managers(paths, transport.clone())),
-        features: abilities,
+        features: runtime_features,
         user_namespaces: Default::default(),
         seccomp: security::seccomp_supported(),
         network_ready: watch::channel(true).1,
@@ -128,8 +128,8 @@ fn run_node(
         notifiers: Default::default(),
         config,
     };
-    let pods = tokio::spawn(PodWorkers::new(Arc::new(shared)).run(statics, changed, commands, cancel.clone()));
-    TestNode { runtime, pods: mine, paths: paths.clone(), cancel, tasks: vec![pods], commands: orders }
+    let pods = tokio::spawn(PodWorkers::new(Arc::new(context)).run(static_pods, changed, commands, cancel.clone()));
+    TestNode { runtime, pods: pod_informer, paths: paths.clone(), cancel, tasks: vec![pods], commands: command_sender }
 }
 
 /// Returns managers without plugins, drivers and stored state.
@@ -151,8 +151,8 @@ impl TestNode {
         let containers = RuntimeContainerLookup::new(self.runtime.clone(), self.paths.clone(), self.pods.clone());
         let c = containers.find("default", pod, "", "main", false).await.expect("container");
         let command = ["/bin/busybox", "sh", "-c", script].map(str::to_owned);
-        let answer = self.runtime.exec_sync(&c.id, &command, std::time::Duration::from_secs(10)).await.expect("exec");
-        String::from_utf8_lossy(&answer.stdout).into_owned()
+        let response = self.runtime.exec_sync(&c.id, &command, std::time::Duration::from_secs(10)).await.expect("exec");
+        String::from_utf8_lossy(&response.stdout).into_owned()
     }
 }
 
@@ -169,7 +169,7 @@ fn is_ready(pod: &Value) -> bool {
 }
 
 #[test]
-fn a_pod_runs_survives_the_agent_and_is_removed() {
+fn pod_runs_survives_an_agent_restart_and_is_removed() {
     on_a_node("pod", |paths, cgroup| async move {
         let api = FakeApi::new();
         api.put("configmaps", json!({ "metadata": { "name": "cm", "namespace": "default" }, "data": { "k": "v1" } }));
@@ -207,8 +207,8 @@ fn a_pod_runs_survives_the_agent_and_is_removed() {
         assert_eq!(ready["status"]["phase"], "Running");
         assert_eq!(ready["status"]["initContainerStatuses"][0]["state"]["terminated"]["reason"], "Completed");
         assert_eq!(ready["status"]["podIP"], "127.0.0.1");
-        let seen = node.exec("p", "echo $T; cat /cfg/k /sec/p /work/f /token/token").await;
-        assert_eq!(seen, "<v1>\nv1pwfrom-init\na.b.c");
+        let output = node.exec("p", "echo $T; cat /cfg/k /sec/p /work/f /token/token").await;
+        assert_eq!(output, "<v1>\nv1pwfrom-init\na.b.c");
         let memory = format!("/sys/fs/cgroup/memory{cgroup}/kubepods");
         assert!(std::path::Path::new(&memory).exists() || !std::path::Path::new("/sys/fs/cgroup/memory").exists());
 
@@ -265,15 +265,16 @@ fn static_pods_run_without_the_api_and_have_mirror_pods() {
         std::fs::create_dir_all(&dir).expect("manifests");
         std::fs::write(dir.join("web.json"), manifest.to_string()).expect("manifest");
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let shown = api.wait_until("pods", "default", "web-n1", is_ready).await;
-        assert_eq!(shown["metadata"]["ownerReferences"][0]["uid"], "node-uid");
-        let id = shown["status"]["containerStatuses"][0]["containerID"].clone();
+        let mirror = api.wait_until("pods", "default", "web-n1", is_ready).await;
+        assert_eq!(mirror["metadata"]["ownerReferences"][0]["uid"], "node-uid");
+        let id = mirror["status"]["containerStatuses"][0]["containerID"].clone();
 
         // Deleting the mirror pod does not affect the static pod, and a new mirror is created.
-        let first = shown["metadata"]["uid"].clone();
+        let first = mirror["metadata"]["uid"].clone();
         api.delete_pod("default", "web-n1", 0);
-        let again = api.wait_until("pods", "default", "web-n1", |p| is_ready(p) && p["metadata"]["uid"] != first).await;
-        assert_eq!(again["status"]["containerStatuses"][0]["containerID"], id);
+        let recreated =
+            api.wait_until("pods", "default", "web-n1", |p| is_ready(p) && p["metadata"]["uid"] != first).await;
+        assert_eq!(recreated["status"]["containerStatuses"][0]["containerID"], id);
 
         // After a restart of the agent, the same container is still running.
         node.stop().await;
@@ -303,8 +304,9 @@ fn a_terminated_pod_fails_with_the_reason() {
         api.put("pods", pod("p", json!({ "terminationGracePeriodSeconds": 60, "containers": run })));
         let ready = api.wait_until("pods", "default", "p", is_ready).await;
         let uid = ready["metadata"]["uid"].as_str().expect("uid").to_owned();
-        let ending = Termination { reason: "Evicted".into(), message: "low".into(), grace: Some(1), disruption: true };
-        node.commands.send(Command::Terminate { uid, termination: ending }).await.expect("order");
+        let termination =
+            Termination { reason: "Evicted".into(), message: "low".into(), grace: Some(1), disruption: true };
+        node.commands.send(Command::Terminate { uid, termination }).await.expect("order");
         let ended = api.wait_until("pods", "default", "p", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!((&ended["status"]["reason"], &ended["status"]["message"]), (&json!("Evicted"), &json!("low")));
         node.stop().await;
@@ -333,7 +335,7 @@ fn exits_restarts_and_invalid_pods_are_reported() {
         greedy[0]["resources"] = json!({ "requests": { "cpu": "5" } });
         api.put("pods", pod("greedy", json!({ "containers": greedy })));
         let state = |p: &Value| p["status"]["containerStatuses"][0]["state"].clone();
-        let waits = |p: &Value, reason: &str| state(p)["waiting"]["reason"] == reason;
+        let is_waiting = |p: &Value, reason: &str| state(p)["waiting"]["reason"] == reason;
 
         api.wait_until("pods", "default", "done", |p| p["status"]["phase"] == "Succeeded").await;
         let failed = api.wait_until("pods", "default", "failed", |p| p["status"]["phase"] == "Failed").await;
@@ -341,19 +343,19 @@ fn exits_restarts_and_invalid_pods_are_reported() {
             (&state(&failed)["terminated"]["exitCode"], &state(&failed)["terminated"]["reason"]),
             (&json!(7), &json!("Error"))
         );
-        let looping = api.wait_until("pods", "default", "loop", |p| waits(p, "CrashLoopBackOff")).await;
+        let looping = api.wait_until("pods", "default", "loop", |p| is_waiting(p, "CrashLoopBackOff")).await;
         assert_eq!(looping["status"]["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 1);
-        let nocm = api.wait_until("pods", "default", "nocm", |p| waits(p, "CreateContainerConfigError")).await;
+        let nocm = api.wait_until("pods", "default", "nocm", |p| is_waiting(p, "CreateContainerConfigError")).await;
         assert_eq!(state(&nocm)["waiting"]["message"], "configmap \"gone\" not found");
-        api.wait_until("pods", "default", "never", |p| waits(p, "ErrImageNeverPull")).await;
-        let why = api.wait_for_event("iscsi", "FailedMount").await;
-        assert!(why.starts_with("MountVolume.SetUp failed for volume \"v\" : "), "{why}");
+        api.wait_until("pods", "default", "never", |p| is_waiting(p, "ErrImageNeverPull")).await;
+        let message = api.wait_for_event("iscsi", "FailedMount").await;
+        assert!(message.starts_with("MountVolume.SetUp failed for volume \"v\" : "), "{message}");
         let greedy = api.wait_until("pods", "default", "greedy", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!(greedy["status"]["reason"], "OutOfcpu");
         assert_eq!(greedy["status"]["containerStatuses"], Value::Null, "clients show the pod's reason");
-        let why = greedy["status"]["message"].as_str().unwrap_or_default();
+        let message = greedy["status"]["message"].as_str().unwrap_or_default();
         let expected = "Pod was rejected: Node didn't have enough resource: cpu, requested: 5000, used: ";
-        assert!(why.starts_with(expected) && why.ends_with(", capacity: 4000"), "{why}");
+        assert!(message.starts_with(expected) && message.ends_with(", capacity: 4000"), "{message}");
 
         // A ConfigMap that is created later is used at once, not at the next retry.
         api.put("configmaps", json!({ "metadata": { "name": "gone", "namespace": "default" }, "data": {} }));
@@ -367,9 +369,9 @@ fn exits_restarts_and_invalid_pods_are_reported() {
 
 const LOOP_SCRIPT: &str = "trap 'exit 0' TERM; while true; do /bin/busybox sleep 0.1; done";
 
-fn container(name: &str, script: &str, more: Value) -> Value {
+fn container(name: &str, script: &str, extra_fields: Value) -> Value {
     let mut c = json!({ "name": name, "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] });
-    let (into, from) = (c.as_object_mut().expect("object"), more.as_object().expect("object"));
+    let (into, from) = (c.as_object_mut().expect("object"), extra_fields.as_object().expect("object"));
     into.extend(from.clone());
     c
 }
@@ -379,7 +381,7 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
     on_a_node("roles", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let says = |name: &str| {
+        let script = |name: &str| {
             format!("trap 'echo {name} >> /log/ends; exit 0' TERM; while true; do /bin/busybox sleep 0.1; done")
         };
         let log = json!({ "volumeMounts": [{ "name": "log", "mountPath": "/log" }] });
@@ -387,17 +389,17 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
             "startupProbe": { "exec": { "command": ["/bin/busybox", "true"] }, "periodSeconds": 1 } });
         let ends = paths.data_dir().join("ends");
         let main = json!({ "volumeMounts": log["volumeMounts"], "resources": { "requests": { "cpu": "100m" } } });
-        let mut wanted = pod(
+        let mut desired = pod(
             "p",
             json!({
                 "terminationGracePeriodSeconds": 20,
                 "volumes": [{ "name": "log", "hostPath": { "path": ends, "type": "DirectoryOrCreate" } }],
-                "initContainers": [container("first", &says("first"), side.clone()), container("second", &says("second"), side)],
-                "containers": [container("main", &says("main"), main)],
+                "initContainers": [container("first", &script("first"), side.clone()), container("second", &script("second"), side)],
+                "containers": [container("main", &script("main"), main)],
             }),
         );
-        wanted["metadata"]["generation"] = 1.into();
-        api.put("pods", wanted);
+        desired["metadata"]["generation"] = 1.into();
+        api.put("pods", desired);
         let ready = api.wait_until("pods", "default", "p", is_ready).await;
         let started = &ready["status"]["initContainerStatuses"];
         assert_eq!((&started[0]["started"], &started[1]["ready"]), (&json!(true), &json!(true)));
@@ -405,18 +407,18 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
 
         // An ephemeral container sees the main one's processes. At the same time, the main one gets more CPU.
         let mut changed = ready.clone();
-        let look = "/bin/busybox ps | /bin/busybox grep -c '[m]ain >> /log/ends'";
+        let ps_script = "/bin/busybox ps | /bin/busybox grep -c '[m]ain >> /log/ends'";
         changed["spec"]["ephemeralContainers"] =
-            json!([container("look", look, json!({ "targetContainerName": "main" }))]);
+            json!([container("look", ps_script, json!({ "targetContainerName": "main" }))]);
         changed["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "200m".into();
         changed["metadata"]["generation"] = 2.into();
         api.put("pods", changed);
-        let looked = api
+        let debugged = api
             .wait_until("pods", "default", "p", |p| {
                 p["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"].is_object()
             })
             .await;
-        assert_eq!(looked["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
+        assert_eq!(debugged["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
         let resized = api
             .wait_until("pods", "default", "p", |p| {
                 p["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"] == "200m"
@@ -442,12 +444,12 @@ fn probes_hooks_and_security_contexts_work() {
         let node = start_node(&paths, &cgroup, api.clone()).await;
         let failing = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
             "failureThreshold": 1, "terminationGracePeriodSeconds": 1 } });
-        let deaf = "trap '' TERM; while true; do /bin/busybox sleep 0.1; done";
+        let ignore_sigterm = "trap '' TERM; while true; do /bin/busybox sleep 0.1; done";
         api.put(
             "pods",
             pod(
                 "live",
-                json!({ "terminationGracePeriodSeconds": 600, "containers": [container("main", deaf, failing)] }),
+                json!({ "terminationGracePeriodSeconds": 600, "containers": [container("main", ignore_sigterm, failing)] }),
             ),
         );
         let hook = json!({ "lifecycle": { "postStart": { "exec": { "command": ["/bin/busybox", "sleep", "2"] } } } });
@@ -468,25 +470,25 @@ fn probes_hooks_and_security_contexts_work() {
         })
         .await;
         let hooked = api.wait_until("pods", "default", "hooked", is_ready).await;
-        let began = |n: usize| {
+        let started_at = |n: usize| {
             hooked["status"]["containerStatuses"][n]["state"]["running"]["startedAt"].as_str().map(str::to_owned)
         };
-        assert!(began(0) < began(1), "the second waits for the first one's hook: {}", hooked["status"]);
+        assert!(started_at(0) < started_at(1), "the second waits for the first one's hook: {}", hooked["status"]);
         api.wait_until("pods", "default", "confined", is_ready).await;
         let status = node.exec("confined", "/bin/busybox cat /proc/self/status").await;
         for line in ["Uid:\t1234", "NoNewPrivs:\t1", "CapEff:\t0000000000000000", "Seccomp:\t2"] {
             assert!(status.contains(line), "{line} in {status}");
         }
-        let why = |p: &Value| {
+        let message = |p: &Value| {
             p["status"]["containerStatuses"][0]["state"]["waiting"]["message"].as_str().unwrap_or_default().to_owned()
         };
         api.wait_until("pods", "default", "root", |p| {
-            why(p).starts_with("container has runAsNonRoot and image will run as root (pod:")
+            message(p).starts_with("container has runAsNonRoot and image will run as root (pod:")
         })
         .await;
-        let refused = api.wait_until("pods", "default", "sysctl", |p| p["status"]["phase"] == "Failed").await;
+        let rejected = api.wait_until("pods", "default", "sysctl", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!(
-            refused["status"]["message"],
+            rejected["status"]["message"],
             "Pod was rejected: forbidden sysctl: \"kernel.panic\" not allowlisted"
         );
         for name in ["live", "hooked", "confined", "root", "sysctl"] {
@@ -502,10 +504,10 @@ fn image_volumes_and_stop_signals_are_left_to_the_runtime() {
     on_a_node("fake", |paths, cgroup| async move {
         let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
         fake.state.lock().registry.insert("test.local/data:1".into());
-        let abilities = RuntimeFeatures { image_volumes: true, ..RuntimeFeatures::default() };
+        let runtime_features = RuntimeFeatures { image_volumes: true, ..RuntimeFeatures::default() };
         let (_changes, changed) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), abilities, changed);
-        let with = |image: Value| {
+        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, changed);
+        let spec_with_image = |image: Value| {
             let mount = json!([{ "name": "data", "mountPath": "/data", "subPath": "models" }]);
             let c = container(
                 "main",
@@ -516,22 +518,25 @@ fn image_volumes_and_stop_signals_are_left_to_the_runtime() {
             let volumes = json!([{ "name": "data", "image": image }, { "name": "same", "image": image }]);
             json!({ "os": { "name": "linux" }, "volumes": volumes, "containers": [c] })
         };
-        api.put("pods", pod("p", with(json!({ "reference": "test.local/data:1", "pullPolicy": "Always" }))));
-        api.put("pods", pod("none", with(json!({ "reference": "test.local/none:1", "pullPolicy": "Never" }))));
+        api.put("pods", pod("p", spec_with_image(json!({ "reference": "test.local/data:1", "pullPolicy": "Always" }))));
+        api.put(
+            "pods",
+            pod("none", spec_with_image(json!({ "reference": "test.local/none:1", "pullPolicy": "Never" }))),
+        );
         api.wait_until("pods", "default", "p", is_ready).await;
         {
             let state = fake.state.lock();
-            let made = state.configs.values().next().expect("a container");
-            let mount = made.mounts.iter().find(|m| m.container_path == "/data").expect("the volume");
+            let config = state.configs.values().next().expect("a container");
+            let mount = config.mounts.iter().find(|m| m.container_path == "/data").expect("the volume");
             let image = mount.image.as_ref().map(|i| i.image.as_str());
             assert_eq!((image, mount.image_sub_path.as_str()), (Some("sha256:test.local/data:1"), "models"));
             assert!(mount.readonly && mount.host_path.is_empty());
-            assert_eq!(made.stop_signal, 29, "SIGUSR1 in CRI's numbering");
+            assert_eq!(config.stop_signal, 29, "SIGUSR1 in CRI's numbering");
         }
         let waiting = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"].clone();
         let none = api.wait_until("pods", "default", "none", |p| waiting(p)["reason"] == "ErrImageNeverPull").await;
-        let why = "Container image \"test.local/none:1\" is not present with pull policy of Never";
-        assert_eq!(waiting(&none)["message"], why);
+        let message = "Container image \"test.local/none:1\" is not present with pull policy of Never";
+        assert_eq!(waiting(&none)["message"], message);
         for name in ["p", "none"] {
             api.delete_pod("default", name, 0);
             api.wait_until("pods", "default", name, Value::is_null).await;
@@ -541,22 +546,23 @@ fn image_volumes_and_stop_signals_are_left_to_the_runtime() {
 }
 
 #[test]
-fn a_pod_can_have_users_of_its_own() {
+fn pod_can_have_its_own_user_namespace() {
     on_a_node("users", |paths, cgroup| async move {
         let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
         let features = cri::RuntimeHandlerFeatures { user_namespaces: true, ..Default::default() };
-        let abilities = RuntimeFeatures { handlers: [(String::new(), features)].into(), ..RuntimeFeatures::default() };
+        let runtime_features =
+            RuntimeFeatures { handlers: [(String::new(), features)].into(), ..RuntimeFeatures::default() };
         let (_changes, changed) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), abilities, changed);
+        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, changed);
         let spec = json!({ "hostUsers": false, "containers": [container("main", LOOP_SCRIPT, json!({}))] });
         api.put("pods", pod("p", spec));
         api.wait_until("pods", "default", "p", is_ready).await;
-        let made = fake.state.lock().configs.values().next().expect("a container").clone();
-        let context = made.linux.and_then(|linux| linux.security_context).expect("a security context");
+        let config = fake.state.lock().configs.values().next().expect("a container").clone();
+        let context = config.linux.and_then(|linux| linux.security_context).expect("a security context");
         let userns = context.namespace_options.and_then(|options| options.userns_options).expect("a user namespace");
         assert!(userns.uids[0].host_id >= 65_536 && userns.uids[0].container_id == 0);
         // Otherwise, files would belong to nobody in the container.
-        assert!(!made.mounts.is_empty() && made.mounts.iter().all(|mount| mount.uid_mappings == userns.uids));
+        assert!(!config.mounts.is_empty() && config.mounts.iter().all(|mount| mount.uid_mappings == userns.uids));
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;
         node.stop().await;

@@ -41,7 +41,7 @@ fn reply(status: u16, body: impl Into<Bytes>) -> Reply {
 
 /// A registry that serves one image under any name and tag.
 struct FakeRegistry {
-    bundle: ImageArchive,
+    archive: ImageArchive,
     port: u16,
     /// The paths of the served API requests.
     served: Mutex<Vec<String>>,
@@ -58,7 +58,7 @@ impl FakeRegistry {
     async fn start(dir: &Path, ca: &Path) -> Arc<Self> {
         let file = dir.join("tool.tar");
         std::fs::write(&file, busybox_archive("test.local/tool:1")).expect("archive");
-        let bundle = archive::open(&file, &dir.join("scratch")).expect("open");
+        let archive = archive::open(&file, &dir.join("scratch")).expect("open");
         let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("certificate");
         std::fs::write(ca, certified.cert.pem()).expect("CA");
         let key = rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).expect("key");
@@ -72,7 +72,7 @@ impl FakeRegistry {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("port");
         let port = listener.local_addr().expect("address").port();
         let this = Arc::new(Self {
-            bundle,
+            archive,
             port,
             served: Mutex::default(),
             hangs: false.into(),
@@ -85,9 +85,9 @@ impl FakeRegistry {
                 let (acceptor, registry) = (acceptor.clone(), registry.clone());
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
-                    let answer = service_fn(|request| registry.handle_request(request));
+                    let service = service_fn(|request| registry.handle_request(request));
                     hyper::server::conn::http1::Builder::new()
-                        .serve_connection(TokioIo::new(stream), answer)
+                        .serve_connection(TokioIo::new(stream), service)
                         .await
                         .ok();
                 });
@@ -106,31 +106,31 @@ impl FakeRegistry {
         let login = login.to_owned();
         if path == "/token" {
             let form = request.into_body().collect().await.expect("body").to_bytes();
-            let right = String::from_utf8_lossy(&form).contains("password=secret&");
-            let answer = if right { r#"{"access_token": "ticket"}"# } else { "" };
-            return Ok(reply(if right { 200 } else { 401 }, answer));
+            let expected = String::from_utf8_lossy(&form).contains("password=secret&");
+            let body = if expected { r#"{"access_token": "ticket"}"# } else { "" };
+            return Ok(reply(if expected { 200 } else { 401 }, body));
         }
         // A part of the registry accepts the credentials directly, the other requires a token.
-        let (right, challenge) = if path.starts_with("/v2/cache/") {
+        let (expected, challenge) = if path.starts_with("/v2/cache/") {
             (format!("Basic {}", STANDARD.encode("me:secret")), "Basic realm=\"test\"".to_owned())
         } else {
             let realm = format!("https://127.0.0.1:{}/token", self.port);
             ("Bearer ticket".to_owned(), format!("Bearer realm=\"{realm}\",service=\"test\""))
         };
-        if login != right {
-            let mut refused = reply(401, "");
-            refused.headers_mut().insert(header::WWW_AUTHENTICATE, challenge.parse().expect("a header"));
-            return Ok(refused);
+        if login != expected {
+            let mut unauthorized = reply(401, "");
+            unauthorized.headers_mut().insert(header::WWW_AUTHENTICATE, challenge.parse().expect("a header"));
+            return Ok(unauthorized);
         }
         self.served.lock().expect("lock").push(path.clone());
         Ok(self.serve_blob(&path))
     }
 
     fn serve_blob(&self, path: &str) -> Reply {
-        let (_, root) = &self.bundle.images()[0];
-        let asked = path.rsplit('/').next().unwrap_or_default();
-        let digest = if asked.starts_with("sha256:") { asked } else { &root.digest };
-        let Some(blob) = self.bundle.blob(digest) else { return reply(404, "") };
+        let (_, root) = &self.archive.images()[0];
+        let reference = path.rsplit('/').next().unwrap_or_default();
+        let digest = if reference.starts_with("sha256:") { reference } else { &root.digest };
+        let Some(blob) = self.archive.blob(digest) else { return reply(404, "") };
         let mut bytes = Vec::new();
         blob.open().expect("blob").read_to_end(&mut bytes).expect("bytes");
         let is_root = digest == root.digest;
@@ -206,8 +206,8 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
                 };
                 tokio::time::resume();
                 let failed = pulled.expect_err("half an image");
-                let why = "the registry has sent no data for 10 minutes";
-                assert_eq!(failed.to_string(), format!("failed to pull image {image:?}: {why}"));
+                let reason = "the registry has sent no data for 10 minutes";
+                assert_eq!(failed.to_string(), format!("failed to pull image {image:?}: {reason}"));
             }
             fault.store(false, Ordering::SeqCst);
             pull(image).await.expect("pull");
@@ -217,13 +217,13 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
 }
 
 #[test]
-fn a_mirror_gets_its_own_names_and_credentials() {
+fn mirror_gets_rewritten_names_and_its_credentials() {
     on_a_node("registries", |paths, _| async move {
         std::fs::create_dir_all(paths.data_dir()).expect("directory");
         let registry = FakeRegistry::start(paths.data_dir(), &paths.data_dir().join("ca.pem")).await;
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
         let (cri, cancel) = (containerd.cri(), CancellationToken::new());
-        for (mirror, image, asked) in [
+        for (mirror, image, expected_path) in [
             ("{endpoint: ['https://HOST']}", "plain/tool:1", "/v2/plain/tool/manifests/1"),
             ("{endpoint: ['https://HOST/v2/cache']}", "path/tool:1", "/v2/cache/path/tool/manifests/1"),
             ("{endpoint: ['https://HOST'], rewrite: {'^a/(.*)': 'b/$1'}}", "a/tool:1", "/v2/b/tool/manifests/1"),
@@ -249,7 +249,7 @@ fn a_mirror_gets_its_own_names_and_credentials() {
                 pulled.repo_digests.iter().any(|name| name.split('@').next() == image.rsplit_once(':').map(|i| i.0))
             );
             let served = std::mem::take(&mut *registry.served.lock().expect("lock"));
-            assert!(served.iter().any(|path| path == asked), "{mirror}: {served:?}");
+            assert!(served.iter().any(|path| path == expected_path), "{mirror}: {served:?}");
         }
         cancel.cancel();
         containerd.stop().await;

@@ -109,54 +109,56 @@ impl Agent {
     pub(super) async fn run_components(
         &self,
         engine: ContainerEngine,
-        mut parts: Components,
+        mut components: Components,
         tasks: &AgentTasks,
     ) -> Result<()> {
         let cancel = &tasks.cancel;
-        let transport: Arc<dyn Transport> = Arc::new(parts.api.clone());
+        let transport: Arc<dyn Transport> = Arc::new(components.api.clone());
         let informers = SharedInformerFactory::new(transport.clone(), HashMap::new(), cancel.clone());
         let capacity = Capacity::probe(&self.config.data_dir);
         let memory_reserve = self.config.eviction_thresholds.memory_reserve();
-        let network = self.start_network(&parts, &informers, cancel)?;
-        let cgroups = self.cgroups(&*parts.runtime).await;
+        let network = self.start_network(&components, &informers, cancel)?;
+        let cgroups = self.cgroups(&*components.runtime).await;
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_SIZE);
-        let (resources, handlers) = self.start_resource_managers(&mut parts, commands.clone(), tasks);
+        let (resources, handlers) = self.start_resource_managers(&mut components, commands.clone(), tasks);
         let node = NodeState {
             informers,
             writer: Writer::new(transport, "kubelet", 0),
             allocatable: capacity.allocatable(&self.config.system_reserved, memory_reserve),
             capacity,
             network_ready: network.ready(),
-            managers: self.start_managers(&parts, &cgroups, commands, tasks),
+            managers: self.start_managers(&components, &cgroups, commands, tasks),
             cgroups,
             resources,
         };
-        let (container_events, changed) = mpsc::channel(EVENT_QUEUE_SIZE);
-        let tell = RuntimeEvents { container_events, images_changed: Arc::default() };
-        let object = self.publish_node(&parts, &node, &tell, tasks);
+        let (container_events, container_event_receiver) = mpsc::channel(EVENT_QUEUE_SIZE);
+        let runtime_events = RuntimeEvents { container_events, images_changed: Arc::default() };
+        let object = self.publish_node(&components, &node, &runtime_events, tasks);
         self.watch_node(&node, &object, tasks);
-        parts.csi.report_to_api(&object.nodes);
-        self.register_plugins(&parts, handlers, node.managers.commands.clone(), tasks);
-        self.serve_ingress(&parts, &node, tasks);
-        self.serve_images(&engine, &mut parts, &object.nodes, &tell, tasks);
-        tasks.spawn_once("container-runtime", engine.supervise(tell, cancel.clone()));
-        let shared = self.pod_context(parts, &node, object, cancel);
+        components.csi.report_to_api(&object.nodes);
+        self.register_plugins(&components, handlers, node.managers.commands.clone(), tasks);
+        self.serve_ingress(&components, &node, tasks);
+        self.serve_images(&engine, &mut components, &object.nodes, &runtime_events, tasks);
+        tasks.spawn_once("container-runtime", engine.supervise(runtime_events, cancel.clone()));
+        let context = self.pod_context(components, &node, object, cancel);
         let sources = StaticPodSource::new(&self.config.static_pod_path, &self.config.name, self.clock.clone());
-        let statics = sources.start(cancel.clone());
-        PodWorkers::new(Arc::new(shared)).run(statics, changed, command_receiver, cancel.clone()).await;
+        let static_pods = sources.start(cancel.clone());
+        PodWorkers::new(Arc::new(context))
+            .run(static_pods, container_event_receiver, command_receiver, cancel.clone())
+            .await;
         Ok(())
     }
 
     fn start_network(
         &self,
-        parts: &Components,
+        components: &Components,
         informers: &SharedInformerFactory,
         cancel: &CancellationToken,
     ) -> Result<NodeNetwork> {
         let paths = self.config.paths();
         let program = std::env::current_exe().map_err(Error::file("find", Path::new("/proc/self/exe")))?;
         let config = NetworkConfig {
-            api: Arc::new(parts.api.clone()),
+            api: Arc::new(components.api.clone()),
             node: self.config.name.clone(),
             address: require_ipv4(&self.config.node_ip)?,
             cluster_cidr: self.networks.pod_cidrs,
@@ -170,24 +172,24 @@ impl Agent {
             program,
             external_runtime: self.config.runtime_endpoint.is_some(),
             upstream: self.config.upstream_dns.as_deref().map(Upstream::from_addresses),
-            check: parts.check.clone(),
+            check: components.check.clone(),
             proxy_health: ProxyHealth::new(
                 self.config.proxy_healthz_address,
                 self.networks.pod_cidrs.v6.is_some(),
                 self.clock.clone(),
             ),
         };
-        Ok(NodeNetwork::start(config, informers, parts.node_pods.clone(), cancel))
+        Ok(NodeNetwork::start(config, informers, components.node_pods.clone(), cancel))
     }
 
     /// Returns the features of the node and its runtime.
     pub(super) fn runtime_features(&self, version: &VersionResponse, status: &StatusResponse) -> RuntimeFeatures {
-        let own = RuntimeFeatures {
+        let node_features = RuntimeFeatures {
             apparmor: Path::new("/sys/kernel/security/apparmor").exists(),
             unsafe_sysctls: self.config.unsafe_sysctls.clone(),
             ..RuntimeFeatures::default()
         };
-        own.with_status(status).with_version(&version.runtime_name, &version.runtime_version)
+        node_features.with_status(status).with_version(&version.runtime_name, &version.runtime_version)
     }
 
     /// Returns the node's cgroups for the runtime's cgroup driver.
@@ -202,37 +204,37 @@ impl Agent {
     /// Starts the managers of the node as a whole: shutdown and housekeeping.
     fn start_managers(
         &self,
-        parts: &Components,
+        components: &Components,
         cgroups: &Cgroups,
         commands: mpsc::Sender<Command>,
         tasks: &AgentTasks,
     ) -> ManagerChannels {
-        let (pressures, leaving) = (watch::Sender::default(), watch::Sender::default());
+        let (pressures, shutting_down) = (watch::Sender::default(), watch::Sender::default());
         let channels = ManagerChannels {
             commands: commands.clone(),
             pressures: pressures.subscribe(),
-            shutting_down: leaving.subscribe(),
+            shutting_down: shutting_down.subscribe(),
         };
-        let pods = parts.node_pods.clone();
+        let pods = components.node_pods.clone();
         let shutdown = ShutdownManager {
             pods: pods.clone(),
             commands: commands.clone(),
-            volumes: parts.csi.clone(),
-            shutting_down: leaving,
+            volumes: components.csi.clone(),
+            shutting_down,
         };
         // The manager gets the agent's own token, because it stops the agent on a power failure.
         tasks.spawn("shutdown", (shutdown, tasks.cancel.clone()), |(shutdown, stop), _| shutdown.run(stop));
         let housekeeper = Housekeeper {
             paths: self.config.paths(),
-            runtime: parts.runtime.clone(),
+            runtime: components.runtime.clone(),
             cgroups: cgroups.clone(),
-            stats: parts.stats.clone(),
+            stats: components.stats.clone(),
             clock: self.clock.clone(),
             pods,
             commands,
             thresholds: self.config.eviction_thresholds.clone(),
             image_gc_thresholds: self.config.image_gc_thresholds,
-            pull_records: parts.pull_records.clone(),
+            pull_records: components.pull_records.clone(),
             pressures,
         };
         tasks.spawn("housekeeping", housekeeper, Housekeeper::run);
@@ -242,24 +244,24 @@ impl Agent {
     /// Registers the node and keeps its status up to date. Returns its object.
     fn publish_node(
         &self,
-        parts: &Components,
+        components: &Components,
         node: &NodeState,
-        tell: &RuntimeEvents,
+        runtime_events: &RuntimeEvents,
         tasks: &AgentTasks,
     ) -> NodeObject {
         let status = NodeStatusUpdater {
             config: self.config.clone(),
             capacity: node.capacity.clone(),
             allocatable: node.allocatable.clone(),
-            runtime: parts.runtime.clone(),
+            runtime: components.runtime.clone(),
             writer: node.writer.clone(),
             clock: self.clock.clone(),
             network_ready: node.network_ready.clone(),
             pressures: node.managers.pressures.clone(),
             shutting_down: node.managers.shutting_down.clone(),
-            images: tell.images_changed.clone(),
+            images: runtime_events.images_changed.clone(),
             devices: node.resources.devices.counts(),
-            features: parts.features.clone(),
+            features: components.features.clone(),
             warning: node.warning(),
         };
         let (registered, uid) = watch::channel(None);
@@ -294,25 +296,25 @@ impl Agent {
     /// Registers CSI drivers and other plugins. Each type has a handler.
     fn register_plugins(
         &self,
-        parts: &Components,
+        components: &Components,
         mut handlers: Vec<Arc<dyn PluginHandler>>,
         commands: mpsc::Sender<Command>,
         tasks: &AgentTasks,
     ) {
         let paths = self.config.paths();
-        handlers.push(Arc::new(CsiDriverHandler(parts.csi.clone())));
+        handlers.push(Arc::new(CsiDriverHandler(components.csi.clone())));
         tasks.spawn_once("plugin-manager", PluginManager::new(paths, handlers, commands).run(tasks.cancel.clone()));
     }
 
     /// Starts the Ingress proxy if this node is configured to run one.
-    fn serve_ingress(&self, parts: &Components, node: &NodeState, tasks: &AgentTasks) {
+    fn serve_ingress(&self, components: &Components, node: &NodeState, tasks: &AgentTasks) {
         let Some(config) = self.config.ingress else { return };
         let runner = IngressRunner {
             node: self.config.name.clone(),
             config,
-            node_tls: parts.node_tls.clone(),
+            node_tls: components.node_tls.clone(),
             known_servers_file: self.config.paths().data_dir().join("servers-ingress"),
-            api: parts.api.clone(),
+            api: components.api.clone(),
             informers: node.informers.clone(),
             writer: node.writer.clone(),
             clock: self.clock.clone(),
@@ -325,19 +327,19 @@ impl Agent {
     fn serve_images(
         &self,
         engine: &ContainerEngine,
-        parts: &mut Components,
+        components: &mut Components,
         nodes: &Arc<Informer>,
-        tell: &RuntimeEvents,
+        runtime_events: &RuntimeEvents,
         tasks: &AgentTasks,
     ) {
-        if let Some(mirror) = parts.mirror.take() {
-            let (node, connect) = (self.config.name.clone(), parts.connect.clone());
-            let peers = Peers { node, connect, api: parts.api.clone(), nodes: nodes.clone() };
+        if let Some(mirror) = components.mirror.take() {
+            let (node, connect) = (self.config.name.clone(), components.connect.clone());
+            let peers = Peers { node, connect, api: components.api.clone(), nodes: nodes.clone() };
             tasks.spawn_once("peer-mirror", mirror.run(peers, tasks.cancel.clone()));
         }
         if let Some(importer) = engine.importer() {
             let (dir, record) = (self.config.image_archive_dir.clone(), self.config.paths().imported_images());
-            let (runtime, changes) = (parts.runtime.clone(), tell.container_events.clone());
+            let (runtime, changes) = (components.runtime.clone(), runtime_events.container_events.clone());
             let images = ArchiveDirectory { dir, record_file: record, importer, runtime, container_events: changes };
             tasks.spawn("image-archives", images, ArchiveDirectory::run);
         }
@@ -346,7 +348,7 @@ impl Agent {
     /// Returns the state that all pods share.
     fn pod_context(
         &self,
-        parts: Components,
+        components: Components,
         node: &NodeState,
         object: NodeObject,
         cancel: &CancellationToken,
@@ -354,25 +356,25 @@ impl Agent {
         let has_hugetlb = node.cgroups.has_hugetlb();
         let checkpoints = || Arc::new(CheckpointStore::new(&self.config.paths().pod_checkpoints()));
         let checkpoints = self.config.offline_restart.then(checkpoints);
-        let (runtime, clock) = (parts.runtime.clone(), self.clock.clone());
-        let puller = ImagePuller::new(runtime, clock, parts.registry_credentials, parts.pull_records);
+        let (runtime, clock) = (components.runtime.clone(), self.clock.clone());
+        let puller = ImagePuller::new(runtime, clock, components.registry_credentials, components.pull_records);
         PodContext {
             paths: self.config.paths(),
             puller: Arc::new(puller),
             cgroups: node.cgroups.clone(),
-            references: ReferenceManager::new(Arc::new(parts.api.clone()), checkpoints.clone(), cancel.clone()),
+            references: ReferenceManager::new(Arc::new(components.api.clone()), checkpoints.clone(), cancel.clone()),
             checkpoints,
             tokens: TokenManager::new(node.writer.clone()),
-            csi: parts.csi,
+            csi: components.csi,
             events: object.events,
             writer: node.writer.clone(),
-            status_writer: Writer::new(Arc::new(parts.api.fail_fast()), "kubelet", 0),
-            runtime: parts.runtime,
-            runtime_name: parts.version.runtime_name,
+            status_writer: Writer::new(Arc::new(components.api.fail_fast()), "kubelet", 0),
+            runtime: components.runtime,
+            runtime_name: components.version.runtime_name,
             clock: self.clock.clone(),
             services: node.informers.all(&Resource::new("", "v1", "services")),
-            pod_resource: parts.node_pods.resource().clone(),
-            node_pods: parts.node_pods,
+            pod_resource: components.node_pods.resource().clone(),
+            node_pods: components.node_pods,
             capacity: node.capacity.clone(),
             allocatable: node.allocatable.clone(),
             nodes: object.nodes,
@@ -381,7 +383,7 @@ impl Agent {
             admitted_pods: Default::default(),
             pod_released: Default::default(),
             resources: node.resources.clone(),
-            features: parts.features,
+            features: components.features,
             user_namespaces: Default::default(),
             seccomp: security::seccomp_supported(),
             network_ready: node.network_ready.clone(),

@@ -43,22 +43,22 @@ impl Agent {
     /// Starts the managers. Returns them with the handlers for their plugins.
     pub(super) fn start_resource_managers(
         &self,
-        parts: &mut Components,
+        components: &mut Components,
         commands: mpsc::Sender<Command>,
         tasks: &AgentTasks,
     ) -> (Arc<ResourceManagers>, Vec<Arc<dyn PluginHandler>>) {
         let (paths, pods) = (self.config.paths(), PodNotifier::new(commands));
-        let api: Arc<dyn Transport> = Arc::new(parts.api.clone());
+        let api: Arc<dyn Transport> = Arc::new(components.api.clone());
         let claims = ClaimManager::new(api, &self.config.name, StateFile::new(&paths.claim_state()), pods.clone());
         let devices = DeviceManager::new(paths.clone(), StateFile::new(&paths.device_state()), pods);
         let (claims, devices) = (Arc::new(claims), Arc::new(devices));
-        let policies = std::mem::take(&mut parts.policies);
+        let policies = std::mem::take(&mut components.policies);
         let file = StateFile::new(&paths.resource_state());
         let managers = Arc::new(ResourceManagers::new(policies, file, devices.clone(), claims.clone()));
-        let server = PodResourcesServer { pods: parts.node_pods.clone(), resources: managers.clone() };
+        let server = PodResourcesServer { pods: components.node_pods.clone(), resources: managers.clone() };
         tasks.spawn("resource-claims", claims.clone(), ClaimManager::run);
         tasks.spawn("device-plugins", devices.clone(), DeviceManager::run);
-        let state = (managers.clone(), parts.runtime.clone());
+        let state = (managers.clone(), components.runtime.clone());
         tasks.spawn("cpu-manager", state, |(managers, runtime), cancel| managers.run(runtime, cancel));
         let state = (server, paths.pod_resources_socket());
         tasks.spawn("pod-resources", state, |(server, socket), cancel| server.run(socket, cancel));

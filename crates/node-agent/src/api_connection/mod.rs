@@ -132,11 +132,13 @@ impl ApiConnection {
         self.state.servers.watch()
     }
     /// Records whether this node reaches the server at `address` (`host:port`).
-    pub(crate) fn set_reachable(&self, address: &str, yes: bool) {
+    pub(crate) fn set_reachable(&self, address: &str, reachable: bool) {
         // Endpoints are IP addresses, so a host name cannot match one.
         let Ok(address) = address.parse::<SocketAddr>() else { return };
         let ip = address.ip();
-        self.state.unreachable.send_if_modified(|lost| if yes { lost.remove(&ip) } else { lost.insert(ip) });
+        self.state
+            .unreachable
+            .send_if_modified(|unreachable| if reachable { unreachable.remove(&ip) } else { unreachable.insert(ip) });
     }
     /// Sends an API request. If a server does not answer in time, the connection moves to another one, which may have
     /// the quorum that this one lacks. Otherwise the cluster would consider this node dead.
@@ -146,31 +148,31 @@ impl ApiConnection {
     pub async fn call(&self, method: &str, path: &str, content_type: &str, body: Bytes) -> Result<Bytes, Status> {
         let request = CallRequest { method: method.into(), path: path.into(), content_type: content_type.into(), body };
         let attempts = if method == "GET" { READ_ATTEMPTS } else { 1 };
-        let mut asked = None;
-        let calling = async {
-            let mut lost = Status::new(Reason::ServiceUnavailable, "no server is connected");
+        let mut last_disconnect = None;
+        let call_with_retries = async {
+            let mut last_error = Status::new(Reason::ServiceUnavailable, "no server is connected");
             for _ in 0..attempts {
                 let server = wait_for_server(&mut self.state.current.subscribe()).await;
-                let leave = asked.insert(server.disconnect);
+                let disconnect = last_disconnect.insert(server.disconnect);
                 match self.state.call(server.channel, request.clone()).await {
-                    Err(e) if e.details().is_empty() => lost = transport_error(&e),
+                    Err(e) if e.details().is_empty() => last_error = transport_error(&e),
                     Err(e) => return Err(grpc_error(&e)),
-                    Ok(answer) if (200..300).contains(&answer.code) => return Ok(answer.body),
-                    Ok(answer) => {
-                        let status = status_error(&answer);
+                    Ok(response) if (200..300).contains(&response.code) => return Ok(response.body),
+                    Ok(response) => {
+                        let status = status_error(&response);
                         if matches!(status.reason, Reason::ServerTimeout | Reason::Timeout) {
-                            leave.cancel();
+                            disconnect.cancel();
                         }
                         return Err(status);
                     }
                 }
             }
-            Err(lost)
+            Err(last_error)
         };
-        let answered = tokio::time::timeout(CALL_DEADLINE, calling).await;
-        answered.unwrap_or_else(|_| {
-            if let Some(leave) = asked {
-                leave.cancel();
+        let result = tokio::time::timeout(CALL_DEADLINE, call_with_retries).await;
+        result.unwrap_or_else(|_| {
+            if let Some(disconnect) = last_disconnect {
+                disconnect.cancel();
             }
             Err(Status::new(Reason::Timeout, "no server answered in time"))
         })
@@ -224,9 +226,9 @@ fn grpc_error(e: &tonic::Status) -> Status {
     Status::from_json(500, e.details()).unwrap_or_else(|| Status::internal(e.message()))
 }
 
-fn status_error(answer: &CallResponse) -> Status {
-    let code = u16::try_from(answer.code).unwrap_or(500);
-    Status::from_json(code, &answer.body).unwrap_or_else(|| Status::internal(format!("the server answered {code}")))
+fn status_error(response: &CallResponse) -> Status {
+    let code = u16::try_from(response.code).unwrap_or(500);
+    Status::from_json(code, &response.body).unwrap_or_else(|| Status::internal(format!("the server answered {code}")))
 }
 
 #[async_trait::async_trait]
@@ -244,8 +246,8 @@ impl ClusterConnection for ApiConnection {
         let mut client = self.state.client(wait_for_server(&mut current).await.channel);
         let request = self.state.request(PoliciesRequest {});
         let updates = client.policies(request).await.map_err(|e| grpc_error(&e))?.into_inner();
-        let moved = async move { drop(current.changed().await) };
-        Ok(updates.scan((), |(), update| std::future::ready(update.ok())).take_until(moved).boxed())
+        let server_changed = async move { drop(current.changed().await) };
+        Ok(updates.scan((), |(), update| std::future::ready(update.ok())).take_until(server_changed).boxed())
     }
 }
 

@@ -74,9 +74,9 @@ mod tests {
         let servers = KnownServers::load(path.clone(), vec!["a:1".into()]);
         servers.update(vec!["a:1".into(), "b:1".into()]);
         servers.update(Vec::new());
-        let again = KnownServers::load(path.clone(), vec!["c:1".into(), "a:1".into()]);
-        assert_eq!(*again.watch().borrow(), ["a:1", "b:1", "c:1"]);
-        assert_eq!([again.for_attempt(2), again.for_attempt(3)], [Some("c:1".into()), Some("a:1".into())]);
+        let reloaded = KnownServers::load(path.clone(), vec!["c:1".into(), "a:1".into()]);
+        assert_eq!(*reloaded.watch().borrow(), ["a:1", "b:1", "c:1"]);
+        assert_eq!([reloaded.for_attempt(2), reloaded.for_attempt(3)], [Some("c:1".into()), Some("a:1".into())]);
         std::fs::write(&path, "[").expect("write");
         assert_eq!(*KnownServers::load(path, vec!["c:1".into()]).watch().borrow(), ["c:1"]);
     }

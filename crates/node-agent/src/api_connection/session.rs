@@ -51,26 +51,26 @@ impl ConnectionState {
     /// Runs the feed on one server until the server is lost. Returns an error if the feed never started, or if the
     /// server stopped answering calls.
     async fn run_session(&self, channel: Channel, address: &str) -> Result<(), tonic::Status> {
-        let again = self.reconnect.notified();
-        tokio::pin!(again);
+        let reconnect = self.reconnect.notified();
+        tokio::pin!(reconnect);
         let requests = UnboundedReceiverStream::new(self.subscriptions.attach());
-        let beginning = async {
+        let open_streams = async {
             let mut client = self.client(channel.clone());
             let events = client.feed(self.request(requests)).await?.into_inner();
             let servers = client.servers(self.request(ServersRequest {})).await?.into_inner();
             Ok::<_, tonic::Status>((events, servers))
         };
-        let begun = tokio::time::timeout(START_TIMEOUT, beginning).await;
-        let begun = begun
+        let streams = tokio::time::timeout(START_TIMEOUT, open_streams).await;
+        let streams = streams
             .unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("the server did not start the feed in time")));
-        let (mut events, mut servers) = begun.inspect_err(|_| self.mark_disconnected())?;
+        let (mut events, mut servers) = streams.inspect_err(|_| self.mark_disconnected())?;
         tracing::info!(address, "connected");
-        let leave = CancellationToken::new();
-        self.current.send_replace(Some(ConnectedServer { channel, disconnect: leave.clone() }));
+        let disconnect = CancellationToken::new();
+        self.current.send_replace(Some(ConnectedServer { channel, disconnect: disconnect.clone() }));
         loop {
             tokio::select! {
-                () = &mut again => break,
-                () = leave.cancelled() => {
+                () = &mut reconnect => break,
+                () = disconnect.cancelled() => {
                     self.mark_disconnected();
                     return Err(tonic::Status::unavailable("the server does not answer calls in time"));
                 }

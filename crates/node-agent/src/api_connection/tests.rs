@@ -19,29 +19,29 @@ struct FakeServer {
     name: &'static str,
     peers: Arc<Mutex<Vec<String>>>,
     /// The received subscriptions, as `plural@revision`.
-    seen: Arc<Mutex<Vec<String>>>,
+    subscriptions: Arc<Mutex<Vec<String>>>,
 }
 
-type Answers<T> = BoxStream<'static, Result<T, tonic::Status>>;
+type ResponseStream<T> = BoxStream<'static, Result<T, tonic::Status>>;
 
 #[tonic::async_trait]
 impl Node for FakeServer {
-    type FeedStream = Answers<FeedEvent>;
-    type ReverseStream = Answers<ToNode>;
-    type ServersStream = Answers<ServerList>;
-    type BlobStream = Answers<BlobChunk>;
-    type PoliciesStream = Answers<PolicyUpdate>;
+    type FeedStream = ResponseStream<FeedEvent>;
+    type ReverseStream = ResponseStream<ToNode>;
+    type ServersStream = ResponseStream<ServerList>;
+    type BlobStream = ResponseStream<BlobChunk>;
+    type PoliciesStream = ResponseStream<PolicyUpdate>;
 
     async fn feed(
         &self,
         request: Request<Streaming<FeedRequest>>,
     ) -> Result<Response<Self::FeedStream>, tonic::Status> {
         let (out, events) = tokio::sync::mpsc::channel(8);
-        let (mut requests, seen, name) = (request.into_inner(), self.seen.clone(), self.name);
+        let (mut requests, subscriptions, name) = (request.into_inner(), self.subscriptions.clone(), self.name);
         tokio::spawn(async move {
             while let Ok(Some(r)) = requests.message().await {
                 let Some(feed_request::Request::Subscribe(s)) = r.request else { continue };
-                seen.lock().push(format!("{}@{}", s.resource, s.resource_version));
+                subscriptions.lock().push(format!("{}@{}", s.resource, s.resource_version));
                 if s.resource == "expired" {
                     out.send(Ok(FeedEvent { id: s.id, r#type: Type::Reset.into(), ..FeedEvent::default() })).await.ok();
                     continue;
@@ -115,7 +115,7 @@ async fn serve(server: FakeServer) -> (String, Process) {
 }
 
 fn fake(name: &'static str, peers: &Arc<Mutex<Vec<String>>>) -> FakeServer {
-    FakeServer { name, peers: peers.clone(), seen: Arc::default() }
+    FakeServer { name, peers: peers.clone(), subscriptions: Arc::default() }
 }
 
 fn start_connection(
@@ -130,9 +130,9 @@ fn start_connection(
         connect,
         bearer_token: bearer.map(str::to_owned),
     };
-    let feed = ApiConnection::new(config).expect("feed");
-    let running = feed.clone();
-    (feed, AbortOnDropHandle::new(tokio::spawn(async move { running.run(CancellationToken::new()).await })))
+    let connection = ApiConnection::new(config).expect("feed");
+    let running = connection.clone();
+    (connection, AbortOnDropHandle::new(tokio::spawn(async move { running.run(CancellationToken::new()).await })))
 }
 
 async fn next(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> (String, u64) {
@@ -151,15 +151,15 @@ async fn a_watch_continues_on_the_next_server() {
     let ((first, process), (second, _process)) = (serve(one).await, serve(two.clone()).await);
     // Only the first server is configured. It reports the second.
     peers.lock().extend([first.clone(), second]);
-    let (feed, _running) = start_connection(vec![first], &dir, None);
+    let (connection, _running) = start_connection(vec![first], &dir, None);
     let pods = Resource::new("", "v1", "pods");
-    let mut watch = feed.watch(&pods, &Selection::default(), 41).await.expect("watch");
+    let mut watch = connection.watch(&pods, &Selection::default(), 41).await.expect("watch");
     // There was no bookmark, so the event's own revision counts.
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
-    feed.servers().wait_for(|s| s.len() == 2).await.expect("learnt");
+    connection.servers().wait_for(|s| s.len() == 2).await.expect("learnt");
     drop(process);
     assert_eq!(next(&mut watch).await, ("two".into(), 43));
-    assert_eq!(*two.seen.lock(), ["pods@42"]);
+    assert_eq!(*two.subscriptions.lock(), ["pods@42"]);
 }
 
 #[tokio::test]
@@ -167,13 +167,13 @@ async fn a_server_without_a_quorum_is_replaced_by_the_next() {
     let dir = tempfile::tempdir().expect("dir");
     let peers = Arc::default();
     let ((first, _one), (second, _two)) = (serve(fake("one", &peers)).await, serve(fake("two", &peers)).await);
-    let (feed, _running) = start_connection(vec![first, second], &dir, None);
-    let mut watch = feed.watch(&Resource::new("", "v1", "pods"), &Selection::default(), 41).await.expect("watch");
+    let (connection, _running) = start_connection(vec![first, second], &dir, None);
+    let mut watch = connection.watch(&Resource::new("", "v1", "pods"), &Selection::default(), 41).await.expect("watch");
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
-    let status = feed.call("PUT", "/cut-off", "", Bytes::new()).await.expect_err("no quorum");
+    let status = connection.call("PUT", "/cut-off", "", Bytes::new()).await.expect_err("no quorum");
     assert_eq!(status.reason, Reason::ServerTimeout);
     assert_eq!(next(&mut watch).await, ("two".into(), 43));
-    assert_eq!(feed.call("PUT", "/cut-off", "", Bytes::new()).await.expect("an answer"), "two PUT /cut-off none");
+    assert_eq!(connection.call("PUT", "/cut-off", "", Bytes::new()).await.expect("an answer"), "two PUT /cut-off none");
 }
 
 /// A renewed certificate is presented on a new connection.
@@ -182,20 +182,20 @@ async fn watches_and_calls_continue_on_a_new_connection() {
     let dir = tempfile::tempdir().expect("dir");
     let server = fake("one", &Arc::default());
     let (address, _process) = serve(server.clone()).await;
-    let (feed, _running) = start_connection(vec![address], &dir, Some("abc.def"));
+    let (connection, _running) = start_connection(vec![address], &dir, Some("abc.def"));
     let pods = Resource::new("", "v1", "pods");
-    let mut watch = feed.watch(&pods, &Selection::default(), 41).await.expect("watch");
+    let mut watch = connection.watch(&pods, &Selection::default(), 41).await.expect("watch");
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
-    feed.reconnect();
+    connection.reconnect();
     assert_eq!(next(&mut watch).await, ("one".into(), 43));
-    assert_eq!(*server.seen.lock(), ["pods@41", "pods@42"]);
-    feed.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("an answer");
+    assert_eq!(*server.subscriptions.lock(), ["pods@41", "pods@42"]);
+    connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("an answer");
 }
 
 #[tokio::test]
-async fn without_a_server_a_fail_fast_write_fails_at_once() {
+async fn fail_fast_write_fails_immediately_without_a_server() {
     let dir = tempfile::tempdir().expect("dir");
-    let (lonely, _running) = start_connection(vec!["127.0.0.1:1".into()], &dir, None);
+    let (disconnected, _running) = start_connection(vec!["127.0.0.1:1".into()], &dir, None);
     let pods = Resource::new("", "v1", "pods");
     let target = Target {
         resource: pods,
@@ -205,12 +205,12 @@ async fn without_a_server_a_fail_fast_write_fails_at_once() {
         query: vec![],
         term: 0,
     };
-    let write = async |feed: &ApiConnection| {
-        let hurried = feed.fail_fast();
-        let written = hurried.write(&target, Write::Update(Bytes::from_static(b"{}")));
-        tokio::time::timeout(Duration::from_secs(5), written).await.expect("in time")
+    let write = async |connection: &ApiConnection| {
+        let fail_fast = connection.fail_fast();
+        let update = fail_fast.write(&target, Write::Update(Bytes::from_static(b"{}")));
+        tokio::time::timeout(Duration::from_secs(5), update).await.expect("in time")
     };
-    assert_eq!(write(&lonely).await.expect_err("no server").reason, Reason::ServiceUnavailable);
+    assert_eq!(write(&disconnected).await.expect_err("no server").reason, Reason::ServiceUnavailable);
 
     let (address, _process) = serve(fake("one", &Arc::default())).await;
     let (connected, _running) = start_connection(vec![address], &dir, None);
@@ -223,8 +223,9 @@ async fn an_expired_watch_returns_the_error_and_ends() {
     let dir = tempfile::tempdir().expect("dir");
     let server = fake("one", &Arc::default());
     let (address, _task) = serve(server.clone()).await;
-    let (feed, _running) = start_connection(vec![address], &dir, None);
-    let mut watch = feed.watch(&Resource::new("", "v1", "expired"), &Selection::default(), 7).await.expect("watch");
+    let (connection, _running) = start_connection(vec![address], &dir, None);
+    let mut watch =
+        connection.watch(&Resource::new("", "v1", "expired"), &Selection::default(), 7).await.expect("watch");
     let status = watch.next().await.expect("an item").expect_err("expired");
     assert_eq!(status.reason, Reason::Expired);
     assert!(watch.next().await.is_none());
@@ -234,9 +235,9 @@ async fn an_expired_watch_returns_the_error_and_ends() {
 async fn calls_send_the_token_and_return_the_status() {
     let dir = tempfile::tempdir().expect("dir");
     let (address, _task) = serve(fake("one", &Arc::default())).await;
-    let (feed, _running) = start_connection(vec!["127.0.0.1:1".into(), address], &dir, Some("abc.def"));
-    let body = feed.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("answer");
+    let (connection, _running) = start_connection(vec!["127.0.0.1:1".into(), address], &dir, Some("abc.def"));
+    let body = connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("answer");
     assert_eq!(body, "one GET /api/v1/nodes Bearer abc.def");
-    let status = feed.call("GET", "/denied", "", Bytes::new()).await.expect_err("denied");
+    let status = connection.call("GET", "/denied", "", Bytes::new()).await.expect_err("denied");
     assert_eq!((status.reason, status.code), (Reason::Forbidden, 403));
 }

@@ -214,8 +214,8 @@ fn children(json: &Value) -> Vec<(String, Descriptor)> {
     found
 }
 
-fn archive_error(path: impl std::fmt::Display, why: impl std::fmt::Display) -> Error {
-    Error::Archive { path: path.to_string(), why: why.to_string() }
+fn archive_error(path: impl std::fmt::Display, cause: impl std::fmt::Display) -> Error {
+    Error::Archive { path: path.to_string(), why: cause.to_string() }
 }
 
 /// Returns the digest of bytes in the format of descriptors.
@@ -242,22 +242,22 @@ pub fn build_layer(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
 /// # Errors
 /// When the format is unknown, or the archive is damaged.
 pub fn open(path: &Path, scratch: &Path) -> Result<ImageArchive> {
-    let what = path.display();
+    let archive_name = path.display();
     let files = if path.is_dir() { read_directory(path) } else { read_tar(path, scratch).map_err(tar_error) };
-    let files = files.map_err(|e| archive_error(&what, e))?;
+    let files = files.map_err(|e| archive_error(&archive_name, e))?;
     if let Some(index) = files.get("index.json") {
-        let bundle = read_oci_layout(&files, index).map_err(|e| archive_error(&what, e))?;
-        if !bundle.images.is_empty() {
-            return Ok(bundle);
+        let archive = read_oci_layout(&files, index).map_err(|e| archive_error(&archive_name, e))?;
+        if !archive.images.is_empty() {
+            return Ok(archive);
         }
     }
     let manifest = files.get("manifest.json").ok_or_else(|| {
         archive_error(
-            &what,
+            &archive_name,
             "neither an OCI layout (index.json with named images) nor a docker archive (manifest.json)",
         )
     })?;
-    read_docker_archive(&files, manifest).map_err(|e| archive_error(&what, e))
+    read_docker_archive(&files, manifest).map_err(|e| archive_error(&archive_name, e))
 }
 
 type Files = BTreeMap<String, Blob>;
@@ -323,18 +323,18 @@ fn tar_error(error: std::io::Error) -> std::io::Error {
 }
 
 fn read_oci_layout(files: &Files, index: &Blob) -> std::io::Result<ImageArchive> {
-    let mut bundle = ImageArchive::default();
+    let mut archive = ImageArchive::default();
     for (path, blob) in files {
         if let Some(hash) = path.strip_prefix("blobs/sha256/") {
-            bundle.blobs.insert(format!("sha256:{hash}"), blob.clone());
+            archive.blobs.insert(format!("sha256:{hash}"), blob.clone());
         }
     }
     for (_, descriptor) in children(&index.json()?) {
         if let Some(name) = descriptor.name() {
-            bundle.images.push((name, descriptor));
+            archive.images.push((name, descriptor));
         }
     }
-    Ok(bundle)
+    Ok(archive)
 }
 
 #[derive(Deserialize)]
@@ -354,25 +354,25 @@ fn read_docker_archive(files: &Files, manifest: &Blob) -> std::io::Result<ImageA
             .cloned()
             .ok_or_else(|| std::io::Error::other(format!("the file {name} in manifest.json is missing")))
     };
-    let mut bundle = ImageArchive::default();
+    let mut archive = ImageArchive::default();
     for image in images {
-        let config = bundle.insert(member(&image.config)?, OCI_CONFIG)?;
+        let config = archive.insert(member(&image.config)?, OCI_CONFIG)?;
         let mut layers = Vec::new();
         for layer in &image.layers {
             let blob = member(layer)?;
             let media_type = if blob.is_gzip()? { format!("{OCI_LAYER}+gzip") } else { OCI_LAYER.to_owned() };
-            layers.push(bundle.insert(blob, &media_type)?);
+            layers.push(archive.insert(blob, &media_type)?);
         }
         for tag in image.repo_tags.unwrap_or_default() {
             let name = reference::normalise(&tag)
                 .ok_or_else(|| std::io::Error::other(format!("invalid image reference {tag:?}")))?;
-            bundle.add_manifest(&name, &config, &layers)?;
+            archive.add_manifest(&name, &config, &layers)?;
         }
     }
-    if bundle.images.is_empty() {
+    if archive.images.is_empty() {
         return Err(std::io::Error::other("the archive has no named image"));
     }
-    Ok(bundle)
+    Ok(archive)
 }
 
 #[cfg(test)]
@@ -394,21 +394,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("web.tar");
         std::fs::write(&path, docker_tar("l/layer.tar")).unwrap();
-        let bundle = open(&path, &dir.path().join("scratch")).unwrap();
-        let (name, root) = &bundle.images()[0];
+        let archive = open(&path, &dir.path().join("scratch")).unwrap();
+        let (name, root) = &archive.images()[0];
         assert_eq!(name, "docker.io/library/web:1");
-        let nodes = bundle.walk(root).unwrap();
+        let nodes = archive.walk(root).unwrap();
         let kinds: Vec<&str> = nodes.iter().map(|n| n.descriptor.media_type.as_str()).collect();
         assert_eq!(kinds, [OCI_CONFIG, OCI_LAYER, OCI_MANIFEST], "children come before the manifest");
         for node in &nodes {
-            let blob = bundle.blob(&node.descriptor.digest).unwrap();
+            let blob = archive.blob(&node.descriptor.digest).unwrap();
             assert_eq!(blob.digest().unwrap(), node.descriptor.digest);
         }
         assert_eq!(nodes[2].references[1].0, "l.0");
     }
 
     #[test]
-    fn an_archive_without_its_layer_is_refused() {
+    fn archive_with_a_missing_layer_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("web.tar");
         std::fs::write(&path, docker_tar("elsewhere")).unwrap();
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_archive_is_an_error() {
+    fn file_that_is_not_an_archive_is_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("notes.txt");
         for content in ["", "x", &"These are notes and no archive.\n".repeat(40)] {
@@ -432,12 +432,12 @@ mod tests {
     #[test]
     fn gzipped_oci_layouts_are_read() {
         use std::io::Write;
-        let mut made = ImageArchive::default();
-        let l = made.add_layer(Blob::from_bytes(build_layer(&[("x", 0o644, b"y")])));
-        made.add_image("a.b/c:1", vec![l], json!({}));
-        let (name, root) = made.images()[0].clone();
+        let mut original = ImageArchive::default();
+        let layer = original.add_layer(Blob::from_bytes(build_layer(&[("x", 0o644, b"y")])));
+        original.add_image("a.b/c:1", vec![layer], json!({}));
+        let (name, root) = original.images()[0].clone();
         let mut files: Vec<(String, Vec<u8>)> = Vec::new();
-        for (digest, blob) in &made.blobs {
+        for (digest, blob) in &original.blobs {
             let mut bytes = Vec::new();
             blob.open().unwrap().read_to_end(&mut bytes).unwrap();
             files.push((format!("blobs/sha256/{}", &digest[7..]), bytes));
@@ -450,8 +450,8 @@ mod tests {
         gzip.write_all(&build_layer(&list)).unwrap();
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("i.tgz"), gzip.finish().unwrap()).unwrap();
-        let bundle = open(&dir.path().join("i.tgz"), &dir.path().join("scratch")).unwrap();
-        assert_eq!(bundle.images()[0].0, "a.b/c:1");
-        assert_eq!(bundle.walk(&bundle.images()[0].1).unwrap().len(), 3);
+        let archive = open(&dir.path().join("i.tgz"), &dir.path().join("scratch")).unwrap();
+        assert_eq!(archive.images()[0].0, "a.b/c:1");
+        assert_eq!(archive.walk(&archive.images()[0].1).unwrap().len(), 3);
     }
 }

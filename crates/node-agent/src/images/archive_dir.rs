@@ -41,7 +41,7 @@ pub struct ArchiveDirectory {
 /// Returns the images that were imported from archives, according to the record. Registries may not have them. An
 /// unreadable record counts as empty.
 pub fn imported_images(record: &Path) -> impl Iterator<Item = String> {
-    load_record(record).into_values().flat_map(|known| known.images)
+    load_record(record).into_values().flat_map(|archive| archive.images)
 }
 
 fn load_record(record: &Path) -> BTreeMap<String, ImportedArchive> {
@@ -62,11 +62,11 @@ impl ArchiveDirectory {
         let mut events = FileEvents::new().map_err(failed())?;
         // A file that is being written is closed when it is complete. Deletions matter because the images of a
         // removed archive may be garbage-collected.
-        let (come, go) = (
+        let (added, removed) = (
             AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO,
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM,
         );
-        events.watch(&self.dir, come | go).map_err(failed())?;
+        events.watch(&self.dir, added | removed).map_err(failed())?;
         loop {
             if self.import_all().await {
                 // A closed channel means that the agent is stopping.
@@ -80,32 +80,32 @@ impl ArchiveDirectory {
     /// or the agent restarts.
     async fn import_all(&self) -> bool {
         // If the record cannot be read, all archives are imported again.
-        let known = load_record(&self.record_file);
-        let (mut now, mut news) = (BTreeMap::new(), false);
+        let previous = load_record(&self.record_file);
+        let (mut current, mut imported_any) = (BTreeMap::new(), false);
         for (name, path) in archives(&self.dir) {
             let Ok(stamp) = file_stamp(&path) else { continue };
-            if let Some(old) = known.get(&name)
+            if let Some(old) = previous.get(&name)
                 && old.stamp == stamp
                 && self.has_all(&old.images).await
             {
-                now.insert(name, old.clone());
+                current.insert(name, old.clone());
                 continue;
             }
             match self.import(&path).await {
                 Ok(images) => {
                     tracing::info!(archive = %path.display(), ?images, "images imported");
-                    now.insert(name, ImportedArchive { stamp, images });
-                    news = true;
+                    current.insert(name, ImportedArchive { stamp, images });
+                    imported_any = true;
                 }
                 Err(e) => tracing::warn!(archive = %path.display(), error = %e, "cannot import the image archive"),
             }
         }
-        if now != known
-            && let Err(e) = self.save(&now)
+        if current != previous
+            && let Err(e) = self.save(&current)
         {
             tracing::warn!(error = %e, "cannot record the imported archives; they will be imported again later");
         }
-        news
+        imported_any
     }
 
     async fn has_all(&self, images: &[String]) -> bool {
@@ -130,12 +130,12 @@ impl ArchiveDirectory {
         let (path, scratch) = (path.to_owned(), scratch.to_owned());
         // Reading a large file blocks.
         let opened = tokio::task::spawn_blocking(move || archive::open(&path, &scratch)).await;
-        let bundle = opened.map_err(|e| Error::Archive { path: name, why: e.to_string() })??;
-        self.importer.import(&bundle, &*self.runtime, "kybern-directory").await
+        let archive = opened.map_err(|e| Error::Archive { path: name, why: e.to_string() })??;
+        self.importer.import(&archive, &*self.runtime, "kybern-directory").await
     }
 
-    fn save(&self, known: &BTreeMap<String, ImportedArchive>) -> Result<()> {
-        let bytes = serde_json::to_vec(known).map_err(|source| Error::Decode { what: "record of images", source })?;
+    fn save(&self, record: &BTreeMap<String, ImportedArchive>) -> Result<()> {
+        let bytes = serde_json::to_vec(record).map_err(|source| Error::Decode { what: "record of images", source })?;
         std::fs::write(&self.record_file, bytes).map_err(Error::file("write", &self.record_file))
     }
 }

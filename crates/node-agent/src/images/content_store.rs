@@ -30,9 +30,9 @@ impl ContentStore {
     /// # Errors
     /// When containerd does not answer.
     pub async fn size(&self, digest: &str) -> Result<Option<u64>> {
-        let asked = self.client().info(cri_request(pb::InfoRequest { digest: digest.into() })).await;
-        match asked {
-            Ok(answer) => Ok(answer.into_inner().info.and_then(|i| u64::try_from(i.size).ok())),
+        let result = self.client().info(cri_request(pb::InfoRequest { digest: digest.into() })).await;
+        match result {
+            Ok(response) => Ok(response.into_inner().info.and_then(|i| u64::try_from(i.size).ok())),
             Err(s) if matches!(s.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
             Err(s) => Err(Error::runtime("ContentInfo")(s)),
         }
@@ -45,8 +45,8 @@ impl ContentStore {
     pub async fn read(&self, digest: &str, offset: u64) -> Result<Streaming<pb::ReadContentResponse>> {
         let offset = i64::try_from(offset).unwrap_or(i64::MAX);
         let request = cri_request(pb::ReadContentRequest { digest: digest.into(), offset, size: 0 });
-        let answer = self.client().read(request).await.map_err(Error::runtime("ReadContent"))?;
-        Ok(answer.into_inner())
+        let response = self.client().read(request).await.map_err(Error::runtime("ReadContent"))?;
+        Ok(response.into_inner())
     }
 }
 

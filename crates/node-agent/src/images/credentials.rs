@@ -140,8 +140,8 @@ fn matches_image(scope: &str, image: &str) -> bool {
         |h: &str| h.rsplit_once(':').map_or((h.to_owned(), String::new()), |(h, p)| (h.to_owned(), p.to_owned()));
     let ((host, port), (image_host, image_port)) = (split(host), split(image_host));
     let parts = |h: &str| h.split('.').map(str::to_owned).collect::<Vec<_>>();
-    let (wanted, there) = (parts(&host), parts(&image_host));
-    let same_host = wanted.len() == there.len() && wanted.iter().zip(&there).all(|(w, t)| glob(w, t));
+    let (patterns, labels) = (parts(&host), parts(&image_host));
+    let same_host = patterns.len() == labels.len() && patterns.iter().zip(&labels).all(|(w, t)| glob(w, t));
     same_host && port == image_port && image_path.starts_with(path)
 }
 
@@ -165,29 +165,31 @@ mod tests {
         let data = BTreeMap::from([(key.to_owned(), ByteString(value.to_string().into_bytes()))]);
         Secret { data: Some(data), ..Secret::default() }
     }
-    fn users(ring: &Keyring, image: &str) -> Vec<String> {
-        ring.for_image(image).into_iter().map(|c| c.auth.username).collect()
+    fn users(keyring: &Keyring, image: &str) -> Vec<String> {
+        keyring.for_image(image).into_iter().map(|c| c.auth.username).collect()
     }
 
     #[test]
     fn both_types_of_secrets_are_read() {
-        let mut ring = Keyring::default();
+        let mut keyring = Keyring::default();
         let auth = STANDARD.encode("ann:pa:ss");
         let json = json!({"auths": {"https://reg.example:5000/v1/": {"auth": auth}, "reg.example:5000/team": {"username": "bob", "password": "x"}}});
-        ring.add_secret(&secret(".dockerconfigjson", &json)).unwrap();
-        ring.add_secret(&secret(".dockercfg", &json!({"https://index.docker.io/v1/": {"username": "carl"}}))).unwrap();
-        assert_eq!(users(&ring, "reg.example:5000/team/app:1"), ["bob", "ann"], "the longest scope first");
-        assert_eq!(ring.for_image("reg.example:5000/x:1")[0].auth.password, "pa:ss");
-        assert_eq!(users(&ring, "docker.io/library/busybox:1"), ["carl"]);
-        assert!(users(&ring, "reg.example/team/app:1").is_empty(), "another port is another registry");
+        keyring.add_secret(&secret(".dockerconfigjson", &json)).unwrap();
+        keyring
+            .add_secret(&secret(".dockercfg", &json!({"https://index.docker.io/v1/": {"username": "carl"}})))
+            .unwrap();
+        assert_eq!(users(&keyring, "reg.example:5000/team/app:1"), ["bob", "ann"], "the longest scope first");
+        assert_eq!(keyring.for_image("reg.example:5000/x:1")[0].auth.password, "pa:ss");
+        assert_eq!(users(&keyring, "docker.io/library/busybox:1"), ["carl"]);
+        assert!(users(&keyring, "reg.example/team/app:1").is_empty(), "another port is another registry");
     }
 
     #[test]
     fn secrets_without_a_docker_config_are_errors() {
-        let mut ring = Keyring::default();
-        assert!(ring.add_secret(&secret("password", &json!("x"))).is_err());
-        assert!(ring.add_secret(&secret(".dockerconfigjson", &json!(["x"]))).is_err());
-        assert!(ring.for_image("a.b/c:1").is_empty());
+        let mut keyring = Keyring::default();
+        assert!(keyring.add_secret(&secret("password", &json!("x"))).is_err());
+        assert!(keyring.add_secret(&secret(".dockerconfigjson", &json!(["x"]))).is_err());
+        assert!(keyring.for_image("a.b/c:1").is_empty());
     }
 
     #[test]

@@ -73,11 +73,11 @@ pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
 pub fn select_images<'a>(
     images: &'a [pb::Image],
     in_use: &BTreeSet<String>,
-    last: &LastUsed,
+    last_used: &LastUsed,
     needed: i64,
     now: Timestamp,
 ) -> Vec<&'a pb::Image> {
-    let times = |image: &pb::Image| last.0.get(&image.id).copied().unwrap_or(ImageTimes::new(now));
+    let times = |image: &pb::Image| last_used.0.get(&image.id).copied().unwrap_or(ImageTimes::new(now));
     let mut unused: Vec<&pb::Image> = images
         .iter()
         .filter(|i| !is_pinned(i) && !is_imported(i) && !is_in_use(in_use, i))
@@ -88,9 +88,9 @@ pub fn select_images<'a>(
     unused
         .into_iter()
         .take_while(|i| {
-            let wanted = freed < needed;
+            let needs_more = freed < needed;
             freed = freed.saturating_add(i64::try_from(i.size).unwrap_or(i64::MAX));
-            wanted
+            needs_more
         })
         .collect()
 }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_are_removed_until_enough_is_free() {
+    fn least_recently_used_images_are_removed_until_enough_space_is_free() {
         let images = [image("old", 10), image("older", 10), image("used", 10), image("new", 10)];
         let in_use = BTreeSet::from(["r.x/used:1".to_owned()]);
         let mut last = LastUsed::default();
@@ -177,8 +177,8 @@ mod tests {
     #[test]
     fn an_image_from_an_archive_is_in_use() {
         let record = tempfile::NamedTempFile::new().unwrap();
-        let known = serde_json::json!({"a.tar": {"stamp": [1, 2, 3], "images": ["r.x/archive:1"]}});
-        std::fs::write(record.path(), known.to_string()).unwrap();
+        let content = serde_json::json!({"a.tar": {"stamp": [1, 2, 3], "images": ["r.x/archive:1"]}});
+        std::fs::write(record.path(), content.to_string()).unwrap();
         let in_use: BTreeSet<String> = crate::images::archive_dir::imported_images(record.path()).collect();
         let images = [image("archive", 10), image("other", 10)];
         let mut last = LastUsed::default();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn pinned_images_stay() {
+    fn pinned_images_are_kept() {
         let mut pause = image("pause", 1);
         pause.repo_tags = vec![crate::runtime::pause::IMAGE.into()];
         let images = [pause, pb::Image { pinned: true, ..image("pinned", 1) }];

@@ -18,9 +18,9 @@ impl Registries {
         // The URL of the peer mirror contains a secret.
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))?;
         for registry in self.registry_names() {
-            let of_registry = dir.join(if registry == WILDCARD { "_default" } else { registry });
-            std::fs::create_dir_all(&of_registry).map_err(Error::file("create", &of_registry))?;
-            let file = of_registry.join("hosts.toml");
+            let registry_dir = dir.join(if registry == WILDCARD { "_default" } else { registry });
+            std::fs::create_dir_all(&registry_dir).map_err(Error::file("create", &registry_dir))?;
+            let file = registry_dir.join("hosts.toml");
             std::fs::write(&file, self.hosts_toml(registry)).map_err(Error::file("write", &file))?;
         }
         Ok(())
@@ -28,22 +28,22 @@ impl Registries {
 
     /// Lists the peer mirror, the configured mirrors in order, and the registry itself.
     fn hosts_toml(&self, registry: &str) -> String {
-        let own = self.endpoint(registry);
+        let upstream = self.endpoint(registry);
         let mut text = String::new();
         if registry != WILDCARD {
-            text.push_str(&format!("server = {:?}\n", own.url()));
+            text.push_str(&format!("server = {:?}\n", upstream.url()));
         }
-        text.push_str(&self.tls(registry, &own).map(toml).unwrap_or_default());
+        text.push_str(&self.tls(registry, &upstream).map(tls_toml).unwrap_or_default());
         let mut hosts = String::new();
         if let Some(peers) = &self.peer_mirror {
             hosts.push_str(&format!("\n[host.{peers:?}]\ncapabilities = [\"pull\"]\n"));
         }
         let (entry, mirrors) = self.mirrors(registry).unzip();
         // containerd tries the registry itself last.
-        for endpoint in mirrors.into_iter().flat_map(|m| &m.endpoints).filter(|e| **e != own) {
-            let renamed =
+        for endpoint in mirrors.into_iter().flat_map(|m| &m.endpoints).filter(|e| **e != upstream) {
+            let rewrite_index =
                 self.rewritten_mirrors().position(|(from, mirror, _)| Some(from) == entry && mirror == endpoint);
-            let (url, is_api_root) = match (&self.rewriter, renamed) {
+            let (url, is_api_root) = match (&self.rewriter, rewrite_index) {
                 (Some(rewriter), Some(number)) => (format!("{rewriter}/{number}"), false),
                 _ => (endpoint.url(), endpoint.is_api_root()),
             };
@@ -51,14 +51,14 @@ impl Registries {
             if is_api_root {
                 hosts.push_str("override_path = true\n");
             }
-            hosts.push_str(&self.tls(registry, endpoint).map(toml).unwrap_or_default());
+            hosts.push_str(&self.tls(registry, endpoint).map(tls_toml).unwrap_or_default());
         }
         // containerd 1.6 rejects a file without this table.
         text + if hosts.is_empty() { "\n[host]\n" } else { &hosts }
     }
 }
 
-fn toml(tls: &TlsConfig) -> String {
+fn tls_toml(tls: &TlsConfig) -> String {
     let quote = |p: &PathBuf| format!("{:?}", p.display().to_string());
     let mut text = String::new();
     if let Some(ca) = &tls.ca_file {
@@ -128,8 +128,8 @@ configs:
         for (registry, expected) in cases {
             assert_eq!(toml_of(settings, registry), expected, "{registry}");
         }
-        let alone = toml_of("configs: {a.b: {tls: {ca_file: /x}}}", "a.b");
-        assert_eq!(alone, "server = \"https://a.b\"\nca = \"/x\"\n\n[host]\n");
+        let without_mirrors = toml_of("configs: {a.b: {tls: {ca_file: /x}}}", "a.b");
+        assert_eq!(without_mirrors, "server = \"https://a.b\"\nca = \"/x\"\n\n[host]\n");
         let local = toml_of("configs: {'127.0.0.1:5443': {tls: {ca_file: /x}}}", "127.0.0.1:5443");
         assert_eq!(local, "server = \"https://127.0.0.1:5443\"\nca = \"/x\"\n\n[host]\n", "TLS settings mean HTTPS");
     }
@@ -142,8 +142,8 @@ mirrors:
   docker.io: {endpoint: [m.example, 'https://m.example/v2/', n.example, m.example]}
   'https://index.docker.io/v1/': {endpoint: [late.example]}
 ";
-        let toml = toml_of(settings, "docker.io");
-        let hosts: Vec<&str> = toml.lines().filter(|line| line.starts_with("[host.")).collect();
+        let text = toml_of(settings, "docker.io");
+        let hosts: Vec<&str> = text.lines().filter(|line| line.starts_with("[host.")).collect();
         assert_eq!(hosts, ["[host.\"https://m.example\"]", "[host.\"https://n.example\"]"]);
     }
 
@@ -156,7 +156,7 @@ mirrors:
     }
 
     #[test]
-    fn files_follow_the_settings() {
+    fn written_files_match_the_settings() {
         let dir = tempfile::tempdir().unwrap();
         let certs = dir.path().join("certs.d");
         let settings = "mirrors: {'*': {endpoint: [m.example]}}\nconfigs: {'a.b:5000': }";

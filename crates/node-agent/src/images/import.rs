@@ -37,9 +37,9 @@ impl Importer {
     ///
     /// # Errors
     /// When a blob does not match its digest, or containerd refuses it.
-    pub async fn import(&self, bundle: &ImageArchive, runtime: &dyn Runtime, lease: &str) -> Result<Vec<String>> {
+    pub async fn import(&self, archive: &ImageArchive, runtime: &dyn Runtime, lease: &str) -> Result<Vec<String>> {
         let lease = self.create_lease(lease).await?;
-        let result = self.import_with_lease(bundle, &lease).await;
+        let result = self.import_with_lease(archive, &lease).await;
         let request = self.request(leases::DeleteRequest { id: lease.clone(), sync: false }, "");
         let released = self.leases_client().delete(request).await.map_err(Error::runtime("DeleteLease"));
         let names = result?;
@@ -50,11 +50,11 @@ impl Importer {
         Ok(names)
     }
 
-    async fn import_with_lease(&self, bundle: &ImageArchive, lease: &str) -> Result<Vec<String>> {
+    async fn import_with_lease(&self, archive: &ImageArchive, lease: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        for (name, root) in bundle.images() {
-            for node in bundle.walk(root)? {
-                let Some(blob) = bundle.blob(&node.descriptor.digest) else { continue };
+        for (name, root) in archive.images() {
+            for node in archive.walk(root)? {
+                let Some(blob) = archive.blob(&node.descriptor.digest) else { continue };
                 self.write(blob, &node, lease).await?;
             }
             self.tag(name, root, lease).await?;
@@ -94,7 +94,7 @@ impl Importer {
         let digest = &node.descriptor.digest;
         let total = i64::try_from(blob.size()).unwrap_or(i64::MAX);
         let labels = node.references.iter().map(|(l, d)| (format!("containerd.io/gc.ref.content.{l}"), d.clone()));
-        let last = content::WriteContentRequest {
+        let commit = content::WriteContentRequest {
             action: content::WriteAction::Commit.into(),
             r#ref: format!("import-{digest}"),
             total,
@@ -102,18 +102,18 @@ impl Importer {
             labels: labels.collect(),
             ..Default::default()
         };
-        let (send, receive) = tokio::sync::mpsc::channel(2);
-        let request = self.request(tokio_stream::wrappers::ReceiverStream::new(receive), lease);
+        let (sender, receiver) = tokio::sync::mpsc::channel(2);
+        let request = self.request(tokio_stream::wrappers::ReceiverStream::new(receiver), lease);
         let mut client = content::content_client::ContentClient::new(self.channel.clone());
-        let (fed, answered) = tokio::join!(send_blob(blob.clone(), last, send), async {
-            let mut answers = client.write(request).await?.into_inner();
-            while answers.message().await?.is_some() {}
+        let (send_result, write_result) = tokio::join!(send_blob(blob.clone(), commit, sender), async {
+            let mut responses = client.write(request).await?.into_inner();
+            while responses.message().await?.is_some() {}
             Ok::<(), Status>(())
         });
-        match answered {
+        match write_result {
             Err(s) if s.code() == Code::AlreadyExists => Ok(()),
             Err(s) => Err(Error::runtime("WriteContent")(s)),
-            Ok(()) => fed.map_err(|e| Error::Archive { path: digest.clone(), why: e.to_string() }),
+            Ok(()) => send_result.map_err(|e| Error::Archive { path: digest.clone(), why: e.to_string() }),
         }
     }
 
@@ -147,7 +147,7 @@ impl Importer {
 async fn send_blob(
     blob: Blob,
     commit: content::WriteContentRequest,
-    send: tokio::sync::mpsc::Sender<content::WriteContentRequest>,
+    sender: tokio::sync::mpsc::Sender<content::WriteContentRequest>,
 ) -> std::io::Result<()> {
     tokio::task::spawn_blocking(move || {
         let mut reader = blob.open()?;
@@ -163,11 +163,11 @@ async fn send_blob(
                 ..commit.clone()
             };
             offset += part.data.len() as u64;
-            if send.blocking_send(part).is_err() {
+            if sender.blocking_send(part).is_err() {
                 return Ok(());
             }
         }
-        let _ = send.blocking_send(content::WriteContentRequest { offset: commit.total, ..commit });
+        let _ = sender.blocking_send(content::WriteContentRequest { offset: commit.total, ..commit });
         Ok(())
     })
     .await

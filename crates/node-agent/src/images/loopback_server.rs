@@ -48,16 +48,16 @@ impl LoopbackServer {
     }
 
     /// Serves requests until cancelled.
-    pub(super) async fn serve<A, F>(self, answer: A, cancel: CancellationToken)
+    pub(super) async fn serve<A, F>(self, handler: A, cancel: CancellationToken)
     where
         A: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
         F: Future<Output = Reply> + Send + 'static,
     {
-        let mut open = JoinSet::new();
+        let mut connections = JoinSet::new();
         while let Some(accepted) = cancel.run_until_cancelled(self.listener.accept()).await {
-            while open.try_join_next().is_some() {}
+            while connections.try_join_next().is_some() {}
             match accepted {
-                Ok((stream, _)) => drop(open.spawn(serve_connection(stream, answer.clone()))),
+                Ok((stream, _)) => drop(connections.spawn(serve_connection(stream, handler.clone()))),
                 Err(e) => {
                     tracing::debug!("cannot accept a connection from containerd: {e}");
                     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -67,13 +67,13 @@ impl LoopbackServer {
     }
 }
 
-async fn serve_connection<A, F>(stream: TcpStream, answer: A)
+async fn serve_connection<A, F>(stream: TcpStream, handler: A)
 where
     A: Fn(Request<Incoming>) -> F,
     F: Future<Output = Reply>,
 {
     let service = service_fn(move |request| {
-        let reply = answer(request);
+        let reply = handler(request);
         async move { Ok::<_, Infallible>(reply.await) }
     });
     let mut server = http1::Builder::new();
@@ -104,9 +104,9 @@ mod tests {
         let serving = tokio::spawn(server.serve(|_| async { empty_reply(StatusCode::OK) }, cancel.clone()));
         let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
         client.write_all(b"\x16\x03\x01\x00\x04\x01\x00\x00\x00\r\n\r\n").await.unwrap();
-        let mut answer = [0; 5];
-        client.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer, b"HTTP/");
+        let mut response = [0; 5];
+        client.read_exact(&mut response).await.unwrap();
+        assert_eq!(&response, b"HTTP/");
         cancel.cancel();
         serving.await.unwrap();
     }

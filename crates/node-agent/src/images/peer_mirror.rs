@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 /// The number of nodes that are tried for one blob.
 const MAX_NODES: usize = 3;
 /// The time limit for a node's first answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit between two chunks of a blob.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time for which a failed node is not used.
@@ -88,23 +88,23 @@ impl PeerMirror {
         let prefix = format!("/{}/v2/", self.secret);
         let shared =
             Arc::new((prefix, BlobFinder { peers, next_index: AtomicUsize::new(0), failed_nodes: Mutex::default() }));
-        let answer = move |request| {
+        let handler = move |request| {
             let shared = shared.clone();
             async move { handle_request(&request, &shared.0, &shared.1).await }
         };
-        self.server.serve(answer, cancel).await;
+        self.server.serve(handler, cancel).await;
     }
 }
 
 async fn handle_request(request: &Request<Incoming>, prefix: &str, finder: &BlobFinder) -> Reply {
-    let Some(wanted) = parse_request(request, prefix) else { return empty_reply(StatusCode::NOT_FOUND) };
-    let Some((size, chunks)) = finder.find(&wanted).await else { return empty_reply(StatusCode::NOT_FOUND) };
+    let Some(lookup) = parse_request(request, prefix) else { return empty_reply(StatusCode::NOT_FOUND) };
+    let Some((size, chunks)) = finder.find(&lookup).await else { return empty_reply(StatusCode::NOT_FOUND) };
     let mut reply = Response::new(BodyExt::boxed_unsync(StreamBody::new(chunks.map(|c| c.map(Frame::data)))));
     let headers = reply.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(size.saturating_sub(wanted.offset)));
-    let range = format!("bytes {}-{}/{size}", wanted.offset, size.saturating_sub(1));
-    if wanted.offset > 0
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(size.saturating_sub(lookup.offset)));
+    let range = format!("bytes {}-{}/{size}", lookup.offset, size.saturating_sub(1));
+    if lookup.offset > 0
         && let Ok(range) = HeaderValue::from_str(&range)
     {
         headers.insert(header::CONTENT_RANGE, range);
@@ -130,8 +130,9 @@ fn parse_request<B>(request: &Request<B>, prefix: &str) -> Option<BlobLookup> {
     // The parameter `ns` is the registry that the mirror replaces.
     let registry = request.uri().query()?.split('&').find_map(|p| p.strip_prefix("ns="))?;
     let registry = registry.replace("%3A", ":").replace("%3a", ":");
-    let begin = |range: &HeaderValue| range.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?.0.parse().ok();
-    let offset = request.headers().get(header::RANGE).map_or(Some(0), begin)?;
+    let range_start =
+        |range: &HeaderValue| range.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?.0.parse().ok();
+    let offset = request.headers().get(header::RANGE).map_or(Some(0), range_start)?;
     Some(BlobLookup { repository: format!("{registry}/{repository}"), digest: digest.into(), offset })
 }
 
@@ -146,17 +147,17 @@ struct BlobFinder {
 
 impl BlobFinder {
     /// Returns the blob's size and its bytes from the offset on. None if no node has it.
-    async fn find(&self, wanted: &BlobLookup) -> Option<(u64, Chunks)> {
-        let turn = self.next_index.fetch_add(1, Ordering::Relaxed);
-        let mut holders = self.nodes_with_image(&wanted.repository);
+    async fn find(&self, lookup: &BlobLookup) -> Option<(u64, Chunks)> {
+        let request_index = self.next_index.fetch_add(1, Ordering::Relaxed);
+        let mut holders = self.nodes_with_image(&lookup.repository);
         if !holders.is_empty() {
-            let first = turn % holders.len();
+            let first = request_index % holders.len();
             holders.rotate_left(first);
         }
         for node in holders.into_iter().take(MAX_NODES) {
-            match timeout(ANSWER_TIMEOUT, self.request_blob(&node, wanted, turn)).await {
+            match timeout(RESPONSE_TIMEOUT, self.request_blob(&node, lookup, request_index)).await {
                 Ok(Ok(found)) => {
-                    tracing::debug!(node, digest = wanted.digest, "getting image content from another node");
+                    tracing::debug!(node, digest = lookup.digest, "getting image content from another node");
                     return Some(found);
                 }
                 Ok(Err(e)) if e.code() == tonic::Code::NotFound => {}
@@ -167,8 +168,8 @@ impl BlobFinder {
         None
     }
 
-    fn mark_failed(&self, node: String, why: &str) {
-        tracing::debug!(node, why, "cannot get image content from another node");
+    fn mark_failed(&self, node: String, reason: &str) {
+        tracing::debug!(node, reason, "cannot get image content from another node");
         self.failed_nodes.lock().insert(node, Instant::now());
     }
 
@@ -181,8 +182,9 @@ impl BlobFinder {
         };
         let store = self.peers.nodes.store();
         let others = store.iter().map(|i| &i.object).filter(|o| o.metadata.name != self.peers.node);
-        let able = others.filter(|o| !failed.contains_key(o.metadata.name.as_str()));
-        able.filter(|o| o.deserialize().is_ok_and(|node: NodeImagesView| has_repository(&node, repository)))
+        let healthy = others.filter(|o| !failed.contains_key(o.metadata.name.as_str()));
+        healthy
+            .filter(|o| o.deserialize().is_ok_and(|node: NodeImagesView| has_repository(&node, repository)))
             .map(|o| o.metadata.name.to_string())
             .collect()
     }
@@ -190,14 +192,14 @@ impl BlobFinder {
     async fn request_blob(
         &self,
         node: &str,
-        wanted: &BlobLookup,
-        turn: usize,
+        lookup: &BlobLookup,
+        request_index: usize,
     ) -> std::result::Result<(u64, Chunks), tonic::Status> {
         let servers = self.peers.api.servers().borrow().clone();
-        let server = turn.checked_rem(servers.len()).and_then(|i| servers.get(i));
+        let server = request_index.checked_rem(servers.len()).and_then(|i| servers.get(i));
         let channel = server.and_then(|s| (self.peers.connect)(s));
         let channel = channel.ok_or_else(|| tonic::Status::unavailable("no server is known"))?;
-        let BlobLookup { digest, offset, .. } = wanted;
+        let BlobLookup { digest, offset, .. } = lookup;
         let request = BlobRequest { node: node.into(), digest: digest.clone(), offset: *offset };
         let mut stream = NodeClient::new(channel).blob(request).await?.into_inner();
         let head = stream.message().await?.ok_or_else(|| tonic::Status::internal("no answer"))?;
@@ -254,7 +256,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn asked(method: &str, path: &str, range: Option<&str>) -> Option<BlobLookup> {
+    fn lookup_for(method: &str, path: &str, range: Option<&str>) -> Option<BlobLookup> {
         let mut request = Request::builder().method(method).uri(path);
         if let Some(range) = range {
             request = request.header(header::RANGE, range);
@@ -267,11 +269,11 @@ mod tests {
         let digest = format!("sha256:{}", "0a".repeat(32));
         let blob = format!("/s3cret/v2/library/web/blobs/{digest}?ns=docker.io");
         let found = |offset| BlobLookup { repository: "docker.io/library/web".into(), digest: digest.clone(), offset };
-        assert_eq!(asked("GET", &blob, None), Some(found(0)));
-        assert_eq!(asked("GET", &blob.replace("blobs", "manifests"), None), Some(found(0)));
-        assert_eq!(asked("GET", &blob, Some("bytes=17-")), Some(found(17)));
-        let own = blob.replace("docker.io", "reg.x%3A5000");
-        assert_eq!(asked("GET", &own, None).unwrap().repository, "reg.x:5000/library/web");
+        assert_eq!(lookup_for("GET", &blob, None), Some(found(0)));
+        assert_eq!(lookup_for("GET", &blob.replace("blobs", "manifests"), None), Some(found(0)));
+        assert_eq!(lookup_for("GET", &blob, Some("bytes=17-")), Some(found(17)));
+        let with_port = blob.replace("docker.io", "reg.x%3A5000");
+        assert_eq!(lookup_for("GET", &with_port, None).unwrap().repository, "reg.x:5000/library/web");
         for (method, path, range) in [
             ("POST", blob.clone(), None),
             ("GET", blob.replace("s3cret", "guess"), None),
@@ -283,7 +285,7 @@ mod tests {
             ("GET", blob.clone(), Some("bytes=-5")),
             ("GET", "/s3cret/v2/".into(), None),
         ] {
-            assert_eq!(asked(method, &path, range), None, "{method} {path} {range:?}");
+            assert_eq!(lookup_for(method, &path, range), None, "{method} {path} {range:?}");
         }
     }
 
@@ -291,7 +293,7 @@ mod tests {
     fn head_requests_are_left_to_the_registry() {
         for kind in ["manifests", "blobs"] {
             let path = format!("/s3cret/v2/library/web/{kind}/sha256:{}?ns=docker.io", "0a".repeat(32));
-            assert!(asked("HEAD", &path, None).is_none() && asked("GET", &path, None).is_some(), "{path}");
+            assert!(lookup_for("HEAD", &path, None).is_none() && lookup_for("GET", &path, None).is_some(), "{path}");
         }
     }
 

@@ -36,8 +36,8 @@ pub enum PullPolicy {
 
 impl PullPolicy {
     /// Returns the policy of a container. The default for the tag `latest` is `Always`.
-    pub fn from_spec(written: Option<&str>, image: &str) -> Self {
-        match written {
+    pub fn from_spec(policy: Option<&str>, image: &str) -> Self {
+        match policy {
             Some("Always") => Self::Always,
             Some("Never") => Self::Never,
             Some("IfNotPresent") => Self::IfNotPresent,
@@ -144,19 +144,19 @@ impl ImagePuller {
 
     /// Returns the state of an image for its pull policy. Starts a pull if one is due. A present image is pulled again
     /// for a pod whose credentials have not been verified.
-    pub async fn ensure(self: &Arc<Self>, order: PullRequest<'_>) -> ImageReadiness {
-        let PullRequest { pod, image, policy, .. } = order;
-        let Some(full) = reference::normalise(image) else {
+    pub async fn ensure(self: &Arc<Self>, request: PullRequest<'_>) -> ImageReadiness {
+        let PullRequest { pod, image, policy, .. } = request;
+        let Some(full_name) = reference::normalise(image) else {
             let message = format!(
                 "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
             );
             return ImageReadiness::Waiting { reason: "InvalidImageName", message, retry_at: None };
         };
         if policy != PullPolicy::Always {
-            match self.runtime.image(&full).await {
+            match self.runtime.image(&full_name).await {
                 Ok(Some(found)) => {
                     let pulled = self.last_pull(pod, image);
-                    if pulled.is_some() || self.may_use(&order, &full, &found.id) {
+                    if pulled.is_some() || self.may_use(&request, &full_name, &found.id) {
                         return ImageReadiness::Ready { image: Some(found), pulled };
                     }
                     if policy == PullPolicy::Never {
@@ -174,13 +174,14 @@ impl ImagePuller {
                 }
             }
         }
-        self.pull(order, full)
+        self.pull(request, full_name)
     }
 
     /// Returns true if the pod may use the present image with this id without a pull.
-    fn may_use(&self, order: &PullRequest<'_>, full: &str, id: &str) -> bool {
-        let secrets: Vec<_> = order.keyring.for_image(full).into_iter().map(|credential| credential.secret).collect();
-        self.records.allows(full, id, &secrets, self.clock.now())
+    fn may_use(&self, request: &PullRequest<'_>, full_name: &str, id: &str) -> bool {
+        let secrets: Vec<_> =
+            request.keyring.for_image(full_name).into_iter().map(|credential| credential.secret).collect();
+        self.records.allows(full_name, id, &secrets, self.clock.now())
     }
 
     /// Removes the state of a pod's images.
@@ -206,14 +207,14 @@ impl ImagePuller {
         }
     }
 
-    fn pull(self: &Arc<Self>, order: PullRequest<'_>, full: String) -> ImageReadiness {
-        let PullRequest { pod, image, policy, notify, .. } = order;
+    fn pull(self: &Arc<Self>, request: PullRequest<'_>, full_name: String) -> ImageReadiness {
+        let PullRequest { pod, image, policy, notify, .. } = request;
         let key = (pod.to_owned(), image.to_owned());
         let now = self.clock.now();
         // With other policies, somebody has removed the image since.
         let valid_for = if policy == PullPolicy::Always { FRESH_PULL } else { MIN_BACKOFF };
         let mut pulls = self.pulls.lock();
-        let mut last = None;
+        let mut last_backoff = None;
         match pulls.get_mut(&key) {
             Some(PullState::Running { waiters: waiting }) => {
                 if !waiting.iter().any(|w| Arc::ptr_eq(w, notify)) {
@@ -232,22 +233,24 @@ impl ImagePuller {
                 }
                 return ImageReadiness::Waiting { reason: "ErrImagePull", message: message.clone(), retry_at };
             }
-            Some(PullState::Failed { backoff, .. }) => last = Some(*backoff),
+            Some(PullState::Failed { backoff, .. }) => last_backoff = Some(*backoff),
             Some(PullState::Done { .. }) | None => {}
         }
         pulls.insert(key.clone(), PullState::Running { waiters: vec![notify.clone()] });
         drop(pulls);
-        let (this, attempts) = (self.clone(), self.attempts(&order, &full));
-        tokio::spawn(async move { this.run_pull(key, full, attempts, last).await });
+        let (this, attempts) = (self.clone(), self.attempts(&request, &full_name));
+        tokio::spawn(async move { this.run_pull(key, full_name, attempts, last_backoff).await });
         ImageReadiness::Pulling { started: true }
     }
 
     /// Returns the pod's credentials, followed by those of the node. Without any, the pull is anonymous.
-    fn attempts(&self, order: &PullRequest<'_>, full: &str) -> Vec<PullAttempt> {
-        let own = order.keyring.for_image(full).into_iter();
-        let own = own.map(|credential| (Some(credential.auth), ImageAccess::secret(credential.secret)));
-        let of_node = self.node_credentials.credentials(full).into_iter();
-        let mut all: Vec<PullAttempt> = own.chain(of_node.map(|auth| (Some(auth), ImageAccess::all_pods()))).collect();
+    fn attempts(&self, request: &PullRequest<'_>, full_name: &str) -> Vec<PullAttempt> {
+        let pod_attempts = request.keyring.for_image(full_name).into_iter();
+        let pod_attempts =
+            pod_attempts.map(|credential| (Some(credential.auth), ImageAccess::secret(credential.secret)));
+        let node_auths = self.node_credentials.credentials(full_name).into_iter();
+        let mut all: Vec<PullAttempt> =
+            pod_attempts.chain(node_auths.map(|auth| (Some(auth), ImageAccess::all_pods()))).collect();
         if all.is_empty() {
             all.push((None, ImageAccess::all_pods()));
         }
@@ -255,62 +258,66 @@ impl ImagePuller {
     }
 
     /// Pulls with each credential in turn. Returns the image's id, and the access that the successful one proves.
-    async fn pull_with_credentials(&self, full: &str, attempts: Vec<PullAttempt>) -> Result<(String, ImageAccess)> {
-        let mut failed = None;
+    async fn pull_with_credentials(
+        &self,
+        full_name: &str,
+        attempts: Vec<PullAttempt>,
+    ) -> Result<(String, ImageAccess)> {
+        let mut last_error = None;
         for (credential, access) in attempts {
-            match self.runtime.pull(full, credential).await {
+            match self.runtime.pull(full_name, credential).await {
                 Ok(id) => return Ok((id, access)),
                 // Another credential does not help if the registry sends nothing.
                 Err(e @ Error::Runtime { code: tonic::Code::DeadlineExceeded, .. }) => return Err(e),
-                Err(e) => failed = Some(e),
+                Err(e) => last_error = Some(e),
             }
         }
-        Err(failed.unwrap_or_else(|| Error::Pod("no pull was attempted".into())))
+        Err(last_error.unwrap_or_else(|| Error::Pod("no pull was attempted".into())))
     }
 
     /// Pulls an image, and records the access that this proves. Returns the image's size.
-    async fn pull_and_record(&self, full: &str, attempts: Vec<PullAttempt>) -> Result<u64> {
-        self.records.start_pull(full)?;
-        let pulled = self.pull_with_credentials(full, attempts).await;
-        let (id, access) = pulled.inspect_err(|_| self.records.cancel_pull(full))?;
+    async fn pull_and_record(&self, full_name: &str, attempts: Vec<PullAttempt>) -> Result<u64> {
+        self.records.start_pull(full_name)?;
+        let pulled = self.pull_with_credentials(full_name, attempts).await;
+        let (id, access) = pulled.inspect_err(|_| self.records.cancel_pull(full_name))?;
         // The size only appears in an event, so an error does not matter.
-        let image = self.runtime.image(full).await.ok().flatten();
+        let image = self.runtime.image(full_name).await.ok().flatten();
         let (id, size) = image.map_or((id, 0), |image| (image.id, image.size));
-        self.records.finish_pull(full, &id, access, self.clock.now());
+        self.records.finish_pull(full_name, &id, access, self.clock.now());
         Ok(size)
     }
 
     async fn run_pull(
         &self,
         key: (String, String),
-        full: String,
+        full_name: String,
         attempts: Vec<PullAttempt>,
-        last: Option<SignedDuration>,
+        last_backoff: Option<SignedDuration>,
     ) {
-        let began = tokio::time::Instant::now();
-        let pulled = catch_panic("image pull", self.pull_and_record(&full, attempts)).await;
+        let start = tokio::time::Instant::now();
+        let pulled = catch_panic("image pull", self.pull_and_record(&full_name, attempts)).await;
         let pulled = pulled.unwrap_or_else(|| {
-            self.records.cancel_pull(&full);
+            self.records.cancel_pull(&full_name);
             Err(Error::Pod("the agent failed; see its log".into()))
         });
-        let after = match pulled {
-            Ok(size) => PullState::Done { pulled: PulledImage { took: began.elapsed(), size }, at: self.clock.now() },
+        let new_state = match pulled {
+            Ok(size) => PullState::Done { pulled: PulledImage { took: start.elapsed(), size }, at: self.clock.now() },
             Err(e) => PullState::Failed {
                 message: e.to_string(),
                 at: self.clock.now(),
-                backoff: last.map_or(MIN_BACKOFF, |b| (b * 2).min(MAX_BACKOFF)),
+                backoff: last_backoff.map_or(MIN_BACKOFF, |b| (b * 2).min(MAX_BACKOFF)),
                 reported: false,
             },
         };
-        let before = {
+        let old_state = {
             let mut pulls = self.pulls.lock();
             // The pod may have been removed meanwhile.
             match pulls.get_mut(&key) {
-                Some(entry) => std::mem::replace(entry, after),
+                Some(entry) => std::mem::replace(entry, new_state),
                 None => return,
             }
         };
-        if let PullState::Running { waiters: waiting } = before {
+        if let PullState::Running { waiters: waiting } = old_state {
             waiting.iter().for_each(|w| w.notify_one());
         }
     }
@@ -354,7 +361,12 @@ mod tests {
         }
     }
 
-    async fn order(puller: &Arc<ImagePuller>, image: &str, policy: PullPolicy, notify: &Arc<Notify>) -> ImageReadiness {
+    async fn ensure_image(
+        puller: &Arc<ImagePuller>,
+        image: &str,
+        policy: PullPolicy,
+        notify: &Arc<Notify>,
+    ) -> ImageReadiness {
         let keyring = Keyring::default();
         puller.ensure(PullRequest { pod: "u", image, policy, notify, keyring: &keyring }).await
     }
@@ -368,14 +380,14 @@ mod tests {
             r#"{"auths": {"a.b": {"username": "u", "password": "right"}, "a.b/c": {"username": "u", "password": "wrong"}}}"#,
         );
         let image = "a.b/c:1";
-        assert_eq!(reason(&order(&puller, image, PullPolicy::IfNotPresent, &notify).await), "Pulling");
+        assert_eq!(reason(&ensure_image(&puller, image, PullPolicy::IfNotPresent, &notify).await), "Pulling");
         notify.notified().await;
-        assert_eq!(reason(&order(&puller, image, PullPolicy::IfNotPresent, &notify).await), "ErrImagePull");
+        assert_eq!(reason(&ensure_image(&puller, image, PullPolicy::IfNotPresent, &notify).await), "ErrImagePull");
         let policy = PullPolicy::IfNotPresent;
-        let with = PullRequest { pod: "v", image, policy, notify: &notify, keyring: &keyring };
-        assert_eq!(reason(&puller.ensure(with).await), "Pulling");
+        let request = PullRequest { pod: "v", image, policy, notify: &notify, keyring: &keyring };
+        assert_eq!(reason(&puller.ensure(request).await), "Pulling");
         notify.notified().await;
-        assert_eq!(reason(&puller.ensure(with).await), "Pulled");
+        assert_eq!(reason(&puller.ensure(request).await), "Pulled");
     }
 
     /// The image is present after the first pod's pull.
@@ -384,25 +396,25 @@ mod tests {
         let (puller, fake, _, notify, _dir) = puller(&[]);
         fake.state.lock().registry.insert("a.b/c:1".into());
         fake.state.lock().password = Some("right".into());
-        let own = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
+        let valid = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
         let (none, image) = (Keyring::default(), "a.b/c:1");
-        let with = |pod, policy, keyring| PullRequest { pod, image, policy, notify: &notify, keyring };
-        assert_eq!(reason(&puller.ensure(with("u", PullPolicy::IfNotPresent, &own)).await), "Pulling");
+        let request = |pod, policy, keyring| PullRequest { pod, image, policy, notify: &notify, keyring };
+        assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &valid)).await), "Pulling");
         notify.notified().await;
         for expected in ["Pulled", "Present"] {
-            assert_eq!(reason(&puller.ensure(with("u", PullPolicy::IfNotPresent, &own)).await), expected);
+            assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &valid)).await), expected);
             puller.use_pull("u", image);
         }
-        assert_eq!(reason(&puller.ensure(with("same", PullPolicy::Never, &own)).await), "Present");
-        assert_eq!(reason(&puller.ensure(with("other", PullPolicy::Never, &none)).await), "ErrImageNeverPull");
-        assert_eq!(reason(&puller.ensure(with("other", PullPolicy::IfNotPresent, &none)).await), "Pulling");
+        assert_eq!(reason(&puller.ensure(request("same", PullPolicy::Never, &valid)).await), "Present");
+        assert_eq!(reason(&puller.ensure(request("other", PullPolicy::Never, &none)).await), "ErrImageNeverPull");
+        assert_eq!(reason(&puller.ensure(request("other", PullPolicy::IfNotPresent, &none)).await), "Pulling");
         notify.notified().await;
-        assert_eq!(reason(&puller.ensure(with("other", PullPolicy::IfNotPresent, &none)).await), "ErrImagePull");
+        assert_eq!(reason(&puller.ensure(request("other", PullPolicy::IfNotPresent, &none)).await), "ErrImagePull");
         // Once the registry requires no credentials, neither does the node.
         fake.state.lock().password = None;
-        assert_eq!(reason(&puller.ensure(with("third", PullPolicy::IfNotPresent, &none)).await), "Pulling");
+        assert_eq!(reason(&puller.ensure(request("third", PullPolicy::IfNotPresent, &none)).await), "Pulling");
         notify.notified().await;
-        assert_eq!(reason(&puller.ensure(with("fourth", PullPolicy::Never, &none)).await), "Present");
+        assert_eq!(reason(&puller.ensure(request("fourth", PullPolicy::Never, &none)).await), "Present");
     }
 
     #[test]
@@ -415,23 +427,26 @@ mod tests {
     #[tokio::test]
     async fn images_are_not_pulled_against_the_policy() {
         let (puller, fake, _, notify, _dir) = puller(&["a.b/c:1"]);
-        assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Present");
-        assert_eq!(reason(&order(&puller, "a.b/d:1", PullPolicy::Never, &notify).await), "ErrImageNeverPull");
-        assert_eq!(reason(&order(&puller, "a.b/D:1", PullPolicy::Always, &notify).await), "InvalidImageName");
+        assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Present");
+        assert_eq!(reason(&ensure_image(&puller, "a.b/d:1", PullPolicy::Never, &notify).await), "ErrImageNeverPull");
+        assert_eq!(reason(&ensure_image(&puller, "a.b/D:1", PullPolicy::Always, &notify).await), "InvalidImageName");
         assert!(fake.state.lock().calls.is_empty(), "nothing was pulled");
     }
 
     #[tokio::test]
-    async fn failures_back_off_and_double() {
+    async fn backoff_doubles_after_each_failure() {
         let (puller, fake, clock, notify, _dir) = puller(&[]);
         for wait in [10, 20, 40] {
             assert_eq!(
-                order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await,
+                ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await,
                 ImageReadiness::Pulling { started: true }
             );
             notify.notified().await;
-            assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "ErrImagePull");
-            let later = order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await;
+            assert_eq!(
+                reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await),
+                "ErrImagePull"
+            );
+            let later = ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await;
             let ImageReadiness::Waiting { reason, retry_at, .. } = later else { panic!("{later:?}") };
             assert_eq!(reason, "ImagePullBackOff");
             assert_eq!(retry_at, Some(clock.now() + SignedDuration::from_secs(wait)));
@@ -439,12 +454,12 @@ mod tests {
         }
         fake.state.lock().registry.insert("a.b/c:1".into());
         assert_eq!(
-            order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await,
+            ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await,
             ImageReadiness::Pulling { started: true }
         );
         notify.notified().await;
         for expected in ["Pulled", "Present"] {
-            assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), expected);
+            assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), expected);
             puller.use_pull("u", "a.b/c:1");
         }
     }
@@ -455,34 +470,34 @@ mod tests {
         fake.state.lock().registry.insert("a.b/c:1".into());
         fake.state.lock().panicking.insert("PullImage", 1);
         for expected in ["ErrImagePull", "Pulled"] {
-            assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Pulling");
+            assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Pulling");
             notify.notified().await;
-            assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), expected);
+            assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), expected);
             clock.advance(Duration::from_secs(60));
         }
     }
 
     #[tokio::test]
-    async fn always_pulls_before_each_start() {
+    async fn policy_always_pulls_before_each_start() {
         let (puller, fake, clock, notify, _dir) = puller(&["a.b/c:1"]);
         fake.state.lock().registry.insert("a.b/c:1".into());
         for _ in 0..2 {
             assert_eq!(
-                order(&puller, "a.b/c:1", PullPolicy::Always, &notify).await,
+                ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await,
                 ImageReadiness::Pulling { started: true }
             );
             notify.notified().await;
             // The image may be a volume, too, or the container may wait for something else.
             for _ in 0..2 {
-                assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulled");
+                assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulled");
             }
             puller.use_pull("u", "a.b/c:1");
         }
         assert_eq!(fake.state.lock().calls.len(), 2);
-        assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");
+        assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");
         notify.notified().await;
         // The container has waited for long.
         clock.advance(Duration::from_secs(301));
-        assert_eq!(reason(&order(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");
+        assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");
     }
 }

@@ -58,7 +58,7 @@ struct PullActivity {
 impl PullActivity {
     /// Returns the part that concerns the pull with this lease. `referenced` are the digests in its manifests. Another
     /// pull may download or unpack a layer that both need.
-    fn of_pull(mut self, leased: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
+    fn filter_for_pull(mut self, leased: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
         let is_referenced = |name: &str| name.split_once('-').is_some_and(|(_, digest)| referenced.contains(digest));
         self.downloads.retain(|name, _| leased.contains(name) || is_referenced(name));
         if !self.downloads.is_empty() || referenced.is_empty() {
@@ -77,9 +77,9 @@ struct PullProgress {
 }
 
 impl PullProgress {
-    fn update(&mut self, now: PullActivity) {
-        self.idle = if self.last == now { self.idle + 1 } else { 0 };
-        self.last = now;
+    fn update(&mut self, current: PullActivity) {
+        self.idle = if self.last == current { self.idle + 1 } else { 0 };
+        self.last = current;
     }
 }
 
@@ -94,9 +94,9 @@ impl PullMonitor {
         // containerd compares this with the machine's clock.
         let expiry = (SystemClock::default().now() + LEASE_LIFETIME).to_string();
         let labels = [("containerd.io/gc.expire".to_owned(), expiry)].into();
-        let answer =
+        let response =
             self.leases().create(cri_request(leases::CreateRequest { id: String::new(), labels })).await.ok()?;
-        answer.into_inner().lease.map(|lease| lease.id).filter(|id| !id.is_empty())
+        response.into_inner().lease.map(|lease| lease.id).filter(|id| !id.is_empty())
     }
 
     /// Deletes the lease of a pull that has ended.
@@ -111,26 +111,28 @@ impl PullMonitor {
     /// runtime is not containerd.
     pub async fn wait_for_stall(&self, lease: Option<&str>) {
         let Some(lease) = lease else { return std::future::pending().await };
-        let Ok((snapshotter, first)) = self.start().await else { return std::future::pending().await };
+        let Ok((snapshotter, initial_downloads)) = self.initial_state().await else {
+            return std::future::pending().await;
+        };
         let last = self.activity(&snapshotter, lease).await.unwrap_or_default();
         let mut progress = PullProgress { last, idle: 0 };
         while progress.idle < MAX_IDLE_CHECKS {
             tokio::time::sleep(CHECK_INTERVAL).await;
             // If the runtime stops, the pull ends as well.
-            if let Ok(now) = self.activity(&snapshotter, lease).await {
-                progress.update(now);
+            if let Ok(current) = self.activity(&snapshotter, lease).await {
+                progress.update(current);
             }
         }
         // This pull has resumed these downloads in vain, and so would the next one.
         for (name, size) in &progress.last.downloads {
-            if first.get(name) == Some(size) && self.has_writer(name).await {
+            if initial_downloads.get(name) == Some(size) && self.has_writer(name).await {
                 self.abort(name).await;
             }
         }
     }
 
     /// Returns the snapshotter's name and the present downloads.
-    async fn start(&self) -> Result<(String, BTreeMap<String, i64>)> {
+    async fn initial_state(&self) -> Result<(String, BTreeMap<String, i64>)> {
         let snapshotter = self.snapshotter().await?;
         Ok((snapshotter, self.downloads().await?))
     }
@@ -138,8 +140,8 @@ impl PullMonitor {
     /// Returns the name of the snapshotter that CRI uses. CRI only tells its directory.
     async fn snapshotter(&self) -> Result<String> {
         let mut client = pb::image_service_client::ImageServiceClient::new(self.channel.clone());
-        let answer = client.image_fs_info(pb::ImageFsInfoRequest {}).await.map_err(Error::runtime("ImageFsInfo"))?;
-        let mut dirs = answer.into_inner().image_filesystems.into_iter().filter_map(|f| Some(f.fs_id?.mountpoint));
+        let response = client.image_fs_info(pb::ImageFsInfoRequest {}).await.map_err(Error::runtime("ImageFsInfo"))?;
+        let mut dirs = response.into_inner().image_filesystems.into_iter().filter_map(|f| Some(f.fs_id?.mountpoint));
         let name = dirs.find_map(|dir| Some(dir.rsplit_once(SNAPSHOTTER_DIR)?.1.to_owned()));
         name.ok_or_else(|| Error::Runtime {
             call: "ImageFsInfo",
@@ -151,8 +153,8 @@ impl PullMonitor {
     /// Returns the activity of the pull with this lease.
     async fn activity(&self, snapshotter: &str, lease: &str) -> Result<PullActivity> {
         let request = cri_request(leases::ListResourcesRequest { id: lease.into() });
-        let listed = self.leases().list_resources(request).await.map_err(Error::runtime("ListResources"))?;
-        let resources = listed.into_inner().resources;
+        let response = self.leases().list_resources(request).await.map_err(Error::runtime("ListResources"))?;
+        let resources = response.into_inner().resources;
         let (downloads, layers) = (self.downloads().await?, self.unpacking_layers(snapshotter).await?);
         let all = PullActivity { leased: BTreeSet::new(), downloads, layers };
         if !resources.is_empty() {
@@ -164,32 +166,32 @@ impl PullMonitor {
         for resource in resources.iter().filter(|resource| resource.r#type == CONTENT) {
             referenced.extend(self.references(&resource.id).await?);
         }
-        Ok(all.of_pull(resources.into_iter().map(|resource| resource.id).collect(), &referenced))
+        Ok(all.filter_for_pull(resources.into_iter().map(|resource| resource.id).collect(), &referenced))
     }
 
     /// Returns the digests to which a blob refers. Only manifests have any.
     async fn references(&self, digest: &str) -> Result<Vec<String>> {
-        let answer = match self.content().info(cri_request(content::InfoRequest { digest: digest.into() })).await {
+        let response = match self.content().info(cri_request(content::InfoRequest { digest: digest.into() })).await {
             Err(s) if s.code() == Code::NotFound => return Ok(Vec::new()),
-            answer => answer.map_err(Error::runtime("ContentInfo"))?,
+            response => response.map_err(Error::runtime("ContentInfo"))?,
         };
-        let labels = answer.into_inner().info.map(|info| info.labels).unwrap_or_default();
+        let labels = response.into_inner().info.map(|info| info.labels).unwrap_or_default();
         Ok(labels.into_iter().filter(|(name, _)| name.starts_with(REFERENCE_LABEL)).map(|(_, digest)| digest).collect())
     }
 
     /// Returns the unfinished downloads of all pulls, with their sizes in bytes.
     async fn downloads(&self) -> Result<BTreeMap<String, i64>> {
         let request = cri_request(content::ListStatusesRequest::default());
-        let asked = self.content().list_statuses(request).await.map_err(Error::runtime("ListStatuses"))?;
-        Ok(asked.into_inner().statuses.into_iter().map(|s| (s.r#ref, s.offset)).collect())
+        let response = self.content().list_statuses(request).await.map_err(Error::runtime("ListStatuses"))?;
+        Ok(response.into_inner().statuses.into_iter().map(|s| (s.r#ref, s.offset)).collect())
     }
 
     async fn unpacking_layers(&self, snapshotter: &str) -> Result<BTreeMap<String, i64>> {
         let mut client = snapshots::snapshots_client::SnapshotsClient::new(self.channel.clone());
         let request =
             snapshots::ListSnapshotsRequest { snapshotter: snapshotter.into(), filters: vec![UNPACKING.into()] };
-        let listed = client.list(cri_request(request)).await.map_err(Error::runtime("ListSnapshots"))?;
-        let (mut parts, mut layers) = (listed.into_inner(), BTreeMap::new());
+        let response = client.list(cri_request(request)).await.map_err(Error::runtime("ListSnapshots"))?;
+        let (mut parts, mut layers) = (response.into_inner(), BTreeMap::new());
         while let Some(part) = parts.message().await.map_err(Error::runtime("ListSnapshots"))? {
             for snapshots::Info { name } in part.info {
                 let request = snapshots::UsageRequest { snapshotter: snapshotter.into(), key: name.clone() };
@@ -216,10 +218,10 @@ impl PullMonitor {
     async fn has_writer(&self, name: &str) -> bool {
         let action = content::WriteAction::Stat.into();
         let request = content::WriteContentRequest { action, r#ref: name.into(), ..Default::default() };
-        let asked = async {
+        let stat = async {
             self.content().write(cri_request(tokio_stream::once(request))).await?.into_inner().message().await
         };
-        asked.await.is_err_and(|s| s.code() == Code::Unavailable)
+        stat.await.is_err_and(|s| s.code() == Code::Unavailable)
     }
 
     /// Removes an unfinished download.

@@ -39,7 +39,7 @@ pub enum AllowedImages {
     /// A repository, such as `docker.io/library/busybox`.
     Repository(String),
     /// All repositories with this prefix, which ends with a slash.
-    Below(String),
+    Prefix(String),
 }
 
 impl AllowedImages {
@@ -47,7 +47,7 @@ impl AllowedImages {
         if let Some(prefix) = text.strip_suffix('*').filter(|prefix| prefix.len() > 1 && prefix.ends_with('/')) {
             let is_valid = !prefix.contains('*');
             return is_valid
-                .then(|| Self::Below(prefix.into()))
+                .then(|| Self::Prefix(prefix.into()))
                 .ok_or_else(|| format!("{text}: only the end can be *"));
         }
         let full = reference::normalise(text).filter(|full| full.ends_with(":latest") && !text.ends_with(":latest"));
@@ -57,8 +57,8 @@ impl AllowedImages {
 
     fn includes(&self, repository: &str) -> bool {
         match self {
-            Self::Repository(own) => own == repository,
-            Self::Below(prefix) => repository.starts_with(prefix.as_str()),
+            Self::Repository(allowed) => allowed == repository,
+            Self::Prefix(prefix) => repository.starts_with(prefix.as_str()),
         }
     }
 }
@@ -129,7 +129,7 @@ impl ImageAccess {
             *self = other;
         } else if !self.node_pods_accessible {
             for secret in other.kubernetes_secrets {
-                self.kubernetes_secrets.retain(|known| !known.is_same_object(&secret));
+                self.kubernetes_secrets.retain(|existing| !existing.is_same_object(&secret));
                 self.kubernetes_secrets.push(secret);
             }
             self.kubernetes_secrets.sort();
@@ -224,13 +224,15 @@ impl PullRecords {
         if access.node_pods_accessible {
             return true;
         }
-        let known = &access.kubernetes_secrets;
-        let Some(own) = secrets.iter().find(|own| known.iter().any(|known| known.gives_same_access(own))) else {
+        let recorded = &access.kubernetes_secrets;
+        let Some(secret) =
+            secrets.iter().find(|secret| recorded.iter().any(|recorded| recorded.gives_same_access(secret)))
+        else {
             return false;
         };
         // The Secret stays valid when the one that it equals is deleted.
-        if known.len() < MAX_ADDED_SECRETS
-            && let Err(error) = self.add_access(image, id, ImageAccess::secret(own.clone()), now)
+        if recorded.len() < MAX_ADDED_SECRETS
+            && let Err(error) = self.add_access(image, id, ImageAccess::secret(secret.clone()), now)
         {
             tracing::warn!(image, %error, "cannot record the credentials of a pulled image");
         }
@@ -238,13 +240,13 @@ impl PullRecords {
     }
 
     /// Removes the records of images that no longer exist, and completes those of pulls that an earlier agent has left.
-    /// `images` are the images that were present at the time `listed`.
-    pub fn reconcile(&self, images: &[pb::Image], listed: Timestamp) {
+    /// `images` are the images that were present at the time `listed_at`.
+    pub fn reconcile(&self, images: &[pb::Image], listed_at: Timestamp) {
         let running = self.running.lock();
         let present: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
         for (_, file) in files(&self.pulled).into_iter().filter(|(name, _)| !present.contains(name)) {
             let record = read_file::<PulledRecord>(&file);
-            if !record.is_ok_and(|r| r.is_some_and(|r| r.last_updated_time >= listed)) {
+            if !record.is_ok_and(|r| r.is_some_and(|r| r.last_updated_time >= listed_at)) {
                 remove(&file);
             }
         }
@@ -256,7 +258,7 @@ impl PullRecords {
             let name = intent.map(|intent| reference::listed_name(&intent.image)).unwrap_or_default();
             let has_name = |image: &&pb::Image| image.repo_tags.iter().chain(&image.repo_digests).any(|n| *n == name);
             // The credentials of that pull are not known.
-            let add = |image: &pb::Image| self.add_access(&name, &image.id, ImageAccess::default(), listed);
+            let add = |image: &pb::Image| self.add_access(&name, &image.id, ImageAccess::default(), listed_at);
             match images.iter().find(has_name).map(add) {
                 Some(Err(error)) => tracing::warn!(image = name, %error, "cannot record a pulled image"),
                 Some(Ok(())) | None => remove(&file),
@@ -281,17 +283,17 @@ impl PullRecords {
     /// Adds access to the record of an image. Writes it only if it changes.
     fn add_access(&self, image: &str, id: &str, access: ImageAccess, now: Timestamp) -> Result<()> {
         // A damaged record is replaced.
-        let known = read::<PulledRecord>(&self.pulled, id).ok().flatten();
-        let is_new = known.is_none();
-        let mut record = known.unwrap_or_else(|| PulledRecord {
+        let existing = read::<PulledRecord>(&self.pulled, id).ok().flatten();
+        let is_new = existing.is_none();
+        let mut record = existing.unwrap_or_else(|| PulledRecord {
             last_updated_time: now,
             image_ref: id.to_owned(),
             credential_mapping: BTreeMap::new(),
         });
         let has_access = access != ImageAccess::default();
-        let changes = has_access
+        let changed = has_access
             && record.credential_mapping.entry(reference::repository(image).to_owned()).or_default().add(access);
-        if !is_new && !changes {
+        if !is_new && !changed {
             return Ok(());
         }
         record.last_updated_time = now;

@@ -15,7 +15,8 @@ pub fn normalise(text: &str) -> Option<String> {
     let (registry, repository) = split_registry(path);
     let valid = valid_repository(&repository)
         && tag.is_none_or(valid_tag)
-        && digest.is_none_or(|d| d.strip_prefix("sha256:").is_some_and(|h| h.len() == 64 && h.bytes().all(lower_hex)));
+        && digest
+            .is_none_or(|d| d.strip_prefix("sha256:").is_some_and(|h| h.len() == 64 && h.bytes().all(is_lower_hex)));
     if !valid {
         return None;
     }
@@ -59,7 +60,7 @@ fn split_registry(path: &str) -> (String, String) {
     }
 }
 
-fn lower_hex(b: u8) -> bool {
+fn is_lower_hex(b: u8) -> bool {
     b.is_ascii_digit() || (b'a'..=b'f').contains(&b)
 }
 
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_forms() {
+    fn references_expand_to_their_full_form() {
         let digest = format!("sha256:{}", "ab".repeat(32));
         for (text, full) in [
             ("busybox", "docker.io/library/busybox:latest"),
@@ -103,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn repositories_have_no_tag_and_digest() {
+    fn repository_excludes_tag_and_digest() {
         for full in ["r.x:5000/a/b:1", "r.x:5000/a/b@sha256:00", "r.x:5000/a/b:1@sha256:00", "r.x:5000/a/b"] {
             assert_eq!(repository(full), "r.x:5000/a/b", "{full}");
         }
     }
 
     #[test]
-    fn a_digest_replaces_the_tag_in_lists() {
+    fn listed_name_omits_the_tag_if_there_is_a_digest() {
         for (full, listed) in [
             ("r.x:5000/a/b:1", "r.x:5000/a/b:1"),
             ("r.x:5000/a/b@sha256:00", "r.x:5000/a/b@sha256:00"),
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_is_pulled_by_default() {
+    fn latest_tag_is_detected() {
         assert!(is_latest("busybox") && is_latest("x.y/z:latest"));
         assert!(!is_latest("busybox:1") && !is_latest(&format!("busybox@sha256:{}", "0".repeat(64))));
     }

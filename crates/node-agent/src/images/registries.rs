@@ -98,9 +98,9 @@ impl Registries {
         let mut this = Self::default();
         // Several keys may mean the same registry. The first one takes effect.
         for (key, entry) in file.configs.unwrap_or_default() {
-            let (known, entry) = (this.configs.entry(registry_name(&key)).or_default(), entry.unwrap_or_default());
-            known.auth = known.auth.take().or(entry.auth);
-            known.tls = known.tls.take().or(entry.tls);
+            let (config, entry) = (this.configs.entry(registry_name(&key)).or_default(), entry.unwrap_or_default());
+            config.auth = config.auth.take().or(entry.auth);
+            config.tls = config.tls.take().or(entry.tls);
         }
         for (key, entry) in file.mirrors.unwrap_or_default() {
             let entry = entry.unwrap_or_default();
@@ -160,21 +160,21 @@ impl Registries {
 
     /// Returns the TLS settings for an endpoint of a registry. A mirror without an entry uses those of the registry.
     pub(super) fn tls(&self, registry: &str, endpoint: &RegistryEndpoint) -> Option<&TlsConfig> {
-        if let Some(own) = self.configs.get(endpoint.registry()) {
-            return own.tls.as_ref();
+        if let Some(config) = self.configs.get(endpoint.registry()) {
+            return config.tls.as_ref();
         }
-        let of = |entry: &str| self.configs.get(entry)?.tls.as_ref();
-        of(registry).or_else(|| of(WILDCARD))
+        let tls_for = |entry: &str| self.configs.get(entry)?.tls.as_ref();
+        tls_for(registry).or_else(|| tls_for(WILDCARD))
     }
 
     /// Returns the credentials for an image (its full reference), those for the registry's mirrors first. Each
     /// contains the host that it is for, so that the runtime sends it to no other. A pull uses one credential, so the
     /// caller tries them in order.
     pub fn credentials(&self, image: &str) -> Vec<pb::AuthConfig> {
-        let own = self.endpoint(image.split('/').next().unwrap_or_default());
-        let mirrors = self.mirrors(own.registry()).into_iter().flat_map(|(_, mirrors)| &mirrors.endpoints);
+        let upstream = self.endpoint(image.split('/').next().unwrap_or_default());
+        let mirrors = self.mirrors(upstream.registry()).into_iter().flat_map(|(_, mirrors)| &mirrors.endpoints);
         let mut hosts = BTreeSet::new();
-        let asked = mirrors.chain([&own]).filter(|endpoint| hosts.insert(endpoint.host.clone()));
+        let endpoints = mirrors.chain([&upstream]).filter(|endpoint| hosts.insert(endpoint.host.clone()));
         let login = |endpoint: &RegistryEndpoint| {
             let Auth { username, password, auth, identity_token } = self.registry_config(endpoint)?.auth.clone()?;
             Some(pb::AuthConfig {
@@ -186,7 +186,7 @@ impl Registries {
                 ..Default::default()
             })
         };
-        asked.filter_map(login).collect()
+        endpoints.filter_map(login).collect()
     }
 }
 
@@ -205,12 +205,12 @@ mod tests {
         let mirror = "mirrors: {docker.io: {endpoint: ['https://m.example:5000']}, '*': {endpoint: [n.example]}}\n";
         let users = "configs: {'m.example:5000': {auth: {username: m}}, n.example: {auth: {username: n}}";
         let settings = format!("{mirror}{users}, 'https://index.docker.io/v2': {{auth: {{auth: hub}}}}}}");
-        for (image, found) in [
+        for (image, expected) in [
             ("docker.io/library/web:1", &["m https://m.example:5000", "hub https://registry-1.docker.io"][..]),
             ("reg.example/web:1", &["n https://n.example"]),
             ("n.example/web:1", &["n https://n.example"]),
         ] {
-            assert_eq!(logins(&settings, image), found, "{image}");
+            assert_eq!(logins(&settings, image), expected, "{image}");
         }
         let hub = |key: &str| logins(&format!("configs: {{{key:?}: {{auth: {{username: u}}}}}}"), "docker.io/a/b:1");
         for key in ["docker.io", "registry-1.docker.io", "index.docker.io", "https://index.docker.io/v1/", "*"] {
@@ -240,9 +240,9 @@ mod tests {
         for good in ["", "mirrors:\nconfigs:\n", "mirrors:\n  docker.io:\n", "configs: {a.b: {tls: {ca_file: }}}"] {
             Registries::parse(good).unwrap_or_else(|e| panic!("{good:?}: {e}"));
         }
-        let wrong = [("mirors: {}", "mirors"), ("mirrors: {a.b: {rewrite: {'(': x}}}", "mirrors.\"a.b\".rewrite")];
-        for (wrong, named) in wrong {
-            assert!(Registries::parse(wrong).unwrap_err().contains(named), "{wrong}");
+        let invalid = [("mirors: {}", "mirors"), ("mirrors: {a.b: {rewrite: {'(': x}}}", "mirrors.\"a.b\".rewrite")];
+        for (invalid, field) in invalid {
+            assert!(Registries::parse(invalid).unwrap_err().contains(field), "{invalid}");
         }
         assert!(Registries::load(Path::new("/nonexistent/registries.yaml")).is_ok());
     }

@@ -75,11 +75,11 @@ impl Rewriter {
     /// Redirects containerd's requests until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
         let mirrors = Arc::new(self.mirrors);
-        let answer = move |request: http::Request<_>| {
+        let handler = move |request: http::Request<_>| {
             let location = request.uri().path_and_query().and_then(|path| location(&mirrors, path.as_str()));
             async move { redirect(location) }
         };
-        self.server.serve(answer, cancel).await;
+        self.server.serve(handler, cancel).await;
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
             (RegistryEndpoint::parse("https://m.example:5000"), RewriteRules::new(rules.clone()).unwrap()),
             (RegistryEndpoint::parse("https://h.example/v2/cache"), RewriteRules::new(rules).unwrap()),
         ];
-        for (asked, found) in [
+        for (path, expected) in [
             (
                 "/0/v2/rancher/pause/manifests/3.6?ns=docker.io",
                 "https://m.example:5000/v2/project/images/pause/manifests/3.6?ns=docker.io",
@@ -123,10 +123,10 @@ mod tests {
             ("/0/v2/other/web/manifests/1", "https://m.example:5000/v2/other/web/manifests/1"),
             ("/1/v2/library/web/manifests/1", "https://h.example/v2/cache/hub/web/manifests/1"),
         ] {
-            assert_eq!(location(&mirrors, asked).as_deref(), Some(found), "{asked}");
+            assert_eq!(location(&mirrors, path).as_deref(), Some(expected), "{path}");
         }
-        for nothing in ["/2/v2/library/web/manifests/1", "/x/v2/a/b/c", "/0/v2/", "/0/v2/a/b", "/", "/0"] {
-            assert_eq!(location(&mirrors, nothing), None, "{nothing}");
+        for invalid in ["/2/v2/library/web/manifests/1", "/x/v2/a/b/c", "/0/v2/", "/0/v2/a/b", "/", "/0"] {
+            assert_eq!(location(&mirrors, invalid), None, "{invalid}");
         }
         assert!(RewriteRules::new([("(".to_owned(), String::new())]).is_err());
     }

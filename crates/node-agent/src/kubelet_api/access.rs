@@ -85,8 +85,8 @@ impl AccessChecker {
                 user.groups.push(AUTHENTICATED.into());
                 Some(user)
             }
-            AuthOutcome::Rejected(why) | AuthOutcome::NotFound(why) => {
-                tracing::debug!("the kubelet's API rejected a client: {why}");
+            AuthOutcome::Rejected(reason) | AuthOutcome::NotFound(reason) => {
+                tracing::debug!("the kubelet's API rejected a client: {reason}");
                 None
             }
             AuthOutcome::NoOpinion | AuthOutcome::Pending => None,
@@ -95,8 +95,8 @@ impl AccessChecker {
 
     async fn authenticate_token(&self, token: &str) -> Option<UserInfo> {
         let key = hash(token);
-        if let Some(known) = self.users.get(&key) {
-            return known;
+        if let Some(cached) = self.users.get(&key) {
+            return cached;
         }
         let spec = json!({ "token": token });
         match self.review("authentication.k8s.io", "TokenReview", "tokenreviews", spec).await {
@@ -126,8 +126,8 @@ impl AccessChecker {
             },
         });
         let key = hash(&spec.to_string());
-        if let Some(known) = self.permissions.get(&key) {
-            return Ok(known);
+        if let Some(cached) = self.permissions.get(&key) {
+            return Ok(cached);
         }
         let status = self.review("authorization.k8s.io", "SubjectAccessReview", "subjectaccessreviews", spec).await?;
         let allowed = status["allowed"] == true;
@@ -140,11 +140,11 @@ impl AccessChecker {
         // The semaphore is never closed.
         let _permit = self.review_permits.acquire().await.ok();
         let resource = Resource::new(group, "v1", plural);
-        let at = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
+        let path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
         let review = json!({ "apiVersion": format!("{group}/v1"), "kind": kind, "spec": spec });
-        let answer = self.writer.create(at, &review).await?;
-        let answer: Value = serde_json::from_slice(&answer.bytes).map_err(|e| Status::internal(e.to_string()))?;
-        Ok(answer["status"].clone())
+        let response = self.writer.create(path, &review).await?;
+        let response: Value = serde_json::from_slice(&response.bytes).map_err(|e| Status::internal(e.to_string()))?;
+        Ok(response["status"].clone())
     }
 }
 

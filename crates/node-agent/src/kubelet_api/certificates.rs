@@ -103,8 +103,8 @@ impl KubeletApi {
         loop {
             // The request is only approved automatically if the Node has all these names.
             sources.node.wait_until(|nodes| nodes.iter().any(|node| has_names(&node.object, &self.names))).await;
-            let requested = request_serving_certificate(self.transport.clone(), &self.node, &self.names, &*self.ids);
-            match tokio::time::timeout(APPROVAL_TIMEOUT, requested).await {
+            let request = request_serving_certificate(self.transport.clone(), &self.node, &self.names, &*self.ids);
+            match tokio::time::timeout(APPROVAL_TIMEOUT, request).await {
                 Ok(Ok(credential)) => {
                     SERVING_CERTIFICATE.set_expiry(credential.expires_at());
                     return credential;
@@ -126,9 +126,9 @@ impl KubeletApi {
         ca_changed: &Notify,
     ) {
         loop {
-            let left = credential.renew_at().duration_since(self.services.clock.now());
+            let remaining = credential.renew_at().duration_since(self.services.clock.now());
             tokio::select! {
-                () = tokio::time::sleep(Duration::try_from(left).unwrap_or_default()) => {}
+                () = tokio::time::sleep(Duration::try_from(remaining).unwrap_or_default()) => {}
                 () = ca_changed.notified() => {}
             }
             credential = self.request_certificate(sources).await;
@@ -142,7 +142,7 @@ impl KubeletApi {
 /// Returns true if all names are among the Node's addresses.
 fn has_names(node: &Object, names: &[String]) -> bool {
     let addresses = node.deserialize::<Node>().ok().and_then(|node| node.status?.addresses).unwrap_or_default();
-    names.iter().all(|name| addresses.iter().any(|known| known.address == *name))
+    names.iter().all(|name| addresses.iter().any(|entry| entry.address == *name))
 }
 
 #[cfg(test)]

@@ -158,24 +158,24 @@ mod tests {
     use std::time::Duration;
 
     /// Answers a request on a connection. The response is sent when the result is dropped.
-    fn answer(connection: &Connection, code: StatusCode) -> http::Response<TrackedBody> {
+    fn respond(connection: &Connection, code: StatusCode) -> http::Response<TrackedBody> {
         connection.start_request().track(text_reply(code, ""))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_connections_give_way_in_order() {
+    async fn idle_connections_are_closed_in_order() {
         let limit = ConnectionLimit::new(4);
         let mut all = Vec::new();
         for code in [StatusCode::OK, StatusCode::OK, StatusCode::UNAUTHORIZED, StatusCode::UNAUTHORIZED] {
             all.push(limit.admit().await);
             tokio::time::advance(Duration::from_secs(1)).await;
-            drop(answer(&all[all.len() - 1], code));
+            drop(respond(&all[all.len() - 1], code));
         }
-        let sending = answer(&all[0], StatusCode::OK);
+        let sending = respond(&all[0], StatusCode::OK);
         let (mut closed, mut used) = (Vec::new(), Vec::new());
         for _ in 0..3 {
             let new = limit.admit().await;
-            used.push((answer(&new, StatusCode::OK), new));
+            used.push((respond(&new, StatusCode::OK), new));
             let is_new = |i: &usize| all[*i].close.is_cancelled() && !closed.contains(i);
             let next: Vec<usize> = (0..all.len()).filter(is_new).collect();
             closed.extend(next);

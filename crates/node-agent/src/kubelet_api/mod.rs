@@ -84,7 +84,7 @@ impl KubeletApi {
 
     async fn serve(self: Arc<Self>) -> kybern_authn::Result<()> {
         let stop = CancellationToken::new();
-        let _informers = stop.clone().drop_guard();
+        let _stop_informers = stop.clone().drop_guard();
         let sources = CertificateSources::start(&self.transport, &self.node, &stop).await;
         let (transport, clock) = (self.transport.clone(), self.services.clock.clone());
         let access = AccessChecker::new(&self.node, transport, sources.revoked_certificates(), clock)?;
@@ -123,13 +123,13 @@ fn tls_acceptor(identity: Arc<Identity>) -> kybern_authn::Result<TlsAcceptor> {
 
 /// Accepts connections. They are closed when the future is dropped.
 async fn accept(handler: Arc<RequestHandler>, listener: TcpListener, tls: TlsAcceptor) {
-    let (limit, mut open) = (ConnectionLimit::new(MAX_CONNECTIONS), JoinSet::new());
+    let (limit, mut tasks) = (ConnectionLimit::new(MAX_CONNECTIONS), JoinSet::new());
     loop {
-        while open.try_join_next().is_some() {}
+        while tasks.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (handler, tls, connection) = (handler.clone(), tls.clone(), Arc::new(limit.admit().await));
-                open.spawn(async move {
+                tasks.spawn(async move {
                     tokio::select! {
                         () = serve_connection(stream, tls, handler, connection.clone()) => {}
                         () = connection.closed() => {}

@@ -45,17 +45,17 @@ impl RequestHandler {
         let Some(user) = self.access.authenticate(chain, bearer_token(&request.headers)).await else {
             return text_reply(StatusCode::UNAUTHORIZED, "Unauthorized");
         };
-        if let Some(refusal) = self.check_permission(&user, &request.method, request.uri.path()).await {
-            return refusal;
+        if let Some(denial) = self.check_permission(&user, &request.method, request.uri.path()).await {
+            return denial;
         }
         if request.method != Method::GET {
             return text_reply(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
         }
-        let answer = match find_target(&request.uri) {
+        let result = match find_target(&request.uri) {
             Ok(target) => self.services.clone().request(target).await,
             Err(status) => Err(status),
         };
-        match answer {
+        match result {
             Ok((opened, bytes)) => stream_reply(opened, bytes),
             Err(status) => {
                 let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -165,9 +165,9 @@ fn parse_flag(value: &str) -> bool {
     !value.eq_ignore_ascii_case("false") && value != "0"
 }
 
-fn parse_number(name: &str, value: &str, least: i64) -> Result<i64, Status> {
-    let number = value.parse::<i64>().ok().filter(|number| *number >= least);
-    number.ok_or_else(|| Status::bad_request(format!("{name}: must be a number of at least {least}, not {value:?}")))
+fn parse_number(name: &str, value: &str, min: i64) -> Result<i64, Status> {
+    let number = value.parse::<i64>().ok().filter(|number| *number >= min);
+    number.ok_or_else(|| Status::bad_request(format!("{name}: must be a number of at least {min}, not {value:?}")))
 }
 
 pub(super) fn text_reply(code: StatusCode, text: impl Into<Bytes>) -> Reply {
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_need_the_permissions_of_the_kubelet() {
+    fn paths_map_to_the_kubelets_subresources() {
         for (path, subresources) in [
             ("/metrics", "metrics"),
             ("/metrics/cadvisor", "metrics"),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parameters_of_a_log_are_validated() {
+    fn log_parameters_are_validated() {
         let parse = |query| parse_log_request("ns/p/c", query).map_err(|status| status.message);
         let logs = parse("follow=true&previous=0&tailLines=5&sinceSeconds=9&stream=Stderr").expect("valid");
         assert_eq!((logs.namespace.as_str(), logs.pod.as_str(), logs.container.as_str()), ("ns", "p", "c"));
@@ -225,9 +225,9 @@ mod tests {
         for (query, lines) in [("tail=3&tailLines=5", Some(3)), ("tail=all&tailLines=5", None), ("tail=", None)] {
             assert_eq!(parse(query).expect("valid").tail_lines, lines, "{query}");
         }
-        for wrong in ["tailLines=-1", "tailLines=all", "tail=x", "limitBytes=0", "sinceSeconds=x", "stream=stdin"] {
-            let name = wrong.split('=').next().unwrap_or_default();
-            assert!(parse(wrong).is_err_and(|message| message.starts_with(name)), "{wrong}");
+        for invalid in ["tailLines=-1", "tailLines=all", "tail=x", "limitBytes=0", "sinceSeconds=x", "stream=stdin"] {
+            let name = invalid.split('=').next().unwrap_or_default();
+            assert!(parse(invalid).is_err_and(|message| message.starts_with(name)), "{invalid}");
         }
         assert_eq!(parse_log_request("ns/p", "").map_err(|status| status.code), Err(404));
     }

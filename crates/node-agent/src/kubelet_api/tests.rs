@@ -55,8 +55,8 @@ impl Transport for ReviewApi {
         self.reviews.lock().push(target.resource.plural.clone());
         let spec = &review["spec"];
         review["status"] = if target.resource.plural == "tokenreviews" {
-            let known = spec["token"] == "admin" || spec["token"] == "prometheus";
-            json!({ "authenticated": known, "user": { "username": spec["token"] } })
+            let is_valid = spec["token"] == "admin" || spec["token"] == "prometheus";
+            json!({ "authenticated": is_valid, "user": { "username": spec["token"] } })
         } else {
             let is_metrics = spec["resourceAttributes"]["subresource"] == "metrics";
             json!({ "allowed": spec["user"] == "admin" || spec["user"] == "prometheus" && is_metrics })
@@ -142,7 +142,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn requests_are_served_to_those_who_may_make_them() {
+async fn requests_are_authenticated_and_authorized() {
     let fixture = Fixture::start().await;
     let forbidden = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[healthz proxy])";
     for (request, token, code, text) in [
@@ -169,9 +169,9 @@ async fn requests_are_served_to_those_who_may_make_them() {
 #[tokio::test]
 async fn client_certificates_of_the_cluster_authenticate() {
     let fixture = Fixture::start().await;
-    let own = certificate(&fixture.keys, "prometheus");
-    assert!(fixture.send("GET /metrics", Some(&own), "").await.starts_with("HTTP/1.1 200 "));
-    assert!(fixture.send("GET /stats/summary", Some(&own), "").await.starts_with("HTTP/1.1 403 "));
+    let valid = certificate(&fixture.keys, "prometheus");
+    assert!(fixture.send("GET /metrics", Some(&valid), "").await.starts_with("HTTP/1.1 200 "));
+    assert!(fixture.send("GET /stats/summary", Some(&valid), "").await.starts_with("HTTP/1.1 403 "));
     let unknown = certificate(&ClusterKeys::create(now()).expect("keys"), "admin");
     for invalid in [&unknown, &fixture.revoked] {
         assert!(fixture.send("GET /healthz", Some(invalid), "").await.starts_with("HTTP/1.1 401 "));
@@ -191,7 +191,7 @@ async fn the_results_of_reviews_are_cached() {
 
 /// The idle connections would otherwise stay for a minute and a half.
 #[tokio::test]
-async fn idle_connections_do_not_keep_others_out() {
+async fn idle_connections_do_not_block_new_clients() {
     let fixture = Fixture::start().await;
     let mut idle = Vec::new();
     for _ in 0..MAX_CONNECTIONS {

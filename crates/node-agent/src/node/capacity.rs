@@ -23,14 +23,18 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Returns the resources available to pods. `reserved` is kept for the system. `memory` bytes are excluded,
+    /// Returns the resources available to pods. `reserved` is kept for the system. `eviction_reserve` bytes are excluded,
     /// because pods are evicted before they use them. Memory for huge pages is excluded, too.
-    pub fn allocatable(&self, reserved: &BTreeMap<String, Quantity>, memory: i64) -> Self {
-        let kept = |name: &str| reserved.get(name).copied().unwrap_or(Quantity::ZERO);
+    pub fn allocatable(&self, reserved: &BTreeMap<String, Quantity>, eviction_reserve: i64) -> Self {
+        let reservation = |name: &str| reserved.get(name).copied().unwrap_or(Quantity::ZERO);
         Self {
-            cpu_milli: (self.cpu_milli - kept("cpu").milli()).max(0),
-            memory: (self.memory - kept("memory").value() - memory - self.huge_pages.values().sum::<i64>()).max(0),
-            disk: (self.disk - kept("ephemeral-storage").value()).max(0),
+            cpu_milli: (self.cpu_milli - reservation("cpu").milli()).max(0),
+            memory: (self.memory
+                - reservation("memory").value()
+                - eviction_reserve
+                - self.huge_pages.values().sum::<i64>())
+            .max(0),
+            disk: (self.disk - reservation("ephemeral-storage").value()).max(0),
             huge_pages: self.huge_pages.clone(),
         }
     }
@@ -77,13 +81,13 @@ impl FsStats {
     /// When the path cannot be accessed.
     pub fn read(path: &Path) -> std::io::Result<Self> {
         let s = statvfs(path)?;
-        let whole = |n: u128| i64::try_from(n).unwrap_or(i64::MAX);
-        let bytes = |blocks: u64| whole(u128::from(blocks) * u128::from(s.fragment_size()));
+        let to_i64 = |n: u128| i64::try_from(n).unwrap_or(i64::MAX);
+        let bytes = |blocks: u64| to_i64(u128::from(blocks) * u128::from(s.fragment_size()));
         Ok(Self {
             size: bytes(s.blocks()),
             free: bytes(s.blocks_available()),
-            inodes: whole(s.files().into()),
-            free_inodes: whole(s.files_available().into()),
+            inodes: to_i64(s.files().into()),
+            free_inodes: to_i64(s.files_available().into()),
         })
     }
 }
@@ -108,13 +112,13 @@ mod tests {
     fn allocatable_excludes_reserved_resources() {
         let all = Capacity { cpu_milli: 4000, memory: 1 << 30, disk: 100, huge_pages: BTreeMap::new() };
         let reserved = BTreeMap::from([("cpu".to_owned(), "500m".parse().unwrap())]);
-        let left = all.allocatable(&reserved, 100 << 20);
-        assert_eq!((left.cpu_milli, left.memory, left.disk), (3500, (1 << 30) - (100 << 20), 100));
-        let none = all.allocatable(&BTreeMap::from([("memory".to_owned(), "2Gi".parse().unwrap())]), 0);
-        assert_eq!(none.memory, 0);
-        let set_aside = Capacity { huge_pages: [(2 << 20, 256 << 20)].into(), ..all };
-        let left = set_aside.allocatable(&BTreeMap::new(), 0);
-        assert_eq!((left.memory, left.resource_list(9)["hugepages-2Mi"]), (768 << 20, 256 << 20));
+        let allocatable = all.allocatable(&reserved, 100 << 20);
+        assert_eq!((allocatable.cpu_milli, allocatable.memory, allocatable.disk), (3500, (1 << 30) - (100 << 20), 100));
+        let overreserved = all.allocatable(&BTreeMap::from([("memory".to_owned(), "2Gi".parse().unwrap())]), 0);
+        assert_eq!(overreserved.memory, 0);
+        let with_huge_pages = Capacity { huge_pages: [(2 << 20, 256 << 20)].into(), ..all };
+        let allocatable = with_huge_pages.allocatable(&BTreeMap::new(), 0);
+        assert_eq!((allocatable.memory, allocatable.resource_list(9)["hugepages-2Mi"]), (768 << 20, 256 << 20));
     }
 
     #[test]

@@ -49,8 +49,8 @@ impl std::fmt::Debug for Credential {
     }
 }
 
-fn certificate_error(why: impl std::fmt::Display) -> Error {
-    Error::Certificate(why.to_string())
+fn certificate_error(cause: impl std::fmt::Display) -> Error {
+    Error::Certificate(cause.to_string())
 }
 
 impl Credential {
@@ -62,10 +62,10 @@ impl Credential {
         let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).map_err(certificate_error)?;
         let parsed = pem.parse_x509().map_err(certificate_error)?;
         let time = |t: x509_parser::time::ASN1Time| Timestamp::from_second(t.timestamp()).map_err(certificate_error);
-        let (from, until) = (time(parsed.validity().not_before)?, time(parsed.validity().not_after)?);
+        let (not_before, not_after) = (time(parsed.validity().not_before)?, time(parsed.validity().not_after)?);
         let user = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let node = user.and_then(|user| user.strip_prefix(NODE_USER_PREFIX)).map(str::to_owned);
-        Ok(Self { node, not_before: from, not_after: until, certificate, key })
+        Ok(Self { node, not_before, not_after, certificate, key })
     }
     /// Returns the name of the node in the certificate.
     pub fn node(&self) -> Option<&str> {
@@ -110,21 +110,22 @@ impl CertificateStore {
             text => text.map_err(Error::file("read", &self.file))?,
         };
         let damaged = || certificate_error(format!("{} is damaged", self.file.display()));
-        let at = text.find("-----BEGIN PRIVATE KEY").ok_or_else(damaged)?;
-        let credential = Credential::new(text[..at].to_owned(), text[at..].to_owned()).map_err(|_| damaged())?;
+        let key_start = text.find("-----BEGIN PRIVATE KEY").ok_or_else(damaged)?;
+        let credential =
+            Credential::new(text[..key_start].to_owned(), text[key_start..].to_owned()).map_err(|_| damaged())?;
         // A truncated key is only noticed when it is used.
         tls_config(&credential.certificate, Some(&credential)).map_err(|_| damaged())?;
         Ok(Some(credential))
     }
     /// Returns the node's name. After joining, a machine keeps the name in its certificate, even if its host name
     /// changes.
-    pub fn node_name(&self, called: &str) -> String {
-        let kept = self.load().ok().flatten();
-        match kept.as_ref().and_then(Credential::node).filter(|name| *name != called) {
-            None => called.to_owned(),
+    pub fn node_name(&self, configured: &str) -> String {
+        let stored = self.load().ok().flatten();
+        match stored.as_ref().and_then(Credential::node).filter(|name| *name != configured) {
+            None => configured.to_owned(),
             Some(name) => {
                 tracing::warn!(
-                    "this machine has joined the cluster as node {name:?} and keeps this name; to join as {called:?}, delete Node {name:?}, remove {} and start the agent with --token",
+                    "this machine has joined the cluster as node {name:?} and keeps this name; to join as {configured:?}, delete Node {name:?}, remove {} and start the agent with --token",
                     self.file.display()
                 );
                 name.to_owned()
@@ -138,15 +139,15 @@ impl CertificateStore {
     pub fn save(&self, credential: &Credential) -> Result<()> {
         let dir = self.file.parent().unwrap_or(&self.file);
         std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
-        let next = self.file.with_extension("new");
-        let _ = std::fs::remove_file(&next);
+        let temp_file = self.file.with_extension("new");
+        let _ = std::fs::remove_file(&temp_file);
         let write = || -> std::io::Result<()> {
-            let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&next)?;
+            let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_file)?;
             file.write_all(format!("{}\n{}", credential.certificate.trim(), credential.key).as_bytes())?;
             file.sync_all()
         };
-        write().map_err(Error::file("write", &next))?;
-        std::fs::rename(&next, &self.file).map_err(Error::file("replace", &self.file))
+        write().map_err(Error::file("write", &temp_file))?;
+        std::fs::rename(&temp_file, &self.file).map_err(Error::file("replace", &self.file))
     }
 }
 
@@ -200,17 +201,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const APPROVAL_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Creates the signing request. Retries after a refusal until [`AUTHORIZATION_TIMEOUT`] has passed.
-async fn create_signing_request(writer: &Writer, at: ObjectPath<'_>, body: &serde_json::Value) -> Result<()> {
+async fn create_signing_request(writer: &Writer, path: ObjectPath<'_>, body: &serde_json::Value) -> Result<()> {
     let deadline = tokio::time::Instant::now() + AUTHORIZATION_TIMEOUT;
     loop {
-        match writer.create(at, body).await {
+        match writer.create(path, body).await {
             Err(s)
                 if matches!(s.reason, Reason::Unauthorized | Reason::Forbidden)
                     && tokio::time::Instant::now() < deadline =>
             {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            done => return Ok(done.map(drop)?),
+            result => return Ok(result.map(drop)?),
         }
     }
 }
@@ -252,9 +253,9 @@ async fn request(
     let (key, csr) = new_signing_request(node, names)?;
     let name = format!("node-csr-{}", ids.uid());
     let resource = Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests");
-    let at = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
+    let path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
     let body = signing_request_object(&name, &csr, is_serving);
-    create_signing_request(&Writer::new(transport.clone(), "kybern-agent", 0), at, &body).await?;
+    create_signing_request(&Writer::new(transport.clone(), "kybern-agent", 0), path, &body).await?;
     let warning = approval_warning(node, &name, is_serving);
     let pem = wait_for_certificate(transport, resource, &name, &warning).await?;
     Credential::new(String::from_utf8(pem).map_err(certificate_error)?, key)
@@ -301,23 +302,23 @@ async fn wait_for_certificate(
     let _watch = cancel.clone().drop_guard();
     let informer = Informer::start(transport, resource, selection, None, cancel);
     let name = NamespacedName::new("", name);
-    let answer = |store: &Store| signing_answer(store.get(&name)?.object.deserialize().ok()?);
+    let outcome = |store: &Store| signing_outcome(store.get(&name)?.object.deserialize().ok()?);
     informer.wait_until(|store| store.get(&name).is_some()).await;
     // A pending request may be deleted instead of approved.
-    let answered = informer.wait_until(|store| store.get(&name).is_none() || answer(store).is_some());
-    tokio::pin!(answered);
-    if tokio::time::timeout(APPROVAL_WARNING_DELAY, &mut answered).await.is_err() {
+    let finished = informer.wait_until(|store| store.get(&name).is_none() || outcome(store).is_some());
+    tokio::pin!(finished);
+    if tokio::time::timeout(APPROVAL_WARNING_DELAY, &mut finished).await.is_err() {
         tracing::warn!("{approval_warning}");
-        answered.await;
+        finished.await;
     }
-    answer(&informer.store()).unwrap_or_else(|| Err(certificate_error("the certificate request was deleted")))
+    outcome(&informer.store()).unwrap_or_else(|| Err(certificate_error("the certificate request was deleted")))
 }
 
 /// Returns the certificate of a signed request, or the reason for a refusal. None while the request is pending.
-fn signing_answer(csr: CertificateSigningRequest) -> Option<Result<Vec<u8>>> {
+fn signing_outcome(csr: CertificateSigningRequest) -> Option<Result<Vec<u8>>> {
     let status = csr.status.unwrap_or_default();
-    let refused = status.conditions.into_iter().flatten().find(|c| matches!(c.type_.as_str(), "Denied" | "Failed"));
-    match (status.certificate, refused) {
+    let failure = status.conditions.into_iter().flatten().find(|c| matches!(c.type_.as_str(), "Denied" | "Failed"));
+    match (status.certificate, failure) {
         (Some(pem), _) => Some(Ok(pem.0)),
         (None, Some(c)) => Some(Err(certificate_error(format!(
             "the certificate request was refused: {}",
@@ -346,35 +347,35 @@ pub struct CertificateManager {
 }
 
 impl CertificateManager {
-    /// Renews the credential before it expires and on request, until cancelled. `replaced` is called with each new
+    /// Renews the credential before it expires and on request, until cancelled. `on_renewed` is called with each new
     /// credential.
     pub async fn run(
         self,
         mut credential: Credential,
-        replaced: impl Fn(&Credential) -> Result<()> + Send,
-        mut orders: mpsc::Receiver<RenewalRequest>,
+        on_renewed: impl Fn(&Credential) -> Result<()> + Send,
+        mut requests: mpsc::Receiver<RenewalRequest>,
         cancel: CancellationToken,
     ) {
         let retry = SignedDuration::from_secs(60);
         let mut due = credential.renew_at();
         CLIENT_CERTIFICATE.set_expiry(credential.expires_at());
         loop {
-            let left = std::time::Duration::try_from(due.duration_since(self.clock.now())).unwrap_or_default();
-            let order = tokio::select! {
+            let remaining = std::time::Duration::try_from(due.duration_since(self.clock.now())).unwrap_or_default();
+            let request = tokio::select! {
                 () = cancel.cancelled() => return,
-                () = tokio::time::sleep(left) => None,
-                Some(order) = orders.recv() => Some(order),
+                () = tokio::time::sleep(remaining) => None,
+                Some(request) = requests.recv() => Some(request),
             };
-            let asked =
+            let result =
                 cancel.run_until_cancelled(request_certificate(self.transport.clone(), &self.node, &*self.ids)).await;
-            let Some(asked) = asked else { return };
-            match asked.and_then(|c| self.store.save(&c).and_then(|()| replaced(&c)).map(|()| c)) {
+            let Some(result) = result else { return };
+            match result.and_then(|c| self.store.save(&c).and_then(|()| on_renewed(&c)).map(|()| c)) {
                 Ok(c) => {
                     credential = c;
                     due = credential.renew_at();
                     CLIENT_CERTIFICATE.set_expiry(credential.expires_at());
                     // The requester may have stopped waiting.
-                    order.map(|order| order.send(()).ok());
+                    request.map(|request| request.send(()).ok());
                 }
                 Err(e) => {
                     tracing::warn!(error = %e, ?credential, "cannot renew the node's certificate");
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_private_and_renewed_after_four_fifths() {
+    fn credential_is_stored_privately_and_renewed_at_80_percent_of_its_lifetime() {
         let dir = tempfile::tempdir().unwrap();
         let store = CertificateStore::new(&dir.path().join("pki"));
         assert!(store.load().unwrap().is_none());
@@ -437,8 +438,8 @@ mod tests {
         let good = std::fs::read_to_string(&file).unwrap();
         for length in [0, good.len() / 4, good.len() / 2, good.len() - 60] {
             std::fs::write(&file, &good[..length]).unwrap();
-            let said = store.load().unwrap_err().to_string();
-            assert!(said.contains("node.pem is damaged"), "{length}: {said}");
+            let message = store.load().unwrap_err().to_string();
+            assert!(message.contains("node.pem is damaged"), "{length}: {message}");
         }
     }
 
@@ -482,9 +483,9 @@ mod tests {
         let command = format!("`kubectl certificate approve {name}`");
         assert!(log.0.lock().iter().any(|message| message.contains(&command)), "{:?}", log.0.lock());
         let certificate = base64::engine::general_purpose::STANDARD.encode(credential().certificate);
-        let at = ObjectPath { resource: &requests, namespace: "", name: &name, subresource: "status" };
+        let path = ObjectPath { resource: &requests, namespace: "", name: &name, subresource: "status" };
         let status = json!({ "status": { "certificate": certificate } });
-        Writer::new(Arc::new(api), "test", 0).patch(at, MERGE_PATCH, &status).await.unwrap();
+        Writer::new(Arc::new(api), "test", 0).patch(path, MERGE_PATCH, &status).await.unwrap();
         assert_eq!(requesting.await.unwrap().node(), Some("n1"));
     }
 

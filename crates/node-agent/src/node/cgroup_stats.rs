@@ -214,13 +214,13 @@ impl CgroupFiles<'_> {
     }
 
     fn value(&self, v2: Source, v1: Source) -> Option<f64> {
-        let (file, key, unit) = if self.cgroups.is_version_2() { v2 } else { v1 };
+        let (file, key, divisor) = if self.cgroups.is_version_2() { v2 } else { v1 };
         let text = self.read(file)?;
         let number = match key {
             "" => text.trim(),
             key => text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '))?.trim(),
         };
-        Some(number.parse::<f64>().ok()? / unit)
+        Some(number.parse::<f64>().ok()? / divisor)
     }
 
     /// Returns the samples of each block device. `devices` is the directory with the devices' names.
@@ -230,9 +230,9 @@ impl CgroupFiles<'_> {
             let text = self.read(if self.cgroups.is_version_2() { "io.stat" } else { file }).unwrap_or_default();
             for (device, counters) in text.lines().filter_map(|line| line.split_once(' ')) {
                 // Version 2: `8:0 rbytes=1 wbytes=2`. Version 1: `8:0 Read 1`.
-                let new = counters.split(' ').find_map(|counter| counter.strip_prefix(key)?.strip_prefix('='));
-                let old = || counters.strip_prefix(operation)?.strip_prefix(' ');
-                let Some(value) = new.or_else(old).and_then(|value| value.parse().ok()) else { continue };
+                let v2_value = counters.split(' ').find_map(|counter| counter.strip_prefix(key)?.strip_prefix('='));
+                let v1_value = || counters.strip_prefix(operation)?.strip_prefix(' ');
+                let Some(value) = v2_value.or_else(v1_value).and_then(|value| value.parse().ok()) else { continue };
                 let labels = vec![("device", device_name(devices, device))];
                 all.push(ContainerSample { metric: *metric, labels, value });
             }

@@ -43,26 +43,26 @@ impl NodeState {
 /// Records events for the node `name`, starting when its object first appears.
 pub async fn record_node_events(nodes: Arc<Informer>, name: String, events: EventRecorder) {
     let mut changes = nodes.subscribe();
-    let mut known: Option<NodeState> = None;
+    let mut last_state: Option<NodeState> = None;
     while let Some(change) = changes.recv().await {
-        let Some(own) = change.new.filter(|n| n.object.metadata.name == name) else { continue };
-        let node: Node = match own.object.deserialize() {
+        let Some(item) = change.new.filter(|n| n.object.metadata.name == name) else { continue };
+        let node: Node = match item.object.deserialize() {
             Ok(node) => node,
             Err(error) => {
                 tracing::error!(%error, "cannot read this node's object");
                 continue;
             }
         };
-        let uid = own.object.metadata.uid.to_string();
+        let uid = item.object.metadata.uid.to_string();
         let subject = InvolvedObject { kind: "Node", name: name.clone(), uid, ..InvolvedObject::default() };
-        if known.is_none() {
+        if last_state.is_none() {
             events.normal(&subject, "Starting", "Starting kubelet.".into());
         }
         let state = NodeState::from_node(&node);
-        for reason in known.unwrap_or_default().event_reasons(state) {
+        for reason in last_state.unwrap_or_default().event_reasons(state) {
             events.normal(&subject, reason, format!("Node {name} status is now: {reason}"));
         }
-        known = Some(state);
+        last_state = Some(state);
     }
 }
 

@@ -202,7 +202,7 @@ pub(super) fn cadvisor_metrics(usage: Option<&(NodeUsage, Vec<SandboxUsage>)>, c
     let Some((usage, sandboxes)) = usage else { return out.into_text() };
     let now = Some(usage.time);
     let node = cadvisor_labels("/", "", "", [""; 3]);
-    out.add(cadvisor::CPU, &with(&node, "cpu", "total"), usage.cpu_nanos as f64 / NANOS_PER_SECOND, now);
+    out.add(cadvisor::CPU, &with_label(&node, "cpu", "total"), usage.cpu_nanos as f64 / NANOS_PER_SECOND, now);
     out.add(cadvisor::MEMORY_USAGE, &node, usage.memory_bytes as f64, now);
     out.add(cadvisor::WORKING_SET, &node, usage.working_set_bytes as f64, now);
     out.add(cadvisor::MACHINE_CPUS, &[], usage.cpus as f64, None);
@@ -215,8 +215,8 @@ pub(super) fn cadvisor_metrics(usage: Option<&(NodeUsage, Vec<SandboxUsage>)>, c
         let labels = cadvisor_labels(&cgroup, image, &container.id, names(container));
         add_container(&mut out, &labels, container, stats, usage.time);
         for sample in cgroups.get(&container.id).into_iter().flatten() {
-            let own = sample.labels.iter().map(|(name, value)| (*name, value.as_str()));
-            out.add(sample.metric, &labels.into_iter().chain(own).collect::<Vec<_>>(), sample.value, now);
+            let extra_labels = sample.labels.iter().map(|(name, value)| (*name, value.as_str()));
+            out.add(sample.metric, &labels.into_iter().chain(extra_labels).collect::<Vec<_>>(), sample.value, now);
         }
     }
     for sandbox in sandboxes {
@@ -235,7 +235,7 @@ fn add_container(
     out.add(cadvisor::LAST_SEEN, labels, now.as_second() as f64, Some(now));
     out.add(cadvisor::START, labels, (container.created_at / 1_000_000_000) as f64, None);
     if let Some((nanos, time)) = cpu_time(stats, now) {
-        out.add(cadvisor::CPU, &with(labels, "cpu", "total"), nanos as f64 / NANOS_PER_SECOND, Some(time));
+        out.add(cadvisor::CPU, &with_label(labels, "cpu", "total"), nanos as f64 / NANOS_PER_SECOND, Some(time));
     }
     let Some(memory) = &stats.memory else { return };
     let time = measured_at(memory.timestamp, now);
@@ -262,7 +262,7 @@ fn add_network(out: &mut Exposition, sandbox: &SandboxUsage, now: Timestamp) {
         let counters: Vec<f64> = counters.split_whitespace().filter_map(|c| c.parse().ok()).collect();
         for (column, metric) in cadvisor::NETWORK {
             if let Some(count) = counters.get(column) {
-                out.add(metric, &with(&labels, "interface", interface), *count, Some(now));
+                out.add(metric, &with_label(&labels, "interface", interface), *count, Some(now));
             }
         }
     }
@@ -284,7 +284,7 @@ fn cadvisor_labels<'a>(
     [("container", container), ("id", cgroup), ("image", image), ("name", id), ("namespace", namespace), ("pod", pod)]
 }
 
-fn with<'a>(labels: &[(&'a str, &'a str)], name: &'a str, value: &'a str) -> Vec<(&'a str, &'a str)> {
+fn with_label<'a>(labels: &[(&'a str, &'a str)], name: &'a str, value: &'a str) -> Vec<(&'a str, &'a str)> {
     [labels, &[(name, value)]].concat()
 }
 
@@ -370,7 +370,7 @@ resource_scrape_error 0
     }
 
     #[test]
-    fn cadvisors_metrics_have_its_labels() {
+    fn cadvisor_metrics_have_cadvisors_labels() {
         let sandbox = SandboxUsage {
             id: "s1".into(),
             namespace: "ns".into(),
@@ -388,10 +388,10 @@ resource_scrape_error 0
         let node = r#"container="",id="/",image="",name="",namespace="",pod="""#;
         let node_rest = r#"id="/",image="",name="",namespace="",pod="""#;
         let container = r#"id="/kubepods/podu/c1",image="a.b/c:1",name="c1",namespace="ns",pod="web-0""#;
-        let network = |direction: &str, what: &str, count: u8| {
+        let network = |direction: &str, counter: &str, count: u8| {
             let labels = r#"container="",id="/kubepods/podu/s1",image="pause:3",interface="eth0",name="s1""#;
             let pod = r#"namespace="ns",pod="web-0""#;
-            format!("container_network_{direction}_{what}_total{{{labels},{pod}}} {count} 1624396278302")
+            format!("container_network_{direction}_{counter}_total{{{labels},{pod}}} {count} 1624396278302")
         };
         let expected = [
             format!(r#"container_cpu_usage_seconds_total{{container="",cpu="total",{node_rest}}} 20 1624396278302"#),

@@ -95,8 +95,8 @@ impl Housekeeper {
             shortages = self.find_shortages();
         }
         state.pressure_history.record(&shortages, now);
-        let holding = state.pressure_history.active_pressures(now);
-        self.pressures.send_if_modified(|p| std::mem::replace(p, holding.clone()) != holding);
+        let active = state.pressure_history.active_pressures(now);
+        self.pressures.send_if_modified(|p| std::mem::replace(p, active.clone()) != active);
         self.check_disk_limits().await?;
         if let Some(shortage) = shortages.first() {
             self.evict_pod(shortage).await?;
@@ -120,8 +120,8 @@ impl Housekeeper {
         pressure::thresholds_met(&observe_signals(self.paths.data_dir()), &self.thresholds)
     }
 
-    /// Removes unused images if the disk is filling up; all of them if `short`.
-    async fn remove_unused_images(&self, state: &mut HousekeepingState, short: bool) -> Result<()> {
+    /// Removes unused images if the disk is filling up; all of them if `under_pressure`.
+    async fn remove_unused_images(&self, state: &mut HousekeepingState, under_pressure: bool) -> Result<()> {
         let now = self.clock.now();
         let (images, mut in_use) = (self.runtime.images().await?, gc::images_in_use(&*self.runtime).await?);
         self.pull_records.reconcile(&images, now);
@@ -130,7 +130,7 @@ impl Housekeeper {
         in_use.extend(archive_dir::imported_images(&self.paths.imported_images()));
         state.last_used.update(&images, &in_use, now);
         let Ok(disk) = FsStats::read(self.paths.data_dir()) else { return Ok(()) };
-        let needed = if short { i64::MAX } else { gc::bytes_to_free(disk, self.image_gc_thresholds) };
+        let needed = if under_pressure { i64::MAX } else { gc::bytes_to_free(disk, self.image_gc_thresholds) };
         for image in gc::select_images(&images, &in_use, &state.last_used, needed, now) {
             tracing::info!(image = image.id, bytes = image.size, "removing an unused image");
             match self.runtime.remove_image(&image.id).await {
@@ -194,10 +194,10 @@ impl Housekeeper {
         Ok(())
     }
 
-    async fn terminate_pod(&self, uid: &str, ending: Termination) {
-        tracing::info!(uid, reason = ending.reason, message = ending.message, "evicting a pod");
+    async fn terminate_pod(&self, uid: &str, termination: Termination) {
+        tracing::info!(uid, reason = termination.reason, message = termination.message, "evicting a pod");
         // A closed channel means that the agent is stopping.
-        self.commands.send(Command::Terminate { uid: uid.to_owned(), termination: ending }).await.ok();
+        self.commands.send(Command::Terminate { uid: uid.to_owned(), termination }).await.ok();
     }
 
     /// Evicts the pods that exceed their limits of ephemeral storage.
@@ -210,10 +210,10 @@ impl Housekeeper {
         let summary = self.stats.summary().await?;
         for pod in limited {
             let paths = self.paths.clone();
-            let (measured, of_pod) = (pod.clone(), pod_stats(&summary, &pod).cloned().unwrap_or_default());
-            let used = tokio::task::spawn_blocking(move || disk_usage(&paths, &measured, &of_pod)).await;
-            if let Some(ending) = used.ok().and_then(|used| evict::limit_violation(&pod, &used)) {
-                self.terminate_pod(pod.metadata.uid.as_deref().unwrap_or_default(), ending).await;
+            let (pod_copy, stats) = (pod.clone(), pod_stats(&summary, &pod).cloned().unwrap_or_default());
+            let used = tokio::task::spawn_blocking(move || disk_usage(&paths, &pod_copy, &stats)).await;
+            if let Some(termination) = used.ok().and_then(|used| evict::limit_violation(&pod, &used)) {
+                self.terminate_pod(pod.metadata.uid.as_deref().unwrap_or_default(), termination).await;
             }
         }
         Ok(())
@@ -270,8 +270,8 @@ fn eviction_candidate(
         found.map_or(0, |q| q.value())
     };
     let measured = |pointer: &str| {
-        let of = |name: &str| (name.to_owned(), container_stat(summary, name, pointer));
-        spec::declared(&spec).map(|(c, _)| of(&c.name)).collect::<BTreeMap<_, _>>()
+        let usage_of = |name: &str| (name.to_owned(), container_stat(summary, name, pointer));
+        spec::declared(&spec).map(|(c, _)| usage_of(&c.name)).collect::<BTreeMap<_, _>>()
     };
     let mut other_usage = 0;
     let (used, resource) = match signal {
@@ -303,17 +303,17 @@ fn eviction_candidate(
 }
 
 /// Measures the eviction signals.
-fn observe_signals(data: &Path) -> BTreeMap<Signal, SignalObservation> {
-    let mut levels = BTreeMap::new();
+fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
+    let mut observations = BTreeMap::new();
     let memory = MemInfo::read();
-    levels.insert(Signal::Memory, SignalObservation { available: memory.available, capacity: memory.total });
-    if let Ok(disk) = FsStats::read(data) {
+    observations.insert(Signal::Memory, SignalObservation { available: memory.available, capacity: memory.total });
+    if let Ok(disk) = FsStats::read(data_dir) {
         let space = SignalObservation { available: disk.free, capacity: disk.size };
-        levels.extend([(Signal::NodeFs, space), (Signal::ImageFs, space)]);
+        observations.extend([(Signal::NodeFs, space), (Signal::ImageFs, space)]);
         // File systems that allocate inodes dynamically report none.
         if disk.inodes > 0 {
             let inodes = SignalObservation { available: disk.free_inodes, capacity: disk.inodes };
-            levels.extend([(Signal::NodeFsInodes, inodes), (Signal::ImageFsInodes, inodes)]);
+            observations.extend([(Signal::NodeFsInodes, inodes), (Signal::ImageFsInodes, inodes)]);
         }
     }
     let number = |path: &str| std::fs::read_to_string(path).ok().and_then(|t| t.trim().parse::<i64>().ok());
@@ -322,9 +322,9 @@ fn observe_signals(data: &Path) -> BTreeMap<Signal, SignalObservation> {
         all.parse::<i64>().ok()
     });
     if let (Some(limit), Some(running)) = (number("/proc/sys/kernel/pid_max"), running) {
-        levels.insert(Signal::Pids, SignalObservation { available: limit - running, capacity: limit });
+        observations.insert(Signal::Pids, SignalObservation { available: limit - running, capacity: limit });
     }
-    levels
+    observations
 }
 
 /// Returns a pod's disk usage: writable layers as the runtime reports them, logs and volumes as measured on disk.
@@ -351,19 +351,19 @@ fn directory_size(dir: &Path) -> i64 {
     directory_size_without(dir, &[])
 }
 
-/// Returns the bytes on disk below a directory, except in its entries `left_out`. As in the kubelet, symbolic links are
+/// Returns the bytes on disk below a directory, except in its entries `excluded`. As in the kubelet, symbolic links are
 /// not followed, other file systems do not count, and a file with several names counts once. Files that disappear
 /// meanwhile are ignored.
-fn directory_size_without(dir: &Path, left_out: &[&str]) -> i64 {
+fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     use std::os::unix::fs::MetadataExt;
     /// The unit of `st_blocks`.
     const BLOCK: u64 = 512;
     let Ok(device) = std::fs::metadata(dir).map(|meta| meta.dev()) else { return 0 };
     let (mut total, mut todo, mut linked) = (0u64, vec![dir.to_path_buf()], HashSet::new());
-    while let Some(at) = todo.pop() {
-        for entry in std::fs::read_dir(&at).into_iter().flatten().flatten() {
+    while let Some(current) = todo.pop() {
+        for entry in std::fs::read_dir(&current).into_iter().flatten().flatten() {
             // While a file server does not answer, even asking for the type of a mounted directory would block.
-            if at == dir && left_out.iter().any(|name| entry.file_name() == *name) {
+            if current == dir && excluded.iter().any(|name| entry.file_name() == *name) {
                 continue;
             }
             let Ok(meta) = entry.metadata() else { continue };
@@ -436,10 +436,10 @@ mod tests {
         let summary = pod_stats(&summary, &pod).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let (paths, cgroups) = (Paths::new(dir.path(), dir.path()), Cgroups::new("/kybern-test/none"));
-        let of = |signal, summary: &Value| eviction_candidate(&pod, summary, signal, &paths, &cgroups);
-        let memory = of(Signal::Memory, summary);
+        let candidate = |signal, summary: &Value| eviction_candidate(&pod, summary, signal, &paths, &cgroups);
+        let memory = candidate(Signal::Memory, summary);
         assert_eq!((memory.priority, memory.containers), (5, vec![("a".to_owned(), 2048, 1024)]));
-        assert_eq!(of(Signal::Memory, &json!({})).containers[0].1, 0);
+        assert_eq!(candidate(Signal::Memory, &json!({})).containers[0].1, 0);
         assert_eq!(memory.request, 1024);
         let mut limited = pod.clone();
         let at_pod_level = json!({"requests": {"memory": "1Mi"}});
@@ -449,7 +449,7 @@ mod tests {
         let volume = paths.pod("u").join("volumes/v");
         std::fs::create_dir_all(&volume).unwrap();
         std::fs::write(volume.join("f"), vec![1; 100_000]).unwrap();
-        let disk = of(Signal::NodeFs, summary);
+        let disk = candidate(Signal::NodeFs, summary);
         assert_eq!(disk.containers, [("a".to_owned(), 7, 0)]);
         assert!(disk.other_usage >= 100_000, "{disk:?}");
     }
@@ -469,8 +469,8 @@ mod tests {
         runtime.exit(&ids[2], 1);
         let ended = BTreeSet::from(["ended".to_owned(), "without containers".to_owned()]);
         assert_eq!(remove_ended_containers(&runtime, &ended).await.unwrap(), ["ended".to_owned()].into());
-        let left: Vec<String> = runtime.state.lock().containers.keys().cloned().collect();
-        assert_eq!(left, [ids[0].clone(), ids[2].clone()]);
+        let remaining: Vec<String> = runtime.state.lock().containers.keys().cloned().collect();
+        assert_eq!(remaining, [ids[0].clone(), ids[2].clone()]);
         assert!(remove_ended_containers(&runtime, &ended).await.unwrap().is_empty());
     }
 
@@ -487,9 +487,9 @@ mod tests {
     }
 
     #[test]
-    fn the_machine_can_be_measured() {
-        let levels = observe_signals(Path::new("/"));
-        assert!(levels[&Signal::Memory].available > 0 && levels[&Signal::Pids].capacity > 0);
-        assert!(levels[&Signal::NodeFs].capacity > 0);
+    fn eviction_signals_are_read_from_the_machine() {
+        let observations = observe_signals(Path::new("/"));
+        assert!(observations[&Signal::Memory].available > 0 && observations[&Signal::Pids].capacity > 0);
+        assert!(observations[&Signal::NodeFs].capacity > 0);
     }
 }

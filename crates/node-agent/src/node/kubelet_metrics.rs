@@ -85,9 +85,9 @@ pub(crate) fn write_metric(
     samples: impl IntoIterator<Item = (String, String)>,
 ) {
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    let ending = if kind == "counter" { "_total" } else { "" };
+    let suffix = if kind == "counter" { "_total" } else { "" };
     for (labels, value) in samples {
-        let _ = writeln!(text, "{name}{ending}{labels} {value}");
+        let _ = writeln!(text, "{name}{suffix}{labels} {value}");
     }
 }
 

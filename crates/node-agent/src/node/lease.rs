@@ -39,8 +39,8 @@ async fn renew(writer: &Writer, node: &str, uid: &str, clock: &dyn Clock) -> Res
     let spec = json!({
         "holderIdentity": node, "leaseDurationSeconds": LEASE_DURATION_SECONDS, "renewTime": time::rfc3339_micro(clock.now()),
     });
-    let at = ObjectPath { resource: &resource, namespace: NAMESPACE, name: node, subresource: "" };
-    match writer.patch(at, MERGE_PATCH, &json!({ "spec": spec })).await {
+    let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: node, subresource: "" };
+    match writer.patch(path, MERGE_PATCH, &json!({ "spec": spec })).await {
         Err(e) if e.reason == kybern_api::error::Reason::NotFound => {}
         other => return other.map(drop).map_err(Into::into),
     }
@@ -49,5 +49,5 @@ async fn renew(writer: &Writer, node: &str, uid: &str, clock: &dyn Clock) -> Res
         "kind": "Lease", "apiVersion": "coordination.k8s.io/v1",
         "metadata": { "name": node, "namespace": NAMESPACE, "ownerReferences": owner }, "spec": spec,
     });
-    writer.create(ObjectPath { name: "", ..at }, &lease).await.map(drop).map_err(Into::into)
+    writer.create(ObjectPath { name: "", ..path }, &lease).await.map(drop).map_err(Into::into)
 }

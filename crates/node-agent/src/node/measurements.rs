@@ -85,8 +85,8 @@ impl Durations {
             };
             let limits = self.buckets.iter().map(|limit| format!("{limit:?}")).chain(["+Inf".to_owned()]);
             let mut count = 0;
-            for (limit, own) in limits.zip(&histogram.counts) {
-                count += own;
+            for (limit, bucket_count) in limits.zip(&histogram.counts) {
+                count += bucket_count;
                 let _ = writeln!(text, "{name}_bucket{{{label}le=\"{limit}\"}} {count}");
             }
             let _ = writeln!(text, "{name}_sum{labels} {}\n{name}_count{labels} {count}", histogram.seconds);
@@ -129,12 +129,12 @@ impl CertificateState {
 
     /// Writes the remaining lifetime in seconds and the number of errors.
     fn write(&self, text: &mut String, now: Timestamp, (lifetime, errors): (&str, &str)) {
-        let left = match self.expiry.load(Ordering::Relaxed) {
+        let remaining = match self.expiry.load(Ordering::Relaxed) {
             0 => "+Inf".to_owned(),
             expiry => (expiry - now.as_second()).to_string(),
         };
         let help = "Seconds until the certificate expires. Infinite without a certificate.";
-        write_metric(text, (lifetime, "gauge", help), [(String::new(), left)]);
+        write_metric(text, (lifetime, "gauge", help), [(String::new(), remaining)]);
         // It is a counter, but its name does not have the ending that the format requires for counters.
         let count = self.errors.load(Ordering::Relaxed).to_string();
         write_metric(text, (errors, "gauge", "Number of failed certificate renewals."), [(String::new(), count)]);
@@ -199,7 +199,7 @@ x_errors_total{operation_type="exec"} 1
     }
 
     #[test]
-    fn the_lifetime_of_a_certificate_is_known() {
+    fn certificate_lifetime_and_errors_are_reported() {
         let (certificate, mut text) = (CertificateState::new(), String::new());
         certificate.write(&mut text, Timestamp::UNIX_EPOCH, ("left", "errors"));
         certificate.set_expiry(Timestamp::from_second(100).unwrap());

@@ -101,19 +101,19 @@ impl Thresholds {
     ///
     /// # Errors
     /// Returns the problem with the first invalid threshold.
-    pub fn parse(written: &[String]) -> Result<Self, String> {
+    pub fn parse(texts: &[String]) -> Result<Self, String> {
         let mut all = BTreeMap::new();
-        for text in written {
+        for text in texts {
             let (name, value) = text
                 .split_once('<')
                 .ok_or_else(|| format!("{text}: invalid eviction threshold syntax, expected SIGNAL<QUANTITY"))?;
-            let known = SIGNALS.iter().find(|(_, n)| *n == name);
-            let (signal, _) = known.ok_or_else(|| format!("{text}: unsupported eviction signal {name}"))?;
-            let least = match value.strip_suffix('%') {
+            let entry = SIGNALS.iter().find(|(_, n)| *n == name);
+            let (signal, _) = entry.ok_or_else(|| format!("{text}: unsupported eviction signal {name}"))?;
+            let threshold = match value.strip_suffix('%') {
                 Some(p) => ThresholdValue::Percent(p.parse().map_err(|e| format!("{text}: {e}"))?),
                 None => ThresholdValue::Amount(value.parse().map_err(|e| format!("{text}: {e}"))?),
             };
-            all.insert(*signal, least);
+            all.insert(*signal, threshold);
         }
         Ok(Self(all))
     }
@@ -159,13 +159,13 @@ pub struct Shortage {
 }
 
 /// Returns the signals below their thresholds. Memory comes first, because it is the first reason for evictions.
-pub fn thresholds_met(levels: &BTreeMap<Signal, SignalObservation>, thresholds: &Thresholds) -> Vec<Shortage> {
-    let below = |(signal, level): (&Signal, &SignalObservation)| {
-        let least = thresholds.threshold(*signal, level.capacity)?;
-        let available = Quantity::from_bytes(level.available);
-        (available < least).then_some(Shortage { signal: *signal, threshold: least, available })
+pub fn thresholds_met(observations: &BTreeMap<Signal, SignalObservation>, thresholds: &Thresholds) -> Vec<Shortage> {
+    let below = |(signal, observation): (&Signal, &SignalObservation)| {
+        let threshold = thresholds.threshold(*signal, observation.capacity)?;
+        let available = Quantity::from_bytes(observation.available);
+        (available < threshold).then_some(Shortage { signal: *signal, threshold, available })
     };
-    levels.iter().filter_map(below).collect()
+    observations.iter().filter_map(below).collect()
 }
 
 /// The time for which a condition remains after the shortage, so that new pods do not cause it again.
@@ -225,12 +225,12 @@ pub fn eviction_message(shortage: &Shortage, victim: &EvictionCandidate) -> Stri
     let mut text = format!(
         "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. ",
         shortage.threshold,
-        kibi(shortage.available)
+        format_kibibytes(shortage.available)
     );
     for (name, usage, request) in victim.containers.iter().filter(|(_, usage, request)| usage > request) {
         text.push_str(&format!(
             "Container {name} was using {}, request is {}, has larger consumption of {resource}. ",
-            kibi(Quantity::from_bytes(*usage)),
+            format_kibibytes(Quantity::from_bytes(*usage)),
             Quantity::from_bytes(*request)
         ));
     }
@@ -238,7 +238,7 @@ pub fn eviction_message(shortage: &Shortage, victim: &EvictionCandidate) -> Stri
 }
 
 /// Formats bytes in Ki.
-fn kibi(bytes: Quantity) -> String {
+fn format_kibibytes(bytes: Quantity) -> String {
     format!("{}Ki", bytes.value() / 1024)
 }
 
@@ -259,14 +259,20 @@ mod tests {
     }
 
     #[test]
-    fn thresholds_are_amounts_or_shares() {
+    fn thresholds_are_amounts_or_percentages() {
         let thresholds = Thresholds::parse(&["memory.available<100Mi".into(), "nodefs.available<10%".into()]).unwrap();
-        let level = |available, capacity| SignalObservation { available, capacity };
-        let levels = BTreeMap::from([(Signal::Memory, level(99 << 20, 1 << 30)), (Signal::NodeFs, level(101, 1000))]);
-        let short = thresholds_met(&levels, &thresholds);
-        assert_eq!((short.len(), short[0].signal), (1, Signal::Memory));
-        let levels = BTreeMap::from([(Signal::Memory, level(100 << 20, 1 << 30)), (Signal::NodeFs, level(99, 1000))]);
-        assert_eq!(thresholds_met(&levels, &thresholds)[0].signal.pressure(), Pressure::Disk);
+        let observation = |available, capacity| SignalObservation { available, capacity };
+        let observations = BTreeMap::from([
+            (Signal::Memory, observation(99 << 20, 1 << 30)),
+            (Signal::NodeFs, observation(101, 1000)),
+        ]);
+        let shortages = thresholds_met(&observations, &thresholds);
+        assert_eq!((shortages.len(), shortages[0].signal), (1, Signal::Memory));
+        let observations = BTreeMap::from([
+            (Signal::Memory, observation(100 << 20, 1 << 30)),
+            (Signal::NodeFs, observation(99, 1000)),
+        ]);
+        assert_eq!(thresholds_met(&observations, &thresholds)[0].signal.pressure(), Pressure::Disk);
         for bad in ["memory.available", "memory.free<1", "memory.available<x", "nodefs.available<y%"] {
             assert!(Thresholds::parse(&[bad.into()]).unwrap_err().starts_with(bad), "{bad}");
         }
@@ -279,25 +285,25 @@ mod tests {
         let further = candidate("further", 0, 90, 20);
         let important = candidate("important", 100, 900, 0);
         let critical = EvictionCandidate { critical: true, ..candidate("critical", -9, 999, 0) };
-        let order = |all: &[&EvictionCandidate]| {
+        let victim = |all: &[&EvictionCandidate]| {
             let all: Vec<EvictionCandidate> = all.iter().map(|c| (*c).clone()).collect();
             select_victim(&all).map(|v| v.uid.clone())
         };
-        assert_eq!(order(&[&within, &over, &further, &important, &critical]).as_deref(), Some("further"));
+        assert_eq!(victim(&[&within, &over, &further, &important, &critical]).as_deref(), Some("further"));
         assert_eq!(
-            order(&[&within, &important]).as_deref(),
+            victim(&[&within, &important]).as_deref(),
             Some("important"),
             "exceeding the request counts more than priority"
         );
-        assert_eq!(order(&[&critical]), None);
+        assert_eq!(victim(&[&critical]), None);
         let filling = EvictionCandidate { other_usage: 500, ..candidate("filling", 0, 30, 20) };
-        assert_eq!(order(&[&further, &filling]).as_deref(), Some("filling"), "volumes count");
+        assert_eq!(victim(&[&further, &filling]).as_deref(), Some("filling"), "volumes count");
     }
 
     #[test]
-    fn the_message_is_the_kubelets() {
-        let least = Quantity::from_bytes(100 << 20);
-        let shortage = Shortage { signal: Signal::Memory, threshold: least, available: Quantity::from_bytes(50 << 20) };
+    fn eviction_message_matches_the_kubelet() {
+        let threshold = Quantity::from_bytes(100 << 20);
+        let shortage = Shortage { signal: Signal::Memory, threshold, available: Quantity::from_bytes(50 << 20) };
         assert_eq!(
             eviction_message(&shortage, &candidate("a", 0, 2048, 0)),
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 51200Ki. Container c was using \
@@ -308,11 +314,11 @@ mod tests {
     #[test]
     fn a_pressure_condition_outlasts_the_shortage() {
         let at = |s| Timestamp::from_second(s).unwrap();
-        let mut seen = PressureHistory::default();
-        let least = Quantity::from_bytes(1);
-        seen.record(&[Shortage { signal: Signal::NodeFs, threshold: least, available: Quantity::ZERO }], at(0));
-        assert_eq!(seen.active_pressures(at(299)), [Pressure::Disk]);
-        assert!(seen.active_pressures(at(300)).is_empty());
+        let mut history = PressureHistory::default();
+        let threshold = Quantity::from_bytes(1);
+        history.record(&[Shortage { signal: Signal::NodeFs, threshold, available: Quantity::ZERO }], at(0));
+        assert_eq!(history.active_pressures(at(299)), [Pressure::Disk]);
+        assert!(history.active_pressures(at(300)).is_empty());
     }
 
     #[test]

@@ -47,8 +47,8 @@ impl PublishedRotation {
     fn from_object(object: &Object) -> Option<Self> {
         let mut data = object.deserialize::<ConfigMap>().ok()?.data?;
         let count = |key: &str| data.get(key)?.parse().ok();
-        let (generation, leaves) = (count(GENERATION_KEY)?, count(MIN_GENERATION_KEY)?);
-        Some(Self { ca: data.remove(CA_KEY)?, generation, min_generation: leaves })
+        let (generation, min_generation) = (count(GENERATION_KEY)?, count(MIN_GENERATION_KEY)?);
+        Some(Self { ca: data.remove(CA_KEY)?, generation, min_generation })
     }
 }
 
@@ -63,45 +63,45 @@ impl CertificateRotation {
         };
         let informer = Informer::start(self.writer.transport().clone(), maps, selection, None, cancel.clone());
         let mut changes = informer.subscribe();
-        let mut open = None;
+        let mut pending = None;
         loop {
-            let wish = tokio::select! {
+            let desired = tokio::select! {
                 () = cancel.cancelled() => return,
                 change = changes.recv() => match change {
                     Some(change) => change.new.and_then(|item| PublishedRotation::from_object(&item.object)),
                     None => return,
                 },
-                () = tokio::time::sleep(RETRY_DELAY), if open.is_some() => open.take(),
+                () = tokio::time::sleep(RETRY_DELAY), if pending.is_some() => pending.take(),
             };
-            let Some(wish) = wish else { continue };
-            open = match cancel.run_until_cancelled(self.apply(&wish)).await {
+            let Some(desired) = desired else { continue };
+            pending = match cancel.run_until_cancelled(self.apply(&desired)).await {
                 None => return,
                 Some(Ok(())) => None,
                 Some(Err(error)) => {
-                    tracing::warn!(%error, generation = wish.generation, "cannot apply the certificate rotation yet");
-                    Some(wish)
+                    tracing::warn!(%error, generation = desired.generation, "cannot apply the certificate rotation yet");
+                    Some(desired)
                 }
             };
         }
     }
 
-    async fn apply(&self, wish: &PublishedRotation) -> Result<()> {
-        self.node_tls.set_ca(&wish.ca)?;
-        if wish.generation == 0 {
+    async fn apply(&self, desired: &PublishedRotation) -> Result<()> {
+        self.node_tls.set_ca(&desired.ca)?;
+        if desired.generation == 0 {
             return Ok(());
         }
-        let taken = self.node_generation().await?;
-        if wish.min_generation > taken {
-            let (order, done) = oneshot::channel();
-            let lost = || Error::Certificate("the renewal of the node's certificate failed".into());
-            self.renew.send(order).await.map_err(|_| lost())?;
-            done.await.map_err(|_| lost())?;
+        let applied = self.node_generation().await?;
+        if desired.min_generation > applied {
+            let (request, done) = oneshot::channel();
+            let renewal_failed = || Error::Certificate("the renewal of the node's certificate failed".into());
+            self.renew.send(request).await.map_err(|_| renewal_failed())?;
+            done.await.map_err(|_| renewal_failed())?;
         }
-        if wish.generation > taken {
+        if desired.generation > applied {
             let patch =
-                json!({ "metadata": { "annotations": { GENERATION_ANNOTATION: wish.generation.to_string() } } });
+                json!({ "metadata": { "annotations": { GENERATION_ANNOTATION: desired.generation.to_string() } } });
             self.writer.patch(self.node_path(&nodes()), MERGE_PATCH, &patch).await?;
-            tracing::info!(generation = wish.generation, "applied the certificate rotation");
+            tracing::info!(generation = desired.generation, "applied the certificate rotation");
         }
         Ok(())
     }
@@ -110,8 +110,8 @@ impl CertificateRotation {
     async fn node_generation(&self) -> Result<u64> {
         let node = self.writer.transport().get(&nodes(), "", &self.node).await?;
         let node: Node = node.deserialize().map_err(|source| Error::Decode { what: "the node", source })?;
-        let said = node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
-        Ok(said.unwrap_or_default())
+        let generation = node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
+        Ok(generation.unwrap_or_default())
     }
 
     fn node_path<'a>(&'a self, nodes: &'a Resource) -> ObjectPath<'a> {
@@ -140,10 +140,10 @@ mod tests {
     struct Fixture {
         api: Arc<MemoryApi>,
         writer: Writer,
-        orders: mpsc::Receiver<RenewalRequest>,
-        trust: Arc<NodeTls>,
+        renewals: mpsc::Receiver<RenewalRequest>,
+        node_tls: Arc<NodeTls>,
         _dir: tempfile::TempDir,
-        _following: tokio_util::sync::DropGuard,
+        _stop_on_drop: tokio_util::sync::DropGuard,
     }
 
     impl Fixture {
@@ -156,30 +156,30 @@ mod tests {
                 .create(ObjectPath { resource: &all, namespace: "", name: "", subresource: "" }, &node)
                 .await
                 .expect("a node");
-            let trust = NodeTls::new(ca, &dir.path().join("ca"), None).expect("trust");
-            let ((renew, orders), cancel) = (mpsc::channel(1), CancellationToken::new());
+            let node_tls = NodeTls::new(ca, &dir.path().join("ca"), None).expect("trust");
+            let ((renew, renewals), cancel) = (mpsc::channel(1), CancellationToken::new());
             let rotation =
-                CertificateRotation { node: "n1".into(), writer: writer.clone(), node_tls: trust.clone(), renew };
+                CertificateRotation { node: "n1".into(), writer: writer.clone(), node_tls: node_tls.clone(), renew };
             tokio::spawn(rotation.run(cancel.clone()));
-            Self { api, writer, orders, trust, _dir: dir, _following: cancel.drop_guard() }
+            Self { api, writer, renewals, node_tls, _dir: dir, _stop_on_drop: cancel.drop_guard() }
         }
 
-        async fn publish(&self, ca: &str, generation: u64, leaves: u64) {
+        async fn publish(&self, ca: &str, generation: u64, min_generation: u64) {
             let data = BTreeMap::from([
                 (CA_KEY, ca.to_owned()),
                 (GENERATION_KEY, generation.to_string()),
-                (MIN_GENERATION_KEY, leaves.to_string()),
+                (MIN_GENERATION_KEY, min_generation.to_string()),
             ]);
             let map = json!({
                 "apiVersion": "v1", "kind": "ConfigMap", "data": data,
                 "metadata": { "name": CONFIG_MAP, "namespace": NAMESPACE },
             });
             let maps = Resource::new("", "v1", "configmaps");
-            let at = |name| ObjectPath { resource: &maps, namespace: NAMESPACE, name, subresource: "" };
+            let path = |name| ObjectPath { resource: &maps, namespace: NAMESPACE, name, subresource: "" };
             if self.api.tree(&maps, NAMESPACE, CONFIG_MAP).is_none() {
-                self.writer.create(at(""), &map).await.expect("published");
+                self.writer.create(path(""), &map).await.expect("published");
             } else {
-                self.writer.patch(at(CONFIG_MAP), MERGE_PATCH, &map).await.expect("published");
+                self.writer.patch(path(CONFIG_MAP), MERGE_PATCH, &map).await.expect("published");
             }
         }
 
@@ -192,36 +192,36 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_trusts_the_cas_and_renews_before_it_reports() {
+    async fn generation_is_reported_after_trusting_cas_and_renewing() {
         let (old, new) = (ca(), ca());
-        let mut place = Fixture::start(&old).await;
-        place.publish(&old, 0, 0).await;
-        assert_eq!(place.node_annotation().await, Value::Null, "no rotation has started yet");
-        let before = place.trust.client_config();
-        place.publish(&format!("{old}{new}"), 1, 0).await;
-        assert_eq!(place.node_annotation().await, "1");
-        assert!(!Arc::ptr_eq(&before, &place.trust.client_config()), "both CAs are trusted");
-        place.publish(&format!("{old}{new}"), 2, 2).await;
-        let order = place.orders.recv().await.expect("an order");
-        assert_eq!(place.node_annotation().await, "1", "not before the new certificate is in use");
-        drop(order);
-        let order = place.orders.recv().await.expect("a second request, because the first one failed");
-        order.send(()).expect("the receiver is open");
-        assert_eq!(place.node_annotation().await, "2");
-        place.publish(&new, 3, 2).await;
-        assert_eq!(place.node_annotation().await, "3");
-        assert!(place.orders.try_recv().is_err(), "its certificate is new enough");
+        let mut fixture = Fixture::start(&old).await;
+        fixture.publish(&old, 0, 0).await;
+        assert_eq!(fixture.node_annotation().await, Value::Null, "no rotation has started yet");
+        let before = fixture.node_tls.client_config();
+        fixture.publish(&format!("{old}{new}"), 1, 0).await;
+        assert_eq!(fixture.node_annotation().await, "1");
+        assert!(!Arc::ptr_eq(&before, &fixture.node_tls.client_config()), "both CAs are trusted");
+        fixture.publish(&format!("{old}{new}"), 2, 2).await;
+        let request = fixture.renewals.recv().await.expect("an order");
+        assert_eq!(fixture.node_annotation().await, "1", "not before the new certificate is in use");
+        drop(request);
+        let request = fixture.renewals.recv().await.expect("a second request, because the first one failed");
+        request.send(()).expect("the receiver is open");
+        assert_eq!(fixture.node_annotation().await, "2");
+        fixture.publish(&new, 3, 2).await;
+        assert_eq!(fixture.node_annotation().await, "3");
+        assert!(fixture.renewals.try_recv().is_err(), "its certificate is new enough");
     }
 
     #[tokio::test(start_paused = true)]
     async fn unrelated_cas_are_rejected() {
-        let (own, other_ca) = (ca(), ca());
-        let place = Fixture::start(&own).await;
-        let before = place.trust.client_config();
-        place.publish(&other_ca, 1, 0).await;
-        assert_eq!(place.node_annotation().await, Value::Null);
-        assert!(Arc::ptr_eq(&before, &place.trust.client_config()));
-        place.publish(&own, 2, 0).await;
-        assert_eq!(place.node_annotation().await, "2", "later valid CAs are accepted");
+        let (cluster_ca, other_ca) = (ca(), ca());
+        let fixture = Fixture::start(&cluster_ca).await;
+        let before = fixture.node_tls.client_config();
+        fixture.publish(&other_ca, 1, 0).await;
+        assert_eq!(fixture.node_annotation().await, Value::Null);
+        assert!(Arc::ptr_eq(&before, &fixture.node_tls.client_config()));
+        fixture.publish(&cluster_ca, 2, 0).await;
+        assert_eq!(fixture.node_annotation().await, "2", "later valid CAs are accepted");
     }
 }

@@ -42,19 +42,19 @@ pub async fn read_sandboxes(runtime: &dyn Runtime) -> Result<Vec<SandboxUsage>> 
     let mut sandboxes = runtime.sandboxes(None).await?;
     sandboxes.retain(|s| s.state() == pb::PodSandboxState::SandboxReady);
     let found = try_join_all(sandboxes.into_iter().map(|s| sandbox_info(runtime, s))).await?;
-    let reading = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         found.into_iter().flatten().map(|(sandbox, info)| read_sandbox(sandbox, &info)).collect::<Vec<_>>()
     });
-    reading.await.map_err(|e| Error::Api(Status::internal(e.to_string())))
+    task.await.map_err(|e| Error::Api(Status::internal(e.to_string())))
 }
 
 /// Returns a sandbox with the runtime's information about it. None if it no longer exists.
 async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Result<Option<(pb::PodSandbox, Value)>> {
-    let answer = match runtime.sandbox_status(&sandbox.id, true).await {
+    let response = match runtime.sandbox_status(&sandbox.id, true).await {
         Err(e) if e.is_not_found() => return Ok(None),
-        answer => answer?,
+        response => response?,
     };
-    let info = answer.info.get("info").and_then(|info| serde_json::from_str(info).ok());
+    let info = response.info.get("info").and_then(|info| serde_json::from_str(info).ok());
     Ok(Some((sandbox, info.unwrap_or_default())))
 }
 
@@ -87,7 +87,7 @@ mod tests {
     use crate::runtime::fake::FakeRuntime;
 
     #[test]
-    fn a_sandboxs_cgroup_is_found_in_both_versions() {
+    fn sandbox_cgroup_is_found_in_both_versions() {
         assert_eq!(find_cgroup("0::/kubepods/podu/s1\n", "s1"), "/kubepods/podu/s1");
         assert_eq!(find_cgroup("3:misc:/\n2:cpu,cpuacct:/kubepods/podu/s1\n0::/\n", "s1"), "/kubepods/podu/s1");
         assert_eq!(find_cgroup("0::/\n", "s1"), "");

@@ -46,9 +46,9 @@ impl ShutdownManager {
     /// Waits for a shutdown and terminates the node's pods. On a power failure, the agent then stops through `stop`.
     /// In an orderly shutdown, the init system stops it, unless the shutdown is cancelled.
     pub async fn run(self, stop: CancellationToken) {
-        while let Some(word) = stop.run_until_cancelled(wait_for_shutdown()).await {
+        while let Some(pending) = stop.run_until_cancelled(wait_for_shutdown()).await {
             self.terminate_all_pods().await;
-            let Some(shutdown) = word else { return stop.cancel() };
+            let Some(shutdown) = pending else { return stop.cancel() };
             if stop.run_until_cancelled(shutdown.release_lock()).await.is_some() {
                 tracing::info!("the shutdown was cancelled; the node accepts pods again");
                 self.shutting_down.send_replace(false);
@@ -65,40 +65,41 @@ impl ShutdownManager {
         }
     }
 
-    fn active_pods(&self, wanted: impl Fn(&Pod) -> bool) -> Vec<Pod> {
+    fn active_pods(&self, predicate: impl Fn(&Pod) -> bool) -> Vec<Pod> {
         let pods = self.pods.list();
         pods.iter()
             .filter_map(|i| i.object.deserialize::<Pod>().ok())
-            .filter(|p| !is_terminal(p) && wanted(p))
+            .filter(|p| !is_terminal(p) && predicate(p))
             .collect()
     }
 
     /// Terminates these pods, and waits for their grace period until they have ended and their volumes are unmounted.
     async fn terminate_pods(&self, pods: &[Pod], limit: SignedDuration) {
-        let shown = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
+        let api_uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
         // The API only has the mirrors of static pods.
-        let own = |pod: &Pod| static_uid(pod).map_or_else(|| shown(pod), str::to_owned);
-        let unmounted = self.volumes.wait_until_unmounted(pods.iter().map(own).collect());
+        let local_uid = |pod: &Pod| static_uid(pod).map_or_else(|| api_uid(pod), str::to_owned);
+        let unmounted = self.volumes.wait_until_unmounted(pods.iter().map(local_uid).collect());
         for pod in pods {
-            let command = Command::Terminate { uid: own(pod), termination: pod_termination(pod, limit) };
+            let command = Command::Terminate { uid: local_uid(pod), termination: pod_termination(pod, limit) };
             // A closed channel means that the agent is already stopping.
             self.commands.send(command).await.ok();
         }
-        let mut waiting: BTreeSet<String> = pods.iter().map(shown).collect();
+        let mut waiting: BTreeSet<String> = pods.iter().map(api_uid).collect();
         let mut changes = self.pods.subscribe();
-        let over = async {
+        let terminated = async {
             while !waiting.is_empty()
                 && let Some(change) = changes.recv().await
             {
                 let uid = change.new.as_ref().or(change.old.as_ref()).map(|i| i.object.metadata.uid.to_string());
-                let lives = change.new.is_some_and(|i| i.object.deserialize::<Pod>().is_ok_and(|p| !is_terminal(&p)));
-                if !lives && let Some(uid) = uid {
+                let is_active =
+                    change.new.is_some_and(|i| i.object.deserialize::<Pod>().is_ok_and(|p| !is_terminal(&p)));
+                if !is_active && let Some(uid) = uid {
                     waiting.remove(&uid);
                 }
             }
         };
         let timeout = Duration::try_from(limit).unwrap_or_default() + REPORT_MARGIN;
-        if tokio::time::timeout(timeout, async { tokio::join!(over, unmounted) }).await.is_err() {
+        if tokio::time::timeout(timeout, async { tokio::join!(terminated, unmounted) }).await.is_err() {
             tracing::warn!("some pods have not terminated in time, or their volumes are still mounted");
         }
     }
@@ -124,9 +125,9 @@ async fn wait_for_power_failure() {
 
 /// Waits for a shutdown announced by logind. Never returns if there is no system bus.
 async fn wait_for_logind() -> logind::PendingShutdown {
-    let needed = Duration::try_from(GRACE_PERIOD + GRACE_PERIOD_CRITICAL_PODS).unwrap_or_default() + REPORT_MARGIN * 2;
+    let delay = Duration::try_from(GRACE_PERIOD + GRACE_PERIOD_CRITICAL_PODS).unwrap_or_default() + REPORT_MARGIN * 2;
     loop {
-        match logind::wait_for_shutdown(Path::new(logind::SOCKET), Path::new(logind::CONFIG_FILE), needed).await {
+        match logind::wait_for_shutdown(Path::new(logind::SOCKET), Path::new(logind::CONFIG_FILE), delay).await {
             Ok(shutdown) => return shutdown,
             Err(e) if e.kind() == io::ErrorKind::NotFound => std::future::pending().await,
             Err(e) => tracing::debug!(error = %e, "cannot watch logind for shutdowns"),
@@ -137,11 +138,11 @@ async fn wait_for_logind() -> logind::PendingShutdown {
 
 /// Returns the termination of a pod, with the pod's own grace period if that is shorter.
 fn pod_termination(pod: &Pod, limit: SignedDuration) -> Termination {
-    let own = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(i64::MAX);
+    let pod_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(i64::MAX);
     Termination {
         reason: "Terminated".into(),
         message: "Pod was terminated in response to imminent node shutdown.".into(),
-        grace: Some(own.min(limit.as_secs())),
+        grace: Some(pod_grace.min(limit.as_secs())),
         disruption: true,
     }
 }
@@ -183,10 +184,10 @@ mod tests {
     async fn static_pods_are_terminated_by_their_own_uid() {
         let (api, cancel, pods) = (MemoryApi::default(), CancellationToken::new(), Resource::new("", "v1", "pods"));
         let writer = Writer::new(Arc::new(api.clone()), "kubelet", 0);
-        let at = |name, subresource| ObjectPath { resource: &pods, namespace: "ns", name, subresource };
+        let path = |name, subresource| ObjectPath { resource: &pods, namespace: "ns", name, subresource };
         let metadata = json!({"name": "p", "annotations": {CONFIG_MIRROR: "static"}});
         let mirror = json!({"metadata": metadata, "spec": {"containers": []}});
-        writer.create(at("", ""), &mirror).await.unwrap();
+        writer.create(path("", ""), &mirror).await.unwrap();
         let informer = Informer::start(Arc::new(api), pods.clone(), Selection::default(), None, cancel.clone());
         informer.wait_for_sync().await;
         let (commands, mut received) = mpsc::channel(4);
@@ -194,14 +195,14 @@ mod tests {
         let paths = Paths::new(dir.path(), dir.path());
         let volumes = CsiVolumes::new("n1", paths, writer.clone(), clock, cancel.clone());
         let manager = ShutdownManager { pods: informer, commands, volumes, shutting_down: watch::Sender::new(false) };
-        let began = tokio::time::Instant::now();
+        let start = tokio::time::Instant::now();
         let shutdown = tokio::spawn(async move { manager.terminate_all_pods().await });
         let Some(Command::Terminate { uid, .. }) = received.recv().await else { panic!("no pod is terminated") };
         assert_eq!(uid, "static");
         let ended = json!({"status": {"phase": "Failed"}});
-        writer.patch(at("p", "status"), MERGE_PATCH, &ended).await.unwrap();
+        writer.patch(path("p", "status"), MERGE_PATCH, &ended).await.unwrap();
         shutdown.await.unwrap();
-        assert!(began.elapsed() < Duration::from_secs(1), "the shutdown sees the end of the pod");
+        assert!(start.elapsed() < Duration::from_secs(1), "the shutdown sees the end of the pod");
         cancel.cancel();
     }
 }

@@ -65,17 +65,17 @@ pub struct StatsProvider {
 }
 
 /// Returns the sample to keep, with the current rate.
-fn next_sample(before: Option<CpuSample>, at: Timestamp, used: u64, began: Timestamp) -> CpuSample {
-    let over = |since: Timestamp, from: u64| {
-        let window = at.duration_since(since).as_nanos().max(1);
+fn next_sample(previous: Option<CpuSample>, now: Timestamp, used: u64, start: Timestamp) -> CpuSample {
+    let rate_since = |since: Timestamp, from: u64| {
+        let window = now.duration_since(since).as_nanos().max(1);
         u64::try_from(i128::from(used.saturating_sub(from)) * 1_000_000_000 / window).unwrap_or(u64::MAX)
     };
-    match before {
+    match previous {
         // The counter was reset.
-        Some(b) if used < b.usage => CpuSample { time: at, usage: used, rate: over(began, 0) },
-        Some(b) if at.duration_since(b.time).as_nanos() < MIN_WINDOW_NANOS => b,
-        Some(b) => CpuSample { time: at, usage: used, rate: over(b.time, b.usage) },
-        None => CpuSample { time: at, usage: used, rate: over(began, 0) },
+        Some(b) if used < b.usage => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
+        Some(b) if now.duration_since(b.time).as_nanos() < MIN_WINDOW_NANOS => b,
+        Some(b) => CpuSample { time: now, usage: used, rate: rate_since(b.time, b.usage) },
+        None => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
     }
 }
 
@@ -93,12 +93,12 @@ impl StatsProvider {
         let now = self.clock.now();
         let running = self.running_containers().await?;
         let mut pods: BTreeMap<String, (Value, Vec<Value>)> = BTreeMap::new();
-        for (c, of_container) in &running {
+        for (c, stats) in &running {
             let label = |key: &str| c.labels.get(key).cloned().unwrap_or_default();
             let reference =
                 json!({ "name": label(POD_NAME), "namespace": label(POD_NAMESPACE), "uid": label(POD_UID) });
-            let made = self.container_stats(&label(CONTAINER_NAME), c, of_container, now);
-            pods.entry(label(POD_UID)).or_insert_with(|| (reference, Vec::new())).1.push(made);
+            let entry = self.container_stats(&label(CONTAINER_NAME), c, stats, now);
+            pods.entry(label(POD_UID)).or_insert_with(|| (reference, Vec::new())).1.push(entry);
         }
         let ids: HashSet<&str> = running.iter().map(|(c, _)| c.id.as_str()).collect();
         self.samples.lock().retain(|id, _| id == NODE_KEY || ids.contains(id.as_str()));
@@ -161,15 +161,15 @@ impl StatsProvider {
 
     fn container_stats(&self, name: &str, c: &pb::Container, stats: &pb::ContainerStats, now: Timestamp) -> Value {
         let value = |v: &Option<pb::UInt64Value>| v.as_ref().map_or(0, |v| v.value);
-        let began = Timestamp::from_nanosecond(i128::from(c.created_at)).unwrap_or(now);
+        let start = Timestamp::from_nanosecond(i128::from(c.created_at)).unwrap_or(now);
         let used = stats.cpu.as_ref().map_or(0, |cpu| value(&cpu.usage_core_nano_seconds));
         let memory = stats.memory.as_ref();
         let disk = stats.writable_layer.as_ref();
         let stamp = time::rfc3339(now);
         json!({
             "name": name,
-            "startTime": time::rfc3339(began),
-            "cpu": { "time": stamp, "usageNanoCores": self.cpu_rate(&c.id, now, used, began), "usageCoreNanoSeconds": used },
+            "startTime": time::rfc3339(start),
+            "cpu": { "time": stamp, "usageNanoCores": self.cpu_rate(&c.id, now, used, start), "usageCoreNanoSeconds": used },
             "memory": {
                 "time": stamp,
                 "usageBytes": memory.map_or(0, |m| value(&m.usage_bytes)),
@@ -183,22 +183,22 @@ impl StatsProvider {
         })
     }
 
-    fn cpu_rate(&self, key: &str, now: Timestamp, used: u64, began: Timestamp) -> u64 {
+    fn cpu_rate(&self, key: &str, now: Timestamp, used: u64, start: Timestamp) -> u64 {
         let mut samples = self.samples.lock();
-        let sample = next_sample(samples.get(key).copied(), now, used, began);
+        let sample = next_sample(samples.get(key).copied(), now, used, start);
         samples.insert(key.to_owned(), sample);
         sample.rate
     }
 
     fn node_stats(&self, now: Timestamp) -> Value {
-        let (used, up) = cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
-        let began = now - jiff::SignedDuration::from_nanos(i64::try_from(up).unwrap_or(i64::MAX));
+        let (used, uptime) = cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
+        let start = now - jiff::SignedDuration::from_nanos(i64::try_from(uptime).unwrap_or(i64::MAX));
         let memory = MemInfo::read();
         let disk = super::capacity::FsStats::read(&self.data_dir).unwrap_or_default();
         let stamp = time::rfc3339(now);
         json!({
             "nodeName": self.node,
-            "cpu": { "time": stamp, "usageNanoCores": self.cpu_rate(NODE_KEY, now, used, began), "usageCoreNanoSeconds": used },
+            "cpu": { "time": stamp, "usageNanoCores": self.cpu_rate(NODE_KEY, now, used, start), "usageCoreNanoSeconds": used },
             "memory": {
                 "time": stamp, "availableBytes": memory.available, "usageBytes": memory.total - memory.free,
                 "workingSetBytes": memory.total - memory.available,
@@ -218,12 +218,12 @@ async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSam
         Some((container.id.clone(), sandbox.container_cgroup(&container.id)))
     });
     let paths: Vec<(String, String)> = paths.collect();
-    let reading = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let cgroups = Cgroups::new("/");
         paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).collect()
     });
     // A panic was already logged.
-    reading.await.unwrap_or_default()
+    task.await.unwrap_or_default()
 }
 
 /// Returns a pod's part of the summary: its containers and their total.

@@ -121,17 +121,17 @@ impl NodeStatusUpdater {
 
     async fn try_register(&self) -> Result<String> {
         let nodes = nodes();
-        let at = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
-        let answer = match self.writer.create(at, &self.node()).await {
+        let path = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
+        let response = match self.writer.create(path, &self.node()).await {
             Ok(written) => written.bytes,
             Err(e) if e.reason == Reason::AlreadyExists => {
                 let metadata = json!({ "labels": self.labels(), "annotations": self.annotations() });
-                let at = ObjectPath { name: &self.config.name, ..at };
-                self.writer.patch(at, MERGE_PATCH, &json!({ "metadata": metadata })).await?.bytes
+                let path = ObjectPath { name: &self.config.name, ..path };
+                self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await?.bytes
             }
             Err(e) => return Err(e.into()),
         };
-        let node: Node = serde_json::from_slice(&answer).map_err(|source| Error::Decode { what: "Node", source })?;
+        let node: Node = serde_json::from_slice(&response).map_err(|source| Error::Decode { what: "Node", source })?;
         Ok(node.metadata.uid.unwrap_or_default())
     }
 
@@ -158,14 +158,14 @@ impl NodeStatusUpdater {
     /// Keeps the status up to date until cancelled. It is written at once when the network's state or the images
     /// change, within seconds when the runtime's state changes, and every five minutes.
     pub async fn run(mut self, cancel: CancellationToken) {
-        let mut written: Option<(NodeHealth, tokio::time::Instant)> = None;
+        let mut last_write: Option<(NodeHealth, tokio::time::Instant)> = None;
         loop {
             let health = self.health().await;
-            let due = written.as_ref().is_none_or(|(h, at)| *h != health || at.elapsed() >= REPORT_INTERVAL);
+            let due = last_write.as_ref().is_none_or(|(h, at)| *h != health || at.elapsed() >= REPORT_INTERVAL);
             let mut pause = UPDATE_INTERVAL;
             if due {
                 match self.write_status(&health).await {
-                    Ok(()) => written = Some((health, tokio::time::Instant::now())),
+                    Ok(()) => last_write = Some((health, tokio::time::Instant::now())),
                     Err(e) => {
                         tracing::warn!(error = %e, "cannot write the node's status");
                         pause = RETRY_INTERVAL;
@@ -178,11 +178,11 @@ impl NodeStatusUpdater {
                 Ok(()) = self.network_ready.changed() => {}
                 Ok(()) = self.pressures.changed() => {}
                 Ok(()) = self.shutting_down.changed() => {}
-                Ok(()) = self.devices.changed() => written = None,
+                Ok(()) = self.devices.changed() => last_write = None,
                 () = self.images.notified() => {
                     // A pull adds several names to an image.
                     tokio::time::sleep(DEBOUNCE_DELAY).await;
-                    written = None;
+                    last_write = None;
                 }
             }
         }
@@ -191,7 +191,7 @@ impl NodeStatusUpdater {
     async fn health(&mut self) -> NodeHealth {
         let network = *self.network_ready.borrow_and_update();
         let pressures = self.pressures.borrow_and_update().clone();
-        let leaving = *self.shutting_down.borrow_and_update();
+        let shutting_down = *self.shutting_down.borrow_and_update();
         let (runtime, runtime_network) = match self.runtime_conditions(network).await {
             Err(e) => (Some(format!("container runtime is down: {e}")), None),
             Ok(conditions) => {
@@ -199,7 +199,10 @@ impl NodeStatusUpdater {
                     let found = conditions.iter().find(|c| c.r#type == kind && !c.status);
                     found.map(|c| format!("{kind}=false reason:{} message:{}", c.reason, c.message))
                 };
-                (unmet("RuntimeReady").map(|why| format!("container runtime not ready: {why}")), unmet("NetworkReady"))
+                (
+                    unmet("RuntimeReady").map(|reason| format!("container runtime not ready: {reason}")),
+                    unmet("NetworkReady"),
+                )
             }
         };
         NodeHealth {
@@ -207,18 +210,18 @@ impl NodeStatusUpdater {
             network_ready: network,
             runtime_network_error: runtime_network,
             pressures,
-            shutting_down: leaving,
+            shutting_down,
             warning: self.warning,
         }
     }
 
     /// Returns the runtime's conditions. The runtime notices the CNI configuration shortly after it is written.
-    async fn runtime_conditions(&self, network: bool) -> Result<Vec<pb::RuntimeCondition>> {
+    async fn runtime_conditions(&self, network_ready: bool) -> Result<Vec<pb::RuntimeCondition>> {
         let mut pause = MIN_NETWORK_WAIT;
         loop {
             let conditions = self.runtime.status().await?.status.unwrap_or_default().conditions;
-            let unnoticed = network && conditions.iter().any(|c| c.r#type == "NetworkReady" && !c.status);
-            if !unnoticed || pause > MAX_NETWORK_WAIT {
+            let is_lagging = network_ready && conditions.iter().any(|c| c.r#type == "NetworkReady" && !c.status);
+            if !is_lagging || pause > MAX_NETWORK_WAIT {
                 return Ok(conditions);
             }
             tokio::time::sleep(pause).await;
@@ -229,9 +232,10 @@ impl NodeStatusUpdater {
     /// Returns the capacity and allocatable resources. Extended resources that others have added to the capacity
     /// stay, and are fully allocatable.
     fn resources(&self, old: &Value) -> (Value, Value) {
-        let of = |c: &Capacity| resources(c, self.config.max_pods);
-        let capacity = merge_objects(old.get("capacity").cloned().unwrap_or_else(|| json!({})), of(&self.capacity));
-        let allocatable = merge_objects(capacity.clone(), of(&self.allocatable));
+        let to_json = |c: &Capacity| resources(c, self.config.max_pods);
+        let capacity =
+            merge_objects(old.get("capacity").cloned().unwrap_or_else(|| json!({})), to_json(&self.capacity));
+        let allocatable = merge_objects(capacity.clone(), to_json(&self.allocatable));
         with_devices(capacity, allocatable, &self.devices.borrow())
     }
 
@@ -247,9 +251,9 @@ impl NodeStatusUpdater {
         let old = node.get("status").cloned().unwrap_or_else(|| json!({}));
         let version = self.runtime.version().await.map(|v| format!("{}://{}", v.runtime_name, v.runtime_version));
         let mut new = old.clone();
-        let own = self.config.node_ips().into_iter().map(|ip| json!({ "type": "InternalIP", "address": ip }));
+        let ips = self.config.node_ips().into_iter().map(|ip| json!({ "type": "InternalIP", "address": ip }));
         let name = json!({ "type": "Hostname", "address": self.config.name });
-        new["addresses"] = own.chain([name]).collect();
+        new["addresses"] = ips.chain([name]).collect();
         let (capacity, allocatable) = self.resources(&old);
         (new["capacity"], new["allocatable"]) = (capacity, allocatable);
         let port = self.config.kubelet_address.map_or(0, |address| address.port());
@@ -261,8 +265,8 @@ impl NodeStatusUpdater {
         new["nodeInfo"] = node_info(&version.unwrap_or_default());
         new["conditions"] = conditions(&old, health, self.clock.now());
         let Some(diff) = merge_diff(&old, &new) else { return Ok(()) };
-        let at = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
-        self.writer.patch(at, MERGE_PATCH, &json!({ "status": diff })).await.map(drop).map_err(Into::into)
+        let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
+        self.writer.patch(path, MERGE_PATCH, &json!({ "status": diff })).await.map(drop).map_err(Into::into)
     }
 }
 
@@ -300,13 +304,13 @@ fn arch() -> &'static str {
     }
 }
 
-/// Merges the members of `over` into `under`.
-fn merge_objects(mut under: Value, over: Value) -> Value {
-    match (&mut under, over) {
-        (Value::Object(under), Value::Object(over)) => under.extend(over),
-        (under, over) => *under = over,
+/// Merges the members of `overlay` into `base`.
+fn merge_objects(mut base: Value, overlay: Value) -> Value {
+    match (&mut base, overlay) {
+        (Value::Object(base), Value::Object(overlay)) => base.extend(overlay),
+        (base, overlay) => *base = overlay,
     }
-    under
+    base
 }
 
 /// Adds devices to a node's capacity and allocatable resources. Only healthy ones are allocatable.
@@ -338,11 +342,11 @@ fn images(mut images: Vec<pb::Image>) -> Value {
     /// The number of names reported per image.
     const MAX_NAMES_PER_IMAGE: usize = 5;
     images.sort_by(|a, b| (b.size, &a.id).cmp(&(a.size, &b.id)));
-    let told = images.into_iter().take(MAX_IMAGES).map(|i| {
+    let reported = images.into_iter().take(MAX_IMAGES).map(|i| {
         let names: Vec<String> = i.repo_digests.into_iter().chain(i.repo_tags).take(MAX_NAMES_PER_IMAGE).collect();
         json!({ "names": names, "sizeBytes": i.size })
     });
-    told.collect()
+    reported.collect()
 }
 
 fn node_info(runtime: &str) -> Value {
@@ -371,15 +375,16 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
     };
     let ready = match (&health.runtime_error, network) {
         _ if health.shutting_down => ("False", "KubeletNotReady", "node is shutting down".to_owned()),
-        (Some(why), _) => ("False", "KubeletNotReady", why.clone()),
-        (None, Some(why)) => ("False", "KubeletNotReady", format!("container runtime network not ready: {why}")),
+        (Some(error), _) => ("False", "KubeletNotReady", error.clone()),
+        (None, Some(error)) => ("False", "KubeletNotReady", format!("container runtime network not ready: {error}")),
         (None, None) => {
             let warning = health.warning.map(|w| format!(". WARNING: {w}")).unwrap_or_default();
             ("True", "KubeletReady", format!("kubelet is posting ready status{warning}"))
         }
     };
-    let pressure = |kind: &'static str, of: Pressure, good: (&'static str, &str), bad: (&'static str, &str)| {
-        let (status, (reason, message)) = if health.pressures.contains(&of) { ("True", bad) } else { ("False", good) };
+    let pressure = |kind: &'static str, resource: Pressure, good: (&'static str, &str), bad: (&'static str, &str)| {
+        let (status, (reason, message)) =
+            if health.pressures.contains(&resource) { ("True", bad) } else { ("False", good) };
         (kind, (status, reason, message.to_owned()))
     };
     let all = [
@@ -403,18 +408,18 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
         ),
         ("Ready", ready),
     ];
-    let present: Vec<Value> = old.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
-    let find = |kind: &str| present.iter().find(|c| c["type"] == kind);
+    let existing: Vec<Value> = old.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
+    let find = |kind: &str| existing.iter().find(|c| c["type"] == kind);
     let stamp = time::rfc3339(now);
-    let ours = all.iter().map(|(kind, (status, reason, message))| {
+    let updated = all.iter().map(|(kind, (status, reason, message))| {
         let since = find(kind).filter(|c| c["status"] == *status).map(|c| c["lastTransitionTime"].clone());
         json!({
             "type": kind, "status": status, "reason": reason, "message": message,
             "lastHeartbeatTime": stamp, "lastTransitionTime": since.unwrap_or_else(|| stamp.clone().into()),
         })
     });
-    let others = present.iter().filter(|c| !all.iter().any(|(kind, _)| c["type"] == *kind)).cloned();
-    others.chain(ours).collect()
+    let others = existing.iter().filter(|c| !all.iter().any(|(kind, _)| c["type"] == *kind)).cloned();
+    others.chain(updated).collect()
 }
 
 #[cfg(test)]
@@ -474,33 +479,33 @@ mod tests {
     }
 
     #[test]
-    fn a_pressure_is_a_condition() {
+    fn pressure_sets_its_condition() {
         let health = NodeHealth { pressures: vec![Pressure::Disk], ..NodeHealth::default() };
-        let made = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
-        let of = |kind: &str| made.as_array().unwrap().iter().find(|c| c["type"] == kind).unwrap().clone();
+        let result = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
+        let condition = |kind: &str| result.as_array().unwrap().iter().find(|c| c["type"] == kind).unwrap().clone();
         assert_eq!(
-            (of("DiskPressure")["status"].clone(), of("DiskPressure")["reason"].clone()),
+            (condition("DiskPressure")["status"].clone(), condition("DiskPressure")["reason"].clone()),
             (json!("True"), json!("KubeletHasDiskPressure"))
         );
-        assert_eq!(of("MemoryPressure")["status"], "False");
+        assert_eq!(condition("MemoryPressure")["status"], "False");
     }
 
     #[test]
-    fn a_ready_nodes_condition_has_the_warning() {
+    fn ready_condition_includes_the_warning() {
         let health = NodeHealth { network_ready: true, warning: Some("no memory limits"), ..NodeHealth::default() };
-        let made = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
-        assert_eq!(ready(&made)["status"], "True");
-        assert_eq!(ready(&made)["message"], "kubelet is posting ready status. WARNING: no memory limits");
+        let result = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
+        assert_eq!(ready(&result)["status"], "True");
+        assert_eq!(ready(&result)["message"], "kubelet is posting ready status. WARNING: no memory limits");
     }
 
     #[test]
-    fn extended_resources_stay() {
+    fn extended_resources_are_kept() {
         let old = json!({"cpu": "1", "example.com/dongle": "4"});
-        let ours =
+        let measured =
             resources(&Capacity { cpu_milli: 2000, memory: 1024, disk: 1024, huge_pages: [(2 << 20, 0)].into() }, 110);
-        let made = merge_objects(old, ours);
-        assert_eq!((&made["cpu"], &made["example.com/dongle"]), (&json!("2"), &json!("4")));
-        assert_eq!(made["hugepages-2Mi"], "0");
+        let result = merge_objects(old, measured);
+        assert_eq!((&result["cpu"], &result["example.com/dongle"]), (&json!("2"), &json!("4")));
+        assert_eq!(result["hugepages-2Mi"], "0");
     }
 
     #[test]
@@ -520,9 +525,9 @@ mod tests {
             repo_tags: vec![format!("r.x/{id}:1")],
             ..Default::default()
         };
-        let told = images((0..60).map(|n| image(&format!("i{n}"), n)).collect());
-        assert_eq!(told.as_array().unwrap().len(), 50);
-        assert_eq!(told[0], json!({ "names": ["r.x/i59:1"], "sizeBytes": 59 }));
+        let reported = images((0..60).map(|n| image(&format!("i{n}"), n)).collect());
+        assert_eq!(reported.as_array().unwrap().len(), 50);
+        assert_eq!(reported[0], json!({ "names": ["r.x/i59:1"], "sizeBytes": 59 }));
     }
 
     #[test]
@@ -540,14 +545,14 @@ mod tests {
         let third = conditions(&old, &NodeHealth { network_ready: true, ..NodeHealth::default() }, at(9));
         assert_eq!(ready(&third)["lastTransitionTime"], "1970-01-01T00:00:05Z");
         assert_eq!(ready(&third)["lastHeartbeatTime"], "1970-01-01T00:00:09Z");
-        let why = Some("NetworkReady=false reason:NetworkPluginNotReady message:no plugin".to_owned());
-        let blind = conditions(
+        let network_error = Some("NetworkReady=false reason:NetworkPluginNotReady message:no plugin".to_owned());
+        let no_network = conditions(
             &old,
-            &NodeHealth { network_ready: true, runtime_network_error: why, ..NodeHealth::default() },
+            &NodeHealth { network_ready: true, runtime_network_error: network_error, ..NodeHealth::default() },
             at(9),
         );
-        assert_eq!(ready(&blind)["status"], "False");
-        let said = ready(&blind)["message"].as_str().unwrap();
-        assert!(said.starts_with("container runtime network not ready: NetworkReady=false"), "{said}");
+        assert_eq!(ready(&no_network)["status"], "False");
+        let message = ready(&no_network)["message"].as_str().unwrap();
+        assert!(message.starts_with("container runtime network not ready: NetworkReady=false"), "{message}");
     }
 }

@@ -48,9 +48,9 @@ impl NodeTls {
     /// # Errors
     /// When the credential cannot be used. Then nothing changes.
     pub fn set_credential(&self, credential: &Credential) -> Result<()> {
-        let mut parts = self.state.lock();
-        self.client_config.store(tls_config(&parts.0, Some(credential))?);
-        parts.1 = Some(credential.clone());
+        let mut state = self.state.lock();
+        self.client_config.store(tls_config(&state.0, Some(credential))?);
+        state.1 = Some(credential.clone());
         Ok(())
     }
 
@@ -60,19 +60,19 @@ impl NodeTls {
     /// When the CAs cannot be used or stored, or have none in common with the present ones, because the node could
     /// then lose its cluster for good. Then nothing changes.
     pub fn set_ca(&self, ca: &str) -> Result<()> {
-        let mut parts = self.state.lock();
-        if parts.0 == ca {
+        let mut state = self.state.lock();
+        if state.0 == ca {
             return Ok(());
         }
-        let (old, new) = (parse_certificates(&parts.0)?, parse_certificates(ca)?);
+        let (old, new) = (parse_certificates(&state.0)?, parse_certificates(ca)?);
         if !new.iter().any(|c| old.contains(c)) {
             return Err(Error::Certificate("the published CAs have none in common with the trusted ones".into()));
         }
-        let (shown, plain) = (tls_config(ca, parts.1.as_ref())?, tls_config(ca, None)?);
+        let (client_config, anonymous_config) = (tls_config(ca, state.1.as_ref())?, tls_config(ca, None)?);
         private_file::replace(&self.file, ca).map_err(Error::file("replace", &self.file))?;
-        self.client_config.store(shown);
-        self.anonymous_config.store(plain);
-        ca.clone_into(&mut parts.0);
+        self.client_config.store(client_config);
+        self.anonymous_config.store(anonymous_config);
+        ca.clone_into(&mut state.0);
         Ok(())
     }
 }
@@ -98,19 +98,19 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let file = dir.path().join("server-ca.crt");
         let (old, new) = (ca(), ca());
-        let trust = NodeTls::new(&old, &file, None).expect("trust");
-        let before = trust.client_config();
-        trust.set_ca(&old).expect("the same again");
-        assert!(Arc::ptr_eq(&before, &trust.client_config()) && !file.exists(), "nothing to do");
-        assert!(trust.set_ca(&new).is_err(), "unrelated CAs");
-        assert!(trust.set_ca("rubbish").is_err() && trust.set_ca("").is_err());
-        assert!(Arc::ptr_eq(&before, &trust.client_config()) && !file.exists(), "rejected CAs change nothing");
+        let tls = NodeTls::new(&old, &file, None).expect("trust");
+        let before = tls.client_config();
+        tls.set_ca(&old).expect("the same again");
+        assert!(Arc::ptr_eq(&before, &tls.client_config()) && !file.exists(), "nothing to do");
+        assert!(tls.set_ca(&new).is_err(), "unrelated CAs");
+        assert!(tls.set_ca("rubbish").is_err() && tls.set_ca("").is_err());
+        assert!(Arc::ptr_eq(&before, &tls.client_config()) && !file.exists(), "rejected CAs change nothing");
         let both = format!("{old}{new}");
-        trust.set_ca(&both).expect("both");
+        tls.set_ca(&both).expect("both");
         assert_eq!(std::fs::read_to_string(&file).expect("kept"), both);
-        assert!(!Arc::ptr_eq(&before, &trust.client_config()));
-        trust.set_ca(&new).expect("the new one alone");
+        assert!(!Arc::ptr_eq(&before, &tls.client_config()));
+        tls.set_ca(&new).expect("the new one alone");
         assert_eq!(std::fs::read_to_string(&file).expect("kept"), new);
-        assert!(trust.set_ca(&old).is_err(), "the old CA is no longer trusted");
+        assert!(tls.set_ca(&old).is_err(), "the old CA is no longer trusted");
     }
 }

@@ -57,8 +57,8 @@ impl Assignments {
     }
     /// Returns the CPUs that the pod's init containers leave for its next container.
     pub fn reusable_cpus(&self, uid: &str) -> CpuSet {
-        let of = |is_init| self.of_pod(uid).iter().filter(move |a| a.is_init == is_init).flat_map(|a| a.cpus.iter());
-        let (init, others): (CpuSet, CpuSet) = (of(true).collect(), of(false).collect());
+        let cpus = |is_init| self.of_pod(uid).iter().filter(move |a| a.is_init == is_init).flat_map(|a| a.cpus.iter());
+        let (init, others): (CpuSet, CpuSet) = (cpus(true).collect(), cpus(false).collect());
         init.difference(&others)
     }
 }

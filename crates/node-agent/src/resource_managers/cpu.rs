@@ -42,7 +42,7 @@ impl StaticCpuPolicy {
 
     /// Returns the NUMA nodes that can provide `count` CPUs for a container.
     pub fn hints(&self, machine: &Machine, assignments: &Assignments, uid: &str, count: usize) -> Vec<TopologyHint> {
-        let node = |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|place| place.node).collect::<NodeMask>();
+        let node = |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|location| location.node).collect::<NodeMask>();
         let (free, reusable) = (self.free_cpus(machine, assignments), assignments.reusable_cpus(uid));
         if free.len() + reusable.len() < count {
             return IMPOSSIBLE.to_vec();
@@ -96,9 +96,11 @@ impl StaticCpuPolicy {
 
 /// Returns the CPUs of the cores of which all CPUs are in the set.
 fn whole_cores(machine: &Machine, cpus: &CpuSet) -> CpuSet {
-    let incomplete = machine.cpus.iter().filter(|(cpu, _)| !cpus.contains(**cpu)).map(|(_, place)| place.core);
+    let incomplete = machine.cpus.iter().filter(|(cpu, _)| !cpus.contains(**cpu)).map(|(_, location)| location.core);
     let incomplete: BTreeSet<u32> = incomplete.collect();
-    cpus.iter().filter(|cpu| machine.cpus.get(cpu).is_some_and(|place| !incomplete.contains(&place.core))).collect()
+    cpus.iter()
+        .filter(|cpu| machine.cpus.get(cpu).is_some_and(|location| !incomplete.contains(&location.core)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -107,9 +109,9 @@ mod tests {
     use super::super::machine::tests::machine;
     use super::*;
 
-    fn assignments(of: &[(&str, bool, &str)]) -> Assignments {
+    fn assignments(entries: &[(&str, bool, &str)]) -> Assignments {
         let mut all = Assignments::default();
-        for (uid, is_init, cpus) in of {
+        for (uid, is_init, cpus) in entries {
             let assignment = Assignment { is_init: *is_init, cpus: cpus.parse().unwrap(), ..Assignment::default() };
             all.0.entry((*uid).to_owned()).or_default().push(assignment);
         }
@@ -154,15 +156,15 @@ mod tests {
     fn whole_cores_are_allocated_if_the_option_is_set() {
         let machine = machine(1, 1, 4, 2);
         let policy = StaticCpuPolicy { full_cores: true, ..policy("0") };
-        let of = |count| policy.allocate(&machine, &assignments(&[("a", false, "1")]), "b", count, None);
-        assert_eq!(of(4).unwrap().to_string(), "2-3,6-7");
-        let text = |count| match of(count) {
+        let allocate = |count| policy.allocate(&machine, &assignments(&[("a", false, "1")]), "b", count, None);
+        assert_eq!(allocate(4).unwrap().to_string(), "2-3,6-7");
+        let text = |count| match allocate(count) {
             Err(AllocationError::SmtAlignment(message)) => message,
             other => panic!("{other:?}"),
         };
         assert_eq!(text(3), "SMT Alignment Error: requested 3 cpus not multiple cpus per core = 2");
-        let few = "SMT Alignment Error: not enough free physical CPUs: available physical CPUs = 4, requested";
-        assert!(text(6).starts_with(few), "{}", text(6));
+        let expected = "SMT Alignment Error: not enough free physical CPUs: available physical CPUs = 4, requested";
+        assert!(text(6).starts_with(expected), "{}", text(6));
     }
 
     #[test]
@@ -170,8 +172,8 @@ mod tests {
         let machine = machine(2, 1, 2, 1);
         let nodes = |taken: &str, count| {
             let hints = policy("0").hints(&machine, &assignments(&[("a", false, taken)]), "b", count);
-            let shown = |hint: TopologyHint| (hint.nodes.map(|n| n.iter().collect::<Vec<u32>>()), hint.preferred);
-            hints.into_iter().map(shown).collect::<Vec<_>>()
+            let describe = |hint: TopologyHint| (hint.nodes.map(|n| n.iter().collect::<Vec<u32>>()), hint.preferred);
+            hints.into_iter().map(describe).collect::<Vec<_>>()
         };
         assert_eq!(nodes("", 1), [(Some(vec![0]), true), (Some(vec![1]), true), (Some(vec![0, 1]), false)]);
         assert_eq!(nodes("", 2), [(Some(vec![1]), true), (Some(vec![0, 1]), false)]);

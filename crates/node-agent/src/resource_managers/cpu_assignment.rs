@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A part of the machine that contains CPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum Level {
     Node,
     Socket,
     Core,
 }
 
-impl Part {
-    fn id(self, place: &CpuPlace) -> u32 {
+impl Level {
+    fn id(self, location: &CpuPlace) -> u32 {
         match self {
-            Self::Node => place.node,
-            Self::Socket => place.socket,
-            Self::Core => place.core,
+            Self::Node => location.node,
+            Self::Socket => location.socket,
+            Self::Core => location.core,
         }
     }
 }
@@ -39,14 +39,14 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
         return None;
     }
     let mut allocation = Allocation { machine, free, chosen: CpuSet::default(), missing: count };
-    let sockets: BTreeSet<u32> = machine.cpus.values().map(|place| place.socket).collect();
+    let sockets: BTreeSet<u32> = machine.cpus.values().map(|location| location.socket).collect();
     // The larger part comes first: a NUMA node can have several sockets, or a socket several NUMA nodes.
     let [first, second] =
-        if sockets.len() >= machine.nodes.len() { [Part::Node, Part::Socket] } else { [Part::Socket, Part::Node] };
+        if sockets.len() >= machine.nodes.len() { [Level::Node, Level::Socket] } else { [Level::Socket, Level::Node] };
     allocation.take_whole(&[first]);
     allocation.take_whole(&[first, second]);
-    allocation.take_whole(&[first, second, Part::Core]);
-    for core in allocation.groups(&[first, second, Part::Core]) {
+    allocation.take_whole(&[first, second, Level::Core]);
+    for core in allocation.groups(&[first, second, Level::Core]) {
         allocation.take(&core[..core.len().min(allocation.missing)]);
     }
     Some(allocation.chosen)
@@ -54,17 +54,17 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
 
 impl Allocation<'_> {
     /// Returns the free CPUs by part, the fullest part first. Each further part divides the previous one.
-    fn groups(&self, parts: &[Part]) -> Vec<Vec<u32>> {
-        divide(self.machine, self.free.iter().collect(), parts)
+    fn groups(&self, levels: &[Level]) -> Vec<Vec<u32>> {
+        divide(self.machine, self.free.iter().collect(), levels)
     }
 
     /// Takes all parts that are completely free and not larger than the rest of the request.
-    fn take_whole(&mut self, parts: &[Part]) {
-        let Some(part) = parts.last() else { return };
+    fn take_whole(&mut self, levels: &[Level]) {
+        let Some(level) = levels.last() else { return };
         let mut sizes: BTreeMap<u32, usize> = BTreeMap::new();
-        self.machine.cpus.values().for_each(|place| *sizes.entry(part.id(place)).or_default() += 1);
-        for group in self.groups(parts) {
-            let id = group.first().and_then(|cpu| self.machine.cpus.get(cpu)).map(|place| part.id(place));
+        self.machine.cpus.values().for_each(|location| *sizes.entry(level.id(location)).or_default() += 1);
+        for group in self.groups(levels) {
+            let id = group.first().and_then(|cpu| self.machine.cpus.get(cpu)).map(|location| level.id(location));
             let is_whole = id.is_some_and(|id| sizes.get(&id) == Some(&group.len()));
             if is_whole && group.len() <= self.missing {
                 self.take(&group);
@@ -80,11 +80,11 @@ impl Allocation<'_> {
     }
 }
 
-fn divide(machine: &Machine, cpus: Vec<u32>, parts: &[Part]) -> Vec<Vec<u32>> {
-    let Some((part, rest)) = parts.split_first() else { return vec![cpus] };
+fn divide(machine: &Machine, cpus: Vec<u32>, levels: &[Level]) -> Vec<Vec<u32>> {
+    let Some((level, rest)) = levels.split_first() else { return vec![cpus] };
     let mut groups: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    for (cpu, place) in cpus.into_iter().filter_map(|cpu| Some((cpu, machine.cpus.get(&cpu)?))) {
-        groups.entry(part.id(place)).or_default().push(cpu);
+    for (cpu, location) in cpus.into_iter().filter_map(|cpu| Some((cpu, machine.cpus.get(&cpu)?))) {
+        groups.entry(level.id(location)).or_default().push(cpu);
     }
     let mut groups: Vec<Vec<u32>> = groups.into_values().collect();
     groups.sort_by_key(Vec::len);

@@ -71,14 +71,14 @@ impl FromStr for CpuSet {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not a list of CPUs such as 0-3,8");
-        let cpu = |text: &str| text.trim().parse::<u32>().ok().filter(|cpu| *cpu <= CPU_MAX).ok_or_else(wrong);
+        let invalid = || format!("{text:?} is not a list of CPUs such as 0-3,8");
+        let cpu = |text: &str| text.trim().parse::<u32>().ok().filter(|cpu| *cpu <= CPU_MAX).ok_or_else(invalid);
         let mut cpus = BTreeSet::new();
         for part in text.trim().split(',').filter(|part| !part.is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let (first, last) = (cpu(first)?, cpu(last)?);
             if last < first {
-                return Err(wrong());
+                return Err(invalid());
             }
             cpus.extend(first..=last);
         }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_and_written_as_by_the_kernel() {
+    fn lists_use_the_kernels_format() {
         for (text, cpus, written) in [
             ("", vec![], ""),
             ("0-3,8\n", vec![0, 1, 2, 3, 8], "0-3,8"),
@@ -116,8 +116,8 @@ mod tests {
             let set: CpuSet = text.parse().unwrap();
             assert_eq!((set.iter().collect::<Vec<_>>(), set.to_string().as_str()), (cpus, written));
         }
-        for wrong in ["a", "3-1", "1-", "-1", "0-4000000000"] {
-            let error = wrong.parse::<CpuSet>().unwrap_err();
+        for invalid in ["a", "3-1", "1-", "-1", "0-4000000000"] {
+            let error = invalid.parse::<CpuSet>().unwrap_err();
             assert!(error.ends_with("is not a list of CPUs such as 0-3,8"), "{error}");
         }
     }

@@ -53,7 +53,7 @@ impl Machine {
         if nodes.is_empty() {
             nodes.insert(0, NumaNode { memory, ..NumaNode::default() });
         }
-        let place = |cpu: u32| {
+        let location = |cpu: u32| {
             let dir = system.join(format!("cpu/cpu{cpu}/topology"));
             let siblings: CpuSet = text(&dir.join("thread_siblings_list")).parse().unwrap_or_default();
             CpuPlace {
@@ -63,7 +63,7 @@ impl Machine {
                 core: siblings.iter().next().unwrap_or(cpu),
             }
         };
-        Self { cpus: online.iter().map(|cpu| (cpu, place(cpu))).collect(), nodes }
+        Self { cpus: online.iter().map(|cpu| (cpu, location(cpu))).collect(), nodes }
     }
     /// Returns all CPUs.
     pub fn all_cpus(&self) -> CpuSet {
@@ -72,7 +72,7 @@ impl Machine {
     /// Returns the largest number of CPUs per physical core.
     pub fn threads_per_core(&self) -> usize {
         let mut threads: BTreeMap<u32, usize> = BTreeMap::new();
-        self.cpus.values().for_each(|place| *threads.entry(place.core).or_default() += 1);
+        self.cpus.values().for_each(|location| *threads.entry(location.core).or_default() += 1);
         threads.into_values().max().unwrap_or(1)
     }
 }
@@ -114,7 +114,7 @@ pub(crate) mod tests {
     pub(crate) fn machine(sockets: u32, nodes_per_socket: u32, cores_per_node: u32, threads: u32) -> Machine {
         let nodes = sockets * nodes_per_socket;
         let cores = nodes * cores_per_node;
-        let place = |cpu: u32| {
+        let location = |cpu: u32| {
             let core = cpu % cores;
             let node = core / cores_per_node;
             CpuPlace { node, socket: node / nodes_per_socket, core }
@@ -122,13 +122,13 @@ pub(crate) mod tests {
         let distances = |node: u32| (0..nodes).map(|other| if other == node { 10 } else { 20 }).collect();
         let node = |id: u32| NumaNode { memory: 8 << 30, distances: distances(id), ..NumaNode::default() };
         Machine {
-            cpus: (0..cores * threads).map(|cpu| (cpu, place(cpu))).collect(),
+            cpus: (0..cores * threads).map(|cpu| (cpu, location(cpu))).collect(),
             nodes: (0..nodes).map(|id| (id, node(id))).collect(),
         }
     }
 
     #[test]
-    fn the_kernels_files_are_read() {
+    fn topology_is_read_from_sysfs() {
         let dir = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = dir.path().join(path);
@@ -140,8 +140,8 @@ pub(crate) mod tests {
             write(&format!("cpu/cpu{cpu}/topology/physical_package_id"), socket);
             write(&format!("cpu/cpu{cpu}/topology/thread_siblings_list"), siblings);
         }
-        let without = Machine::read(dir.path(), 5);
-        assert_eq!(without.nodes, [(0, NumaNode { memory: 5, ..NumaNode::default() })].into());
+        let without_numa = Machine::read(dir.path(), 5);
+        assert_eq!(without_numa.nodes, [(0, NumaNode { memory: 5, ..NumaNode::default() })].into());
         write("node/node0/cpulist", "0,3\n");
         write("node/node1/cpulist", "1\n");
         write("node/node1/meminfo", "Node 1 MemTotal:       2048 kB\nNode 1 MemFree:  1 kB\n");
@@ -149,8 +149,8 @@ pub(crate) mod tests {
         write("node/node1/hugepages/hugepages-2048kB/nr_hugepages", "3\n");
         write("node/possible", "0-1\n");
         let machine = Machine::read(dir.path(), 5);
-        let places = machine.cpus.values().map(|p| (p.node, p.socket, p.core)).collect::<Vec<_>>();
-        assert_eq!(places, [(0, 0, 0), (1, 0, 1), (0, 0, 0)]);
+        let locations = machine.cpus.values().map(|p| (p.node, p.socket, p.core)).collect::<Vec<_>>();
+        assert_eq!(locations, [(0, 0, 0), (1, 0, 1), (0, 0, 0)]);
         let second = NumaNode { memory: 2 << 20, huge_pages: [(2 << 20, 6 << 20)].into(), distances: vec![21, 10] };
         assert_eq!((&machine.nodes[&1], machine.threads_per_core()), (&second, 2));
     }

@@ -20,14 +20,14 @@ pub struct StaticMemoryPolicy {
 
 /// The use of a NUMA node.
 #[derive(Debug, Default)]
-struct NodeUse {
+struct NodeUsage {
     allocatable: Amounts,
     free: Amounts,
     /// The group of nodes that its pods use. None without pods.
     group: Option<NodeMask>,
 }
 
-impl NodeUse {
+impl NodeUsage {
     fn allocatable(&self) -> &Amounts {
         &self.allocatable
     }
@@ -40,7 +40,7 @@ impl StaticMemoryPolicy {
     /// Returns the memory of each NUMA node that pods can use.
     pub fn allocatable(&self, machine: &Machine) -> BTreeMap<u32, Amounts> {
         let resource = |size: &u64| hugepages::resource_name(i64::try_from(*size).unwrap_or(i64::MAX));
-        let of_node = |(id, node): (&u32, &NumaNode)| {
+        let node_amounts = |(id, node): (&u32, &NumaNode)| {
             let pages = node.huge_pages.iter().map(|(size, bytes)| (resource(size), *bytes));
             let huge: u64 = node.huge_pages.values().sum();
             let mut amounts: Amounts = pages.chain([("memory".to_owned(), node.memory.saturating_sub(huge))]).collect();
@@ -51,17 +51,17 @@ impl StaticMemoryPolicy {
             }
             (*id, amounts)
         };
-        machine.nodes.iter().map(of_node).collect()
+        machine.nodes.iter().map(node_amounts).collect()
     }
 
     /// Returns the use of all NUMA nodes.
-    fn usage(&self, machine: &Machine, assignments: &Assignments) -> BTreeMap<u32, NodeUse> {
-        let unused = |allocatable: Amounts| NodeUse { free: allocatable.clone(), allocatable, group: None };
+    fn usage(&self, machine: &Machine, assignments: &Assignments) -> BTreeMap<u32, NodeUsage> {
+        let unused = |allocatable: Amounts| NodeUsage { free: allocatable.clone(), allocatable, group: None };
         let allocatable = self.allocatable(machine).into_iter();
-        let mut nodes: BTreeMap<u32, NodeUse> = allocatable.map(|(id, amounts)| (id, unused(amounts))).collect();
+        let mut nodes: BTreeMap<u32, NodeUsage> = allocatable.map(|(id, amounts)| (id, unused(amounts))).collect();
         for pod in assignments.0.values() {
             for ((mask, resource), memory) in memory_of_pod(pod) {
-                let mut rest = memory.most;
+                let mut rest = memory.peak;
                 for node in nodes.iter_mut().filter(|(id, _)| mask.contains(**id)).map(|(_, node)| node) {
                     node.group = Some(mask);
                     let free = node.free.entry(resource.clone()).or_default();
@@ -80,19 +80,20 @@ impl StaticMemoryPolicy {
         machine: &Machine,
         assignments: &Assignments,
         uid: &str,
-        wanted: &Amounts,
+        requested: &Amounts,
     ) -> Vec<TopologyHint> {
         let nodes = self.usage(machine, assignments);
-        let of_pod = memory_of_pod(assignments.of_pod(uid));
-        let total = |mask: NodeMask, of: fn(&NodeUse) -> &Amounts, resource: &String| -> u64 {
+        let pod_memory = memory_of_pod(assignments.of_pod(uid));
+        let total = |mask: NodeMask, amounts: fn(&NodeUsage) -> &Amounts, resource: &String| -> u64 {
             let chosen = nodes.iter().filter(|(id, _)| mask.contains(**id));
-            chosen.filter_map(|(_, node)| of(node).get(resource)).sum()
+            chosen.filter_map(|(_, node)| amounts(node).get(resource)).sum()
         };
         let could_suffice =
-            |mask: &NodeMask| wanted.iter().all(|(r, size)| total(*mask, NodeUse::allocatable, r) >= *size);
+            |mask: &NodeMask| requested.iter().all(|(r, size)| total(*mask, NodeUsage::allocatable, r) >= *size);
         let suffices = |mask: &NodeMask| {
-            let reusable = |resource: &String| of_pod.get(&(*mask, resource.clone())).map_or(0, PodMemory::reusable);
-            wanted.iter().all(|(r, size)| total(*mask, NodeUse::free, r).saturating_add(reusable(r)) >= *size)
+            let reusable =
+                |resource: &String| pod_memory.get(&(*mask, resource.clone())).map_or(0, PodMemory::reusable);
+            requested.iter().all(|(r, size)| total(*mask, NodeUsage::free, r).saturating_add(reusable(r)) >= *size)
         };
         // A node that serves a group of nodes cannot serve another group or a single node.
         let is_joinable = |mask: &NodeMask| {
@@ -101,9 +102,9 @@ impl StaticMemoryPolicy {
         };
         let all: NodeMask = machine.nodes.keys().copied().collect();
         let candidates: Vec<NodeMask> = all.subsets().into_iter().filter(could_suffice).collect();
-        let least = candidates.iter().map(|mask| mask.count()).min();
+        let min_nodes = candidates.iter().map(|mask| mask.count()).min();
         let usable = candidates.into_iter().filter(is_joinable).filter(suffices);
-        let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: Some(mask.count()) == least };
+        let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: Some(mask.count()) == min_nodes };
         let hints: Vec<TopologyHint> = usable.map(hint).collect();
         if hints.is_empty() { IMPOSSIBLE.to_vec() } else { hints }
     }
@@ -117,27 +118,27 @@ impl StaticMemoryPolicy {
         machine: &Machine,
         assignments: &Assignments,
         uid: &str,
-        wanted: &Amounts,
+        requested: &Amounts,
         nodes: Option<NodeMask>,
     ) -> Result<Vec<MemoryBlock>, AllocationError> {
-        let hints = self.hints(machine, assignments, uid, wanted);
+        let hints = self.hints(machine, assignments, uid, requested);
         let contains = |hint: &&TopologyHint| {
             hint.nodes.is_some_and(|group| nodes.is_none_or(|nodes| group.intersection(nodes) == nodes))
         };
         let best = hints.iter().filter(contains).min_by_key(|h| (!h.preferred, h.nodes.map(|n| (n.count(), n))));
         let Some(mask) = best.and_then(|hint| hint.nodes) else {
-            let why = match nodes {
+            let reason = match nodes {
                 None => "failed to get the default NUMA affinity, no NUMA nodes with enough memory is available",
                 Some(_) => "failed to find NUMA nodes to extend the current topology hint",
             };
-            return Err(AllocationError::Unexpected(format!("[memorymanager] {why}")));
+            return Err(AllocationError::Unexpected(format!("[memorymanager] {reason}")));
         };
         let block = |(resource, size): (&String, &u64)| MemoryBlock {
             nodes: mask.iter().collect(),
             resource: resource.clone(),
             size: *size,
         };
-        Ok(wanted.iter().map(block).collect())
+        Ok(requested.iter().map(block).collect())
     }
 }
 
@@ -147,13 +148,13 @@ struct PodMemory {
     /// The memory of the containers that run until the pod ends.
     running: u64,
     /// The largest amount that the pod needs at any time.
-    most: u64,
+    peak: u64,
 }
 
 impl PodMemory {
     /// Returns the memory that init containers leave for the next container.
     fn reusable(&self) -> u64 {
-        self.most - self.running
+        self.peak - self.running
     }
 }
 
@@ -162,10 +163,10 @@ fn memory_of_pod(containers: &[Assignment]) -> BTreeMap<(NodeMask, String), PodM
     for container in containers {
         for block in &container.memory {
             let memory = all.entry((block.mask(), block.resource.clone())).or_default();
-            let now = memory.running.saturating_add(block.size);
-            memory.most = memory.most.max(now);
+            let total = memory.running.saturating_add(block.size);
+            memory.peak = memory.peak.max(total);
             if !container.is_init {
-                memory.running = now;
+                memory.running = total;
             }
         }
     }
@@ -179,15 +180,15 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn wanted(size: u64) -> Amounts {
+    fn request(size: u64) -> Amounts {
         [("memory".to_owned(), size)].into()
     }
     /// Returns the nodes from which a new container gets its memory, and adds the container to the pod.
     fn allocate(all: &mut Assignments, uid: &str, size: u64, is_init: bool, nodes: Option<&[u32]>) -> Vec<u32> {
-        let policy = StaticMemoryPolicy { reserved: [(0, wanted(GIB))].into() };
+        let policy = StaticMemoryPolicy { reserved: [(0, request(GIB))].into() };
         let nodes = nodes.map(|nodes| nodes.iter().copied().collect());
         // Two nodes with 8 GiB each, of which one GiB is reserved.
-        let Ok(memory) = policy.allocate(&machine(2, 1, 1, 1), all, uid, &wanted(size), nodes) else { return vec![] };
+        let Ok(memory) = policy.allocate(&machine(2, 1, 1, 1), all, uid, &request(size), nodes) else { return vec![] };
         let nodes = memory[0].nodes.clone();
         all.0.entry(uid.into()).or_default().push(Assignment { is_init, memory, ..Assignment::default() });
         nodes

@@ -58,8 +58,8 @@ impl From<AllocationError> for Termination {
                 ("TopologyAffinityError", "Resources cannot be allocated with Topology locality".to_owned())
             }
             AllocationError::SmtAlignment(message) => ("SMTAlignmentError", message),
-            AllocationError::Unexpected(why) => {
-                ("UnexpectedAdmissionError", format!("Allocate failed due to {why}, which is unexpected"))
+            AllocationError::Unexpected(cause) => {
+                ("UnexpectedAdmissionError", format!("Allocate failed due to {cause}, which is unexpected"))
             }
         };
         Self { reason: reason.into(), message, ..Self::default() }
@@ -198,13 +198,13 @@ impl ResourceManagers {
         let _alignment = if is_affected { Some(self.alignment.lock().await) } else { None };
         // A restarted agent admits a pod again unless its status says that it has started. The hints would count the
         // pod's own resources as taken.
-        let of_pod = match is_aligned && self.policies.settings.align_pods {
+        let pod_nodes = match is_aligned && self.policies.settings.align_pods {
             true if requests.iter().any(|request| self.has_resources(uid, request)) => Some(None),
             true => Some(self.align(uid, &pod_request(requests))?),
             false => None,
         };
         for request in requests {
-            let nodes = match of_pod {
+            let nodes = match pod_nodes {
                 Some(nodes) => nodes,
                 None if is_aligned && !self.has_resources(uid, request) => self.align(uid, request)?,
                 None => None,
@@ -365,8 +365,9 @@ impl ResourceManagers {
     /// Returns the CPUs on which a container runs. Empty for all.
     fn cpus_of(&self, assignments: &Assignments, uid: &str, container: &str) -> CpuSet {
         let Some(policy) = &self.policies.cpu else { return CpuSet::default() };
-        let own = assignments.of_container(uid, container).map(|a| a.cpus.clone()).filter(|cpus| !cpus.is_empty());
-        own.unwrap_or_else(|| policy.shared_cpus(&self.policies.machine, assignments))
+        let exclusive =
+            assignments.of_container(uid, container).map(|a| a.cpus.clone()).filter(|cpus| !cpus.is_empty());
+        exclusive.unwrap_or_else(|| policy.shared_cpus(&self.policies.machine, assignments))
     }
 
     /// Returns true if a container of the pod has CPUs for itself.

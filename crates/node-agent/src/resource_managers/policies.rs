@@ -77,13 +77,13 @@ fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved
         };
         return Ok(StaticMemoryPolicy { reserved: machine.nodes.iter().map(take).collect() });
     }
-    let given = &settings.reserved_memory;
-    if let Some(unknown) = given.keys().find(|id| !machine.nodes.contains_key(id)) {
+    let configured = &settings.reserved_memory;
+    if let Some(unknown) = configured.keys().find(|id| !machine.nodes.contains_key(id)) {
         return Err(Error::Pod(format!("--reserved-memory {unknown}: this machine has no such NUMA node")));
     }
-    let names: BTreeSet<&String> = given.values().flat_map(BTreeMap::keys).collect();
+    let names: BTreeSet<&String> = configured.values().flat_map(BTreeMap::keys).collect();
     for name in names {
-        let amounts = given.values().filter_map(|of_node| of_node.get(name));
+        let amounts = configured.values().filter_map(|node_amounts| node_amounts.get(name));
         let total = amounts.fold(0_u64, |sum, amount| sum.saturating_add(*amount));
         let expected = if name == "memory" { expected } else { 0 };
         if total != expected {
@@ -93,7 +93,7 @@ fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved
             )));
         }
     }
-    Ok(StaticMemoryPolicy { reserved: given.clone() })
+    Ok(StaticMemoryPolicy { reserved: configured.clone() })
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_keeps_cpus() {
+    fn cpus_are_reserved_for_the_system() {
         let machine = machine(2, 1, 2, 2);
         let reserved = |settings: &ResourceManagerSettings, milli| {
             cpu_policy(settings, &machine, milli).map(|policy| policy.reserved.to_string()).map_err(|e| e.to_string())
@@ -110,17 +110,18 @@ mod tests {
         let settings = ResourceManagerSettings::default();
         assert_eq!(reserved(&settings, 1500), Ok("0,4".into()));
         assert!(reserved(&settings, 0).unwrap_err().contains("--system-reserved cpu=1"));
-        let given = |cpus: &str| ResourceManagerSettings { reserved_cpus: cpus.parse().ok(), ..settings.clone() };
-        assert_eq!(reserved(&given("1-2"), 0), Ok("1-2".into()));
-        assert_eq!(reserved(&given("7-9"), 0), Err("--reserved-cpus 7-9: this machine has no CPU 8-9".into()));
+        let with_reserved =
+            |cpus: &str| ResourceManagerSettings { reserved_cpus: cpus.parse().ok(), ..settings.clone() };
+        assert_eq!(reserved(&with_reserved("1-2"), 0), Ok("1-2".into()));
+        assert_eq!(reserved(&with_reserved("7-9"), 0), Err("--reserved-cpus 7-9: this machine has no CPU 8-9".into()));
     }
 
     #[test]
-    fn reserved_memory_must_be_that_of_the_node() {
+    fn reserved_memory_must_match_the_node_reservation() {
         let machine = machine(2, 1, 1, 1);
         let memory = |size: u64| BTreeMap::from([("memory".to_owned(), size)]);
-        let reserved = |given: &[(u32, u64)], size| {
-            let reserved_memory = given.iter().map(|(id, size)| (*id, memory(*size))).collect();
+        let reserved = |configured: &[(u32, u64)], size| {
+            let reserved_memory = configured.iter().map(|(id, size)| (*id, memory(*size))).collect();
             let settings = ResourceManagerSettings { reserved_memory, ..ResourceManagerSettings::default() };
             memory_policy(&settings, &machine, size).map(|policy| policy.reserved).map_err(|e| e.to_string())
         };

@@ -69,31 +69,31 @@ pub fn pod_request(containers: &[ContainerRequest]) -> ContainerRequest {
     let mut total = ContainerRequest::default();
     let mut running = ContainerRequest::default();
     for container in containers {
-        let mut now = running.clone();
-        now.cpus += container.cpus;
-        add(&mut now.memory, &container.memory);
-        add(&mut now.devices, &container.devices);
-        total.cpus = total.cpus.max(now.cpus);
-        raise(&mut total.memory, &now.memory);
-        raise(&mut total.devices, &now.devices);
+        let mut current = running.clone();
+        current.cpus += container.cpus;
+        add(&mut current.memory, &container.memory);
+        add(&mut current.devices, &container.devices);
+        total.cpus = total.cpus.max(current.cpus);
+        raise_to_max(&mut total.memory, &current.memory);
+        raise_to_max(&mut total.devices, &current.devices);
         if !container.is_init {
-            running = now;
+            running = current;
         }
     }
     total
 }
 
-fn add(to: &mut BTreeMap<String, u64>, more: &BTreeMap<String, u64>) {
-    for (name, amount) in more {
-        let sum = to.entry(name.clone()).or_default();
+fn add(totals: &mut BTreeMap<String, u64>, amounts: &BTreeMap<String, u64>) {
+    for (name, amount) in amounts {
+        let sum = totals.entry(name.clone()).or_default();
         *sum = sum.saturating_add(*amount);
     }
 }
 
-fn raise(to: &mut BTreeMap<String, u64>, least: &BTreeMap<String, u64>) {
-    for (name, amount) in least {
-        let most = to.entry(name.clone()).or_default();
-        *most = (*most).max(*amount);
+fn raise_to_max(totals: &mut BTreeMap<String, u64>, amounts: &BTreeMap<String, u64>) {
+    for (name, amount) in amounts {
+        let peak = totals.entry(name.clone()).or_default();
+        *peak = (*peak).max(*amount);
     }
 }
 
@@ -139,8 +139,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_needs_what_runs_at_the_same_time() {
-        let of = |init: &[(&str, &str, bool)]| {
+    fn pod_request_is_the_peak_of_concurrent_containers() {
+        let totals = |init: &[(&str, &str, bool)]| {
             let init = init.iter().map(|(name, cpu, is_sidecar)| {
                 let mut c = container(name, cpu);
                 if *is_sidecar {
@@ -152,10 +152,10 @@ mod tests {
             let total = pod_request(&requests(json!({"initContainers": init, "containers": [container("a", "2")]})));
             (total.cpus, total.devices["example.com/gpu"])
         };
-        assert_eq!(of(&[]), (2, 2));
-        assert_eq!(of(&[("i", "1", false)]), (2, 2));
-        assert_eq!(of(&[("i", "5", false)]), (5, 2));
-        assert_eq!(of(&[("s", "1", true), ("i", "1", false)]), (3, 4));
-        assert_eq!(of(&[("s", "1", true), ("i", "4", false)]), (5, 4));
+        assert_eq!(totals(&[]), (2, 2));
+        assert_eq!(totals(&[("i", "1", false)]), (2, 2));
+        assert_eq!(totals(&[("i", "5", false)]), (5, 2));
+        assert_eq!(totals(&[("s", "1", true), ("i", "1", false)]), (3, 4));
+        assert_eq!(totals(&[("s", "1", true), ("i", "4", false)]), (5, 4));
     }
 }

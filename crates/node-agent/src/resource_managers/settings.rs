@@ -125,8 +125,8 @@ impl ResourceManagerSettings {
             "prefer-closest-numa-nodes" => self.prefer_closest = parse_bool(FLAG, name, value)?,
             "max-allowable-numa-nodes" => {
                 let count = value.parse().ok().filter(|count| (NODES_DEFAULT..=NODES_MAX).contains(count));
-                let wrong = || format!("--{FLAG} {name}={value}: must be between {NODES_DEFAULT} and {NODES_MAX}");
-                self.nodes_max = count.ok_or_else(wrong)?;
+                let invalid = || format!("--{FLAG} {name}={value}: must be between {NODES_DEFAULT} and {NODES_MAX}");
+                self.nodes_max = count.ok_or_else(invalid)?;
             }
             _ => return Err(format!("--{FLAG} {name}: must be {OPTIONS}")),
         }
@@ -135,12 +135,12 @@ impl ResourceManagerSettings {
 }
 
 /// Returns the choice with this name, whatever its case, or the first one if none is given.
-fn choice<T: Copy>(flag: &str, given: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
-    let given = given.filter(|given| !given.is_empty()).unwrap_or(choices[0].0);
-    let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(given)).map(|(_, value)| *value);
+fn choice<T: Copy>(flag: &str, input: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
+    let input = input.filter(|input| !input.is_empty()).unwrap_or(choices[0].0);
+    let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(input)).map(|(_, value)| *value);
     found.ok_or_else(|| {
         let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
-        format!("--{flag} {given}: must be one of {}", names.join(", "))
+        format!("--{flag} {input}: must be one of {}", names.join(", "))
     })
 }
 
@@ -149,22 +149,22 @@ fn parse_bool(flag: &str, name: &str, value: &str) -> Result<bool, String> {
 }
 
 /// Parses `0:memory=1Gi`, and `hugepages-2Mi=4Mi` for the same node.
-fn parse_reserved_memory(given: &[String]) -> Result<BTreeMap<u32, BTreeMap<String, u64>>, String> {
+fn parse_reserved_memory(input: &[String]) -> Result<BTreeMap<u32, BTreeMap<String, u64>>, String> {
     let mut reserved: BTreeMap<u32, BTreeMap<String, u64>> = BTreeMap::new();
     let mut node = None;
-    for text in given {
-        let wrong = || format!("--reserved-memory {text}: must be NODE:RESOURCE=QUANTITY, such as 0:memory=1Gi");
+    for text in input {
+        let invalid = || format!("--reserved-memory {text}: must be NODE:RESOURCE=QUANTITY, such as 0:memory=1Gi");
         let (id, amount) = text.split_once(':').map_or((None, text.as_str()), |(id, amount)| (Some(id), amount));
         if let Some(id) = id {
-            node = Some(id.parse::<u32>().map_err(|_| wrong())?);
+            node = Some(id.parse::<u32>().map_err(|_| invalid())?);
         }
-        let (resource, quantity) = amount.split_once('=').ok_or_else(wrong)?;
+        let (resource, quantity) = amount.split_once('=').ok_or_else(invalid)?;
         if resource != "memory" && !resource.starts_with("hugepages-") {
             return Err(format!("--reserved-memory {text}: the resource must be memory or hugepages-SIZE"));
         }
         let size = quantity.parse::<Quantity>().ok().and_then(|q| u64::try_from(q.value()).ok());
-        let of_node = reserved.entry(node.ok_or_else(wrong)?).or_default();
-        if of_node.insert(resource.to_owned(), size.filter(|size| *size > 0).ok_or_else(wrong)?).is_some() {
+        let node_amounts = reserved.entry(node.ok_or_else(invalid)?).or_default();
+        if node_amounts.insert(resource.to_owned(), size.filter(|size| *size > 0).ok_or_else(invalid)?).is_some() {
             return Err(format!("--reserved-memory {text}: the node has a value for this resource already"));
         }
     }
@@ -178,14 +178,14 @@ mod tests {
     fn flags() -> ResourceManagerFlags {
         ResourceManagerFlags::default()
     }
-    fn options(of: &[(&str, &str)]) -> Vec<(String, String)> {
-        of.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    fn options(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
     #[test]
-    fn the_kubelets_values_are_read() {
+    fn kubelet_flag_values_are_parsed() {
         assert_eq!(ResourceManagerSettings::parse(&flags()), Ok(ResourceManagerSettings::default()));
-        let given = ResourceManagerFlags {
+        let input = ResourceManagerFlags {
             cpu_manager_policy: Some("static".into()),
             cpu_manager_policy_options: options(&[("full-pcpus-only", "true"), ("strict-cpu-reservation", "false")]),
             reserved_cpus: Some("0,2-3".into()),
@@ -208,13 +208,13 @@ mod tests {
             nodes_max: 12,
             ..ResourceManagerSettings::default()
         };
-        assert_eq!(ResourceManagerSettings::parse(&given), Ok(expected));
+        assert_eq!(ResourceManagerSettings::parse(&input), Ok(expected));
     }
 
     #[test]
     fn errors_name_the_flag() {
         let memory = |text: &str| ResourceManagerFlags { reserved_memory: vec![text.into()], ..flags() };
-        for (given, message) in [
+        for (input, message) in [
             (
                 ResourceManagerFlags { cpu_manager_policy: Some("fast".into()), ..flags() },
                 "--cpu-manager-policy fast: must be one of none, static",
@@ -240,7 +240,7 @@ mod tests {
             ),
             (memory("0:cpu=1"), "--reserved-memory 0:cpu=1: the resource must be memory or hugepages-SIZE"),
         ] {
-            assert_eq!(ResourceManagerSettings::parse(&given).unwrap_err(), message);
+            assert_eq!(ResourceManagerSettings::parse(&input).unwrap_err(), message);
         }
     }
 }

@@ -40,7 +40,7 @@ fn settings(cpus: &str, nodes: &str, quota: i64) -> (String, String, i64) {
 }
 
 #[tokio::test]
-async fn exclusive_cpus_and_memory_survive_the_agent() {
+async fn exclusive_cpus_and_memory_survive_an_agent_restart() {
     let dir = tempfile::tempdir().unwrap();
     let first = managers(dir.path(), TopologyPolicy::None);
     let (exclusive, shared) = (pod("a", "2"), pod("b", "500m"));
@@ -49,10 +49,10 @@ async fn exclusive_cpus_and_memory_survive_the_agent() {
     assert_eq!(prepared(&first, &exclusive).await, settings("2-3", "0", 0));
     assert_eq!(prepared(&first, &shared).await, settings("0-1", "0", 5));
     assert!(first.has_exclusive_cpus("a") && !first.has_exclusive_cpus("b"));
-    let refused = first.allocate(&pod("c", "2")).await.unwrap_err();
-    let why = "not enough cpus available to satisfy request: requested=2, available=1";
-    let message = format!("Allocate failed due to {why}, which is unexpected");
-    assert_eq!((refused.reason.as_str(), refused.message), ("UnexpectedAdmissionError", message));
+    let rejection = first.allocate(&pod("c", "2")).await.unwrap_err();
+    let cause = "not enough cpus available to satisfy request: requested=2, available=1";
+    let message = format!("Allocate failed due to {cause}, which is unexpected");
+    assert_eq!((rejection.reason.as_str(), rejection.message), ("UnexpectedAdmissionError", message));
 
     let next = managers(dir.path(), TopologyPolicy::None);
     assert_eq!(next.pods(), ["a".to_owned(), "b".to_owned()].into());
@@ -69,9 +69,9 @@ async fn resources_come_from_the_same_numa_node() {
     managers.allocate(&aligned).await.unwrap();
     assert_eq!(prepared(&managers, &aligned).await, settings("2-3", "1", 0));
     managers.release("a");
-    let refused = managers.allocate(&pod("b", "3")).await.unwrap_err();
+    let rejection = managers.allocate(&pod("b", "3")).await.unwrap_err();
     let expected = ("TopologyAffinityError", "Resources cannot be allocated with Topology locality");
-    assert_eq!((refused.reason.as_str(), refused.message.as_str()), expected);
+    assert_eq!((rejection.reason.as_str(), rejection.message.as_str()), expected);
     assert!(managers.pods().is_empty());
 }
 
@@ -98,7 +98,7 @@ async fn a_pod_keeps_its_aligned_resources_when_it_is_admitted_again() {
 }
 
 #[tokio::test]
-async fn a_container_shares_cpus_if_a_stored_one_is_offline_or_reserved() {
+async fn container_uses_shared_cpus_if_a_stored_cpu_is_offline_or_reserved() {
     for cpus in ["3-4", "0-1"] {
         let (dir, exclusive) = (tempfile::tempdir().unwrap(), pod("a", "2"));
         let first = managers(dir.path(), TopologyPolicy::None);

@@ -130,13 +130,13 @@ pub fn merge_hints(
     for hints in resources {
         let hints: Vec<TopologyHint> = hints.iter().filter(is_usable).copied().collect();
         // Most combinations give the same result, so their number stays small.
-        let mut known = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         let combined = merged.iter().flat_map(|m| hints.iter().map(move |hint| m.merge(*hint)));
-        merged = combined.filter(|m| known.insert((m.nodes, m.preferred, m.is_bound))).collect();
+        merged = combined.filter(|m| seen.insert((m.nodes, m.preferred, m.is_bound))).collect();
     }
-    let least = least_nodes(resources);
+    let min_nodes = required_nodes(resources);
     let possible = merged.into_iter().filter(|m| m.nodes.count() > 0);
-    let best = possible.min_by(|a, b| compare(machine, prefer_closest, least, a, b));
+    let best = possible.min_by(|a, b| compare(machine, prefer_closest, min_nodes, a, b));
     let (nodes, preferred) = best.map_or((all, false), |best| (best.nodes, best.preferred));
     match policy {
         TopologyPolicy::None => Some(None),
@@ -147,20 +147,20 @@ pub fn merge_hints(
 }
 
 /// Returns the number of nodes that at least one resource needs in any case.
-fn least_nodes(resources: &[Vec<TopologyHint>]) -> u32 {
-    let of_resource = |hints: &Vec<TopologyHint>| hints.iter().filter_map(|h| h.nodes).map(NodeMask::count).min();
-    resources.iter().filter_map(of_resource).max().unwrap_or(0)
+fn required_nodes(resources: &[Vec<TopologyHint>]) -> u32 {
+    let smallest_hint = |hints: &Vec<TopologyHint>| hints.iter().filter_map(|h| h.nodes).map(NodeMask::count).min();
+    resources.iter().filter_map(smallest_hint).max().unwrap_or(0)
 }
 
 /// Orders merged hints, the best first: preferred ones with few nodes. Of the others, those are best that have as many
 /// nodes as the resources need, or nearly as many.
-fn compare(machine: &Machine, prefer_closest: bool, least: u32, a: &MergedHint, b: &MergedHint) -> Ordering {
+fn compare(machine: &Machine, prefer_closest: bool, min_nodes: u32, a: &MergedHint, b: &MergedHint) -> Ordering {
     let rank = |hint: &MergedHint| {
         let count = hint.nodes.count();
-        match count.cmp(&least) {
+        match count.cmp(&min_nodes) {
             _ if hint.preferred => (0, count),
             Ordering::Equal => (1, 0),
-            Ordering::Less => (2, least - count),
+            Ordering::Less => (2, min_nodes - count),
             Ordering::Greater => (3, count),
         }
     };
@@ -171,11 +171,11 @@ fn compare(machine: &Machine, prefer_closest: bool, least: u32, a: &MergedHint, 
 /// Returns the sum of the distances between these nodes.
 fn total_distance(machine: &Machine, nodes: NodeMask) -> u64 {
     let chosen = machine.nodes.iter().filter(|(id, _)| nodes.contains(**id));
-    let near = |distances: &Vec<u64>| -> u64 {
+    let sum_distances = |distances: &Vec<u64>| -> u64 {
         let by_position = machine.nodes.keys().zip(distances);
         by_position.filter(|(id, _)| nodes.contains(**id)).map(|(_, distance)| *distance).sum()
     };
-    chosen.map(|(_, node)| near(&node.distances)).sum()
+    chosen.map(|(_, node)| sum_distances(&node.distances)).sum()
 }
 
 /// The units of a resource, such as CPUs or devices, each with the NUMA nodes that it is near to.
@@ -193,17 +193,18 @@ impl ResourceUnits {
     /// Returns the hints for a request of `count` units.
     pub fn hints(&self, machine: &Machine, count: usize) -> Vec<TopologyHint> {
         let nodes: NodeMask = machine.nodes.keys().copied().collect();
-        let near = |units: &[NodeMask], mask: NodeMask| units.iter().filter(|unit| unit.intersects(mask)).count();
+        let count_local =
+            |units: &[NodeMask], mask: NodeMask| units.iter().filter(|unit| unit.intersects(mask)).count();
         let subsets = nodes.subsets();
-        let could_suffice = subsets.iter().filter(|mask| near(&self.all, **mask) >= count);
-        let least = could_suffice.map(|mask| mask.count()).min().unwrap_or(nodes.count());
+        let could_suffice = subsets.iter().filter(|mask| count_local(&self.all, **mask) >= count);
+        let min_nodes = could_suffice.map(|mask| mask.count()).min().unwrap_or(nodes.count());
         // Units without a NUMA node fit everywhere.
         let reusable: Vec<NodeMask> = self.reusable.iter().copied().filter(|unit| unit.count() > 0).collect();
         let suffices = |mask: &NodeMask| {
-            let free = near(&reusable, *mask) + near(&self.available, *mask);
-            near(&reusable, *mask) == reusable.len() && free >= count
+            let free = count_local(&reusable, *mask) + count_local(&self.available, *mask);
+            count_local(&reusable, *mask) == reusable.len() && free >= count
         };
-        let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: mask.count() == least };
+        let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: mask.count() == min_nodes };
         let hints: Vec<TopologyHint> = subsets.iter().copied().filter(suffices).map(hint).collect();
         if hints.is_empty() { IMPOSSIBLE.to_vec() } else { hints }
     }
@@ -218,10 +219,11 @@ mod tests {
         nodes.iter().copied().collect()
     }
     /// Returns hints with these nodes. The smallest are preferred.
-    fn hints(of: &[&[u32]]) -> Vec<TopologyHint> {
-        let least = of.iter().map(|nodes| nodes.len()).min();
-        let hint = |nodes: &&[u32]| TopologyHint { nodes: Some(mask(nodes)), preferred: Some(nodes.len()) == least };
-        of.iter().map(hint).collect()
+    fn hints(node_sets: &[&[u32]]) -> Vec<TopologyHint> {
+        let min_nodes = node_sets.iter().map(|nodes| nodes.len()).min();
+        let hint =
+            |nodes: &&[u32]| TopologyHint { nodes: Some(mask(nodes)), preferred: Some(nodes.len()) == min_nodes };
+        node_sets.iter().map(hint).collect()
     }
 
     #[test]

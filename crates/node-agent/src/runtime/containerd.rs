@@ -101,7 +101,7 @@ impl Containerd {
     /// Writes the configuration. A running containerd with another one is stopped, because it only reads it at start.
     async fn write_config(&mut self, text: &str) -> Result<()> {
         let path = self.paths.containerd_config();
-        if std::fs::read(&path).is_ok_and(|known| known == text.as_bytes()) {
+        if std::fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
             return Ok(());
         }
         if self.running_pid().is_some() {
@@ -135,16 +135,16 @@ impl Containerd {
     /// Forwards events, and restarts containerd whenever it dies, until cancelled. The end of the event stream
     /// indicates its death, for child and adopted processes alike. After each start, an event without an id requests
     /// a complete check.
-    pub async fn supervise(&mut self, tell: RuntimeEvents, cancel: CancellationToken) {
+    pub async fn supervise(&mut self, receivers: RuntimeEvents, cancel: CancellationToken) {
         self.is_in_use = true;
         let mut pause = Duration::from_millis(100);
         loop {
-            let began = tokio::time::Instant::now();
+            let start = tokio::time::Instant::now();
             tokio::select! {
                 () = cancel.cancelled() => return,
-                () = self.forward_events(&tell) => {}
+                () = self.forward_events(&receivers) => {}
             }
-            if began.elapsed() > START_TIMEOUT {
+            if start.elapsed() > START_TIMEOUT {
                 pause = Duration::from_millis(100);
             }
             tokio::select! {
@@ -174,22 +174,22 @@ impl Containerd {
 
     /// Forwards events until the stream ends. containerd answers a subscription only with the first event, so a
     /// separate call determines when it is ready.
-    async fn forward_events(&self, tell: &RuntimeEvents) {
+    async fn forward_events(&self, receivers: &RuntimeEvents) {
         let mut client = VersionClient::new(self.channel());
-        let answered = async {
+        let notify_when_ready = async {
             client.version(()).await.ok()?;
-            tell.container_events.send(ContainerEvent { id: String::new() }).await.ok()
+            receivers.container_events.send(ContainerEvent { id: String::new() }).await.ok()
         };
-        let (subscription, _) = tokio::join!(events::subscribe(self.channel()), answered);
+        let (subscription, _) = tokio::join!(events::subscribe(self.channel()), notify_when_ready);
         let mut subscription = match subscription {
             Ok(s) => s,
             Err(e) => return tracing::debug!(error = %e, "cannot subscribe to containerd's events"),
         };
         while let Some(event) = subscription.next().await {
             match event {
-                RuntimeEvent::Images => tell.images_changed.notify_one(),
+                RuntimeEvent::Images => receivers.images_changed.notify_one(),
                 RuntimeEvent::Container(change) => {
-                    if tell.container_events.send(change).await.is_err() {
+                    if receivers.container_events.send(change).await.is_err() {
                         return;
                     }
                 }
@@ -239,8 +239,8 @@ impl Containerd {
         let pid: i32 = std::fs::read_to_string(self.paths.containerd_pid()).ok()?.trim().parse().ok()?;
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let config = self.paths.containerd_config();
-        let ours = command.split(|b| *b == 0).any(|a| a == config.as_os_str().as_encoded_bytes());
-        ours.then(|| Pid::from_raw(pid))
+        let has_config = command.split(|b| *b == 0).any(|a| a == config.as_os_str().as_encoded_bytes());
+        has_config.then(|| Pid::from_raw(pid))
     }
 
     /// Polls containerd's version until it answers. Its socket exists before it serves, and it sends no notification
@@ -330,7 +330,7 @@ impl Privileges {
 ///
 /// All releases from 1.6 on support version 2. The CNI directory has its old key and the one of 2.1; each release
 /// uses the one that it knows.
-fn containerd_config(paths: &Paths, limits: &Privileges) -> String {
+fn containerd_config(paths: &Paths, privileges: &Privileges) -> String {
     format!(
         r#"version = 2
 root = {root}
@@ -364,12 +364,12 @@ disabled_plugins = [
         nri_socket = quote(paths.nri_socket()),
         nri_plugins = quote(paths.nri_dir().join("plugins")),
         nri_conf = quote(paths.nri_dir().join("conf.d")),
-        cri = cri_config(paths, limits),
+        cri = cri_config(paths, privileges),
     )
 }
 
 /// Returns the configuration of containerd's CRI plugin.
-fn cri_config(paths: &Paths, limits: &Privileges) -> String {
+fn cri_config(paths: &Paths, privileges: &Privileges) -> String {
     let cdi_dirs: Vec<String> = paths.cdi_dirs().into_iter().map(quote).collect();
     // These are the default directories unless the node has one of its own.
     let cdi_dirs = paths.own_cdi_dir().map(|_| format!("  cdi_spec_dirs = [{}]\n", cdi_dirs.join(", ")));
@@ -398,8 +398,8 @@ fn cri_config(paths: &Paths, limits: &Privileges) -> String {
 "#,
         pause = pause::IMAGE,
         cdi_dirs = cdi_dirs.unwrap_or_default(),
-        restrict = !limits.lower_oom_score,
-        no_cgroup = !limits.cgroups,
+        restrict = !privileges.lower_oom_score,
+        no_cgroup = !privileges.cgroups,
         no_apparmor = !Path::new("/sys/kernel/security/apparmor").exists(),
         cni_bin = quote(paths.cni_bin()),
         cni_conf = quote(paths.cni_conf()),

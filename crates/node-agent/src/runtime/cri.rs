@@ -82,11 +82,11 @@ impl CriClient {
 async fn with_timeout<T>(
     limit: Duration,
     call: &'static str,
-    answer: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    response: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T> {
-    let begun = Instant::now();
-    let answer = match tokio::time::timeout(limit, answer).await {
-        Ok(answer) => answer.map(tonic::Response::into_inner).map_err(Error::runtime(call)),
+    let start = Instant::now();
+    let response = match tokio::time::timeout(limit, response).await {
+        Ok(response) => response.map(tonic::Response::into_inner).map_err(Error::runtime(call)),
         Err(_) => Err(Error::Runtime {
             call,
             // The runtime's own timeouts have the code DeadlineExceeded.
@@ -94,8 +94,8 @@ async fn with_timeout<T>(
             message: format!("{call} did not answer within {} s", limit.as_secs()),
         }),
     };
-    RUNTIME_OPERATIONS.observe(operation_type(call), begun.elapsed(), answer.is_ok());
-    answer
+    RUNTIME_OPERATIONS.observe(operation_type(call), start.elapsed(), response.is_ok());
+    response
 }
 
 /// Returns the type of a call in the kubelet's metrics.
@@ -164,13 +164,13 @@ impl Runtime for CriClient {
 
     async fn cgroup_driver(&self) -> Result<CgroupDriver> {
         let request = pb::RuntimeConfigRequest {};
-        let answer =
+        let response =
             match with_timeout(CALL_TIMEOUT, "RuntimeConfig", self.runtime.clone().runtime_config(request)).await {
                 // Runtimes before containerd 2.0 and CRI-O 1.28 do not support this call.
                 Err(Error::Runtime { code: tonic::Code::Unimplemented, .. }) => return Ok(CgroupDriver::Cgroupfs),
-                answer => answer?,
+                response => response?,
             };
-        Ok(match answer.linux.map(|l| l.cgroup_driver()) {
+        Ok(match response.linux.map(|l| l.cgroup_driver()) {
             Some(pb::CgroupDriver::Systemd) => CgroupDriver::Systemd,
             Some(pb::CgroupDriver::Cgroupfs) | None => CgroupDriver::Cgroupfs,
         })
@@ -178,9 +178,9 @@ impl Runtime for CriClient {
 
     async fn run_sandbox(&self, config: pb::PodSandboxConfig, handler: &str) -> Result<String> {
         let request = pb::RunPodSandboxRequest { config: Some(config), runtime_handler: handler.into() };
-        let answer =
+        let response =
             with_timeout(SANDBOX_TIMEOUT, "RunPodSandbox", self.runtime.clone().run_pod_sandbox(request)).await?;
-        Ok(answer.pod_sandbox_id)
+        Ok(response.pod_sandbox_id)
     }
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let request = pb::StopPodSandboxRequest { pod_sandbox_id: id.into() };
@@ -264,9 +264,9 @@ impl Runtime for CriClient {
     }
     async fn container_status(&self, id: &str) -> Result<pb::ContainerStatus> {
         let request = pb::ContainerStatusRequest { container_id: id.into(), verbose: false };
-        let answer =
+        let response =
             with_timeout(CALL_TIMEOUT, "ContainerStatus", self.runtime.clone().container_status(request)).await?;
-        answer.status.ok_or_else(|| Error::Runtime {
+        response.status.ok_or_else(|| Error::Runtime {
             call: "ContainerStatus",
             code: tonic::Code::Internal,
             message: "the runtime answered without a status".into(),
@@ -304,11 +304,11 @@ impl Runtime for CriClient {
     }
     async fn pull(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String> {
         let request = pb::PullImageRequest { image: image_spec(reference), auth, sandbox_config: None };
-        let begun = Instant::now();
+        let start = Instant::now();
         let (mut images, lease) = (self.images.clone(), self.pulls.create_lease().await);
         // A large image may take hours, as long as there is progress.
-        let answer = tokio::select! {
-            answer = images.pull_image(with_lease(request, lease.as_deref())) => answer,
+        let response = tokio::select! {
+            response = images.pull_image(with_lease(request, lease.as_deref())) => response,
             // The lease remains until it expires, so that the next pull can resume the downloads.
             () = self.pulls.wait_for_stall(lease.as_deref()) => return Err(Error::Runtime {
                 call: "PullImage",
@@ -316,11 +316,11 @@ impl Runtime for CriClient {
                 message: format!("failed to pull image {reference:?}: the registry has sent no data for 10 minutes"),
             }),
         };
-        RUNTIME_OPERATIONS.observe(operation_type("PullImage"), begun.elapsed(), answer.is_ok());
+        RUNTIME_OPERATIONS.observe(operation_type("PullImage"), start.elapsed(), response.is_ok());
         if let Some(lease) = lease {
             self.pulls.delete_lease(&lease).await;
         }
-        Ok(answer.map_err(Error::runtime("PullImage"))?.into_inner().image_ref)
+        Ok(response.map_err(Error::runtime("PullImage"))?.into_inner().image_ref)
     }
     async fn remove_image(&self, reference: &str) -> Result<()> {
         let request = pb::RemoveImageRequest { image: image_spec(reference) };
@@ -331,15 +331,15 @@ impl Runtime for CriClient {
     }
     async fn image_bytes(&self) -> Result<u64> {
         let request = pb::ImageFsInfoRequest {};
-        let answer = with_timeout(CALL_TIMEOUT, "ImageFsInfo", self.images.clone().image_fs_info(request)).await?;
-        Ok(answer.image_filesystems.iter().filter_map(|f| f.used_bytes.as_ref()).map(|b| b.value).sum())
+        let response = with_timeout(CALL_TIMEOUT, "ImageFsInfo", self.images.clone().image_fs_info(request)).await?;
+        Ok(response.image_filesystems.iter().filter_map(|f| f.used_bytes.as_ref()).map(|b| b.value).sum())
     }
 }
 
 /// Converts a grace period to CRI's whole seconds, rounded up, because a hook leaves a fraction.
 fn whole_seconds(grace: Duration) -> i64 {
-    let up = grace.as_secs().saturating_add(u64::from(grace.subsec_nanos() > 0));
-    i64::try_from(up).unwrap_or(i64::MAX)
+    let rounded = grace.as_secs().saturating_add(u64::from(grace.subsec_nanos() > 0));
+    i64::try_from(rounded).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

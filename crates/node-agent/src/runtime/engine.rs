@@ -63,9 +63,9 @@ impl ContainerEngine {
         }
     }
     /// Forwards events. An external runtime has none, so the relist finds its changes.
-    pub async fn supervise(self, tell: RuntimeEvents, cancel: CancellationToken) {
+    pub async fn supervise(self, receivers: RuntimeEvents, cancel: CancellationToken) {
         match self {
-            Self::Managed(mut containerd) => containerd.supervise(tell, cancel).await,
+            Self::Managed(mut containerd) => containerd.supervise(receivers, cancel).await,
             Self::External(_) => cancel.cancelled().await,
         }
     }
@@ -84,7 +84,7 @@ mod tests {
     use tonic::Code;
 
     /// Gives answers like those of CRI-O 1.33. It is a stand-in: no container runs.
-    fn answer_like_cri_o(call: &str) -> StubAnswer {
+    fn respond_like_cri_o(call: &str) -> StubAnswer {
         let condition = |name: &str, status, reason: &str| pb::RuntimeCondition {
             r#type: name.into(),
             status,
@@ -127,8 +127,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cri_o_is_used_through_cri_alone() {
-        let (_, dir) = serve(answer_like_cri_o);
+    async fn cri_o_works_without_containerd_services() {
+        let (_, dir) = serve(respond_like_cri_o);
         let mut config = Config::new("n", Path::new("/nonexistent"), Path::new("/nonexistent"), [10, 0, 0, 1].into());
         config.runtime_endpoint = Some(dir.path().join("stub.sock"));
         let engine = ContainerEngine::start(&config, &Registries::default()).await.unwrap();

@@ -37,8 +37,8 @@ pub async fn subscribe(channel: Channel) -> Result<EventSubscription> {
     let topics = ["topic==\"/tasks/exit\"", "topic~=\"^/images/\""];
     let filters = topics.map(|topic| format!("{topic},namespace==k8s.io")).into();
     let mut client = pb::events_client::EventsClient::new(channel);
-    let answer = client.subscribe(pb::SubscribeRequest { filters }).await.map_err(Error::runtime("Subscribe"))?;
-    Ok(EventSubscription { stream: answer.into_inner() })
+    let response = client.subscribe(pb::SubscribeRequest { filters }).await.map_err(Error::runtime("Subscribe"))?;
+    Ok(EventSubscription { stream: response.into_inner() })
 }
 
 impl EventSubscription {

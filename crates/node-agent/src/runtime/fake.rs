@@ -85,8 +85,8 @@ impl FakeRuntime {
     fn record_call(&self, call: &'static str, subject: &str) -> Result<parking_lot::MutexGuard<'_, FakeState>> {
         let mut state = self.read_state(call)?;
         state.calls.push(format!("{call} {subject}"));
-        if let Some(left) = state.panicking.get_mut(call).filter(|left| **left > 0) {
-            *left -= 1;
+        if let Some(remaining) = state.panicking.get_mut(call).filter(|remaining| **remaining > 0) {
+            *remaining -= 1;
             drop(state);
             std::panic::panic_any(format!("{call} {subject}"));
         }
@@ -230,8 +230,8 @@ impl Runtime for FakeRuntime {
         Ok(())
     }
     async fn update_container(&self, id: &str, resources: pb::LinuxContainerResources) -> Result<()> {
-        let wanted = format!("{id} {} {}", resources.cpu_shares, resources.memory_limit_in_bytes);
-        let mut state = self.record_call("UpdateContainerResources", &wanted)?;
+        let subject = format!("{id} {} {}", resources.cpu_shares, resources.memory_limit_in_bytes);
+        let mut state = self.record_call("UpdateContainerResources", &subject)?;
         if let Some(config) = state.configs.get_mut(id) {
             config.linux.get_or_insert_default().resources = Some(resources);
         }

@@ -45,8 +45,8 @@ const CODE_AARCH64: [u32; 14] = [
 const ACTION: [u64; 4] = [1, 0, 0, 0];
 
 /// Returns the program as a static ELF file for a processor, given by Rust's name.
-fn build_elf(processor: &str) -> Vec<u8> {
-    let (machine, mut body) = match processor {
+fn build_elf(arch: &str) -> Vec<u8> {
+    let (machine, mut body) = match arch {
         "aarch64" => (183, CODE_AARCH64.iter().flat_map(|w| w.to_le_bytes()).collect()),
         _ => (62, CODE_X86_64.to_vec()),
     };
@@ -73,14 +73,14 @@ fn build_elf(processor: &str) -> Vec<u8> {
 
 /// Returns the image for the import.
 pub fn image() -> ImageArchive {
-    let mut bundle = ImageArchive::default();
-    let layer = bundle.add_layer(Blob::from_bytes(crate::images::archive::build_layer(&[(
+    let mut archive = ImageArchive::default();
+    let layer = archive.add_layer(Blob::from_bytes(crate::images::archive::build_layer(&[(
         "pause",
         0o755,
         &build_elf(std::env::consts::ARCH),
     )])));
-    bundle.add_image(IMAGE, vec![layer], serde_json::json!({ "Entrypoint": ["/pause"], "WorkingDir": "/" }));
-    bundle
+    archive.add_image(IMAGE, vec![layer], serde_json::json!({ "Entrypoint": ["/pause"], "WorkingDir": "/" }));
+    archive
 }
 
 #[cfg(test)]

@@ -27,22 +27,22 @@ pub(crate) enum StubAnswer {
     Silence,
 }
 
-/// Serves a Unix socket in a new directory and returns a channel to it. `answer` gets the path of each call, for
+/// Serves a Unix socket in a new directory and returns a channel to it. `handler` gets the path of each call, for
 /// example `/runtime.v1.ImageService/PullImage`.
-pub(crate) fn serve(answer: impl Fn(&str) -> StubAnswer + Send + Sync + 'static) -> (Channel, TempDir) {
+pub(crate) fn serve(handler: impl Fn(&str) -> StubAnswer + Send + Sync + 'static) -> (Channel, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("stub.sock");
     let listener = UnixListener::bind(&socket).unwrap();
-    let answer = Arc::new(answer);
+    let handler = Arc::new(handler);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let answer = answer.clone();
+            let handler = handler.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                let answer = answer(request.uri().path());
+                let handler = handler(request.uri().path());
                 async move {
                     // The client sends its message in any case.
                     request.into_body().collect().await.ok();
-                    Ok::<_, Infallible>(respond(answer).await)
+                    Ok::<_, Infallible>(respond(handler).await)
                 }
             });
             tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service));
@@ -51,8 +51,8 @@ pub(crate) fn serve(answer: impl Fn(&str) -> StubAnswer + Send + Sync + 'static)
     (channel(&socket).unwrap(), dir)
 }
 
-async fn respond(answer: StubAnswer) -> Response<BoxBody<Bytes, Infallible>> {
-    let (message, code) = match answer {
+async fn respond(stub_response: StubAnswer) -> Response<BoxBody<Bytes, Infallible>> {
+    let (message, code) = match stub_response {
         StubAnswer::Message(message) => (Some(message), Code::Ok),
         StubAnswer::Error(code) => (None, code),
         StubAnswer::Silence => std::future::pending().await,

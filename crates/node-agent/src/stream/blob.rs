@@ -8,23 +8,23 @@ use kybern_wire::node::{Blob, Opened};
 const DATA: u32 = 0;
 
 /// Sends a blob if the node has it completely.
-pub(super) async fn send_blob(services: &StreamServices, wanted: Blob, opening: PendingChannel) {
-    let Blob { digest, offset } = wanted;
+pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: PendingChannel) {
+    let Blob { digest, offset } = blob;
     let missing = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
-    let Some(content) = &services.content_store else { return opening.refuse(&missing()) };
+    let Some(content) = &services.content_store else { return pending.refuse(&missing()) };
     let length = match content.size(&digest).await {
         Ok(Some(length)) => length,
-        Ok(None) => return opening.refuse(&missing()),
-        Err(e) => return opening.refuse(&Status::internal(e.to_string())),
+        Ok(None) => return pending.refuse(&missing()),
+        Err(e) => return pending.refuse(&Status::internal(e.to_string())),
     };
     if offset > length {
-        return opening.refuse(&Status::bad_request(format!("{digest} ends before {offset}")));
+        return pending.refuse(&Status::bad_request(format!("{digest} ends before {offset}")));
     }
     let mut parts = match content.read(&digest, offset).await {
         Ok(parts) => parts,
-        Err(e) => return opening.refuse(&Status::internal(e.to_string())),
+        Err(e) => return pending.refuse(&Status::internal(e.to_string())),
     };
-    let channel = opening.accept_with(Opened { code: 200, length, ..Opened::default() });
+    let channel = pending.accept_with(Opened { code: 200, length, ..Opened::default() });
     loop {
         match parts.message().await {
             // If the server is lost, the transfer just ends.

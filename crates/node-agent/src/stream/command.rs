@@ -24,8 +24,8 @@ const RECENT_START: SignedDuration = SignedDuration::from_secs(1);
 const EXIT_DELAY: Duration = Duration::from_millis(300);
 
 /// Runs a command in a container.
-pub(super) async fn exec(services: &StreamServices, exec: Exec, opening: PendingChannel) {
-    let wanted = stream_options(&exec);
+pub(super) async fn exec(services: &StreamServices, exec: Exec, pending: PendingChannel) {
+    let options = stream_options(&exec);
     let url = async {
         let request = cri::ExecRequest {
             container_id: find_running(services, &exec).await?.id,
@@ -33,27 +33,27 @@ pub(super) async fn exec(services: &StreamServices, exec: Exec, opening: Pending
             tty: exec.tty,
             stdin: exec.stdin,
             stdout: exec.stdout,
-            stderr: wanted.stderr,
+            stderr: options.stderr,
         };
         services.runtime.exec_url(request).await.map_err(|e| Status::internal(e.to_string()))
     };
-    relay_session(url.await, wanted, opening).await;
+    relay_session(url.await, options, pending).await;
 }
 
 /// Attaches to a container's process.
-pub(super) async fn attach(services: &StreamServices, attach: Exec, opening: PendingChannel) {
-    let wanted = stream_options(&attach);
+pub(super) async fn attach(services: &StreamServices, attach: Exec, pending: PendingChannel) {
+    let options = stream_options(&attach);
     let url = async {
         let request = cri::AttachRequest {
             container_id: find_attachable(services, &attach).await?.id,
             tty: attach.tty,
             stdin: attach.stdin,
             stdout: attach.stdout,
-            stderr: wanted.stderr,
+            stderr: options.stderr,
         };
         services.runtime.attach_url(request).await.map_err(|e| Status::internal(e.to_string()))
     };
-    relay_session(url.await, wanted, opening).await;
+    relay_session(url.await, options, pending).await;
 }
 
 fn stream_options(exec: &Exec) -> StreamOptions {
@@ -80,24 +80,24 @@ async fn find_running(services: &StreamServices, exec: &Exec) -> Result<Containe
     Ok(found)
 }
 
-pub(super) async fn relay_session(url: Result<String, Status>, wanted: StreamOptions, opening: PendingChannel) {
+pub(super) async fn relay_session(url: Result<String, Status>, options: StreamOptions, pending: PendingChannel) {
     let session = match url {
-        Ok(url) => connect(&url, wanted).await,
+        Ok(url) => connect(&url, options).await,
         Err(status) => Err(status),
     };
     match session {
         Ok(session) => {
-            let channel = opening.accept(200, "");
+            let channel = pending.accept(200, "");
             // The runtime's final status is forwarded unchanged.
             let (session, _) = relay::remote_command(session, channel, |status| status).await;
             session.close().await;
         }
-        Err(status) => opening.refuse(&status),
+        Err(status) => pending.refuse(&status),
     }
 }
 
 /// Upgrades a connection to the runtime's streaming server and opens the streams.
-async fn connect(url: &str, wanted: StreamOptions) -> Result<Session, Status> {
+async fn connect(url: &str, options: StreamOptions) -> Result<Session, Status> {
     let failed = |e: &dyn std::fmt::Display| Status::internal(format!("the runtime's streaming server: {e}"));
     let uri: Uri = url.parse().map_err(|e| failed(&e))?;
     let authority = uri.authority().ok_or_else(|| failed(&"no address"))?.to_string();
@@ -113,10 +113,10 @@ async fn connect(url: &str, wanted: StreamOptions) -> Result<Session, Status> {
         *request.headers_mut() = spdy_request(REMOTE_COMMAND_V4);
         let host = authority.parse().map_err(|e| failed(&e))?;
         request.headers_mut().insert(header::HOST, host);
-        let answer = sender.send_request(request).await.map_err(|e| failed(&e))?;
-        check_spdy_answer(answer.status(), answer.headers(), REMOTE_COMMAND_V4).map_err(|e| failed(&e))?;
-        let io = hyper::upgrade::on(answer).await.map_err(|e| failed(&e))?;
-        Session::open(TokioIo::new(io), Framing::Spdy, wanted).await.map_err(|e| failed(&e))
+        let response = sender.send_request(request).await.map_err(|e| failed(&e))?;
+        check_spdy_answer(response.status(), response.headers(), REMOTE_COMMAND_V4).map_err(|e| failed(&e))?;
+        let io = hyper::upgrade::on(response).await.map_err(|e| failed(&e))?;
+        Session::open(TokioIo::new(io), Framing::Spdy, options).await.map_err(|e| failed(&e))
     };
     tokio::time::timeout(CONNECT_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(failed(&"no answer in time")))
 }

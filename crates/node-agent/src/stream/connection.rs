@@ -18,7 +18,7 @@ const CHUNK_SIZE: usize = 32 * 1024;
 const DATA: u32 = 0;
 
 /// Connects to a port on the loopback address of the pod's network namespace.
-pub(super) async fn forward(services: &StreamServices, forward: PortForward, opening: PendingChannel) {
+pub(super) async fn forward(services: &StreamServices, forward: PortForward, pending: PendingChannel) {
     let connected = async {
         let port = parse_port(forward.port)?;
         let sandbox = services.containers.sandbox(&forward.namespace, &forward.pod, &forward.uid).await?;
@@ -28,11 +28,11 @@ pub(super) async fn forward(services: &StreamServices, forward: PortForward, ope
         tcp.and_then(TcpStream::from_std)
             .map_err(|e| Status::internal(format!("cannot connect to port {port} of the pod: {e}")))
     };
-    serve(connected.await, opening).await;
+    serve(connected.await, pending).await;
 }
 
 /// Connects from the node's network namespace.
-pub(super) async fn dial(dial: Dial, opening: PendingChannel) {
+pub(super) async fn dial(dial: Dial, pending: PendingChannel) {
     let connected = async {
         let ip: IpAddr = dial.ip.parse().map_err(|_| Status::bad_request(format!("invalid IP address {}", dial.ip)))?;
         let address = SocketAddr::new(ip, parse_port(dial.port)?);
@@ -41,7 +41,7 @@ pub(super) async fn dial(dial: Dial, opening: PendingChannel) {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             .map_err(|e| Status::internal(format!("cannot connect to {address}: {e}")))
     };
-    serve(connected.await, opening).await;
+    serve(connected.await, pending).await;
 }
 
 fn parse_port(port: u32) -> Result<u16, Status> {
@@ -59,10 +59,10 @@ fn connect_loopback(port: u16) -> io::Result<std::net::TcpStream> {
     Ok(stream)
 }
 
-async fn serve(connected: Result<TcpStream, Status>, opening: PendingChannel) {
+async fn serve(connected: Result<TcpStream, Status>, pending: PendingChannel) {
     match connected {
-        Ok(tcp) => relay(tcp, opening.accept(200, "")).await,
-        Err(status) => opening.refuse(&status),
+        Ok(tcp) => relay(tcp, pending.accept(200, "")).await,
+        Err(status) => pending.refuse(&status),
     }
 }
 

@@ -23,13 +23,13 @@ impl StreamServices {
     ///
     /// # Errors
     /// Returns the Status with which the handler refused the request.
-    pub(crate) async fn request(self: Arc<Self>, what: What) -> Result<(Opened, AnswerBytes), Status> {
+    pub(crate) async fn request(self: Arc<Self>, target: What) -> Result<(Opened, AnswerBytes), Status> {
         let (mut client, node) = connect_channels().ok_or_else(|| Status::internal("cannot create a channel"))?;
-        let (out, mut answers) = mpsc::unbounded_channel();
-        let opening = PendingChannel { id: CHANNEL, channel: node, out };
-        let serving = AbortOnDropHandle::new(tokio::spawn(async move { self.serve(Some(what), opening).await }));
-        if let Some(FromNode { frame: Some(from_node::Frame::Opened(opened)), .. }) = answers.recv().await {
-            return Ok((opened, answer_bytes(client, serving)));
+        let (out, mut responses) = mpsc::unbounded_channel();
+        let pending = PendingChannel { id: CHANNEL, channel: node, out };
+        let task = AbortOnDropHandle::new(tokio::spawn(async move { self.serve(Some(target), pending).await }));
+        if let Some(FromNode { frame: Some(from_node::Frame::Opened(opened)), .. }) = responses.recv().await {
+            return Ok((opened, response_bytes(client, task)));
         }
         Err(match client.receiver.recv().await {
             Err(ChannelError::Remote(text)) => {
@@ -59,13 +59,13 @@ fn connect_channels() -> Option<(Channel, Channel)> {
     Some((client.register(CHANNEL)?, node.register(CHANNEL)?))
 }
 
-fn answer_bytes(channel: Channel, serving: AbortOnDropHandle<()>) -> AnswerBytes {
-    let bytes = stream::unfold((channel, serving), |(mut channel, serving)| async move {
+fn response_bytes(channel: Channel, task: AbortOnDropHandle<()>) -> AnswerBytes {
+    let bytes = stream::unfold((channel, task), |(mut channel, task)| async move {
         let next = match channel.receiver.recv().await {
             Ok(data) => Ok(data?.bytes),
             Err(error) => Err(error),
         };
-        Some((next, (channel, serving)))
+        Some((next, (channel, task)))
     });
     bytes.boxed()
 }

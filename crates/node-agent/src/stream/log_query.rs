@@ -68,7 +68,7 @@ impl LogQuery {
             return Err(Status::bad_request("untilTime: must be after sinceTime"));
         }
         if names.iter().any(|name| name.contains('/')) {
-            let refuse = |why: &str| Err(Status::bad_request(format!("query: {why}")));
+            let refuse = |reason: &str| Err(Status::bad_request(format!("query: {reason}")));
             return match names.pop() {
                 Some(file) if names.is_empty() && options == LogOptions::default() => Ok(Some(Self::File(file))),
                 Some(_) if names.is_empty() => refuse("a file has no other parameters"),
@@ -91,11 +91,11 @@ fn parse_time(key: &str, value: &str) -> Result<Timestamp, Status> {
     value.parse().map_err(|_| Status::bad_request(format!("{key}: must be a time as in RFC 3339, not {value:?}")))
 }
 
-fn parse_number(key: &str, value: &str, least: i64, most: i64) -> Result<i64, Status> {
-    let number = value.parse::<i64>().ok().filter(|number| (least..=most).contains(number));
+fn parse_number(key: &str, value: &str, min: i64, max: i64) -> Result<i64, Status> {
+    let number = value.parse::<i64>().ok().filter(|number| (min..=max).contains(number));
     number.ok_or_else(|| {
-        let least = if least == i64::MIN { String::new() } else { format!("at least {least} and ") };
-        Status::bad_request(format!("{key}: must be a number of {least}at most {most}, not {value:?}"))
+        let min = if min == i64::MIN { String::new() } else { format!("at least {min} and ") };
+        Status::bad_request(format!("{key}: must be a number of {min}at most {max}, not {value:?}"))
     })
 }
 
@@ -123,9 +123,9 @@ pub(super) async fn send_journal<'a>(
     options: &LogOptions,
     channel: &Channel,
 ) -> io::Result<Vec<&'a str>> {
-    let known = journal_units().await;
+    let logged_units = journal_units().await;
     let unit = |service: &'a String| if service == "kubelet" { AGENT_UNIT } else { service.as_str() };
-    let is_known = |unit: &&str| known.lines().any(|line| line.strip_suffix(".service") == Some(*unit));
+    let is_known = |unit: &&str| logged_units.lines().any(|line| line.strip_suffix(".service") == Some(*unit));
     let (units, others): (Vec<&str>, Vec<&str>) = services.iter().map(unit).partition(is_known);
     if !units.is_empty() {
         let mut command = Command::new(JOURNALCTL);
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(services, ["kubelet", "containerd"]);
         let expected = ["--since=2026-01-01 00:00:00 UTC", "--boot=-1", "--lines=5", "--grep=a b", "--unit=u"];
         assert_eq!(options.arguments(&["u"])[3..], expected);
-        for (wrong, parameter) in [
+        for (invalid, parameter) in [
             ("query=", "query"),
             ("query=a;b", "query"),
             ("query=/a&query=b", "query"),
@@ -173,8 +173,8 @@ mod tests {
             ("query=a&sinceTime=yesterday", "sinceTime"),
             ("query=a&sinceTime=2026-01-02T00:00:00Z&untilTime=2026-01-01T00:00:00Z", "untilTime"),
         ] {
-            let error = parse(wrong).unwrap_err();
-            assert!(error.starts_with(&format!("{parameter}: ")), "{wrong}: {error}");
+            let error = parse(invalid).unwrap_err();
+            assert!(error.starts_with(&format!("{parameter}: ")), "{invalid}: {error}");
         }
     }
 }

@@ -91,17 +91,17 @@ pub struct StreamServices {
 
 impl ReverseStreams {
     /// Keeps the streams in line with the list of servers until cancelled.
-    pub async fn run(self, feed: &ApiConnection, cancel: CancellationToken) {
-        let mut servers = feed.servers();
+    pub async fn run(self, api: &ApiConnection, cancel: CancellationToken) {
+        let mut servers = api.servers();
         let mut tasks: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
         loop {
             let live = servers.borrow_and_update().clone();
             tasks.retain(|address, _| live.contains(address));
             for address in live {
                 tasks.entry(address.clone()).or_insert_with(|| {
-                    let (streams, feed) = (self.clone(), feed.clone());
+                    let (streams, api) = (self.clone(), api.clone());
                     AbortOnDropHandle::new(tokio::spawn(async move {
-                        supervise::restart_on_panic("reverse-stream", || streams.run_stream(&address, &feed)).await
+                        supervise::restart_on_panic("reverse-stream", || streams.run_stream(&address, &api)).await
                     }))
                 });
             }
@@ -112,17 +112,16 @@ impl ReverseStreams {
         }
     }
     /// Keeps the stream to a server open.
-    async fn run_stream(&self, address: &str, feed: &ApiConnection) {
+    async fn run_stream(&self, address: &str, api: &ApiConnection) {
         let mut pause = BACKOFF.0;
         loop {
             if let Some(channel) = (self.connect)(address) {
-                match run_reverse_stream(channel, &self.node, &self.services, || feed.set_reachable(address, true))
-                    .await
+                match run_reverse_stream(channel, &self.node, &self.services, || api.set_reachable(address, true)).await
                 {
                     Ok(()) => pause = BACKOFF.0,
                     Err(status) => tracing::debug!(address, %status, "cannot open the reverse stream"),
                 }
-                feed.set_reachable(address, false);
+                api.set_reachable(address, false);
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(BACKOFF.1);
@@ -156,67 +155,67 @@ impl PendingChannel {
 
 impl StreamServices {
     /// Serves a channel until it ends.
-    async fn serve(&self, what: Option<What>, opening: PendingChannel) {
-        match what {
-            Some(What::Logs(logs)) => logs::serve(self, logs, opening).await,
-            Some(What::Exec(exec)) => command::exec(self, exec, opening).await,
-            Some(What::Attach(attach)) => command::attach(self, attach, opening).await,
-            Some(What::PortForward(forward)) => connection::forward(self, forward, opening).await,
-            Some(What::Dial(dial)) => connection::dial(dial, opening).await,
-            Some(What::Blob(wanted)) => blob::send_blob(self, wanted, opening).await,
-            Some(What::Http(http)) => serve_http(self, &http, opening).await,
-            None => opening.refuse(&Status::bad_request("the request does not say what to open")),
+    async fn serve(&self, target: Option<What>, pending: PendingChannel) {
+        match target {
+            Some(What::Logs(logs)) => logs::serve(self, logs, pending).await,
+            Some(What::Exec(exec)) => command::exec(self, exec, pending).await,
+            Some(What::Attach(attach)) => command::attach(self, attach, pending).await,
+            Some(What::PortForward(forward)) => connection::forward(self, forward, pending).await,
+            Some(What::Dial(dial)) => connection::dial(dial, pending).await,
+            Some(What::Blob(request)) => blob::send_blob(self, request, pending).await,
+            Some(What::Http(http)) => serve_http(self, &http, pending).await,
+            None => pending.refuse(&Status::bad_request("the request does not say what to open")),
         }
     }
 }
 
-async fn ask_host(services: &StreamServices, request: &Http) -> Result<Bytes, Status> {
+async fn handle_host_request(services: &StreamServices, request: &Http) -> Result<Bytes, Status> {
     let host = services.host.as_ref();
     let host = host.ok_or_else(|| Status::new(Reason::NotFound, "this node does not replace its program"))?;
     host.handle(request.body.clone()).await
 }
 
 /// Serves the supported HTTP paths of the kubelet, and Kybern's own.
-async fn serve_http(services: &StreamServices, request: &Http, opening: PendingChannel) {
+async fn serve_http(services: &StreamServices, request: &Http, pending: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let (kind, body) = match path {
         "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
         "/metrics" => match services.ingress_metrics.text() {
             Ok(ingress) => {
-                let own = supervise::metrics() + &services.stats.kubelet_metrics().await;
-                (OPENMETRICS_TYPE, (own + &services.volumes.metrics().await + &ingress).into())
+                let agent_metrics = supervise::metrics() + &services.stats.kubelet_metrics().await;
+                (OPENMETRICS_TYPE, (agent_metrics + &services.volumes.metrics().await + &ingress).into())
             }
-            Err(e) => return opening.refuse(&Status::internal(e.to_string())),
+            Err(e) => return pending.refuse(&Status::internal(e.to_string())),
         },
         "/metrics/resource" => (exposition::CONTENT_TYPE, services.stats.resource_metrics().await.into()),
         "/metrics/cadvisor" => (exposition::CONTENT_TYPE, services.stats.cadvisor_metrics().await.into()),
         "/pods" | "/pods/" => match encode_pod_list(&services.containers.pods()) {
             Ok(list) => ("application/json", list.into()),
-            Err(e) => return opening.refuse(&Status::internal(e.to_string())),
+            Err(e) => return pending.refuse(&Status::internal(e.to_string())),
         },
         "/stats/summary" => match services.stats.summary().await {
             Ok(mut summary) => {
                 services.volumes.add_to_summary(&mut summary).await;
                 ("application/json", summary.to_string().into())
             }
-            Err(e) => return opening.refuse(&Status::internal(e.to_string())),
+            Err(e) => return pending.refuse(&Status::internal(e.to_string())),
         },
         _ if path == "/logs" || path.starts_with("/logs/") => {
-            return system_logs::send_log(system_logs::LOG_DIR, path, query, opening).await;
+            return system_logs::send_log(system_logs::LOG_DIR, path, query, pending).await;
         }
         _ if path.starts_with(netcheck::PATH) => {
             match services.net_check.handle_request(&path[netcheck::PATH.len()..], query).await {
-                Ok(answer) => ("application/json", answer.to_string().into()),
-                Err(status) => return opening.refuse(&status),
+                Ok(response) => ("application/json", response.to_string().into()),
+                Err(status) => return pending.refuse(&status),
             }
         }
-        HOST_PATH => match ask_host(services, request).await {
-            Ok(answer) => ("application/json", answer),
-            Err(status) => return opening.refuse(&status),
+        HOST_PATH => match handle_host_request(services, request).await {
+            Ok(response) => ("application/json", response),
+            Err(status) => return pending.refuse(&status),
         },
-        _ => return opening.refuse(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
+        _ => return pending.refuse(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
     };
-    let channel = opening.accept(200, kind);
+    let channel = pending.accept(200, kind);
     // If the server is lost, there is nothing more to do.
     if channel.sender.send(0, body).await.is_ok() {
         channel.sender.close("");

@@ -11,25 +11,25 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 
-/// Serves a server until the stream is lost, and calls `begun` when it is open. Returns an error if it was never
+/// Serves a server until the stream is lost, and calls `on_open` when it is open. Returns an error if it was never
 /// opened.
 pub(super) async fn run_reverse_stream(
     channel: Channel,
     node: &str,
     services: &Arc<StreamServices>,
-    begun: impl FnOnce(),
+    on_open: impl FnOnce(),
 ) -> Result<(), tonic::Status> {
     let (out, frames) = mpsc::unbounded_channel();
     let hello = from_node::Frame::Hello(Hello { node: node.to_owned() });
     out.send(FromNode { channel: 0, frame: Some(hello) }).ok();
-    let answers = NodeClient::new(channel).reverse(UnboundedReceiverStream::new(frames)).await?;
-    let mut answers = answers.into_inner();
-    begun();
+    let incoming = NodeClient::new(channel).reverse(UnboundedReceiverStream::new(frames)).await?;
+    let mut incoming = incoming.into_inner();
+    on_open();
     let link = Link::new(to_server(out.clone()));
     // The tasks that serve the channels are aborted with the stream.
-    let mut serving = JoinSet::new();
-    while let Ok(Some(ToNode { channel, frame })) = answers.message().await {
-        while serving.try_join_next().is_some() {}
+    let mut tasks = JoinSet::new();
+    while let Ok(Some(ToNode { channel, frame })) = incoming.message().await {
+        while tasks.try_join_next().is_some() {}
         match frame {
             Some(to_node::Frame::Open(open)) => {
                 // The id is in use, or there are too many channels. Closing the channel reports this to the server.
@@ -38,9 +38,9 @@ pub(super) async fn run_reverse_stream(
                     out.send(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) }).ok();
                     continue;
                 };
-                let opening = PendingChannel { id: channel, channel: registered, out: out.clone() };
+                let pending = PendingChannel { id: channel, channel: registered, out: out.clone() };
                 let services = services.clone();
-                serving.spawn(async move { services.serve(open.what, opening).await });
+                tasks.spawn(async move { services.serve(open.what, pending).await });
             }
             Some(frame) => {
                 if let Some(body) = to_body(frame) {

@@ -26,7 +26,7 @@ const TEXT_TYPE: &str = "text/plain; charset=utf-8";
 const CHUNK_SIZE: usize = 64 << 10;
 
 /// The characters that are percent-encoded in links: all but the unreserved ones.
-const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'~');
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'~');
 
 enum LogEntry {
     Directory(String),
@@ -34,39 +34,39 @@ enum LogEntry {
 }
 
 /// Sends the file or directory for a path (`/logs/...`), or the result of a query.
-pub(super) async fn send_log(root: &str, path: &str, query: &str, opening: PendingChannel) {
-    let below = path.strip_prefix("/logs").unwrap_or(path);
+pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: PendingChannel) {
+    let subpath = path.strip_prefix("/logs").unwrap_or(path);
     let name = match LogQuery::parse(query) {
-        Ok(None) => percent_decode_str(below).decode_utf8_lossy().trim_start_matches('/').to_owned(),
+        Ok(None) => percent_decode_str(subpath).decode_utf8_lossy().trim_start_matches('/').to_owned(),
         Ok(Some(LogQuery::File(file))) => file.trim_start_matches('/').to_owned(),
         Ok(Some(LogQuery::Services(services, options))) => {
-            let channel = opening.accept(200, TEXT_TYPE);
+            let channel = pending.accept(200, TEXT_TYPE);
             let sent = send_service_logs(Path::new(root), &services, &options, &channel).await;
             return channel.sender.close(&sent.err().map(|e| e.to_string()).unwrap_or_default());
         }
-        Err(status) => return opening.refuse(&status),
+        Err(status) => return pending.refuse(&status),
     };
-    let (root, wanted, base) = (PathBuf::from(root), name.clone(), link_base(path));
+    let (root, entry_name, base) = (PathBuf::from(root), name.clone(), link_base(path));
     let location = redirect_location(&base, query);
-    let found = tokio::task::spawn_blocking(move || open_log_entry(&root, &wanted, &base)).await;
+    let found = tokio::task::spawn_blocking(move || open_log_entry(&root, &entry_name, &base)).await;
     let found = match found.map_err(io::Error::from).flatten() {
         Ok(found) => found,
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return opening.refuse(&Status::new(Reason::NotFound, format!("the node has no log {name}")));
+            return pending.refuse(&Status::new(Reason::NotFound, format!("the node has no log {name}")));
         }
-        Err(e) => return opening.refuse(&Status::internal(format!("cannot read the log {name}: {e}"))),
+        Err(e) => return pending.refuse(&Status::internal(format!("cannot read the log {name}: {e}"))),
     };
     // If the server is lost, the transfer just ends.
     match found {
         LogEntry::Directory(page) => {
             let content_type = "text/html; charset=utf-8".into();
-            let channel = opening.accept_with(Opened { code: 200, content_type, location, ..Opened::default() });
+            let channel = pending.accept_with(Opened { code: 200, content_type, location, ..Opened::default() });
             if channel.sender.send(0, page.into()).await.is_ok() {
                 channel.sender.close("");
             }
         }
         LogEntry::File(file) => {
-            let channel = opening.accept(200, TEXT_TYPE);
+            let channel = pending.accept(200, TEXT_TYPE);
             let sent = send_all(tokio::fs::File::from_std(file), &channel).await;
             channel.sender.close(&sent.err().map(|e| e.to_string()).unwrap_or_default());
         }
@@ -77,10 +77,10 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, opening: Pendi
 ///
 /// # Errors
 /// When reading fails, or the client is gone.
-pub(super) async fn send_all(mut from: impl AsyncRead + Unpin, channel: &Channel) -> io::Result<()> {
+pub(super) async fn send_all(mut reader: impl AsyncRead + Unpin, channel: &Channel) -> io::Result<()> {
     loop {
         let mut part = Vec::with_capacity(CHUNK_SIZE);
-        if from.read_buf(&mut part).await? == 0 {
+        if reader.read_buf(&mut part).await? == 0 {
             return Ok(());
         }
         channel.sender.send(0, Bytes::from(part)).await.map_err(io::Error::other)?;
@@ -127,7 +127,7 @@ fn link_base(path: &str) -> String {
     if last.is_empty() {
         return String::new();
     }
-    format!("{}/", utf8_percent_encode(&percent_decode_str(last).decode_utf8_lossy(), UNRESERVED))
+    format!("{}/", utf8_percent_encode(&percent_decode_str(last).decode_utf8_lossy(), ENCODE_SET))
 }
 
 /// Opens a file or directory. Symbolic links may lead to other logs, but not outside, because pods that mount this
@@ -161,7 +161,7 @@ fn directory_page(directory: &File, base: &str) -> io::Result<String> {
     for (name, slash) in names {
         let text = name.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         // Writing to a string cannot fail.
-        writeln!(page, "<a href=\"{base}{}{slash}\">{text}{slash}</a>", utf8_percent_encode(&name, UNRESERVED)).ok();
+        writeln!(page, "<a href=\"{base}{}{slash}\">{text}{slash}</a>", utf8_percent_encode(&name, ENCODE_SET)).ok();
     }
     Ok(page + "</pre>\n")
 }

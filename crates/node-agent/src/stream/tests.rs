@@ -23,7 +23,7 @@ use tokio::sync::watch;
 const NOW: &str = "2024-05-01T10:00:10Z";
 
 /// A container `c` that has just been created and logs to a file.
-pub(crate) struct One {
+pub(crate) struct SingleContainer {
     log: PathBuf,
     running: std::sync::atomic::AtomicBool,
     /// The number of restarts.
@@ -31,7 +31,7 @@ pub(crate) struct One {
 }
 
 #[async_trait::async_trait]
-impl ContainerLookup for One {
+impl ContainerLookup for SingleContainer {
     async fn find(&self, _: &str, pod: &str, _: &str, container: &str, _: bool) -> Result<ContainerRef, Status> {
         if container != "c" {
             return Err(Status::bad_request(format!("container {container} is not in pod {pod}")));
@@ -53,9 +53,9 @@ impl ContainerLookup for One {
 }
 
 /// Returns the services of a node with one container, which logs to this file.
-pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<One>) {
+pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<SingleContainer>) {
     let paths = Paths::new(&log.with_extension("data"), &log.with_extension("state"));
-    let one = Arc::new(One { log, running: true.into(), restarts: 0.into() });
+    let container = Arc::new(SingleContainer { log, running: true.into(), restarts: 0.into() });
     let clock = Arc::new(FixedClock::new(NOW.parse().expect("time")));
     let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
     let runtime: Arc<dyn crate::runtime::Runtime> = Arc::new(FakeRuntime::default());
@@ -73,7 +73,7 @@ pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<One>) {
     (
         Arc::new(StreamServices {
             runtime,
-            containers: one.clone(),
+            containers: container.clone(),
             volumes: CsiVolumes::new("n1", paths, writer, clock.clone(), CancellationToken::new()),
             clock,
             stats,
@@ -82,19 +82,19 @@ pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<One>) {
             ingress_metrics: Arc::default(),
             host: None,
         }),
-        one,
+        container,
     )
 }
 
 /// Connects the server's and the node's end of a channel. The receiver yields the node's answer.
-fn opening() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>) {
+fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>) {
     let (to_node, mut for_node) = mpsc::unbounded_channel();
     let (to_server, mut for_server) = mpsc::unbounded_channel();
     let out = |queue: mpsc::UnboundedSender<(u64, FrameBody)>| -> kybern_stream::mux::FrameSink {
         Box::new(move |id, b| queue.send((id, b)).is_ok())
     };
     let (server, node) = (Link::new(out(to_node)), Link::new(out(to_server)));
-    let (near, far) = (server.register(1).expect("server"), node.register(1).expect("node"));
+    let (server_end, node_end) = (server.register(1).expect("server"), node.register(1).expect("node"));
     tokio::spawn(async move {
         while let Some((id, body)) = for_node.recv().await {
             node.deliver(id, body);
@@ -105,11 +105,11 @@ fn opening() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>) {
             server.deliver(id, body);
         }
     });
-    let (out, answers) = mpsc::unbounded_channel();
-    (near, PendingChannel { id: 1, channel: far, out }, answers)
+    let (out, responses) = mpsc::unbounded_channel();
+    (server_end, PendingChannel { id: 1, channel: node_end, out }, responses)
 }
 
-async fn read(channel: &mut Channel, stream: u32, until: &str) {
+async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
     let mut all = Vec::new();
     while !all.ends_with(until.as_bytes()) {
         let data = channel.receiver.recv().await.expect("recv").unwrap_or_else(|| panic!("ended after {all:?}"));
@@ -137,19 +137,19 @@ async fn a_followed_log_ends_with_its_container() {
     let mut file = std::fs::File::create(&path).expect("create");
     let line = |text: &str| format!("2024-05-01T10:00:00Z stdout F {text}\n");
     write!(file, "{}{}", line("one"), line("two")).expect("write");
-    let (services, one) = services(path);
-    let (mut channel, opening, mut answers) = opening();
-    let serving = tokio::spawn(async move { services.serve(Some(logs(1, true)), opening).await });
-    assert!(answers.recv().await.is_some());
-    read(&mut channel, 0, "two\n").await;
+    let (services, container) = services(path);
+    let (mut channel, pending, mut responses) = channel_pair();
+    let task = tokio::spawn(async move { services.serve(Some(logs(1, true)), pending).await });
+    assert!(responses.recv().await.is_some());
+    read_until(&mut channel, 0, "two\n").await;
     write!(file, "{}", line("three")).expect("write");
-    read(&mut channel, 0, "three\n").await;
+    read_until(&mut channel, 0, "three\n").await;
     write!(file, "{}", line("last line")).expect("write");
-    one.running.store(false, std::sync::atomic::Ordering::SeqCst);
+    container.running.store(false, std::sync::atomic::Ordering::SeqCst);
     drop(file);
-    read(&mut channel, 0, "last line\n").await;
+    read_until(&mut channel, 0, "last line\n").await;
     assert_eq!(channel.receiver.recv().await, Ok(None));
-    serving.await.expect("task");
+    task.await.expect("task");
 }
 
 /// A program may close its output and keep running, or end before the log is watched. Then no file event indicates
@@ -157,53 +157,54 @@ async fn a_followed_log_ends_with_its_container() {
 #[tokio::test(start_paused = true)]
 async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
     use std::sync::atomic::Ordering::SeqCst;
-    let ends: [fn(&One); 2] = [|one| one.running.store(false, SeqCst), |one| one.restarts.store(1, SeqCst)];
+    let ends: [fn(&SingleContainer); 2] =
+        [|container| container.running.store(false, SeqCst), |container| container.restarts.store(1, SeqCst)];
     for end in ends {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("0.log");
         std::fs::write(&path, "2024-05-01T10:00:00Z stdout F all\n").expect("write");
-        let (services, one) = services(path);
-        let (mut channel, opening, mut answers) = opening();
-        let serving = tokio::spawn(async move { services.serve(Some(logs(1, true)), opening).await });
-        assert!(answers.recv().await.is_some());
-        read(&mut channel, 0, "all\n").await;
+        let (services, container) = services(path);
+        let (mut channel, pending, mut responses) = channel_pair();
+        let task = tokio::spawn(async move { services.serve(Some(logs(1, true)), pending).await });
+        assert!(responses.recv().await.is_some());
+        read_until(&mut channel, 0, "all\n").await;
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert!(!serving.is_finished(), "the container still runs");
-        end(&one);
+        assert!(!task.is_finished(), "the container still runs");
+        end(&container);
         assert_eq!(channel.receiver.recv().await, Ok(None));
-        serving.await.expect("task");
+        task.await.expect("task");
     }
 }
 
 #[tokio::test]
-async fn a_missing_container_is_refused_with_a_status() {
+async fn missing_container_is_rejected_with_a_status() {
     let (services, _) = services(PathBuf::from("/nowhere"));
-    let (mut channel, opening, mut answers) = opening();
-    let what = What::Logs(pb::Logs { pod: "p".into(), container: "x".into(), ..pb::Logs::default() });
-    services.serve(Some(what), opening).await;
+    let (mut channel, pending, mut responses) = channel_pair();
+    let target = What::Logs(pb::Logs { pod: "p".into(), container: "x".into(), ..pb::Logs::default() });
+    services.serve(Some(target), pending).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("must be refused") };
     let status = Status::from_json(500, text.as_bytes()).expect("a status");
     assert_eq!((status.code, status.message.as_str()), (400, "container x is not in pod p"));
-    assert!(answers.try_recv().is_err(), "never opened");
+    assert!(responses.try_recv().is_err(), "never opened");
 }
 
 /// The runtime reports a process as running for a moment after its end.
 #[tokio::test(start_paused = true)]
-async fn attaching_to_a_container_that_ended_at_once_fails() {
-    let (services, one) = services(PathBuf::new());
-    let (mut channel, opening, mut answers) = opening();
-    let what = What::Attach(pb::Exec { pod: "p".into(), container: "c".into(), stdout: true, ..pb::Exec::default() });
-    let serving = tokio::spawn(async move { services.serve(Some(what), opening).await });
+async fn attach_fails_if_the_container_exits_immediately() {
+    let (services, container) = services(PathBuf::new());
+    let (mut channel, pending, mut responses) = channel_pair();
+    let target = What::Attach(pb::Exec { pod: "p".into(), container: "c".into(), stdout: true, ..pb::Exec::default() });
+    let task = tokio::spawn(async move { services.serve(Some(target), pending).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
-    one.running.store(false, std::sync::atomic::Ordering::SeqCst);
+    container.running.store(false, std::sync::atomic::Ordering::SeqCst);
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("must be refused") };
     assert!(text.contains("container not found"), "{text}");
-    assert!(answers.try_recv().is_err(), "never opened");
-    serving.await.expect("task");
+    assert!(responses.try_recv().is_err(), "never opened");
+    task.await.expect("task");
 }
 
 /// Starts a streaming server as in a runtime. It returns the input in upper case, and ends with exit code 3.
-async fn streaming_server(wanted: StreamOptions) -> String {
+async fn streaming_server(options: StreamOptions) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let url = format!("http://{}/exec/token", listener.local_addr().expect("address"));
     tokio::spawn(async move {
@@ -213,7 +214,7 @@ async fn streaming_server(wanted: StreamOptions) -> String {
             let upgrade = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
                 let io = TokioIo::new(upgrade.await.expect("upgraded"));
-                let mut session = Session::accept(io, accepted.framing, wanted).await.expect("session");
+                let mut session = Session::accept(io, accepted.framing, options).await.expect("session");
                 while let Ok(Some(StreamEvent::Data(Stream::Stdin, bytes))) = session.receiver.next().await {
                     session.sender.send(Stream::Stdout, bytes.to_ascii_uppercase().into()).await.expect("send");
                 }
@@ -236,17 +237,17 @@ async fn streaming_server(wanted: StreamOptions) -> String {
 
 #[tokio::test]
 async fn a_command_runs_through_the_runtimes_streaming_server() {
-    let wanted = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
-    let url = streaming_server(wanted).await;
-    let (mut channel, opening, mut answers) = opening();
-    let serving = tokio::spawn(async move { command::relay_session(Ok(url), wanted, opening).await });
-    assert!(answers.recv().await.is_some());
+    let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+    let url = streaming_server(options).await;
+    let (mut channel, pending, mut responses) = channel_pair();
+    let task = tokio::spawn(async move { command::relay_session(Ok(url), options, pending).await });
+    assert!(responses.recv().await.is_some());
     channel.sender.send(0, Bytes::from_static(b"hello")).await.expect("send");
-    read(&mut channel, 1, "HELLO").await;
+    read_until(&mut channel, 1, "HELLO").await;
     channel.sender.end(0).expect("end");
-    read(&mut channel, 3, r#"{"exit":3}"#).await;
+    read_until(&mut channel, 3, r#"{"exit":3}"#).await;
     while channel.receiver.recv().await.expect("orderly").is_some() {}
-    serving.await.expect("task");
+    task.await.expect("task");
 }
 
 /// The test's own network namespace represents the pod's.
@@ -261,20 +262,20 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
         tcp.write_all(format!("got {all}").as_bytes()).await.expect("write");
     });
     let (services, _) = services(PathBuf::new());
-    let (mut channel, opening, _answers) = opening();
-    let what = What::PortForward(pb::PortForward { port, ..pb::PortForward::default() });
-    tokio::spawn(async move { services.serve(Some(what), opening).await });
+    let (mut channel, pending, _responses) = channel_pair();
+    let target = What::PortForward(pb::PortForward { port, ..pb::PortForward::default() });
+    tokio::spawn(async move { services.serve(Some(target), pending).await });
     channel.sender.send(0, Bytes::from_static(b"ping")).await.expect("send");
     channel.sender.end(0).expect("end");
-    read(&mut channel, 0, "got ping").await;
+    read_until(&mut channel, 0, "got ping").await;
     while channel.receiver.recv().await.expect("orderly").is_some() {}
 }
 
 #[tokio::test]
-async fn a_closed_port_is_refused_with_its_reason() {
+async fn dial_to_a_closed_port_is_rejected_with_the_address() {
     let (services, _) = services(PathBuf::new());
-    let (mut channel, opening, _answers) = opening();
-    services.serve(Some(What::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), opening).await;
+    let (mut channel, pending, _responses) = channel_pair();
+    services.serve(Some(What::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("must be refused") };
     assert!(text.contains("127.0.0.1:1"), "{text}");
 }
@@ -296,8 +297,8 @@ async fn the_machines_logs_are_served_and_directories_redirected() {
         ("/logs/", "query=kybern-test&tailLines=1", None, "try again without options"),
         ("/logs/", "query=none", None, "none has no logs"),
     ] {
-        let (mut channel, opening, mut answers) = opening();
-        let sending = system_logs::send_log(&root, path, query, opening);
+        let (mut channel, pending, mut responses) = channel_pair();
+        let sending = system_logs::send_log(&root, path, query, pending);
         let reading = async {
             let mut all = Vec::new();
             while let Some(data) = channel.receiver.recv().await.expect("recv") {
@@ -307,8 +308,8 @@ async fn the_machines_logs_are_served_and_directories_redirected() {
         };
         let ((), text) = tokio::join!(sending, reading);
         assert!(text.contains(content), "{path}: {text}");
-        let answer = answers.recv().await.and_then(|a| a.frame);
-        let Some(from_node::Frame::Opened(opened)) = answer else { panic!("{path}: {answer:?}") };
+        let frame = responses.recv().await.and_then(|a| a.frame);
+        let Some(from_node::Frame::Opened(opened)) = frame else { panic!("{path}: {frame:?}") };
         assert_eq!((opened.code, opened.location.as_deref()), (200, location), "{path}");
     }
 }

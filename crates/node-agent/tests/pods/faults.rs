@@ -26,10 +26,10 @@ fn simple_pod(name: &str) -> Value {
     pod(name, json!({ "containers": [container("main", LOOP_SCRIPT, json!({}))] }))
 }
 
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let limit = tokio::time::Instant::now() + Duration::from_secs(30);
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     while !condition() {
-        assert!(tokio::time::Instant::now() < limit, "{what}");
+        assert!(tokio::time::Instant::now() < deadline, "{description}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -68,8 +68,8 @@ fn a_pod_deleted_during_its_start_starts_no_containers() {
         api.put("pods", simple_pod("p"));
         wait_until("a sandbox is requested", || !fake.state.lock().calls.is_empty()).await;
         api.delete_pod("default", "p", 30);
-        let is_told = || node.pods.list().iter().all(|p| p.object.metadata.deletion_timestamp.is_some());
-        wait_until("the agent sees the deletion", is_told).await;
+        let has_deletion = || node.pods.list().iter().all(|p| p.object.metadata.deletion_timestamp.is_some());
+        wait_until("the agent sees the deletion", has_deletion).await;
         // The worker's own copy is updated after the informer's.
         tokio::time::sleep(Duration::from_millis(50)).await;
         permits.add_permits(1);
@@ -96,8 +96,11 @@ fn a_pod_is_deleted_even_if_its_sandbox_and_logs_remain() {
         // The log directory of such a pod cannot be created.
         let long = format!("{}.{}", "b".repeat(100), "c".repeat(152));
         api.put("pods", simple_pod(&long));
-        let why = api.wait_for_event(&long, "FailedCreatePodSandBox").await;
-        assert!(why.starts_with("Failed to create pod sandbox: ") && why.contains("File name too long"), "{why}");
+        let message = api.wait_for_event(&long, "FailedCreatePodSandBox").await;
+        assert!(
+            message.starts_with("Failed to create pod sandbox: ") && message.contains("File name too long"),
+            "{message}"
+        );
         delete_pods(&api, &[&long]).await;
         node.stop().await;
     });
@@ -108,35 +111,40 @@ fn unsupported_pods_wait_or_are_rejected_as_by_the_kubelet() {
     on_a_node("refused", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
-        let with = |mut spec: Value| {
+        let with_container = |mut spec: Value| {
             spec["containers"] = json!([container("main", LOOP_SCRIPT, json!({}))]);
             spec
         };
-        let volume = |source: Value| with(json!({ "volumes": [source] }));
+        let volume = |source: Value| with_container(json!({ "volumes": [source] }));
         let waiting = [
             ("disk", volume(json!({ "name": "v", "gcePersistentDisk": { "pdName": "x" } })), "FailedMount"),
             ("csi", volume(json!({ "name": "v", "csi": { "driver": "x.example.com" } })), "FailedMount"),
             ("image", volume(json!({ "name": "v", "image": { "reference": "x" } })), "FailedMount"),
-            ("users", with(json!({ "hostUsers": false })), "FailedCreatePodSandBox"),
-            ("device", with(json!({ "resourceClaims": [{ "name": "gpu" }] })), "FailedPrepareDynamicResources"),
+            ("users", with_container(json!({ "hostUsers": false })), "FailedCreatePodSandBox"),
+            (
+                "device",
+                with_container(json!({ "resourceClaims": [{ "name": "gpu" }] })),
+                "FailedPrepareDynamicResources",
+            ),
         ];
         for (name, spec, reason) in waiting {
             api.put("pods", pod(name, spec));
             api.wait_for_event(name, reason).await;
             let state = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
-            let waits = api.wait_until("pods", "default", name, |p| state(p) == "ContainerCreating").await;
-            assert_eq!(waits["status"]["phase"], "Pending", "{name}");
+            let pending = api.wait_until("pods", "default", name, |p| state(p) == "ContainerCreating").await;
+            assert_eq!(pending["status"]["phase"], "Pending", "{name}");
             delete_pods(&api, &[name]).await;
         }
-        let sysctl = |name: &str| with(json!({ "securityContext": { "sysctls": [{ "name": name, "value": "1" }] } }));
-        let mut greedy = with(json!({}));
+        let sysctl =
+            |name: &str| with_container(json!({ "securityContext": { "sysctls": [{ "name": name, "value": "1" }] } }));
+        let mut greedy = with_container(json!({}));
         greedy["containers"][0]["resources"] = json!({ "requests": { "cpu": "99" } });
-        let refused = [
+        let rejected = [
             ("somaxconn", sysctl("net.core.somaxconn"), "SysctlForbidden"),
             ("shared", sysctl("net.ipv4.tcp_syncookies"), "SysctlForbidden"),
             ("greedy", greedy, "OutOfcpu"),
         ];
-        for (name, spec, _) in &refused {
+        for (name, spec, _) in &rejected {
             api.put("pods", pod(name, spec.clone()));
             api.wait_until("pods", "default", name, |p| p["status"]["phase"] == "Failed").await;
         }
@@ -145,7 +153,7 @@ fn unsupported_pods_wait_or_are_rejected_as_by_the_kubelet() {
         let node = restart_fake_node(&paths, &cgroup, &api, &fake);
         api.put("pods", simple_pod("later"));
         api.wait_until("pods", "default", "later", is_ready).await;
-        for (name, _, reason) in &refused {
+        for (name, _, reason) in &rejected {
             let status = api.get("pods", "default", name).expect("the pod")["status"].clone();
             assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!(reason)), "{name}");
             assert_eq!(status["containerStatuses"], Value::Null, "{name}");
@@ -196,7 +204,7 @@ fn containers_survive_an_unavailable_runtime() {
             api.wait_until("pods", "default", name, is_ready).await;
         }
         let before = api.get("pods", "default", "p").expect("the pod")["status"]["containerStatuses"].clone();
-        let made = || fake.state.lock().calls.iter().filter(|c| c.starts_with("CreateContainer")).count();
+        let creations = || fake.state.lock().calls.iter().filter(|c| c.starts_with("CreateContainer")).count();
 
         // The probes run several times meanwhile.
         fake.state.lock().is_unavailable = true;
@@ -219,7 +227,7 @@ fn containers_survive_an_unavailable_runtime() {
         api.wait_until("pods", "default", "next", is_ready).await;
         let after = api.wait_until("pods", "default", "p", is_ready).await["status"]["containerStatuses"].clone();
         assert_eq!(after, before);
-        assert_eq!(made(), 3, "one container each of p, deleted and next");
+        assert_eq!(creations(), 3, "one container each of p, deleted and next");
         delete_pods(&api, &["p", "next"]).await;
         node.stop().await;
     });
@@ -261,8 +269,8 @@ fn containers_survive_failures_of_containerd() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let after = api.wait_until("pods", "default", "p", is_ready).await["status"]["containerStatuses"].clone();
         assert_eq!(after, before[0]);
-        let left = node.runtime.containers(None).await.expect("list");
-        assert_eq!(left.len(), 1, "the deleted pod was not started again: {left:?}");
+        let remaining = node.runtime.containers(None).await.expect("list");
+        assert_eq!(remaining.len(), 1, "the deleted pod was not started again: {remaining:?}");
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;
         node.stop().await;

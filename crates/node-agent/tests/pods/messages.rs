@@ -8,39 +8,42 @@ fn termination_messages_stay_in_the_status() {
     on_a_node("messages", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let own_path = json!({ "terminationMessagePath": "/tmp/last", "securityContext": { "runAsUser": 1000 } });
+        let custom_path = json!({ "terminationMessagePath": "/tmp/last", "securityContext": { "runAsUser": 1000 } });
         let from_log = json!({ "terminationMessagePolicy": "FallbackToLogsOnError" });
         let pods = [
             ("file", "echo done > /dev/termination-log", json!({}), "done\n"),
-            ("own", "/bin/busybox printf DONE > /tmp/last", own_path, "DONE"),
+            ("own", "/bin/busybox printf DONE > /tmp/last", custom_path, "DONE"),
             ("log", "/bin/busybox printf DONE; exit 1", from_log.clone(), "DONE"),
             ("lines", "echo one; echo two; exit 1", from_log.clone(), "one\ntwo\n"),
             ("success", "echo unread", from_log, ""),
         ];
-        for (name, script, more, _) in &pods {
+        for (name, script, extra_fields, _) in &pods {
             let init = container("init", "echo ready > /dev/termination-log", json!({}));
-            let main = container("main", script, more.clone());
+            let main = container("main", script, extra_fields.clone());
             let spec = json!({ "restartPolicy": "Never", "initContainers": [init], "containers": [main] });
             api.put("pods", pod(name, spec));
         }
-        let again = "echo $$ > /dev/termination-log; test -f /work/again || { touch /work/again; exit 3; }";
-        let again = again.replace("$$", "again").replace("touch", "/bin/busybox touch");
+        let restarting = "echo $$ > /dev/termination-log; test -f /work/again || { touch /work/again; exit 3; }";
+        let restarting = restarting.replace("$$", "again").replace("touch", "/bin/busybox touch");
         let work = json!({ "volumeMounts": [{ "name": "work", "mountPath": "/work" }] });
-        let again = json!({ "restartPolicy": "OnFailure", "volumes": [{ "name": "work", "emptyDir": {} }],
-            "containers": [container("main", &again, work)] });
-        api.put("pods", pod("again", again));
+        let restarting = json!({ "restartPolicy": "OnFailure", "volumes": [{ "name": "work", "emptyDir": {} }],
+            "containers": [container("main", &restarting, work)] });
+        api.put("pods", pod("again", restarting));
 
-        let is_over = |p: &Value| matches!(p["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        let is_terminal = |p: &Value| matches!(p["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
         let message = |state: &Value| state["terminated"]["message"].as_str().unwrap_or_default().to_owned();
         let check = async || {
             for (name, _, _, expected) in &pods {
-                let status = api.wait_until("pods", "default", name, is_over).await["status"].clone();
+                let status = api.wait_until("pods", "default", name, is_terminal).await["status"].clone();
                 assert_eq!(message(&status["containerStatuses"][0]["state"]), *expected, "{name}");
                 assert_eq!(message(&status["initContainerStatuses"][0]["state"]), "ready\n", "{name}");
             }
-            let again =
-                api.wait_until("pods", "default", "again", is_over).await["status"]["containerStatuses"][0].clone();
-            assert_eq!((message(&again["state"]), message(&again["lastState"])), ("again\n".into(), "again\n".into()));
+            let restarting =
+                api.wait_until("pods", "default", "again", is_terminal).await["status"]["containerStatuses"][0].clone();
+            assert_eq!(
+                (message(&restarting["state"]), message(&restarting["lastState"])),
+                ("again\n".into(), "again\n".into())
+            );
         };
         check().await;
         // A new generation makes the agent write each status again.
@@ -51,9 +54,9 @@ fn termination_messages_stay_in_the_status() {
         };
         let names = pods.iter().map(|(name, ..)| *name).chain(["again"]);
         names.clone().for_each(touch);
-        let is_seen = |p: &Value| p["status"]["observedGeneration"] == 2;
+        let is_observed = |p: &Value| p["status"]["observedGeneration"] == 2;
         for name in names.clone() {
-            api.wait_until("pods", "default", name, is_seen).await;
+            api.wait_until("pods", "default", name, is_observed).await;
         }
         check().await;
         node.stop().await;

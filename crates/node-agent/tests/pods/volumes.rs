@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 #[test]
-fn files_of_the_api_are_read_only_and_each_volume_is_updated() {
+fn config_map_volumes_are_read_only_and_updated_independently() {
     on_a_node("volumes", |paths, cgroup| async move {
         let api = FakeApi::new();
         let put = |name: &str, data: Value| {
@@ -23,8 +23,9 @@ fn files_of_the_api_are_read_only_and_each_volume_is_updated() {
         });
         api.put("pods", pod("p", spec));
         let ready = api.wait_until("pods", "default", "p", is_ready).await;
-        let shown = paths.kubelet_volumes(ready["metadata"]["uid"].as_str().expect("uid"));
-        let content = |volume: &str| std::fs::read_to_string(shown.join("kubernetes.io~configmap").join(volume)).ok();
+        let kubelet_volumes = paths.kubelet_volumes(ready["metadata"]["uid"].as_str().expect("uid"));
+        let content =
+            |volume: &str| std::fs::read_to_string(kubelet_volumes.join("kubernetes.io~configmap").join(volume)).ok();
         assert_eq!(content("outer/a").as_deref(), Some("1"), "tools find the volumes where a kubelet has them");
         let write = "echo 2 > /outer/a || echo 2 > /outer/new || echo 2 > /outer/inner/b || echo refused";
         assert_eq!(node.exec("p", write).await, "refused\n");
@@ -51,7 +52,7 @@ fn files_of_the_api_are_read_only_and_each_volume_is_updated() {
 
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;
-        assert!(!shown.exists());
+        assert!(!kubelet_volumes.exists());
         node.stop().await;
     });
 }

@@ -46,8 +46,8 @@ impl FakeApi {
         if object["metadata"]["uid"].is_null() {
             object["metadata"]["uid"] = format!("uid-{}", state.revision).into();
         }
-        let known = state.objects.insert(key.clone(), object.clone()).is_some();
-        let event = if known { EventType::Modified } else { EventType::Added };
+        let existed = state.objects.insert(key.clone(), object.clone()).is_some();
+        let event = if existed { EventType::Modified } else { EventType::Added };
         state.history.push((key, event, object));
         self.changed.send_replace(state.revision);
     }
@@ -69,15 +69,15 @@ impl FakeApi {
     /// Waits for an event with this reason about an object with this name, and returns its message.
     pub async fn wait_for_event(&self, name: &str, reason: &str) -> String {
         let mut changes = self.changed.subscribe();
-        let limit = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
+        let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
         loop {
             changes.borrow_and_update();
-            let is_it = |e: &&Value| e["involvedObject"]["name"] == name && e["reason"] == reason;
-            let found = self.state.lock().objects.values().find(is_it).map(|e| e["message"].clone());
+            let is_match = |e: &&Value| e["involvedObject"]["name"] == name && e["reason"] == reason;
+            let found = self.state.lock().objects.values().find(is_match).map(|e| e["message"].clone());
             if let Some(message) = found {
                 return message.as_str().unwrap_or_default().to_owned();
             }
-            let changed = tokio::time::timeout_at(limit, changes.changed()).await;
+            let changed = tokio::time::timeout_at(deadline, changes.changed()).await;
             assert!(changed.is_ok(), "{name} has no event {reason}");
         }
     }
@@ -95,14 +95,14 @@ impl FakeApi {
         condition: impl Fn(&Value) -> bool,
     ) -> Value {
         let mut changes = self.changed.subscribe();
-        let limit = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
+        let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);
         loop {
             changes.borrow_and_update();
             let object = self.get(plural, namespace, name).unwrap_or_default();
             if condition(&object) {
                 return object;
             }
-            if tokio::time::timeout_at(limit, changes.changed()).await.is_err() {
+            if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
                 panic!("{plural} {name} does not fulfil the condition: {}", object["status"]);
             }
         }
@@ -181,8 +181,8 @@ impl Transport for FakeApi {
             let (api, plural, selection) = (api.clone(), plural.clone(), selection.clone());
             async move {
                 loop {
-                    let at = *changes.borrow_and_update();
-                    if at > from {
+                    let latest = *changes.borrow_and_update();
+                    if latest > from {
                         let state = api.state.lock();
                         let revision =
                             |v: &Value| v["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok());
@@ -192,9 +192,9 @@ impl Transport for FakeApi {
                             .filter(|(k, _, v)| revision(v) > Some(from) && selects(&selection, &plural, k))
                             .map(|(_, event, v)| Ok(WatchEvent::Object(*event, encode(v))))
                             .collect();
-                        let at = state.revision;
+                        let latest = state.revision;
                         drop(state);
-                        return Some((futures::stream::iter(events), (changes, at)));
+                        return Some((futures::stream::iter(events), (changes, latest)));
                     }
                     changes.changed().await.ok()?;
                 }
@@ -207,9 +207,9 @@ impl Transport for FakeApi {
         let key = (plural.clone(), target.namespace.clone(), target.name.clone());
         match write {
             Write::Create(body) if target.subresource == "token" => {
-                let mut answer: Value = serde_json::from_slice(&body).expect("JSON");
-                answer["status"] = json!({ "token": "a.b.c", "expirationTimestamp": "2100-01-01T00:00:00Z" });
-                return Ok(answer.to_string().into());
+                let mut response: Value = serde_json::from_slice(&body).expect("JSON");
+                response["status"] = json!({ "token": "a.b.c", "expirationTimestamp": "2100-01-01T00:00:00Z" });
+                return Ok(response.to_string().into());
             }
             Write::Create(body) | Write::Update(body) => {
                 self.put(plural, serde_json::from_slice(&body).expect("JSON"));

@@ -59,14 +59,14 @@ fn assert_nothing_left(dir: &Path, cgroup_root: &str) {
     let mounts = teardown::mounts_below(&[dir]).expect("mounts");
     assert_eq!(mounts, Vec::<std::path::PathBuf>::new(), "mounts left");
     for hierarchy in std::fs::read_dir("/sys/fs/cgroup").expect("cgroups").flatten() {
-        let left = hierarchy.path().join(&cgroup_root[1..]);
-        assert!(!left.exists(), "cgroup left: {}", left.display());
+        let cgroup = hierarchy.path().join(&cgroup_root[1..]);
+        assert!(!cgroup.exists(), "cgroup left: {}", cgroup.display());
     }
     let dir = dir.as_os_str().as_encoded_bytes();
     for process in std::fs::read_dir("/proc").expect("proc").flatten() {
         let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
-        let ours = command.windows(dir.len()).any(|w| w == dir);
-        assert!(!ours, "process left: {}", String::from_utf8_lossy(&command));
+        let mentions_dir = command.windows(dir.len()).any(|w| w == dir);
+        assert!(!mentions_dir, "process left: {}", String::from_utf8_lossy(&command));
     }
 }
 
@@ -74,8 +74,8 @@ fn assert_nothing_left(dir: &Path, cgroup_root: &str) {
 pub async fn import_busybox(containerd: &Containerd, dir: &Path) {
     let path = dir.join("busybox.tar");
     std::fs::write(&path, busybox_archive(BUSYBOX)).expect("archive");
-    let bundle = archive::open(&path, &dir.join("scratch")).expect("bundle");
-    let names = Importer::new(containerd.channel()).import(&bundle, &containerd.cri(), "test").await.expect("import");
+    let archive = archive::open(&path, &dir.join("scratch")).expect("bundle");
+    let names = Importer::new(containerd.channel()).import(&archive, &containerd.cri(), "test").await.expect("import");
     assert_eq!(names, [BUSYBOX]);
 }
 

@@ -48,7 +48,7 @@ fn keyring() -> Keyring {
 
 /// With the paused clock, ten minutes pass at once.
 #[tokio::test(start_paused = true)]
-async fn a_pull_fails_if_the_registry_never_answers() {
+async fn pull_fails_if_the_registry_never_responds() {
     let pulls = Arc::new(AtomicI64::new(0));
     let count = pulls.clone();
     let (channel, _dir) = serve(move |call| {
@@ -63,13 +63,13 @@ async fn a_pull_fails_if_the_registry_never_answers() {
     let (notify, keyring) = (Arc::new(Notify::new()), keyring());
     let request =
         PullRequest { pod: "u", image: "a.b/c:1", policy: PullPolicy::Always, notify: &notify, keyring: &keyring };
-    let why = "failed to pull image \"a.b/c:1\": the registry has sent no data for 10 minutes";
+    let expected = "failed to pull image \"a.b/c:1\": the registry has sent no data for 10 minutes";
     for (attempt, backoff) in [(1, 10), (2, 20)] {
         assert_eq!(puller.ensure(request).await, ImageReadiness::Pulling { started: true });
         notify.notified().await;
         assert_eq!(pulls.load(SeqCst), attempt, "the other credential is not tried");
         let retry_at = Some(clock.now() + SignedDuration::from_secs(backoff));
-        let failed = ImageReadiness::Waiting { reason: "ErrImagePull", message: why.into(), retry_at };
+        let failed = ImageReadiness::Waiting { reason: "ErrImagePull", message: expected.into(), retry_at };
         assert_eq!(puller.ensure(request).await, failed);
         clock.advance(Duration::from_secs(backoff.unsigned_abs()));
     }
@@ -133,8 +133,8 @@ fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
             layers: sizes(&["extract-1", "extract-2"]),
             ..Default::default()
         };
-        let own = all.of_pull(names(leased), &names(referenced));
-        assert_eq!((own.downloads, own.layers), (sizes(downloads), sizes(layers)), "{leased:?}");
+        let activity = all.filter_for_pull(names(leased), &names(referenced));
+        assert_eq!((activity.downloads, activity.layers), (sizes(downloads), sizes(layers)), "{leased:?}");
     }
 }
 

@@ -45,7 +45,7 @@ fn only_pods_with_the_same_access_use_a_pulled_image() {
 }
 
 #[test]
-fn the_policy_decides_about_preloaded_images() {
+fn policy_controls_access_to_preloaded_images() {
     let dir = tempfile::tempdir().unwrap();
     let allowlist = ["busybox".to_owned(), "r.x/team/*".to_owned()];
     let parse = |name: &str, list: &[String]| VerificationPolicy::parse(name, list).unwrap();
@@ -62,16 +62,16 @@ fn the_policy_decides_about_preloaded_images() {
         let policy = parse(name, list);
         assert_eq!(images.map(|image| allows(&policy, image)), expected, "{name}");
     }
-    for wrong in ["app:1", "*", "a*b/*", "UPPER"] {
-        let error = VerificationPolicy::parse("NeverVerifyAllowlistedImages", &[wrong.to_owned()]).unwrap_err();
-        assert!(error.starts_with(wrong), "{error}");
+    for invalid in ["app:1", "*", "a*b/*", "UPPER"] {
+        let error = VerificationPolicy::parse("NeverVerifyAllowlistedImages", &[invalid.to_owned()]).unwrap_err();
+        assert!(error.starts_with(invalid), "{error}");
     }
     assert!(VerificationPolicy::parse("Always", &[]).is_err());
     assert!(VerificationPolicy::parse("AlwaysVerify", &allowlist).is_err());
 }
 
 #[test]
-fn an_interrupted_pull_leaves_no_preloaded_image() {
+fn image_from_an_interrupted_pull_is_not_preloaded() {
     let dir = tempfile::tempdir().unwrap();
     open(dir.path()).start_pull(IMAGE).unwrap();
     open(dir.path()).start_pull("r.x/none:1").unwrap();
@@ -98,11 +98,11 @@ fn records_are_removed_with_their_images() {
     records.start_pull("r.x/running:1").unwrap();
     // The newest image was pulled after the images were listed.
     records.reconcile(&[image("kept", IMAGE)], at(5));
-    let mut left: Vec<String> = files(&records.pulled).into_iter().map(|(name, _)| name).collect();
-    left.sort();
+    let mut remaining: Vec<String> = files(&records.pulled).into_iter().map(|(name, _)| name).collect();
+    remaining.sort();
     let mut expected = ["kept", "new"].map(file_name);
     expected.sort();
-    assert_eq!(left, expected);
+    assert_eq!(remaining, expected);
     assert_eq!(files(&records.pulling).len(), 1, "a running pull keeps its record");
 }
 

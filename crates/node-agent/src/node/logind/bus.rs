@@ -78,38 +78,38 @@ impl Bus {
             }
             self.receive().await?;
         };
-        let answer: Vec<u8> = self.received.drain(..end + 2).collect();
-        if answer.starts_with(expected.as_bytes()) {
+        let reply: Vec<u8> = self.received.drain(..end + 2).collect();
+        if reply.starts_with(expected.as_bytes()) {
             return Ok(());
         }
-        let answer = String::from_utf8_lossy(&answer[..end]).into_owned();
-        Err(io::Error::other(format!("the system bus refused the connection: {answer}")))
+        let reply = String::from_utf8_lossy(&reply[..end]).into_owned();
+        Err(io::Error::other(format!("the system bus refused the connection: {reply}")))
     }
 
     /// Calls a method. Returns the reply with its first file descriptor.
     pub(super) async fn call(
         &mut self,
-        to: BusObject,
+        object: BusObject,
         interface: &str,
         method: &str,
         arguments: &[Value],
     ) -> io::Result<(Message, Option<Descriptor>)> {
         self.serial += 1;
         let fields = vec![
-            (PATH, Value::Text('o', to.path.into())),
-            (DESTINATION, Value::text(to.name)),
+            (PATH, Value::Text('o', object.path.into())),
+            (DESTINATION, Value::text(object.name)),
             (INTERFACE, Value::text(interface)),
             (MEMBER, Value::text(method)),
         ];
         let call = Message { kind: METHOD_CALL, serial: self.serial, fields, body: Vec::new() };
         self.stream.write_all(&call.encode(arguments)).await?;
-        let answer = tokio::time::timeout(CALL_TIMEOUT, self.next_reply()).await;
-        let (answer, descriptor) = answer.map_err(|_| io::Error::other(format!("{method}: no answer")))??;
-        if answer.kind == ERROR {
-            let (name, why) = (answer.field_text(ERROR_NAME), answer.first_text().unwrap_or_default());
-            return Err(io::Error::other(format!("{method}: {name}: {why}")));
+        let reply = tokio::time::timeout(CALL_TIMEOUT, self.next_reply()).await;
+        let (reply, descriptor) = reply.map_err(|_| io::Error::other(format!("{method}: no answer")))??;
+        if reply.kind == ERROR {
+            let (name, message) = (reply.field_text(ERROR_NAME), reply.first_text().unwrap_or_default());
+            return Err(io::Error::other(format!("{method}: {name}: {message}")));
         }
-        Ok((answer, descriptor))
+        Ok((reply, descriptor))
     }
 
     /// Waits for the next signal.
@@ -141,9 +141,9 @@ impl Bus {
             if let Some((message, length)) = Message::decode(&self.received)? {
                 self.received.drain(..length);
                 let count = message.field_number(UNIX_FDS) as usize;
-                let mut brought = self.descriptors.drain(..count.min(self.descriptors.len()));
-                let first = brought.next();
-                drop(brought);
+                let mut attached = self.descriptors.drain(..count.min(self.descriptors.len()));
+                let first = attached.next();
+                drop(attached);
                 return Ok((message, first));
             }
             self.receive().await?;
@@ -157,13 +157,13 @@ impl Bus {
         let descriptors = &mut self.descriptors;
         let read = || {
             let mut parts = [IoSliceMut::new(&mut buffer)];
-            let got = recvmsg::<()>(fd, &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-            for control in got.cmsgs()? {
+            let message = recvmsg::<()>(fd, &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+            for control in message.cmsgs()? {
                 if let ControlMessageOwned::ScmRights(all) = control {
                     descriptors.extend(all.into_iter().map(Descriptor));
                 }
             }
-            Ok(got.bytes)
+            Ok(message.bytes)
         };
         let bytes = self.stream.async_io(Interest::READABLE, read).await?;
         if bytes == 0 {

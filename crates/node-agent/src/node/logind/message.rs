@@ -70,8 +70,8 @@ pub(super) struct Message {
     pub(super) body: Vec<u8>,
 }
 
-fn pad(out: &mut Vec<u8>, to: usize) {
-    out.resize(out.len().next_multiple_of(to), 0);
+fn pad(out: &mut Vec<u8>, alignment: usize) {
+    out.resize(out.len().next_multiple_of(alignment), 0);
 }
 
 fn write_u32(out: &mut Vec<u8>, n: u32) {
@@ -136,11 +136,11 @@ impl Message {
             return Ok(None);
         };
         let end = FIXED_HEADER_LEN + header as usize;
-        let whole = end.next_multiple_of(8) + body as usize;
-        if whole > MAX_MESSAGE_LEN {
+        let total_len = end.next_multiple_of(8) + body as usize;
+        if total_len > MAX_MESSAGE_LEN {
             return Err(protocol_error("an oversized message"));
         }
-        let (Some(head), Some(body)) = (bytes.get(..end), bytes.get(end.next_multiple_of(8)..whole)) else {
+        let (Some(head), Some(body)) = (bytes.get(..end), bytes.get(end.next_multiple_of(8)..total_len)) else {
             return Ok(None);
         };
         let mut reader = Reader { bytes: head, offset: FIXED_HEADER_LEN };
@@ -157,12 +157,12 @@ impl Message {
             };
             fields.push((code, value));
         }
-        Ok(Some((Self { kind: bytes[1], serial, fields, body: body.to_vec() }, whole)))
+        Ok(Some((Self { kind: bytes[1], serial, fields, body: body.to_vec() }, total_len)))
     }
 }
 
-fn protocol_error(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the system bus sent {what}"))
+fn protocol_error(problem: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the system bus sent {problem}"))
 }
 
 /// Decodes values. A bus on the same machine has the same byte order.
@@ -172,8 +172,8 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn align(&mut self, to: usize) {
-        self.offset = self.offset.next_multiple_of(to);
+    fn align(&mut self, alignment: usize) {
+        self.offset = self.offset.next_multiple_of(alignment);
     }
     fn take(&mut self, length: usize) -> io::Result<&'a [u8]> {
         let taken = self.bytes.get(self.offset..self.offset.saturating_add(length));
@@ -232,17 +232,17 @@ mod tests {
 
     #[test]
     fn invalid_messages_are_errors_and_incomplete_ones_are_not() {
-        let whole = Message { kind: SIGNAL, serial: 7, ..Message::default() }.encode(&[Value::text("abc")]);
-        for length in 0..whole.len() {
-            assert_eq!(Message::decode(&whole[..length]).unwrap(), None, "{length}");
+        let encoded = Message { kind: SIGNAL, serial: 7, ..Message::default() }.encode(&[Value::text("abc")]);
+        for length in 0..encoded.len() {
+            assert_eq!(Message::decode(&encoded[..length]).unwrap(), None, "{length}");
         }
-        let (message, _) = Message::decode(&whole).unwrap().unwrap();
+        let (message, _) = Message::decode(&encoded).unwrap().unwrap();
         assert_eq!((message.first_text().as_deref(), message.first_number()), (Some("abc"), Some(3)));
-        let mut long = whole.clone();
+        let mut long = encoded.clone();
         long[4..8].copy_from_slice(&u32::MAX.to_ne_bytes());
         assert!(Message::decode(&long).is_err());
-        let mut strange = whole;
-        strange[18] = b'x';
-        assert!(Message::decode(&strange).is_err());
+        let mut unknown_type = encoded;
+        unknown_type[18] = b'x';
+        assert!(Message::decode(&unknown_type).is_err());
     }
 }

@@ -44,12 +44,12 @@ impl PendingShutdown {
 ///
 /// # Errors
 /// When logind does not answer, or the connection to the bus is lost. Returns `NotFound` if there is no system bus.
-pub(super) async fn wait_for_shutdown(socket: &Path, settings: &Path, needed: Duration) -> io::Result<PendingShutdown> {
+pub(super) async fn wait_for_shutdown(socket: &Path, settings: &Path, delay: Duration) -> io::Result<PendingShutdown> {
     let mut bus = Bus::connect(socket).await?;
     bus.add_match(SHUTDOWN_MATCH_RULE).await?;
     let lock = inhibit(&mut bus).await?;
-    if let Err(e) = extend_inhibit_delay(&mut bus, settings, needed).await {
-        let seconds = needed.as_secs();
+    if let Err(e) = extend_inhibit_delay(&mut bus, settings, delay).await {
+        let seconds = delay.as_secs();
         tracing::warn!(
             "cannot extend logind's shutdown delay, so pods may be killed on shutdown: {e}; set InhibitDelayMaxSec={seconds} in logind.conf"
         );
@@ -59,25 +59,25 @@ pub(super) async fn wait_for_shutdown(socket: &Path, settings: &Path, needed: Du
 }
 
 /// Waits until logind announces a shutdown, or its cancellation.
-async fn wait_for_signal(bus: &mut Bus, down: bool) -> io::Result<()> {
+async fn wait_for_signal(bus: &mut Bus, shutting_down: bool) -> io::Result<()> {
     loop {
         let signal = bus.next_signal().await?;
-        if signal.field_text(MEMBER) == "PrepareForShutdown" && signal.first_number() == Some(down.into()) {
+        if signal.field_text(MEMBER) == "PrepareForShutdown" && signal.first_number() == Some(shutting_down.into()) {
             return Ok(());
         }
     }
 }
 
 async fn inhibit(bus: &mut Bus) -> io::Result<Descriptor> {
-    let what = ["shutdown", "kybern", "The node's pods must terminate first", "delay"].map(Value::text);
-    let (_, descriptor) = bus.call(LOGIND, MANAGER, "Inhibit", &what).await?;
+    let arguments = ["shutdown", "kybern", "The node's pods must terminate first", "delay"].map(Value::text);
+    let (_, descriptor) = bus.call(LOGIND, MANAGER, "Inhibit", &arguments).await?;
     descriptor.ok_or_else(|| io::Error::other("Inhibit: logind returned no lock"))
 }
 
 /// Sets logind's delay, which is five seconds by default.
-async fn extend_inhibit_delay(bus: &mut Bus, settings: &Path, needed: Duration) -> io::Result<()> {
-    let text = format!("[Login]\nInhibitDelayMaxSec={}\n", needed.as_secs());
-    if std::fs::read_to_string(settings).is_ok_and(|known| known == text) {
+async fn extend_inhibit_delay(bus: &mut Bus, settings: &Path, delay: Duration) -> io::Result<()> {
+    let text = format!("[Login]\nInhibitDelayMaxSec={}\n", delay.as_secs());
+    if std::fs::read_to_string(settings).is_ok_and(|current| current == text) {
         return Ok(());
     }
     if let Some(dir) = settings.parent() {

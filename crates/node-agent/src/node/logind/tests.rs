@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 
 /// Reads a line of the handshake.
-fn line(stream: &mut UnixStream) -> String {
+fn read_line(stream: &mut UnixStream) -> String {
     let mut text = Vec::new();
     while !text.ends_with(b"\r\n") {
         let mut byte = [0];
@@ -19,7 +19,7 @@ fn line(stream: &mut UnixStream) -> String {
 }
 
 /// Returns the serial number, member and first argument of the next call.
-fn call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, String) {
+fn read_call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, String) {
     loop {
         if let Some((call, length)) = Message::decode(received).unwrap() {
             received.drain(..length);
@@ -33,40 +33,40 @@ fn call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, String
     }
 }
 
-fn prepare(coming: u32) -> Vec<u8> {
+fn shutdown_signal(shutting_down: u32) -> Vec<u8> {
     let fields = vec![(INTERFACE, Value::text(MANAGER)), (MEMBER, Value::text("PrepareForShutdown"))];
-    Message { kind: SIGNAL, serial: 9, fields, body: Vec::new() }.encode(&[Value::Number('b', coming)])
+    Message { kind: SIGNAL, serial: 9, fields, body: Vec::new() }.encode(&[Value::Number('b', shutting_down)])
 }
 
 /// Serves one client as bus and logind. Returns the connection and the calls. `lock` is the inhibitor lock.
-fn play(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(String, String)>) {
-    let (mut guest, _) = listener.accept().unwrap();
-    let own = format!("\0AUTH EXTERNAL {}\r\n", hex::encode(nix::unistd::getuid().to_string()));
-    assert_eq!(line(&mut guest), own);
-    guest.write_all(b"OK 1234deadbeef\r\n").unwrap();
-    assert_eq!(line(&mut guest), "NEGOTIATE_UNIX_FD\r\n");
-    guest.write_all(b"AGREE_UNIX_FD\r\n").unwrap();
-    assert_eq!(line(&mut guest), "BEGIN\r\n");
+fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(String, String)>) {
+    let (mut client, _) = listener.accept().unwrap();
+    let expected_auth = format!("\0AUTH EXTERNAL {}\r\n", hex::encode(nix::unistd::getuid().to_string()));
+    assert_eq!(read_line(&mut client), expected_auth);
+    client.write_all(b"OK 1234deadbeef\r\n").unwrap();
+    assert_eq!(read_line(&mut client), "NEGOTIATE_UNIX_FD\r\n");
+    client.write_all(b"AGREE_UNIX_FD\r\n").unwrap();
+    assert_eq!(read_line(&mut client), "BEGIN\r\n");
     let (mut received, mut calls) = (Vec::new(), Vec::new());
     while calls.len() < 4 {
-        let (serial, method, first) = call(&mut guest, &mut received);
+        let (serial, method, first) = read_call(&mut client, &mut received);
         let mut fields = vec![(REPLY_SERIAL, Value::Number('u', serial))];
         let descriptor = [lock.as_raw_fd()];
-        let mut sent = Vec::new();
+        let mut control_messages = Vec::new();
         if method == "Inhibit" {
             fields.push((UNIX_FDS, Value::Number('u', 1)));
-            sent.push(ControlMessage::ScmRights(&descriptor));
+            control_messages.push(ControlMessage::ScmRights(&descriptor));
         }
-        let answer = Message { kind: METHOD_RETURN, serial: 1, fields, body: Vec::new() }.encode(&[]);
-        sendmsg::<()>(guest.as_raw_fd(), &[IoSlice::new(&answer)], &sent, MsgFlags::empty(), None).unwrap();
+        let reply = Message { kind: METHOD_RETURN, serial: 1, fields, body: Vec::new() }.encode(&[]);
+        sendmsg::<()>(client.as_raw_fd(), &[IoSlice::new(&reply)], &control_messages, MsgFlags::empty(), None).unwrap();
         calls.push((method, first));
     }
     // A cancelled shutdown, followed by a real one in two parts.
-    let (off, on) = (prepare(0), prepare(1));
-    guest.write_all(&off).unwrap();
-    guest.write_all(&on[..9]).unwrap();
-    guest.write_all(&on[9..]).unwrap();
-    (guest, calls)
+    let (cancellation, shutdown) = (shutdown_signal(0), shutdown_signal(1));
+    client.write_all(&cancellation).unwrap();
+    client.write_all(&shutdown[..9]).unwrap();
+    client.write_all(&shutdown[9..]).unwrap();
+    (client, calls)
 }
 
 #[tokio::test]
@@ -74,8 +74,8 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
     let dir = tempfile::tempdir().unwrap();
     let (socket, settings) = (dir.path().join("bus"), dir.path().join("conf.d/kybern.conf"));
     let listener = UnixListener::bind(&socket).unwrap();
-    let (given, mut seen) = UnixStream::pair().unwrap();
-    let logind = std::thread::spawn(move || play(&listener, given));
+    let (lock, mut lock_peer) = UnixStream::pair().unwrap();
+    let logind = std::thread::spawn(move || serve_client(&listener, lock));
     let shutdown = wait_for_shutdown(&socket, &settings, Duration::from_secs(35)).await.unwrap();
     let (mut logind, calls) = logind.join().unwrap();
     let calls: Vec<(&str, &str)> = calls.iter().map(|(m, a)| (m.as_str(), a.as_str())).collect();
@@ -87,19 +87,19 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
     ];
     assert_eq!(calls, expected);
     assert_eq!(std::fs::read_to_string(&settings).unwrap(), "[Login]\nInhibitDelayMaxSec=35\n");
-    seen.set_nonblocking(true).unwrap();
-    assert_eq!(seen.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the lock is held");
-    let called_off = tokio::spawn(shutdown.release_lock());
-    seen.set_nonblocking(false).unwrap();
-    let given_back = tokio::task::spawn_blocking(move || seen.read(&mut [0]).unwrap());
-    assert_eq!(given_back.await.unwrap(), 0, "the lock is released");
-    assert!(!called_off.is_finished());
-    logind.write_all(&prepare(0)).unwrap();
-    called_off.await.unwrap();
+    lock_peer.set_nonblocking(true).unwrap();
+    assert_eq!(lock_peer.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the lock is held");
+    let release = tokio::spawn(shutdown.release_lock());
+    lock_peer.set_nonblocking(false).unwrap();
+    let eof = tokio::task::spawn_blocking(move || lock_peer.read(&mut [0]).unwrap());
+    assert_eq!(eof.await.unwrap(), 0, "the lock is released");
+    assert!(!release.is_finished());
+    logind.write_all(&shutdown_signal(0)).unwrap();
+    release.await.unwrap();
 }
 
 #[tokio::test]
 async fn a_machine_without_a_bus_has_no_logind() {
-    let none = wait_for_shutdown(Path::new("/no/such/bus"), Path::new("/no/such/file"), Duration::ZERO).await;
-    assert_eq!(none.unwrap_err().kind(), io::ErrorKind::NotFound);
+    let result = wait_for_shutdown(Path::new("/no/such/bus"), Path::new("/no/such/file"), Duration::ZERO).await;
+    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::NotFound);
 }

@@ -13,25 +13,25 @@ fn a_grace_period_is_rounded_up() {
 
 /// Runtimes without this call create cgroups themselves.
 #[tokio::test]
-async fn the_runtime_names_its_cgroup_driver() {
-    for (answer, driver) in [
+async fn cgroup_driver_is_read_from_the_runtime() {
+    for (reported, driver) in [
         (Some(pb::CgroupDriver::Systemd), CgroupDriver::Systemd),
         (Some(pb::CgroupDriver::Cgroupfs), CgroupDriver::Cgroupfs),
         (None, CgroupDriver::Cgroupfs),
     ] {
         let (channel, _dir) = serve(move |call| {
             assert_eq!(call, "/runtime.v1.RuntimeService/RuntimeConfig");
-            let Some(driver) = answer else { return StubAnswer::Error(Code::Unimplemented) };
+            let Some(driver) = reported else { return StubAnswer::Error(Code::Unimplemented) };
             let linux = Some(pb::LinuxRuntimeConfiguration { cgroup_driver: driver.into() });
             StubAnswer::Message(pb::RuntimeConfigResponse { linux }.encode_to_vec())
         });
-        assert_eq!(CriClient::new(channel).cgroup_driver().await.unwrap(), driver, "{answer:?}");
+        assert_eq!(CriClient::new(channel).cgroup_driver().await.unwrap(), driver, "{reported:?}");
     }
 }
 
 /// Creating a sandbox includes the pod's network, so it may take longer than other calls.
 #[tokio::test(start_paused = true)]
-async fn calls_without_an_answer_end() {
+async fn calls_without_a_response_time_out() {
     let (channel, _dir) = serve(|_| StubAnswer::Silence);
     let runtime = CriClient::new(channel);
     let created = runtime.run_sandbox(pb::PodSandboxConfig::default(), "").await.unwrap_err();
@@ -43,7 +43,7 @@ async fn calls_without_an_answer_end() {
 
 /// Several nodes of one machine have longer directories than a kubelet.
 #[tokio::test]
-async fn the_path_of_a_socket_may_be_long() {
+async fn long_socket_paths_are_supported() {
     let (_, dir) = serve(|_| StubAnswer::Message(Vec::new()));
     let long = dir.path().join("d".repeat(120));
     std::os::unix::fs::symlink(dir.path(), &long).unwrap();

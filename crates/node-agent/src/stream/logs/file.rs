@@ -39,17 +39,17 @@ impl LogFile {
         let mut end = file.seek(SeekFrom::End(0)).await?;
         let mut start = if lines == 0 { end } else { 0 };
         // The newline at the end terminates the last line, so one more newline is searched.
-        let mut wanted = lines + 1;
+        let mut newlines_left = lines + 1;
         let mut block = Vec::new();
         'search: while end > 0 && lines > 0 {
             let from = end.saturating_sub(BLOCK_SIZE);
             block.resize((end - from) as usize, 0);
             file.seek(SeekFrom::Start(from)).await?;
             file.read_exact(&mut block).await?;
-            for (at, _) in block.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
-                wanted -= 1;
-                if wanted == 0 {
-                    start = from + at as u64 + 1;
+            for (index, _) in block.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
+                newlines_left -= 1;
+                if newlines_left == 0 {
+                    start = from + index as u64 + 1;
                     break 'search;
                 }
             }
@@ -59,10 +59,10 @@ impl LogFile {
     }
     /// Returns the next complete line with its newline. None if there is none yet.
     pub(super) async fn next_line(&mut self) -> io::Result<Option<&[u8]>> {
-        if self.is_whole() {
+        if self.has_complete_line() {
             self.line.clear();
         }
-        while !self.is_whole() {
+        while !self.has_complete_line() {
             let room = MAX_LINE - self.line.len() as u64;
             if (&mut self.reader).take(room).read_until(b'\n', &mut self.line).await? == 0 {
                 if !std::mem::take(&mut self.reopen) {
@@ -74,7 +74,7 @@ impl LogFile {
         Ok(Some(&self.line))
     }
 
-    fn is_whole(&self) -> bool {
+    fn has_complete_line(&self) -> bool {
         self.line.last() == Some(&b'\n') || self.line.len() as u64 >= MAX_LINE
     }
     /// Continues with the new file of the same name after this one has been read, because the log was rotated.
@@ -117,8 +117,8 @@ impl LogWatch {
     /// Waits for events. Returns the most important one.
     pub(super) async fn next(&mut self) -> io::Result<LogEvent> {
         loop {
-            if let Some(news) = classify_events(&self.events.next().await?, &self.name) {
-                return Ok(news);
+            if let Some(event) = classify_events(&self.events.next().await?, &self.name) {
+                return Ok(event);
             }
         }
     }

@@ -93,9 +93,9 @@ impl LogWriter {
 
     fn write_limited(&mut self, bytes: &[u8]) {
         let n = match &mut self.remaining {
-            Some(left) => {
-                let n = bytes.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
-                *left -= n as u64;
+            Some(remaining) => {
+                let n = bytes.len().min(usize::try_from(*remaining).unwrap_or(usize::MAX));
+                *remaining -= n as u64;
                 n
             }
             None => bytes.len(),

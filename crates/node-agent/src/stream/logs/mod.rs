@@ -22,13 +22,13 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sends a container's log. With `follow`, continues until the container ends or the client disconnects.
-pub(super) async fn serve(services: &StreamServices, logs: Logs, opening: PendingChannel) {
-    let begun = open_log(services, &logs).await;
-    let (mut log, writer) = match begun {
-        Ok(begun) => begun,
-        Err(status) => return opening.refuse(&status),
+pub(super) async fn serve(services: &StreamServices, logs: Logs, pending: PendingChannel) {
+    let opened = open_log(services, &logs).await;
+    let (mut log, writer) = match opened {
+        Ok(opened) => opened,
+        Err(status) => return pending.refuse(&status),
     };
-    let Channel { sender, mut receiver } = opening.accept(200, "text/plain");
+    let Channel { sender, mut receiver } = pending.accept(200, "text/plain");
     let sending = send_log(services, &logs, &mut log, writer, &sender);
     let error = tokio::select! {
         sent = sending => sent.err().map(|e| e.to_string()).unwrap_or_default(),
@@ -88,19 +88,19 @@ async fn send_log(
     logs: &Logs,
     log: &mut Log,
     mut writer: LogWriter,
-    to: &Sender,
+    sender: &Sender,
 ) -> Result<(), SendError> {
     loop {
         while let Some(line) = log.file.next_line().await? {
             let more = writer.write_line(line);
             if writer.is_full() {
-                to.send(0, writer.take()).await?;
+                sender.send(0, writer.take()).await?;
             }
             if !more {
                 break;
             }
         }
-        to.send(0, writer.take()).await?;
+        sender.send(0, writer.take()).await?;
         let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_done()) else { return Ok(()) };
         let ended = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
             Some(LogEvent::Written) => false,
