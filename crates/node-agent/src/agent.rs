@@ -88,17 +88,17 @@ impl Agent {
         Self { config, join, networks, clock, ids, ingress: Arc::default(), host: None }
     }
 
-    /// Sets the handler of requests about the program of this host.
+    /// Sets the handler for requests about the `kybern` binary on this host, such as upgrades.
     #[must_use]
     pub fn with_host_handler(mut self, handler: Arc<dyn HostHandler>) -> Self {
         self.host = Some(handler);
         self
     }
 
-    /// Runs the node until it is cancelled. The containers keep running.
+    /// Runs the node until it is cancelled. The containers keep running after it returns.
     ///
     /// # Errors
-    /// When the runtime does not start, the cluster refuses the node, or a task that cannot be restarted panics.
+    /// When the runtime does not start, the cluster rejects the node, or a task that cannot be restarted panics.
     pub async fn run(mut self, cancel: CancellationToken) -> Result<()> {
         components::require_ipv4(&self.config.node_ip)?;
         self.config.name = CertificateStore::new(&self.config.paths().pki()).node_name(&self.config.name);
@@ -182,13 +182,13 @@ impl Agent {
         StatsProvider::new(&self.config.name, runtime, self.clock.clone(), self.config.data_dir.clone())
     }
 
-    /// Returns the node's CSI volumes, with those that an earlier agent has mounted.
+    /// Returns the node's CSI volumes, including those that were mounted before the agent restarted.
     fn csi_volumes(&self, api: &ApiConnection, cancel: &CancellationToken) -> Arc<CsiVolumes> {
         let writer = Writer::new(Arc::new(api.clone()), "kubelet", 0);
         CsiVolumes::new(&self.config.name, self.config.paths(), writer, self.clock.clone(), cancel.clone())
     }
 
-    /// Returns the check of the traffic that the node needs.
+    /// Returns the check of the node's network connectivity.
     fn net_check(&self, api: &ApiConnection) -> Arc<NetCheck> {
         NetCheck::new(NetCheckConfig {
             node: self.config.name.clone(),
@@ -262,8 +262,8 @@ impl Agent {
         Ok(ApiConnection::new(config)?)
     }
 
-    /// Keeps a reverse stream to every server, which carries logs, exec, attach and port-forward. Serves the kubelet's
-    /// API if it is on.
+    /// Keeps a reverse stream open to every server for logs, exec, attach and port-forward. Also serves the kubelet API
+    /// if it is enabled.
     fn serve_node(&self, engine: &ContainerEngine, components: &Components, tasks: &AgentTasks) {
         let (runtime, paths) = (components.runtime.clone(), self.config.paths());
         let services = Arc::new(StreamServices {
@@ -290,7 +290,7 @@ impl Agent {
         }
     }
 
-    /// Renews the certificate before it expires, and takes the node's steps in a rotation of the cluster's CAs.
+    /// Renews the certificate before it expires, and performs the node's part of a cluster CA rotation.
     fn rotate_certificate(
         &self,
         credential: Credential,
@@ -345,7 +345,7 @@ struct Components {
     features: RuntimeFeatures,
     /// The node's own credentials for registries.
     registry_credentials: Registries,
-    /// The credentials with which the present images were pulled.
+    /// Records which credentials were used to pull each image on the node.
     pull_records: Arc<PullRecords>,
     /// The node's resource usage.
     stats: Arc<StatsProvider>,
@@ -355,7 +355,7 @@ struct Components {
     mirror: Option<PeerMirror>,
     /// The informer for the node's pods.
     node_pods: Arc<Informer>,
-    /// Checks the traffic that the node needs.
+    /// Checks the node's network connectivity.
     check: Arc<NetCheck>,
     /// The policies of the CPU, memory and topology managers.
     policies: ResourcePolicies,

@@ -11,7 +11,7 @@ const MOUNT: &str = "/sys/fs/cgroup";
 pub const CPU_PERIOD: i64 = 100_000;
 /// The smallest quota that the kernel accepts, in microseconds.
 const MIN_QUOTA: i64 = 1_000;
-/// Version 1 reports "no limit" as a number close to the largest.
+/// Version 1 reports "no limit" as a number close to `i64::MAX`. Anything above this value counts as unlimited.
 const UNLIMITED: i64 = i64::MAX / 2;
 /// The controller for huge pages.
 const HUGETLB: &str = "hugetlb";
@@ -30,7 +30,7 @@ pub enum CgroupDriver {
     /// The runtime creates cgroups itself.
     #[default]
     Cgroupfs,
-    /// systemd creates them for the runtime. A pod's cgroup is a slice.
+    /// systemd creates cgroups for the runtime. A pod's cgroup is a slice.
     Systemd,
 }
 
@@ -42,14 +42,14 @@ pub enum SwapControl {
     None,
     /// One limit applies to memory and swap together (version 1).
     WithMemory,
-    /// Swap has a limit of its own (version 2).
+    /// Swap has a separate limit (version 2).
     Separate,
 }
 
 /// The memory settings that a cgroup supports besides the memory limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemoryControl {
-    /// An OOM kill can end all processes of a container (version 2).
+    /// True if an OOM kill can terminate all processes of a container together (version 2).
     pub oom_group: bool,
     /// The kind of swap limit.
     pub swap: SwapControl,
@@ -86,7 +86,8 @@ pub struct Limits {
     pub quota: Option<i64>,
     /// Memory in bytes.
     pub memory: Option<i64>,
-    /// Huge pages in bytes, by the kernel's name of their size (`2MB`). Sizes that are not listed stay unchanged.
+    /// Huge page limits in bytes, keyed by the kernel's name for the page size (`2MB`). Sizes that are not listed stay
+    /// unchanged.
     pub huge_pages: BTreeMap<String, i64>,
 }
 
@@ -148,7 +149,7 @@ impl Cgroups {
     pub fn new(root: &str) -> Self {
         Self::with_mount(Path::new(MOUNT), root)
     }
-    /// Returns the tree in the hierarchies below another directory than the kernel's.
+    /// Like `new`, but looks for the hierarchies in `mount` instead of `/sys/fs/cgroup`.
     pub(crate) fn with_mount(mount: &Path, root: &str) -> Self {
         let root = format!("/{}", root.trim_matches('/'));
         Self { root, driver: CgroupDriver::default(), hierarchies: hierarchies(mount) }
@@ -160,7 +161,7 @@ impl Cgroups {
         Self { driver, ..self }
     }
 
-    /// Returns true if systemd manages cgroups. It resets the limits of a slice when the first process starts in it.
+    /// Returns true if systemd manages cgroups. systemd resets a slice's limits when the first process starts in it.
     pub fn uses_systemd(&self) -> bool {
         self.driver == CgroupDriver::Systemd
     }
@@ -221,7 +222,7 @@ impl Cgroups {
     /// Creates a pod's cgroup and sets its limits. Idempotent.
     ///
     /// # Errors
-    /// When the kernel refuses a limit, or cannot limit memory.
+    /// When the kernel rejects a limit, or cannot limit memory.
     pub fn ensure(&self, cgroup: &str, limits: &Limits) -> Result<()> {
         if limits.memory.is_some() && !self.can_limit_memory() {
             return Err(Error::Pod(NO_MEMORY_CONTROLLER.into()));
@@ -235,7 +236,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Returns the limits of CPU and memory that a cgroup has.
+    /// Returns a cgroup's CPU and memory limits.
     pub fn limits(&self, cgroup: &str) -> Limits {
         Limits { quota: self.cpu_quota(cgroup), memory: self.memory_limit(cgroup), ..Limits::default() }
     }
@@ -257,12 +258,12 @@ impl Cgroups {
         self.read_bytes(cgroup, "memory.current", "memory.usage_in_bytes")
     }
 
-    /// Returns the number in a file of a cgroup, whose name depends on the version.
+    /// Reads a byte count from a cgroup's file, which is named `v2` or `v1` depending on the cgroup version.
     fn read_bytes(&self, cgroup: &str, v2: &str, v1: &str) -> Option<i64> {
         self.read(cgroup, v2, v1)?.trim().parse().ok()
     }
 
-    /// Returns the content of a file of a cgroup, whose name depends on the version.
+    /// Reads a cgroup's file, which is named `v2` or `v1` depending on the cgroup version.
     pub(crate) fn read(&self, cgroup: &str, v2: &str, v1: &str) -> Option<String> {
         self.hierarchies.iter().find_map(|hierarchy| {
             let file = if hierarchy.controller.is_empty() { v2 } else { v1 };
@@ -301,12 +302,12 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Returns the ids of all processes in the tree.
+    /// Returns the IDs of all processes in the tree.
     pub fn processes(&self) -> Vec<i32> {
         self.processes_in(&self.path(""))
     }
 
-    /// Returns the ids of the processes in a cgroup and its descendants.
+    /// Returns the IDs of the processes in a cgroup and its descendants.
     pub fn processes_in(&self, cgroup: &str) -> Vec<i32> {
         let mut found = Vec::new();
         for hierarchy in &self.hierarchies {

@@ -1,8 +1,8 @@
-//! Checkpoints on the node's disk of the pods that may start after a reboot while no server can be reached
-//! (`--offline-restart`). Only the owner can read them.
+//! On-disk checkpoints of the pods that may start after a reboot while no server is reachable (`--offline-restart`).
+//! The files are readable only by their owner.
 //!
-//! The cluster may have replaced such a pod meanwhile. So only pods are kept of which a second instance does no harm:
-//! none of StatefulSets, and none that write to volumes of one node.
+//! The cluster may have replaced such a pod in the meantime, so a pod is checkpointed only if a second instance is
+//! harmless. This excludes StatefulSet pods and pods with single-node (`ReadWriteOnce` or `ReadWriteOncePod`) volumes.
 
 use crate::error::{Error, Result};
 use crate::private_file;
@@ -39,8 +39,8 @@ pub struct RestoredPod {
     pub volumes: BTreeMap<String, PersistentVolume>,
 }
 
-/// Generation, phase and the revisions of the referenced objects. A checkpoint is written again only if one of them
-/// changes.
+/// The pod's generation and phase, and the revisions of the referenced objects. A checkpoint is rewritten only if one
+/// of them changes.
 type Fingerprint = (i64, String, Vec<u64>);
 
 /// The checkpoints of the node's pods.
@@ -106,8 +106,8 @@ impl CheckpointStore {
         private_file::remove(&file).map_err(Error::file("remove", &file))
     }
 
-    /// Reads all checkpoints and returns their pods, which run until the API says otherwise. Damaged checkpoints are
-    /// skipped.
+    /// Reads all checkpoints and returns their pods, which run until the pod list from the API replaces them. Damaged
+    /// checkpoints are skipped.
     pub fn restore(&self) -> Vec<Object> {
         let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|e| e.path());
         let json_files = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
@@ -121,8 +121,7 @@ impl CheckpointStore {
         restored.values().map(|r| r.pod.clone()).collect()
     }
 
-    /// Returns the uids of the pods that run from a checkpoint, and clears the list. Called when the API can be
-    /// reached.
+    /// Returns the UIDs of the pods that run from a checkpoint, and clears the list. Called once the API is reachable.
     pub fn take_restored(&self) -> Vec<String> {
         self.restored.lock().drain().map(|(uid, _)| uid).collect()
     }
@@ -151,7 +150,7 @@ impl CheckpointStore {
     }
 }
 
-/// Returns true if a second instance of the pod elsewhere does no harm.
+/// Returns true if the pod is still active and a second instance of it on another node is harmless.
 fn can_restart_offline(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) -> bool {
     let owners = pod.metadata.owner_references.iter().flatten();
     let is_stateful = owners.filter(|o| o.controller == Some(true)).any(|o| o.kind == "StatefulSet");
@@ -229,7 +228,7 @@ mod tests {
         let reopened = CheckpointStore::new(&dir.path().join("offline"));
         assert!(!reopened.is_restored("u1") && reopened.referenced_object("secrets", "n", "s").is_none());
         let pods: Vec<_> = reopened.restore().iter().map(|p| p.metadata.key()).collect();
-        assert_eq!(pods, ["n/a"], "the damaged one is skipped");
+        assert_eq!(pods, ["n/a"], "the damaged checkpoint is skipped");
         assert!(
             reopened.is_restored("u1")
                 && reopened.referenced_object("secrets", "n", "s").is_some_and(|o| o.revision == 3)

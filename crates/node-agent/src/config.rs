@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 /// The kubelet's directory as pods see it. Manifests of CSI drivers and other plugins mount it by this name.
 pub const KUBELET_DIR: &str = "/var/lib/kubelet";
-/// The directory in which the drivers of devices write specifications for the container runtime (Container Device
-/// Interface), as pods see it.
+/// The directory, as pods see it, in which device drivers write CDI (Container Device Interface) specifications for the
+/// container runtime.
 const CDI_DIR: &str = "/var/run/cdi";
-/// The directory with the machine's own specifications.
+/// The directory with the machine's static CDI specifications.
 const STATIC_CDI_DIR: &str = "/etc/cdi";
 
 /// A taint that the node registers with.
@@ -36,9 +36,9 @@ pub struct Config {
     pub name: String,
     /// The directory for files that must survive a reboot: images, volumes, logs, certificates.
     pub data_dir: PathBuf,
-    /// The directory for files that need not: sockets, network namespaces.
+    /// The directory for files that need not survive a reboot: sockets, network namespaces.
     pub state_dir: PathBuf,
-    /// The directory that pods see as [`KUBELET_DIR`]. Several nodes of one machine need one each.
+    /// The directory that pods see as [`KUBELET_DIR`]. Nodes that share a machine need separate directories.
     pub kubelet_dir: PathBuf,
     /// The node's address in the cluster.
     pub node_ip: IpAddr,
@@ -58,8 +58,8 @@ pub struct Config {
     pub cluster_dns: Vec<IpAddr>,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
-    /// DNS servers for names outside the cluster. None uses those of the machine's resolv.conf. With an empty list,
-    /// such names are refused at once.
+    /// DNS servers for names outside the cluster. None uses the servers in the machine's resolv.conf. With an empty
+    /// list, queries for such names are refused immediately.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// The file with registry settings (mirrors, CAs, credentials) in k3s's format. It need not exist.
     pub registries_file: PathBuf,
@@ -77,7 +77,7 @@ pub struct Config {
     pub eviction_thresholds: Thresholds,
     /// Image garbage collection starts when disk usage exceeds the first percentage and stops below the second.
     pub image_gc_thresholds: (u8, u8),
-    /// The present images for which pods need credentials.
+    /// Selects the images on the node that a pod may use only after its pull credentials are verified.
     pub image_verification: VerificationPolicy,
     /// True if pods start again after a reboot while no server can be reached.
     pub offline_restart: bool,
@@ -85,9 +85,9 @@ pub struct Config {
     pub share_images: bool,
     /// The listeners of the Ingress proxy. None means that this node has no proxy.
     pub ingress: Option<kybern_ingress::Config>,
-    /// The listener of the kubelet's HTTPS API. None turns it off.
+    /// The listen address of the kubelet's HTTPS API. None disables the API.
     pub kubelet_address: Option<SocketAddr>,
-    /// The listener of kube-proxy's health check. None turns it off.
+    /// The listen address of kube-proxy's health check. None disables the health check.
     pub proxy_healthz_address: Option<SocketAddr>,
 }
 
@@ -133,8 +133,8 @@ impl Config {
     /// Returns the paths of the node's files.
     pub fn paths(&self) -> Paths {
         let mut paths = Paths::new(&self.data_dir, &self.state_dir).with_kubelet_dir(&self.kubelet_dir);
-        // Such a node shares its machine with others, whose drivers write files of the same names. An external runtime
-        // only reads those of the machine.
+        // A node with a private kubelet directory shares its machine with other nodes, whose drivers write CDI files
+        // with the same names. An external runtime only reads the machine's CDI directories.
         if self.kubelet_dir.starts_with(&self.data_dir) && self.runtime_endpoint.is_none() {
             paths.own_cdi_dir = Some(self.state_dir.join("cdi"));
         }
@@ -148,12 +148,12 @@ pub struct Paths {
     data_dir: PathBuf,
     state_dir: PathBuf,
     kubelet_dir: PathBuf,
-    /// The directory that pods see as [`CDI_DIR`]. None if it is the machine's.
+    /// The directory that pods see as [`CDI_DIR`]. None if the node uses the machine's directory.
     own_cdi_dir: Option<PathBuf>,
 }
 
 impl Paths {
-    /// Creates the paths for these directories. The kubelet's directory has its usual place.
+    /// Creates the paths for these directories, with the default kubelet directory.
     pub fn new(data_dir: &Path, state_dir: &Path) -> Self {
         Self {
             data_dir: data_dir.into(),
@@ -162,7 +162,7 @@ impl Paths {
             own_cdi_dir: None,
         }
     }
-    /// Returns the paths with another kubelet's directory.
+    /// Returns the same paths with a different kubelet directory.
     #[must_use]
     pub fn with_kubelet_dir(self, kubelet_dir: &Path) -> Self {
         Self { kubelet_dir: kubelet_dir.into(), ..self }
@@ -179,8 +179,8 @@ impl Paths {
     pub fn kubelet_dir(&self) -> &Path {
         &self.kubelet_dir
     }
-    /// Returns the path on this machine for a path that a pod or a plugin uses. They differ below [`KUBELET_DIR`] and
-    /// `CDI_DIR` if this node has other directories for them.
+    /// Translates a path that a pod or a plugin uses to the path on this machine. The two differ under [`KUBELET_DIR`]
+    /// and `CDI_DIR` if this node has relocated those directories.
     pub fn on_machine(&self, path: &Path) -> PathBuf {
         let mappings = [(KUBELET_DIR, Some(&self.kubelet_dir)), (CDI_DIR, self.own_cdi_dir.as_ref())];
         let relocated =
@@ -195,11 +195,11 @@ impl Paths {
     pub fn own_cdi_dir(&self) -> Option<&Path> {
         self.own_cdi_dir.as_deref()
     }
-    /// The directories with specifications of devices. Those of the last one take precedence.
+    /// The directories with CDI specifications. The last directory takes precedence.
     pub fn cdi_dirs(&self) -> Vec<PathBuf> {
         [STATIC_CDI_DIR, CDI_DIR].map(PathBuf::from).into_iter().chain(self.own_cdi_dir.clone()).collect()
     }
-    /// The directory in which plugins register with a socket each.
+    /// The directory in which each plugin creates its registration socket.
     pub fn plugin_registry(&self) -> PathBuf {
         self.kubelet_dir.join("plugins_registry")
     }
@@ -211,24 +211,24 @@ impl Paths {
     pub fn pod_resources_socket(&self) -> PathBuf {
         self.kubelet_dir.join("pod-resources/kubelet.sock")
     }
-    /// The directory in which a kubelet has the volumes of a pod. Those of CSI drivers are mounted there, and the
-    /// others are shown there.
+    /// The directory in which the kubelet keeps a pod's volumes. CSI volumes are mounted there, and the other volumes
+    /// are made visible there.
     pub fn kubelet_volumes(&self, uid: &str) -> PathBuf {
         self.kubelet_dir.join("pods").join(uid).join("volumes")
     }
-    /// The record of the mount on the kubelet's directory. Neither outlives a restart of the machine.
+    /// The file that records the mount on the kubelet's directory. Neither the file nor the mount survives a reboot.
     pub fn kubelet_mount(&self) -> PathBuf {
         self.state_dir.join("kubelet-mount")
     }
-    /// The devices of plugins that containers have.
+    /// The file that records which devices of device plugins are allocated to containers.
     pub fn device_state(&self) -> PathBuf {
         self.data_dir.join("devices.json")
     }
-    /// The claims that drivers have prepared.
+    /// The file that records the ResourceClaims that drivers have prepared.
     pub fn claim_state(&self) -> PathBuf {
         self.data_dir.join("resource-claims.json")
     }
-    /// The CPUs and memory that containers have for themselves.
+    /// The file that records the CPUs and memory that are exclusively assigned to containers.
     pub fn resource_state(&self) -> PathBuf {
         self.data_dir.join("exclusive-resources.json")
     }
@@ -265,7 +265,7 @@ impl Paths {
     pub fn containerd_log(&self) -> PathBuf {
         self.data_dir.join("containerd.log")
     }
-    /// The process id of the containerd that was started last.
+    /// The PID file of the most recently started containerd.
     pub fn containerd_pid(&self) -> PathBuf {
         self.state_dir.join("containerd.pid")
     }
@@ -273,7 +273,7 @@ impl Paths {
     pub fn imported_images(&self) -> PathBuf {
         self.data_dir.join("images.json")
     }
-    /// The records of pulled images. The directory has the kubelet's name.
+    /// The records of pulled images. The kubelet uses the same directory name.
     pub fn pull_records(&self) -> PathBuf {
         self.data_dir.join("image_manager")
     }
@@ -336,7 +336,7 @@ impl Paths {
     /// Removes the logs of the pod with this uid.
     ///
     /// # Errors
-    /// When they cannot be removed.
+    /// When the logs cannot be removed.
     pub fn remove_logs(&self, uid: &str) -> Result<()> {
         let belongs_to_pod =
             |dir: &std::ffi::OsStr| dir.to_string_lossy().rsplit_once('_').is_some_and(|(_, suffix)| suffix == uid);

@@ -3,13 +3,13 @@
 use kybern_api::error::{Reason, Status};
 use std::path::Path;
 
-/// containerd's answer while it loads its containers.
+/// containerd's error message while it loads its containers.
 const NOT_INITIALIZED: &str = "server is not initialized yet";
 
 /// Errors of the node agent.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The process has not the rights that containers need.
+    /// The process lacks the privileges to run containers.
     #[error("the node agent is not running as root; containers need root")]
     NotRoot,
     /// A required program is not installed.
@@ -99,7 +99,7 @@ pub enum Error {
         /// The driver and the cause.
         why: String,
     },
-    /// A volume is still being mounted. Its pod is notified when that ends.
+    /// A volume is still being mounted. Its pod is notified when the mount finishes.
     #[error("a volume is still being mounted")]
     VolumePending,
     /// The node's certificate cannot be obtained.
@@ -119,8 +119,8 @@ impl Error {
         let path = path.display().to_string();
         move |source| Self::File { action, path, source }
     }
-    /// Wraps an error from the runtime. A status that has a source was created by the client: the runtime did not
-    /// answer.
+    /// Wraps an error from the runtime. A status that has a source was created by the client, which means that the
+    /// runtime did not respond.
     pub(crate) fn runtime(call: &'static str) -> impl FnOnce(tonic::Status) -> Self {
         move |s| {
             let is_unavailable = std::error::Error::source(&s).is_some() || s.message().ends_with(NOT_INITIALIZED);
@@ -128,7 +128,7 @@ impl Error {
             Self::Runtime { call, code, message: s.message().to_owned() }
         }
     }
-    /// Wraps an error from a plugin. The text is that of Kubernetes' clients, so that people find it.
+    /// Wraps an error from a plugin. The text matches Kubernetes' gRPC clients, so that users can search for it.
     pub(crate) fn plugin(status: &tonic::Status) -> Self {
         // A status that has a source was created by the client. The last source has the cause.
         let mut source = std::error::Error::source(status);
@@ -147,7 +147,7 @@ impl Error {
         };
         Self::Plugin { code: status.code(), message: format!("rpc error: code = {code} desc = {text}") }
     }
-    /// Returns true if the runtime did not answer. Such an error says nothing about pods.
+    /// Returns true if the runtime did not respond. Such an error implies nothing about the state of pods.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, Self::Runtime { code: tonic::Code::Unavailable, .. })
     }

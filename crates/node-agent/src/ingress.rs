@@ -1,7 +1,8 @@
 //! The node's Ingress proxy and its service account.
 //!
-//! The proxy does not use the node's identity. It reads Ingresses as `kube-system/ingress`, with tokens that the node
-//! requests and that are bound to the node. The certificates are Secrets that the node itself may read.
+//! The proxy does not use the node's identity. It reads Ingresses as the service account `kube-system/ingress`, with
+//! tokens that the node requests and that are bound to the node. TLS certificates are in Secrets that the node itself
+//! may read.
 
 use crate::api_connection::{ApiConnection, ApiConnectionConfig, tls_connect};
 use crate::error::{Error, Result};
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The first and the longest wait after a refused token request.
+/// The initial and maximum delay after a failed token request.
 const TOKEN_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The lifetime of a token, in seconds.
 const TOKEN_LIFETIME: i64 = 3600;
@@ -41,7 +42,7 @@ pub(crate) struct IngressRunner {
     pub(crate) api: ApiConnection,
     /// The node's informers.
     pub(crate) informers: SharedInformerFactory,
-    /// Writes with the node's identity.
+    /// Writes to the API with the node's identity.
     pub(crate) writer: Writer,
     pub(crate) clock: Arc<dyn Clock>,
     /// The proxy's metrics.
@@ -49,7 +50,7 @@ pub(crate) struct IngressRunner {
 }
 
 impl IngressRunner {
-    /// Serves until `cancel`.
+    /// Runs the proxy until cancelled.
     pub(crate) async fn run(self, cancel: CancellationToken) {
         match cancel.run_until_cancelled(self.connect_as_proxy()).await {
             Some(Ok((proxy_api, token))) => self.serve(proxy_api, token, cancel).await,
@@ -105,7 +106,8 @@ impl IngressRunner {
         Ok((ApiConnection::new(config)?, token))
     }
 
-    /// Requests a token until it gets one. A cluster without Ingress does not have the service account.
+    /// Requests a token, and retries until it succeeds. The service account does not exist while Ingress is disabled in
+    /// the cluster.
     async fn request_token_with_retry(&self) -> Token {
         let mut wait = TOKEN_BACKOFF.0;
         loop {

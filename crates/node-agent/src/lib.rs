@@ -1,13 +1,13 @@
-//! The node agent: runs the pods of a node as the kubelet does, and is connected through the node protocol. The node's
-//! network is in [`kybern_node_network`].
+//! The node agent: runs a node's pods as the kubelet does, and connects to the servers through the node protocol. The
+//! node's network is in [`kybern_node_network`].
 //!
-//! It does not access the store or other nodes' pods, and does not depend on what starts it. Entry points:
-//! [`agent::Agent`] (joins the cluster and runs the node), [`images::import`] (imports image archives), [`teardown`]
-//! (removes a node from its machine).
+//! The agent does not access the store or other nodes' pods, and does not depend on the program that starts it. Entry
+//! points: [`agent::Agent`] (joins the cluster and runs the node), [`images::import`] (imports image archives),
+//! [`teardown`] (removes a node from its machine).
 //!
-//! Invariants: `pods::plan` and `pods::status` are pure functions and make all decisions. An object with a pod's uid
-//! as a label belongs to that pod, also after a restart. Containers outlive the agent and containerd. A pod's mounts,
-//! cgroups and files are removed with it, exactly once.
+//! Invariants: `pods::plan` and `pods::status` are pure functions and make all decisions. A runtime object that is
+//! labelled with a pod's UID belongs to that pod, even after a restart. Containers outlive the agent and containerd. A
+//! pod's mounts, cgroups and files are removed with it, exactly once.
 
 pub mod agent;
 pub mod api_connection;

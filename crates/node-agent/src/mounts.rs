@@ -14,7 +14,7 @@ pub(crate) fn read_mount_table() -> Result<String> {
 /// Returns the mount points at or below these directories, deepest first.
 ///
 /// # Errors
-/// When the mount table cannot be read. Then no files may be removed, because they may belong to a mount.
+/// When the mount table cannot be read. The caller must then not remove any files, because they may belong to a mount.
 pub fn mounts_below(dirs: &[&Path]) -> Result<Vec<PathBuf>> {
     let dirs: Vec<PathBuf> = dirs.iter().map(|dir| resolve(dir)).collect();
     let table = read_mount_table()?;
@@ -33,8 +33,8 @@ pub(crate) fn is_mount_point(dir: &Path) -> Result<bool> {
     Ok(mounts_below(&[dir])?.contains(&resolve(dir)))
 }
 
-/// Returns a path as it is in the mount table, which has no symbolic links. Does not access the directory itself, because
-/// that could block until a file server answers.
+/// Returns a path in the form that the mount table uses, with the parent's symbolic links resolved. Does not access the
+/// directory itself, because that could block on an unresponsive file server.
 fn resolve(dir: &Path) -> PathBuf {
     let parent = dir.parent().and_then(|parent| parent.canonicalize().ok());
     parent.zip(dir.file_name()).map_or_else(|| dir.to_owned(), |(parent, name)| parent.join(name))
@@ -48,8 +48,8 @@ pub fn unmount_below(dirs: &[&Path]) -> Result<()> {
     unmount(mounts_below(dirs)?, MntFlags::MNT_DETACH)
 }
 
-/// Unmounts everything at or below a directory, unless it is in use. So all data has been written afterwards. Blocks if
-/// a file server does not answer.
+/// Unmounts everything at or below a directory, unless it is in use. The unmount is not lazy, so all data has been
+/// written when it returns. Blocks if a file server does not respond.
 ///
 /// # Errors
 /// When a mount is in use, or cannot be unmounted.
@@ -57,9 +57,9 @@ pub(crate) fn unmount_unused(dir: &Path) -> Result<()> {
     unmount(mounts_below(&[dir])?, MntFlags::empty())
 }
 
-/// Unmounts everything below the directories, but not the directories themselves: they may be on disks of their own.
+/// Unmounts everything below the directories, but not the directories themselves, which may be separate disks.
 pub(crate) fn unmount_inside(dirs: &[&Path]) -> Result<()> {
-    // Either may be a symbolic link.
+    // Any of the directories may be a symbolic link.
     let dirs: Vec<PathBuf> = dirs.iter().map(|dir| dir.canonicalize().unwrap_or_else(|_| (*dir).to_owned())).collect();
     let dirs: Vec<&Path> = dirs.iter().map(PathBuf::as_path).collect();
     let mut points = mounts_below(&dirs)?;
@@ -71,7 +71,7 @@ fn unmount(points: Vec<PathBuf>, flags: MntFlags) -> Result<()> {
     let mut outcome = Ok(());
     for point in points {
         match umount2(&point, flags | MntFlags::UMOUNT_NOFOLLOW) {
-            // A runtime that is exiting may unmount its own at the same time.
+            // A runtime that is exiting may be unmounting the same mount points.
             Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
             Err(e) => outcome = outcome.and(Err(Error::file("unmount", &point)(e.into()))),
         }
@@ -79,7 +79,7 @@ fn unmount(points: Vec<PathBuf>, flags: MntFlags) -> Result<()> {
     outcome
 }
 
-/// mountinfo writes space, tab, newline and backslash as octal escapes.
+/// Decodes the octal escapes that mountinfo uses for space, tab, newline and backslash.
 pub(crate) fn unescape(text: &str) -> String {
     let mut parts = text.split('\\');
     let mut out = parts.next().unwrap_or_default().to_owned();

@@ -1,4 +1,5 @@
-//! Files that only their owner can read. They are replaced as a whole, so a crash leaves the old or the new content.
+//! Files that only their owner can read. They are replaced atomically, so a crash leaves either the old or the new
+//! content.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -8,16 +9,16 @@ use std::path::Path;
 /// Replaces a file. Creates its directory if necessary.
 ///
 /// # Errors
-/// When the new content cannot be written. The old one then remains.
+/// When the new content cannot be written. The old content then remains.
 pub(crate) fn replace(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     replace_with(file, content.as_ref(), File::sync_all)
 }
 
-/// Replaces a file with state that is only valid until the machine restarts. So it need not survive a power cut, which
-/// may leave the file without its content: see [`is_lost`].
+/// Replaces a file whose content is only valid until the machine reboots. The file is not synced, so a power cut may
+/// leave it without content: see [`is_lost`].
 ///
 /// # Errors
-/// When the new content cannot be written. The old one then remains.
+/// When the new content cannot be written. The old content then remains.
 pub(crate) fn replace_until_reboot(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     replace_with(file, content.as_ref(), |_| Ok(()))
 }
@@ -43,7 +44,7 @@ fn replace_with(file: &Path, content: &[u8], sync: fn(&File) -> io::Result<()>) 
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
     let new = file.with_extension("new");
-    // A file that a crash has left may have other permissions.
+    // A temporary file left over from a crash may have different permissions.
     remove(&new)?;
     let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
     out.write_all(content)?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The time that a pod's setup waits for an object's first list.
+/// How long a pod's setup waits for the initial list of a referenced object.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A claim that a pod uses.
@@ -45,7 +45,7 @@ pub trait ObjectLookup: Send + Sync {
     async fn bound_volume(&self, _pod: &Pod, claim: ClaimRef<'_>) -> Result<PersistentVolume> {
         Err(Error::Pod(format!("persistentvolumeclaim {:?} not found", claim.name)))
     }
-    /// Returns a pod's claim, and notifies the pod of each later change of it. None until the claim has been read for
+    /// Returns a pod's claim, and notifies the pod whenever the claim changes. None until the claim has been read for
     /// the first time.
     fn watched_claim(&self, _pod: &Pod, _name: &str, _notify: &Arc<Notify>) -> Option<PersistentVolumeClaim> {
         None
@@ -61,20 +61,20 @@ struct WatchedObject {
     cancel: CancellationToken,
 }
 
-/// The watched objects.
+/// Watches the objects that the node's pods refer to.
 #[derive(Clone)]
 pub struct ReferenceManager {
     transport: Arc<dyn Transport>,
     entries: Arc<Mutex<HashMap<ObjectKey, WatchedObject>>>,
     /// Volumes by pod uid and claim name. A bound claim's volume never changes.
     volumes: Arc<Mutex<HashMap<(String, String), PersistentVolume>>>,
-    /// The checkpoints that replace the API while no server can be reached. None if the feature is off.
+    /// The checkpoints that stand in for the API while no server is reachable. None if offline restart is disabled.
     checkpoints: Option<Arc<CheckpointStore>>,
     cancel: CancellationToken,
 }
 
 impl ReferenceManager {
-    /// Creates a manager without watches. All watches end with `cancel`.
+    /// Creates a manager without watches. All watches stop when `cancel` is cancelled.
     pub fn new(
         transport: Arc<dyn Transport>,
         checkpoints: Option<Arc<CheckpointStore>>,
@@ -231,8 +231,8 @@ impl ObjectLookup for ReferenceManager {
     }
 }
 
-/// Waits for the informers' first lists. An object that is late counts as missing; the pod is notified when it
-/// arrives.
+/// Waits for the informers' initial lists. After `SYNC_TIMEOUT`, an object counts as missing, and the pod is notified
+/// when it arrives.
 pub async fn wait_for_sync(informers: Vec<Arc<Informer>>) {
     for informer in informers {
         let _ = tokio::time::timeout(SYNC_TIMEOUT, informer.wait_for_sync()).await;

@@ -14,7 +14,7 @@ fn read(path: &Path, limit: u64) -> Result<Vec<u8>> {
     let size = file.metadata()?.len();
     file.seek(SeekFrom::Start(size.saturating_sub(limit)))?;
     let mut bytes = Vec::new();
-    // The file may grow meanwhile.
+    // The file may still be growing.
     file.take(limit).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -1,6 +1,6 @@
 //! Removes a node's processes, mounts and cgroups from the machine, whatever state they are in.
 //!
-//! It does not ask the runtime, so it also works after everything was killed.
+//! It does not use the runtime, so it also works after all processes have been killed.
 
 use crate::cgroup::{CgroupDriver, Cgroups};
 use crate::config::Paths;
@@ -14,20 +14,20 @@ use std::time::Duration;
 
 pub use crate::mounts::{mounts_below, unmount_below};
 
-/// The time that killed processes get to exit.
+/// How long to wait for killed processes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Kills every container, shim and containerd of a node, unmounts its mounts and removes its cgroups. Files stay. The
-/// agent must not be running.
+/// Kills every container, shim and containerd of a node, unmounts its mounts and removes its cgroups. Files are kept.
+/// The agent must not be running.
 ///
 /// # Errors
-/// Returns the first error. The remaining steps are still taken.
+/// Returns the first error. The remaining steps still run.
 pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     // The runtime no longer runs, so its cgroup driver is unknown.
     let trees =
         [CgroupDriver::Cgroupfs, CgroupDriver::Systemd].map(|driver| Cgroups::new(cgroup_root).with_driver(driver));
     let mut pids = runtime_processes(paths);
-    // containerd and the shims go first, because they could start other processes.
+    // containerd and the shims are killed first, because they could start other processes.
     kill_all(&pids);
     let containers: Vec<i32> = trees.iter().flat_map(Cgroups::processes).collect();
     kill_all(&containers);
@@ -44,7 +44,8 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     unmounted.and(removed)
 }
 
-/// Returns the processes of containerd and its shims: those with one of this node's paths among their arguments.
+/// Returns the PIDs of this node's containerd and shims, which are recognised by one of the node's paths in their
+/// arguments.
 fn runtime_processes(paths: &Paths) -> Vec<i32> {
     let node_paths = [paths.containerd_config(), paths.containerd_socket()];
     let belongs_to_node = |pid: &i32| {
@@ -66,7 +67,7 @@ fn kill_all(pids: &[i32]) {
     }
 }
 
-/// Waits until the processes have exited. They are not our children, so /proc is the only source. Zombies (state Z)
+/// Waits until the processes have exited. They are not children of this process, so it polls /proc. Zombies (state Z)
 /// count as exited.
 async fn wait_for_exit(pids: &[i32]) {
     let is_alive = |pid: &i32| {

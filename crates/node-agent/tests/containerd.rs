@@ -21,7 +21,7 @@ use std::time::Duration;
 use support::{BUSYBOX, busybox_archive, import_busybox, on_a_node};
 use tokio_util::sync::CancellationToken;
 
-/// Returns receivers for the runtime's events, without those about images.
+/// Returns event receivers that forward container events to `changes` and ignore image events.
 fn runtime_events(changes: tokio::sync::mpsc::Sender<ContainerEvent>) -> RuntimeEvents {
     RuntimeEvents { container_events: changes, images_changed: Arc::default() }
 }
@@ -71,7 +71,7 @@ async fn start_sleeper(cri: &CriClient, cgroup: &str, logs: &std::path::Path) ->
     container
 }
 
-/// A failed or late command is the container's failure. A command that cannot be run is not.
+/// Checks that a command that fails or times out counts as `Failed`, and a command that cannot be run as `Errored`.
 async fn check_handlers(cri: &CriClient, container: &str) {
     let target = HandlerTarget { id: container.to_owned(), ip: String::new(), container: Default::default() };
     let run = async |command: &[&str]| {
@@ -91,7 +91,7 @@ fn containers_survive_containerd_and_the_agent() {
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
         containerd.ensure_pause_image().await.expect("pause image");
         import_busybox(&containerd, paths.data_dir()).await;
-        // Importing it twice is no error.
+        // Importing it twice is not an error.
         import_busybox(&containerd, paths.data_dir()).await;
         let cri = containerd.cri();
         let container = start_sleeper(&cri, &cgroup, &paths.logs().join("p")).await;
@@ -120,7 +120,7 @@ fn containers_survive_containerd_and_the_agent() {
         let status = cri.container_status(&container).await.expect("status");
         assert_eq!(status.state(), pb::ContainerState::ContainerRunning);
 
-        // After a restart of the agent, the new one adopts the process.
+        // After an agent restart, the new agent adopts the running containerd.
         cancel.cancel();
         drop(supervisor.await.expect("supervisor"));
         let before = std::fs::read_to_string(paths.containerd_pid()).expect("pid");
@@ -167,7 +167,7 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
         changed.recv().await.expect("subscribed");
         let path = paths.data_dir().join("busybox.tar");
         std::fs::write(&path, busybox_archive(BUSYBOX)).expect("archive");
-        // containerd answers the subscription only with the first event, so earlier events may be missed.
+        // containerd does not confirm the subscription until the first event, so earlier events may be missed.
         let import_until_event = async {
             loop {
                 let archive = archive::open(&path, &paths.data_dir().join("scratch")).expect("open");
@@ -179,7 +179,7 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
         };
         tokio::time::timeout(Duration::from_secs(30), import_until_event).await.expect("the event arrives in time");
 
-        let image = cri.image(BUSYBOX).await.expect("image").expect("there");
+        let image = cri.image(BUSYBOX).await.expect("image").expect("the image exists");
         let digest = image.id;
         let size = content.size(&digest).await.expect("size").expect("a blob");
         let read = async |offset| {
@@ -195,8 +195,8 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
         assert!(whole.starts_with(b"{"), "an image's id is the digest of its configuration");
         assert_eq!(read(5).await, whole[5..]);
         let missing = format!("sha256:{}", "0".repeat(64));
-        assert_eq!(content.size(&missing).await.expect("asked"), None);
-        assert_eq!(content.size("../../etc/passwd").await.expect("asked"), None);
+        assert_eq!(content.size(&missing).await.expect("size"), None);
+        assert_eq!(content.size("../../etc/passwd").await.expect("size"), None);
         cancel.cancel();
         supervisor.await.expect("supervisor").stop().await;
     });
@@ -226,7 +226,7 @@ fn archives_in_a_directory_are_imported() {
             assert_eq!(event.expect("event").id, "");
         };
         wait_for_import().await;
-        let first = cri.image("test.local/first:1").await.expect("image").expect("there");
+        let first = cri.image("test.local/first:1").await.expect("image").expect("the image exists");
         assert!(first.repo_digests.is_empty(), "only pulled images have digests: {first:?}");
 
         // The archive is written elsewhere and then moved, which is atomic.
@@ -260,7 +260,7 @@ fn an_unused_containerd_is_stopped() {
         assert!(!paths.containerd_pid().exists());
         // An error means that the process has already been reaped.
         let ended = tokio::task::spawn_blocking(move || nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(pid), None));
-        let ended = tokio::time::timeout(Duration::from_secs(30), ended).await.expect("it ends");
+        let ended = tokio::time::timeout(Duration::from_secs(30), ended).await.expect("containerd exits");
         ended.expect("waited").ok();
     });
 }

@@ -67,7 +67,7 @@ async fn start_node(paths: &Paths, cgroup: &str, api: FakeApi) -> TestNode {
     node
 }
 
-/// Runs the agent's part on any runtime.
+/// Starts the pod workers on the given runtime.
 fn run_node(
     paths: &Paths,
     cgroup: &str,
@@ -140,11 +140,11 @@ fn resource_managers(paths: &Paths, api: Arc<dyn Transport>) -> ResourceManagers
 }
 
 impl TestNode {
-    /// Stops the agent's tasks, as its death would. containerd and the containers keep running.
+    /// Stops the agent's tasks, as if the agent had died. containerd and the containers keep running.
     async fn stop(self) {
         self.cancel.cancel();
         for task in self.tasks {
-            task.await.expect("a task ended in order");
+            task.await.expect("the task exits cleanly");
         }
     }
     async fn exec(&self, pod: &str, script: &str) -> String {
@@ -287,7 +287,7 @@ fn static_pods_run_without_the_api_and_have_mirror_pods() {
         // The restarted agent may never have read the manifest. Then the pod is removed as an orphan.
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
         while !node.runtime.sandboxes(None).await.expect("list").is_empty() {
-            assert!(tokio::time::Instant::now() < deadline, "the sandbox stays");
+            assert!(tokio::time::Instant::now() < deadline, "the sandbox was not removed");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
         node.stop().await;
@@ -306,7 +306,7 @@ fn a_terminated_pod_fails_with_the_reason() {
         let uid = ready["metadata"]["uid"].as_str().expect("uid").to_owned();
         let termination =
             Termination { reason: "Evicted".into(), message: "low".into(), grace: Some(1), disruption: true };
-        node.commands.send(Command::Terminate { uid, termination }).await.expect("order");
+        node.commands.send(Command::Terminate { uid, termination }).await.expect("command");
         let ended = api.wait_until("pods", "default", "p", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!((&ended["status"]["reason"], &ended["status"]["message"]), (&json!("Evicted"), &json!("low")));
         node.stop().await;
@@ -357,7 +357,7 @@ fn exits_restarts_and_invalid_pods_are_reported() {
         let expected = "Pod was rejected: Node didn't have enough resource: cpu, requested: 5000, used: ";
         assert!(message.starts_with(expected) && message.ends_with(", capacity: 4000"), "{message}");
 
-        // A ConfigMap that is created later is used at once, not at the next retry.
+        // A ConfigMap that is created later is used immediately, not at the next retry.
         api.put("configmaps", json!({ "metadata": { "name": "gone", "namespace": "default" }, "data": {} }));
         for name in ["done", "failed", "loop", "nocm", "never", "iscsi", "greedy"] {
             api.delete_pod("default", name, 0);
@@ -405,7 +405,8 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
         assert_eq!((&started[0]["started"], &started[1]["ready"]), (&json!(true), &json!(true)));
         assert_eq!(ready["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"], "100m");
 
-        // An ephemeral container sees the main one's processes. At the same time, the main one gets more CPU.
+        // An ephemeral container sees the main container's processes. The same update gives the main container more
+        // CPU.
         let mut changed = ready.clone();
         let ps_script = "/bin/busybox ps | /bin/busybox grep -c '[m]ain >> /log/ends'";
         changed["spec"]["ephemeralContainers"] =
@@ -473,7 +474,7 @@ fn probes_hooks_and_security_contexts_work() {
         let started_at = |n: usize| {
             hooked["status"]["containerStatuses"][n]["state"]["running"]["startedAt"].as_str().map(str::to_owned)
         };
-        assert!(started_at(0) < started_at(1), "the second waits for the first one's hook: {}", hooked["status"]);
+        assert!(started_at(0) < started_at(1), "the second container waits for the hook: {}", hooked["status"]);
         api.wait_until("pods", "default", "confined", is_ready).await;
         let status = node.exec("confined", "/bin/busybox cat /proc/self/status").await;
         for line in ["Uid:\t1234", "NoNewPrivs:\t1", "CapEff:\t0000000000000000", "Seccomp:\t2"] {
@@ -577,16 +578,16 @@ fn conditions_set_by_others_are_kept() {
         let node = run_node(&paths, &cgroup, api.clone(), fake, RuntimeFeatures::default(), changed);
         // The condition is set after the agent has read the pod and before its first report.
         api.before_next_patch(|pod| {
-            pod["status"]["conditions"] = json!([{ "type": "example.com/door", "status": "True" }])
+            pod["status"]["conditions"] = json!([{ "type": "example.com/gate", "status": "True" }])
         });
-        let gate = json!([{ "conditionType": "example.com/door" }]);
+        let gate = json!([{ "conditionType": "example.com/gate" }]);
         api.put(
             "pods",
             pod("p", json!({ "readinessGates": gate, "containers": [container("main", LOOP_SCRIPT, json!({}))] })),
         );
         let ready = api.wait_until("pods", "default", "p", is_ready).await;
         let kinds = ready["status"]["conditions"].as_array().expect("conditions").iter().map(|c| c["type"].clone());
-        assert!(kinds.clone().any(|k| k == "example.com/door"), "{:?}", kinds.collect::<Vec<_>>());
+        assert!(kinds.clone().any(|k| k == "example.com/gate"), "{:?}", kinds.collect::<Vec<_>>());
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;
         node.stop().await;

@@ -45,16 +45,16 @@ struct FakeRegistry {
     port: u16,
     /// The paths of the served API requests.
     served: Mutex<Vec<String>>,
-    /// True while blobs stop after their first half and the connections stay open.
+    /// While true, blob responses stop after their first half and the connections stay open.
     hangs: AtomicBool,
-    /// True while requests get no answer and the connections stay open.
+    /// While true, requests get no response and the connections stay open.
     is_silent: AtomicBool,
-    /// Notified when a client gets nothing more.
+    /// Notified when a response stalls.
     stalled: Notify,
 }
 
 impl FakeRegistry {
-    /// Listens on the loopback with a certificate that is written to `ca`.
+    /// Listens on the loopback address with a self-signed certificate, which is written to `ca`.
     async fn start(dir: &Path, ca: &Path) -> Arc<Self> {
         let file = dir.join("tool.tar");
         std::fs::write(&file, busybox_archive("test.local/tool:1")).expect("archive");
@@ -106,11 +106,11 @@ impl FakeRegistry {
         let login = login.to_owned();
         if path == "/token" {
             let form = request.into_body().collect().await.expect("body").to_bytes();
-            let expected = String::from_utf8_lossy(&form).contains("password=secret&");
-            let body = if expected { r#"{"access_token": "ticket"}"# } else { "" };
-            return Ok(reply(if expected { 200 } else { 401 }, body));
+            let is_valid = String::from_utf8_lossy(&form).contains("password=secret&");
+            let body = if is_valid { r#"{"access_token": "ticket"}"# } else { "" };
+            return Ok(reply(if is_valid { 200 } else { 401 }, body));
         }
-        // A part of the registry accepts the credentials directly, the other requires a token.
+        // Paths below `/v2/cache/` accept the credentials directly. All other paths require a token.
         let (expected, challenge) = if path.starts_with("/v2/cache/") {
             (format!("Basic {}", STANDARD.encode("me:secret")), "Basic realm=\"test\"".to_owned())
         } else {
@@ -144,12 +144,12 @@ impl FakeRegistry {
             Full::new(bytes.into()).boxed()
         };
         let reply = Response::builder().header(header::CONTENT_TYPE, kind).header("Docker-Content-Digest", digest);
-        reply.body(body).expect("answer")
+        reply.body(body).expect("response")
     }
 }
 
-/// Returns settings for a mirror of `127.0.0.1:9`, in which `HOST` stands for the registry. Nothing listens on port
-/// 9.
+/// Returns settings with a mirror for the registry `127.0.0.1:9`, where nothing listens. `HOST` in `mirror` is replaced
+/// by the fake registry's address.
 fn settings(paths: &Paths, registry: &FakeRegistry, mirror: &str) -> Registries {
     let host = format!("127.0.0.1:{}", registry.port);
     let text = format!(
@@ -173,7 +173,7 @@ fn after_real_time(wait: Duration) -> oneshot::Receiver<()> {
     receiver
 }
 
-/// Later pulls resume the first one's downloads and also get no more data.
+/// Later pulls resume the first pull's downloads, and stall as well.
 #[test]
 fn a_stalled_pull_fails_until_the_registry_recovers() {
     on_a_node("hang", |paths, _| async move {
@@ -198,14 +198,14 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
                     pulled = &mut pulling => panic!("{image}: attempt {attempt} does not hang: {pulled:?}"),
                     () = registry.stalled.notified() => {}
                 }
-                // With the paused clock, ten minutes pass at once.
+                // With the paused clock, ten minutes pass instantly.
                 tokio::time::pause();
                 let pulled = tokio::select! {
                     pulled = &mut pulling => pulled,
                     _ = after_real_time(Duration::from_secs(60)) => panic!("{image}: attempt {attempt} hangs"),
                 };
                 tokio::time::resume();
-                let failed = pulled.expect_err("half an image");
+                let failed = pulled.expect_err("the pull has stalled");
                 let reason = "the registry has sent no data for 10 minutes";
                 assert_eq!(failed.to_string(), format!("failed to pull image {image:?}: {reason}"));
             }
@@ -244,7 +244,7 @@ fn mirror_gets_rewritten_names_and_its_credentials() {
             let image = format!("127.0.0.1:9/{image}");
             let [login] = registries.credentials(&image).try_into().expect("the mirror's login");
             cri.pull(&image, Some(login)).await.unwrap_or_else(|e| panic!("{mirror}: {e}"));
-            let pulled = cri.image(&image).await.expect("image").expect("there");
+            let pulled = cri.image(&image).await.expect("image").expect("the image exists");
             assert!(
                 pulled.repo_digests.iter().any(|name| name.split('@').next() == image.rsplit_once(':').map(|i| i.0))
             );

@@ -46,31 +46,31 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Queued container changes. The runtime may hold back more.
+/// The capacity of the queue of container events. The runtime may buffer more.
 const EVENT_QUEUE_SIZE: usize = 256;
 
-/// Queued commands to pods.
+/// The capacity of the queue of commands to pods.
 const COMMAND_QUEUE_SIZE: usize = 16;
 
-/// The time in which a runtime that answers must have loaded its containers.
+/// How long a running runtime may take to load its containers.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
-/// The wait between two requests for its status.
+/// The interval between requests for the runtime's status.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that the components share once the node's network has started.
 struct NodeState {
     informers: SharedInformerFactory,
-    /// Writes with the node's identity.
+    /// Writes to the API with the node's identity.
     writer: Writer,
     /// The machine's resources.
     capacity: Capacity,
     /// The resources available to pods.
     allocatable: Capacity,
     cgroups: Cgroups,
-    /// True if pods can get a network.
+    /// True if the pod network is ready.
     network_ready: watch::Receiver<bool>,
     managers: ManagerChannels,
-    /// The CPUs, memory and devices of containers.
+    /// Assigns CPUs, memory and devices to containers.
     resources: Arc<ResourceManagers>,
 }
 
@@ -201,7 +201,7 @@ impl Agent {
         Cgroups::new(&self.config.cgroup_root).with_driver(driver)
     }
 
-    /// Starts the managers of the node as a whole: shutdown and housekeeping.
+    /// Starts the node-wide managers: shutdown and housekeeping.
     fn start_managers(
         &self,
         components: &Components,
@@ -293,7 +293,7 @@ impl Agent {
         }
     }
 
-    /// Registers CSI drivers and other plugins. Each type has a handler.
+    /// Starts the plugin manager, which registers CSI drivers and other plugins. Each plugin type has a handler.
     fn register_plugins(
         &self,
         components: &Components,
@@ -402,7 +402,7 @@ impl Agent {
 /// Returns the runtime's status as soon as it has loaded its containers.
 ///
 /// # Errors
-/// When that takes too long.
+/// When the runtime returns an error, or is still unavailable after `STATUS_TIMEOUT`.
 pub(super) async fn runtime_status(runtime: &dyn Runtime) -> Result<StatusResponse> {
     let deadline = Instant::now() + STATUS_TIMEOUT;
     loop {
@@ -428,7 +428,7 @@ async fn register_and_report(
 /// Returns the node's IPv4 address, which the pod network needs.
 ///
 /// # Errors
-/// When the address is an IPv6 one.
+/// When `address` is an IPv6 address.
 pub(super) fn require_ipv4(address: &IpAddr) -> Result<Ipv4Addr> {
     match address {
         IpAddr::V4(a) => Ok(*a),

@@ -28,7 +28,7 @@ impl Agent {
     /// Returns the configured policies of the CPU, memory and topology managers.
     ///
     /// # Errors
-    /// When this machine does not allow them.
+    /// When the policies cannot be applied on this machine.
     pub(super) fn resource_policies(&self) -> Result<ResourcePolicies> {
         let capacity = Capacity::probe(&self.config.data_dir);
         let reserved = |resource: &str| self.config.system_reserved.get(resource).copied().unwrap_or(Quantity::ZERO);

@@ -33,7 +33,7 @@ impl AgentTasks {
         self.tracker.spawn(supervise::restart_until_cancelled(self.cancel.clone(), name, start));
     }
 
-    /// Spawns a task that cannot be created again. A panic stops the agent, so that its service manager restarts it.
+    /// Spawns a task that cannot be restarted. A panic stops the agent, so that the service manager restarts the agent.
     pub(super) fn spawn_once(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let (cancel, panicked) = (self.cancel.clone(), self.panicked.clone());
         self.tracker.spawn(async move {

@@ -10,11 +10,12 @@ pub type ConnectFn = Arc<dyn Fn(&str) -> Option<Channel> + Send + Sync>;
 
 /// The time limit for TCP and TLS.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
-/// A server that disappears without closing the connection is detected after about two of these.
+/// The HTTP/2 keep-alive interval and timeout. A server that disappears without closing the connection is detected
+/// after about twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 
-/// Returns a function that connects over TLS. It gets the configuration for each connection, so a renewed certificate
-/// is used from the next one on.
+/// Returns a function that connects over TLS. It calls `config` for each connection, so new connections use a renewed
+/// certificate.
 pub fn tls_connect(config: impl Fn() -> Arc<rustls::ClientConfig> + Send + Sync + 'static) -> ConnectFn {
     Arc::new(move |address| Some(endpoint(address)?.connect_with_connector_lazy(Connector::new(config()))))
 }

@@ -1,5 +1,5 @@
-//! The node's connection to the API. One server carries all watches and writes. When it is lost, the next one
-//! continues from the same revisions.
+//! The node's connection to the API. All watches and writes go to one server. When that server is lost, the watches
+//! resume on the next server from their last revisions.
 //!
 //! [`ApiConnection`] is a [`Transport`] over the node protocol. It needs a task that runs [`ApiConnection::run`].
 
@@ -38,9 +38,9 @@ use tonic::transport::Channel;
 
 /// The time limit of a call, including the wait for a connected server.
 const CALL_DEADLINE: Duration = Duration::from_secs(30);
-/// The number of attempts for a read whose server is lost.
+/// The number of attempts for a read. A read is retried when the connection to the server is lost.
 const READ_ATTEMPTS: u32 = 4;
-/// The largest response to a call, a page of objects, in bytes.
+/// The maximum size of a response in bytes. The largest responses are pages of a list.
 const MAX_MESSAGE: usize = 64 << 20;
 
 /// The servers and credentials of a connection.
@@ -60,7 +60,7 @@ pub struct ApiConnectionConfig {
 #[derive(Clone)]
 pub struct ApiConnection {
     state: Arc<ConnectionState>,
-    /// True if writes fail at once while no server is connected.
+    /// True if writes fail immediately while no server is connected.
     fail_fast: bool,
 }
 
@@ -68,7 +68,7 @@ pub struct ApiConnection {
 #[derive(Clone)]
 struct ConnectedServer {
     channel: Channel,
-    /// Disconnects from a server that answers but has lost its cluster.
+    /// Cancelled to disconnect from a server that is reachable but has lost contact with its cluster.
     disconnect: CancellationToken,
 }
 
@@ -109,7 +109,7 @@ impl ApiConnection {
         };
         Ok(Self { state: Arc::new(shared), fail_fast: false })
     }
-    /// Returns a handle to the same connection whose writes fail at once while no server is connected.
+    /// Returns a handle to the same connection whose writes fail immediately while no server is connected.
     #[must_use]
     pub fn fail_fast(&self) -> Self {
         Self { fail_fast: true, ..self.clone() }
@@ -131,7 +131,7 @@ impl ApiConnection {
     pub fn servers(&self) -> watch::Receiver<Vec<String>> {
         self.state.servers.watch()
     }
-    /// Records whether this node reaches the server at `address` (`host:port`).
+    /// Records whether this node can reach the server at `address` (`host:port`).
     pub(crate) fn set_reachable(&self, address: &str, reachable: bool) {
         // Endpoints are IP addresses, so a host name cannot match one.
         let Ok(address) = address.parse::<SocketAddr>() else { return };
@@ -140,8 +140,8 @@ impl ApiConnection {
             .unreachable
             .send_if_modified(|unreachable| if reachable { unreachable.remove(&ip) } else { unreachable.insert(ip) });
     }
-    /// Sends an API request. If a server does not answer in time, the connection moves to another one, which may have
-    /// the quorum that this one lacks. Otherwise the cluster would consider this node dead.
+    /// Sends an API request. If the server does not respond in time, it may have lost quorum, so the connection moves
+    /// to another server. Without this failover, the cluster would consider this node dead.
     ///
     /// # Errors
     /// Returns the server's Status. With reason Timeout, the outcome of a write is unknown.
@@ -174,7 +174,7 @@ impl ApiConnection {
             if let Some(disconnect) = last_disconnect {
                 disconnect.cancel();
             }
-            Err(Status::new(Reason::Timeout, "no server answered in time"))
+            Err(Status::new(Reason::Timeout, "no server responded in time"))
         })
     }
 }
@@ -216,19 +216,19 @@ fn bearer_header(token: &str) -> Result<MetadataValue<Ascii>, Status> {
         .map_err(|_| Status::bad_request("the token contains characters that a header cannot have"))
 }
 
-/// Converts an error of the connection. It is unknown whether the request arrived.
+/// Converts a connection error. It is unknown whether the request arrived.
 fn transport_error(e: &tonic::Status) -> Status {
     Status::new(Reason::Timeout, format!("the connection to the server was lost: {}", e.message()))
 }
 
-/// Converts an error that the server returned before its request pipeline.
+/// Converts an error that the server returned before the request entered the request pipeline.
 fn grpc_error(e: &tonic::Status) -> Status {
     Status::from_json(500, e.details()).unwrap_or_else(|| Status::internal(e.message()))
 }
 
 fn status_error(response: &CallResponse) -> Status {
     let code = u16::try_from(response.code).unwrap_or(500);
-    Status::from_json(code, &response.body).unwrap_or_else(|| Status::internal(format!("the server answered {code}")))
+    Status::from_json(code, &response.body).unwrap_or_else(|| Status::internal(format!("the server returned {code}")))
 }
 
 #[async_trait::async_trait]

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 
-/// The addresses and their file.
+/// The servers' addresses and the file that stores them.
 #[derive(Debug)]
 pub(super) struct KnownServers {
     path: PathBuf,
@@ -12,8 +12,8 @@ pub(super) struct KnownServers {
 }
 
 impl KnownServers {
-    /// Returns the stored addresses, followed by the configured ones that are missing. A missing or damaged file
-    /// counts as empty, because the configured servers report the others.
+    /// Returns the stored addresses, followed by any configured addresses that are not among them. A missing or damaged
+    /// file counts as empty, because the configured servers report the other servers.
     pub(super) fn load(path: PathBuf, configured: Vec<String>) -> Self {
         let mut list: Vec<String> = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
@@ -42,7 +42,7 @@ impl KnownServers {
     pub(super) fn count(&self) -> usize {
         self.list.borrow().len()
     }
-    /// Replaces the addresses with a server's list, unless that is empty.
+    /// Replaces the addresses with a list received from a server. An empty list is ignored.
     pub(super) fn update(&self, servers: Vec<String>) {
         if servers.is_empty() || *self.list.borrow() == servers {
             return;

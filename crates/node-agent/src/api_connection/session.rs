@@ -1,4 +1,4 @@
-//! Keeps the API connection on one server at a time.
+//! Keeps the node connected to one server at a time, and fails over to the next.
 
 use super::{ApiConnection, ConnectedServer, ConnectionState};
 use kybern_wire::node::{ServerList, ServersRequest};
@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 
 /// The time limit for a server to start the feed.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first and the longest pause after all servers have failed.
+/// The initial and maximum delay after all servers have failed.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 impl ApiConnection {
@@ -31,7 +31,7 @@ impl ConnectionState {
                 && let Some(channel) = (self.connect)(&address)
             {
                 match self.run_session(channel, &address).await {
-                    // The server was connected, so the next one is tried at once.
+                    // The session had been established, so the next server is tried immediately.
                     Ok(()) => (failed, pause) = (0, BACKOFF.0),
                     Err(status) => {
                         tracing::debug!(address, %status, "cannot connect to the server");
@@ -49,7 +49,7 @@ impl ConnectionState {
         }
     }
     /// Runs the feed on one server until the server is lost. Returns an error if the feed never started, or if the
-    /// server stopped answering calls.
+    /// server stopped responding to calls.
     async fn run_session(&self, channel: Channel, address: &str) -> Result<(), tonic::Status> {
         let reconnect = self.reconnect.notified();
         tokio::pin!(reconnect);
@@ -72,7 +72,7 @@ impl ConnectionState {
                 () = &mut reconnect => break,
                 () = disconnect.cancelled() => {
                     self.mark_disconnected();
-                    return Err(tonic::Status::unavailable("the server does not answer calls in time"));
+                    return Err(tonic::Status::unavailable("the server did not respond to a call in time"));
                 }
                 event = events.message() => match event {
                     Ok(Some(event)) => self.subscriptions.deliver(event),

@@ -21,7 +21,7 @@ pub(super) struct Subscriptions(Arc<Mutex<SubscriptionTable>>);
 struct SubscriptionTable {
     next_id: u32,
     subscriptions: HashMap<u32, Subscription>,
-    /// Sends requests to the connected server. None between two servers.
+    /// Sends requests to the connected server. None while no server is connected.
     server: Option<mpsc::UnboundedSender<FeedRequest>>,
 }
 
@@ -75,7 +75,7 @@ impl Subscriptions {
         })
         .boxed()
     }
-    /// Sends all subscriptions to a new server. The returned receiver yields its requests.
+    /// Sends all subscriptions to a new server. The returned receiver yields the requests for that server.
     pub(super) fn attach(&self) -> mpsc::UnboundedReceiver<FeedRequest> {
         let (server, requests) = mpsc::unbounded_channel();
         let mut state = self.0.lock();

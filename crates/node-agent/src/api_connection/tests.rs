@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Streaming};
 
-/// A server that answers every subscription with one object of the next revision, and keeps the stream open.
+/// A server that responds to every subscription with one object at the next revision, and keeps the stream open.
 #[derive(Clone)]
 struct FakeServer {
     name: &'static str,
@@ -90,7 +90,7 @@ impl Node for FakeServer {
     }
 }
 
-/// A server process as clients see it: its sockets close when it is dropped.
+/// Simulates a server process: its sockets close when it is dropped.
 struct Process(Option<tokio::runtime::Runtime>);
 
 impl Drop for Process {
@@ -130,7 +130,7 @@ fn start_connection(
         connect,
         bearer_token: bearer.map(str::to_owned),
     };
-    let connection = ApiConnection::new(config).expect("feed");
+    let connection = ApiConnection::new(config).expect("connection");
     let running = connection.clone();
     (connection, AbortOnDropHandle::new(tokio::spawn(async move { running.run(CancellationToken::new()).await })))
 }
@@ -154,9 +154,9 @@ async fn a_watch_continues_on_the_next_server() {
     let (connection, _running) = start_connection(vec![first], &dir, None);
     let pods = Resource::new("", "v1", "pods");
     let mut watch = connection.watch(&pods, &Selection::default(), 41).await.expect("watch");
-    // There was no bookmark, so the event's own revision counts.
+    // There was no bookmark, so the watch resumes from the event's revision.
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
-    connection.servers().wait_for(|s| s.len() == 2).await.expect("learnt");
+    connection.servers().wait_for(|s| s.len() == 2).await.expect("both servers");
     drop(process);
     assert_eq!(next(&mut watch).await, ("two".into(), 43));
     assert_eq!(*two.subscriptions.lock(), ["pods@42"]);

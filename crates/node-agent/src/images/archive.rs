@@ -73,7 +73,7 @@ impl Blob {
     }
 }
 
-/// A descriptor as in OCI manifests.
+/// An OCI content descriptor.
 #[derive(Debug, Clone, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
@@ -119,7 +119,7 @@ pub struct ImageArchive {
 }
 
 impl ImageArchive {
-    /// Returns the images: full name, and manifest or index.
+    /// Returns each image's full name and the descriptor of its manifest or index.
     pub fn images(&self) -> &[(String, Descriptor)] {
         &self.images
     }
@@ -312,7 +312,7 @@ fn read_tar(path: &Path, scratch: &Path) -> std::io::Result<Files> {
     Ok(files)
 }
 
-/// Replaces the tar library's errors for files that are no archives, because they quote the file's content.
+/// Replaces the tar library's errors for files that are not archives, because those errors quote the file's content.
 fn tar_error(error: std::io::Error) -> std::io::Error {
     match error.kind() {
         ErrorKind::Other | ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof => {

@@ -34,12 +34,12 @@ pub struct ArchiveDirectory {
     pub importer: Importer,
     /// Lists the runtime's images.
     pub runtime: Arc<dyn Runtime>,
-    /// Gets an event without an id after an import, because pods may wait for the images.
+    /// Receives an event with an empty ID after each import, because pods may be waiting for the images.
     pub container_events: mpsc::Sender<ContainerEvent>,
 }
 
-/// Returns the images that were imported from archives, according to the record. Registries may not have them. An
-/// unreadable record counts as empty.
+/// Returns the images that the record file lists as imported from archives. Registries may not have them. An unreadable
+/// record counts as empty.
 pub fn imported_images(record: &Path) -> impl Iterator<Item = String> {
     load_record(record).into_values().flat_map(|archive| archive.images)
 }
@@ -60,8 +60,8 @@ impl ArchiveDirectory {
         let failed = || Error::file("watch", &self.dir);
         std::fs::create_dir_all(&self.dir).map_err(Error::file("create", &self.dir))?;
         let mut events = FileEvents::new().map_err(failed())?;
-        // A file that is being written is closed when it is complete. Deletions matter because the images of a
-        // removed archive may be garbage-collected.
+        // A file is complete once its writer closes it. Deletions matter because the images of a removed archive may be
+        // garbage-collected.
         let (added, removed) = (
             AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO,
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM,

@@ -28,7 +28,7 @@ impl ContentStore {
     /// Returns the size of a blob in bytes. None if it is missing or incomplete.
     ///
     /// # Errors
-    /// When containerd does not answer.
+    /// When containerd does not respond.
     pub async fn size(&self, digest: &str) -> Result<Option<u64>> {
         let result = self.client().info(cri_request(pb::InfoRequest { digest: digest.into() })).await;
         match result {
@@ -41,7 +41,7 @@ impl ContentStore {
     /// Returns a blob's bytes from `offset` to the end.
     ///
     /// # Errors
-    /// When containerd does not answer.
+    /// When containerd does not respond.
     pub async fn read(&self, digest: &str, offset: u64) -> Result<Streaming<pb::ReadContentResponse>> {
         let offset = i64::try_from(offset).unwrap_or(i64::MAX);
         let request = cri_request(pb::ReadContentRequest { digest: digest.into(), offset, size: 0 });

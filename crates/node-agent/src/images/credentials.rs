@@ -44,12 +44,12 @@ pub struct PullSecret {
 }
 
 impl PullSecret {
-    /// Returns true if both are the same Secret, whose content may have changed.
+    /// Returns true if both refer to the same Secret, even if its content has changed.
     pub fn is_same_object(&self, other: &Self) -> bool {
         (&self.namespace, &self.name, &self.uid) == (&other.namespace, &other.name, &other.uid)
     }
 
-    /// Returns true if a pull with one of them proves access with the other.
+    /// Returns true if a successful pull with one Secret proves that the other also grants access.
     pub fn gives_same_access(&self, other: &Self) -> bool {
         self.credential_hash == other.credential_hash || self.is_same_object(other)
     }
@@ -60,14 +60,14 @@ impl PullSecret {
 pub struct PullCredential {
     /// The credential in CRI's format.
     pub auth: pb::AuthConfig,
-    /// Its Secret.
+    /// The Secret that the credential came from.
     pub secret: PullSecret,
 }
 
 /// Credentials by registry and path.
 #[derive(Debug, Clone, Default)]
 pub struct Keyring {
-    /// The registry with a path prefix, and the credential.
+    /// Pairs of a scope (a registry with an optional path prefix) and its credential.
     entries: Vec<(String, PullCredential)>,
 }
 
@@ -75,7 +75,7 @@ impl Keyring {
     /// Adds the credentials of a Secret (`kubernetes.io/dockerconfigjson` or `kubernetes.io/dockercfg`).
     ///
     /// # Errors
-    /// Returns the problem with the Secret.
+    /// When the Secret has no valid Docker config.
     pub fn add_secret(&mut self, secret: &Secret) -> Result<(), String> {
         let data = secret.data.as_ref();
         let value = |key: &str| data.and_then(|d| d.get(key)).map(|v| v.0.as_slice());
@@ -122,7 +122,7 @@ impl From<DockerConfigEntry> for pb::AuthConfig {
     }
 }
 
-/// Returns a key as host and path, without the scheme and the API path that old clients add.
+/// Reduces a Docker config key to host and path, without the scheme and the API path that old clients add.
 fn normalize_key(key: &str) -> String {
     let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
     let key = key.trim_end_matches("/v1").trim_end_matches("/v2").trim_end_matches('/');
@@ -132,7 +132,7 @@ fn normalize_key(key: &str) -> String {
     }
 }
 
-/// Returns true if a scope includes an image. The parts of its host may contain `*`; its path is a prefix.
+/// Returns true if `scope` covers `image`. The labels of the scope's host may contain `*`, and its path is a prefix.
 fn matches_image(scope: &str, image: &str) -> bool {
     let (host, path) = scope.split_once('/').unwrap_or((scope, ""));
     let (image_host, image_path) = image.split_once('/').unwrap_or((image, ""));
@@ -141,7 +141,7 @@ fn matches_image(scope: &str, image: &str) -> bool {
     let ((host, port), (image_host, image_port)) = (split(host), split(image_host));
     let parts = |h: &str| h.split('.').map(str::to_owned).collect::<Vec<_>>();
     let (patterns, labels) = (parts(&host), parts(&image_host));
-    let same_host = patterns.len() == labels.len() && patterns.iter().zip(&labels).all(|(w, t)| glob(w, t));
+    let same_host = patterns.len() == labels.len() && patterns.iter().zip(&labels).all(|(p, l)| glob(p, l));
     same_host && port == image_port && image_path.starts_with(path)
 }
 
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(users(&keyring, "reg.example:5000/team/app:1"), ["bob", "ann"], "the longest scope first");
         assert_eq!(keyring.for_image("reg.example:5000/x:1")[0].auth.password, "pa:ss");
         assert_eq!(users(&keyring, "docker.io/library/busybox:1"), ["carl"]);
-        assert!(users(&keyring, "reg.example/team/app:1").is_empty(), "another port is another registry");
+        assert!(users(&keyring, "reg.example/team/app:1").is_empty(), "a different port is a different registry");
     }
 
     #[test]

@@ -16,8 +16,8 @@ pub(super) struct RegistryEndpoint {
 }
 
 impl RegistryEndpoint {
-    /// Parses a registry's name or URL. As in containerd, the default scheme is HTTP on the loopback and HTTPS
-    /// elsewhere.
+    /// Parses a registry's name or URL. As in containerd, the default scheme is HTTP for loopback hosts and HTTPS
+    /// otherwise.
     pub(super) fn parse(text: &str) -> Self {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -53,8 +53,8 @@ impl RegistryEndpoint {
         if self.path.is_empty() { self.origin() } else { format!("{}/{}", self.origin(), self.path) }
     }
 
-    /// Returns true if the path includes the API's own, as in `https://HOST/v2/PROJECT`. containerd appends `/v2` to
-    /// others.
+    /// Returns true if the path already contains the API's `v2`, as in `https://HOST/v2/PROJECT`. containerd appends
+    /// `/v2` to other paths.
     pub(super) fn is_api_root(&self) -> bool {
         self.path.split('/').any(|part| part == "v2")
     }

@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::Pod;
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A younger image is kept, because a pull precedes its use.
+/// Images younger than this are kept, because an image is pulled some time before it is used.
 const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
 
-/// The times when an image was first seen, and last in use.
+/// When an image was first seen and when it was last in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ImageTimes {
     first_seen: Timestamp,
@@ -24,12 +24,12 @@ impl ImageTimes {
     }
 }
 
-/// The times of each image by its id.
+/// The usage times of each image, by image ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LastUsed(BTreeMap<String, ImageTimes>);
 
 impl LastUsed {
-    /// Records the present images and those in use.
+    /// Records which images are on the node, and which of them are in use.
     pub fn update(&mut self, images: &[pb::Image], in_use: &BTreeSet<String>, now: Timestamp) {
         self.0.retain(|id, _| images.iter().any(|i| i.id == *id));
         for image in images {
@@ -41,7 +41,7 @@ impl LastUsed {
     }
 }
 
-/// Returns true if a container uses the image. Containers refer to it by id, tag or digest.
+/// Returns true if a container uses the image. Containers refer to it by ID, tag or digest.
 fn is_in_use(in_use: &BTreeSet<String>, image: &pb::Image) -> bool {
     in_use.contains(&image.id) || image.repo_tags.iter().chain(&image.repo_digests).any(|n| in_use.contains(n))
 }
@@ -51,9 +51,9 @@ fn is_pinned(image: &pb::Image) -> bool {
     image.pinned || image.repo_tags.iter().any(|t| t == crate::runtime::pause::IMAGE)
 }
 
-/// Returns true if the image was imported from a file. Registries may not have it, so it is only removed by hand. A
-/// pull records the digest in its repository, an import only a tag. An image that has lost its tag to a newer import
-/// is unused.
+/// Returns true if the image was imported from a file. Registries may not have such an image, so it is only removed
+/// manually. A pull records a tag and a repository digest, whereas an import records only a tag. An image that has lost
+/// its tag to a newer import is no longer protected.
 fn is_imported(image: &pb::Image) -> bool {
     let pulled = |repository: &str| {
         image.repo_digests.iter().any(|name| name.split_once('@').is_some_and(|(from, _)| from == repository))
@@ -61,8 +61,8 @@ fn is_imported(image: &pb::Image) -> bool {
     image.repo_tags.iter().any(|name| name.rsplit_once(':').is_some_and(|(repository, _)| !pulled(repository)))
 }
 
-/// Returns the bytes to free on a disk whose usage exceeds `high` percent, to get below `low` percent. Otherwise
-/// returns 0.
+/// Returns how many bytes must be freed to bring disk usage down to `low` percent, or 0 if usage does not exceed `high`
+/// percent.
 pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
     let (used, share) = (disk.size - disk.free, |percent: u8| disk.size / 100 * i64::from(percent));
     if used > share(high) { used - share(low) } else { 0 }
@@ -98,7 +98,7 @@ pub fn select_images<'a>(
 /// Returns all unused images, for `kybern image prune`.
 ///
 /// # Errors
-/// When the runtime does not answer.
+/// When the runtime does not respond.
 pub async fn unused_images(runtime: &dyn Runtime) -> crate::error::Result<Vec<pb::Image>> {
     let in_use = images_in_use(runtime).await?;
     let images = runtime.images().await?;
@@ -108,14 +108,14 @@ pub async fn unused_images(runtime: &dyn Runtime) -> crate::error::Result<Vec<pb
 /// Returns the image references of the node's containers.
 ///
 /// # Errors
-/// When the runtime does not answer.
+/// When the runtime does not respond.
 pub async fn images_in_use(runtime: &dyn Runtime) -> crate::error::Result<BTreeSet<String>> {
     let containers = runtime.containers(None).await?;
     Ok(containers.into_iter().flat_map(|c| [c.image_ref, c.image.map(|i| i.image).unwrap_or_default()]).collect())
 }
 
-/// Returns the images in a pod's spec, as the runtime lists them: those of its containers, which may not exist yet, and
-/// of its image volumes.
+/// Returns the images of a pod's containers and image volumes, named as the runtime lists them. They come from the
+/// spec, because the containers may not exist yet.
 pub fn pod_images(pod: &Pod) -> Vec<String> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(chosen(1000), ["older", "old"], "images in use and new images stay");
         assert!(chosen(0).is_empty());
         let unused = select_images(&images, &BTreeSet::new(), &last, 1000, at(501));
-        assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the image of an evicted pod need not age");
+        assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age counts from first sight");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 impl Registries {
-    /// Writes the directories. Replaces the previous ones.
+    /// Writes one directory per registry into `dir`, replacing its previous content.
     ///
     /// # Errors
     /// When a file cannot be written.
@@ -26,7 +26,7 @@ impl Registries {
         Ok(())
     }
 
-    /// Lists the peer mirror, the configured mirrors in order, and the registry itself.
+    /// Returns a `hosts.toml` that lists the peer mirror, the configured mirrors in order, and the registry itself.
     fn hosts_toml(&self, registry: &str) -> String {
         let upstream = self.endpoint(registry);
         let mut text = String::new();

@@ -21,7 +21,7 @@ const MANAGED_LABEL: (&str, &str) = ("io.cri-containerd.image", "managed");
 /// The size of a write in bytes. containerd accepts messages of up to 16 MiB.
 const CHUNK_SIZE: usize = 1 << 20;
 
-/// Imports images through containerd's own services.
+/// Imports images through containerd's native API.
 #[derive(Debug, Clone)]
 pub struct Importer {
     channel: Channel,
@@ -36,7 +36,7 @@ impl Importer {
     /// Imports all images of the archive and returns their names. Waits until CRI lists them.
     ///
     /// # Errors
-    /// When a blob does not match its digest, or containerd refuses it.
+    /// When a blob does not match its digest, or containerd rejects it.
     pub async fn import(&self, archive: &ImageArchive, runtime: &dyn Runtime, lease: &str) -> Result<Vec<String>> {
         let lease = self.create_lease(lease).await?;
         let result = self.import_with_lease(archive, &lease).await;
@@ -117,7 +117,7 @@ impl Importer {
         }
     }
 
-    /// Creates or moves the image's name.
+    /// Points the image name at `root`, and creates the name if it does not exist.
     async fn tag(&self, name: &str, root: &super::archive::Descriptor, lease: &str) -> Result<()> {
         let image = images::Image {
             name: name.into(),
@@ -142,8 +142,8 @@ impl Importer {
     }
 }
 
-/// Sends a blob in chunks, followed by the commit. If the channel is closed, containerd has already answered, and the
-/// caller handles that.
+/// Sends a blob in chunks, followed by the commit. A closed channel means that containerd has already responded; the
+/// caller handles that response.
 async fn send_blob(
     blob: Blob,
     commit: content::WriteContentRequest,
@@ -174,8 +174,8 @@ async fn send_blob(
     .map_err(std::io::Error::other)?
 }
 
-/// Waits until CRI lists the image. CRI learns of it from containerd's events shortly after the import, and sends no
-/// event itself, so this polls with growing pauses.
+/// Waits until CRI lists the image. CRI picks it up from containerd's events shortly after the import, but emits no
+/// event itself, so this function polls with exponential backoff.
 async fn wait_for_image(runtime: &dyn Runtime, name: &str) -> Result<()> {
     let mut pause = Duration::from_millis(5);
     for _ in 0..10 {

@@ -1,4 +1,4 @@
-//! HTTP servers on a free loopback port, for this node's containerd alone.
+//! HTTP servers on a free loopback port, used only by this node's containerd.
 
 use crate::error::{Error, Result};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// The time limit for a request's header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A response.
+/// An HTTP response with a streaming body.
 pub(super) type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// A server that is bound but not yet serving.
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// For a mirror with TLS settings, containerd tries HTTPS first and falls back to HTTP after such a response.
+    /// For a mirror with TLS settings, containerd tries HTTPS first and falls back to HTTP if it gets an HTTP response.
     #[tokio::test]
     async fn a_tls_client_gets_an_http_response() {
         let server = LoopbackServer::bind().await.unwrap();

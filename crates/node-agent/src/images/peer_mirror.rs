@@ -1,8 +1,8 @@
-//! A registry mirror, for this node's containerd alone, that serves image content from other nodes before a registry
-//! is used.
+//! A registry mirror that serves image content from other nodes. Only this node's containerd uses it, and tries it
+//! before any registry.
 //!
-//! It serves content by digest only. So tags are always resolved, and pulls always authorised, by the registry.
-//! containerd verifies the digest of all content, and falls back to the registry for missing content.
+//! It serves content by digest only, so the registry always resolves tags and authorises pulls. containerd verifies the
+//! digest of all content, and falls back to the registry for missing content.
 
 use super::loopback_server::{LoopbackServer, Reply, empty_reply};
 use crate::api_connection::{ApiConnection, ConnectFn};
@@ -26,20 +26,21 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// The number of nodes that are tried for one blob.
+/// The maximum number of nodes that are tried for one blob.
 const MAX_NODES: usize = 3;
-/// The time limit for a node's first answer.
+/// The time limit for a node's first response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit between two chunks of a blob.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time for which a failed node is not used.
+/// How long a node is skipped after a failure.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
 
-/// The mirror's address. It is bound early because containerd's configuration contains it.
+/// The mirror's listener. It is bound early because containerd's configuration contains its address.
 #[derive(Debug)]
 pub struct PeerMirror {
     server: LoopbackServer,
-    /// The first part of every path. Other processes in the node's network namespace can connect, but do not know it.
+    /// The first segment of every request path. Other processes in the node's network namespace can connect to the
+    /// port, but do not have this secret.
     secret: String,
     endpoint: String,
 }
@@ -115,8 +116,8 @@ async fn handle_request(request: &Request<Incoming>, prefix: &str, finder: &Blob
 
 /// Parses a request of the registry protocol. Returns None for anything that nodes cannot serve.
 ///
-/// With HEAD, containerd resolves an image by its digest: it takes the manifest's media type from the response, and a
-/// successful response as permission to use the image. Only the registry may decide both.
+/// HEAD is not served, because containerd uses it to resolve an image by digest: it takes the manifest's media type
+/// from the response, and treats success as permission to use the image. Both must come from the registry.
 fn parse_request<B>(request: &Request<B>, prefix: &str) -> Option<BlobLookup> {
     if *request.method() != Method::GET {
         return None;
@@ -127,7 +128,7 @@ fn parse_request<B>(request: &Request<B>, prefix: &str) -> Option<BlobLookup> {
     if hex.len() != 64 || !hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
         return None;
     }
-    // The parameter `ns` is the registry that the mirror replaces.
+    // The `ns` parameter names the upstream registry.
     let registry = request.uri().query()?.split('&').find_map(|p| p.strip_prefix("ns="))?;
     let registry = registry.replace("%3A", ":").replace("%3a", ":");
     let range_start =
@@ -146,7 +147,7 @@ struct BlobFinder {
 }
 
 impl BlobFinder {
-    /// Returns the blob's size and its bytes from the offset on. None if no node has it.
+    /// Returns the blob's size and its bytes starting at the requested offset. None if no node has it.
     async fn find(&self, lookup: &BlobLookup) -> Option<(u64, Chunks)> {
         let request_index = self.next_index.fetch_add(1, Ordering::Relaxed);
         let mut holders = self.nodes_with_image(&lookup.repository);
@@ -162,7 +163,7 @@ impl BlobFinder {
                 }
                 Ok(Err(e)) if e.code() == tonic::Code::NotFound => {}
                 Ok(Err(e)) => self.mark_failed(node, e.message()),
-                Err(_) => self.mark_failed(node, "no answer in time"),
+                Err(_) => self.mark_failed(node, "the request timed out"),
             }
         }
         None
@@ -202,7 +203,7 @@ impl BlobFinder {
         let BlobLookup { digest, offset, .. } = lookup;
         let request = BlobRequest { node: node.into(), digest: digest.clone(), offset: *offset };
         let mut stream = NodeClient::new(channel).blob(request).await?.into_inner();
-        let head = stream.message().await?.ok_or_else(|| tonic::Status::internal("no answer"))?;
+        let head = stream.message().await?.ok_or_else(|| tonic::Status::internal("the response is empty"))?;
         Ok((head.size, with_idle_timeout(head.bytes, stream)))
     }
 }

@@ -1,4 +1,4 @@
-//! Image pulls: pull policies, backoff, and the state that a pod's status shows meanwhile.
+//! Image pulls: pull policies, backoff, and the waiting reasons for the pod's status.
 
 use super::credentials::Keyring;
 use super::pull_records::{ImageAccess, PullRecords};
@@ -20,17 +20,17 @@ use tokio::sync::Notify;
 const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 /// The longest backoff.
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
-/// The time for which a pull satisfies `Always`. A container may wait for its other images and volumes meanwhile.
+/// How long a finished pull satisfies `Always`. The container may still be waiting for other images or volumes.
 const FRESH_PULL: SignedDuration = SignedDuration::from_mins(5);
 
 /// A container's `imagePullPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PullPolicy {
-    /// Asks the registry before every start.
+    /// Checks the registry before every start.
     Always,
     /// Pulls missing images.
     IfNotPresent,
-    /// Uses only present images.
+    /// Uses only images that are already on the node.
     Never,
 }
 
@@ -59,16 +59,16 @@ pub enum ImageReadiness {
     },
     /// A pull is running. The pod is notified when it ends.
     Pulling {
-        /// True if this call started it.
+        /// True if this call started the pull.
         started: bool,
     },
-    /// The container has to wait for this reason.
+    /// The image is not available, and the container has to wait.
     Waiting {
         /// `ErrImagePull`, `ImagePullBackOff`, `ErrImageNeverPull`, `InvalidImageName`.
         reason: &'static str,
         /// The message for the container's status.
         message: String,
-        /// The time of the next attempt. None if it needs a change of the pod.
+        /// The time of the next attempt. None if a retry cannot succeed until the pod changes.
         retry_at: Option<Timestamp>,
     },
 }
@@ -108,7 +108,7 @@ enum PullState {
     Running {
         waiters: Vec<Arc<Notify>>,
     },
-    /// Pulled at this time, and no container has started with it since.
+    /// The pull has finished, and no container has started with the image since.
     Done {
         pulled: PulledImage,
         at: Timestamp,
@@ -128,12 +128,12 @@ pub struct ImagePuller {
     clock: Arc<dyn Clock>,
     /// The node's own credentials.
     node_credentials: Registries,
-    /// The credentials with which the present images were pulled.
+    /// Records which credentials were used to pull each image on the node.
     records: Arc<PullRecords>,
     pulls: Mutex<HashMap<(String, String), PullState>>,
 }
 
-/// A credential to pull with, and the access that its success proves. None stands for an anonymous pull.
+/// A credential to pull with, and the access that a successful pull proves. None means an anonymous pull.
 type PullAttempt = (Option<pb::AuthConfig>, ImageAccess);
 
 impl ImagePuller {
@@ -142,8 +142,8 @@ impl ImagePuller {
         Self { runtime, clock, node_credentials: node, records, pulls: Mutex::default() }
     }
 
-    /// Returns the state of an image for its pull policy. Starts a pull if one is due. A present image is pulled again
-    /// for a pod whose credentials have not been verified.
+    /// Returns the state of an image under its pull policy, and starts a pull if one is needed. An image that is
+    /// already on the node is pulled again if the pod's credentials have not been verified.
     pub async fn ensure(self: &Arc<Self>, request: PullRequest<'_>) -> ImageReadiness {
         let PullRequest { pod, image, policy, .. } = request;
         let Some(full_name) = reference::normalise(image) else {
@@ -177,7 +177,7 @@ impl ImagePuller {
         self.pull(request, full_name)
     }
 
-    /// Returns true if the pod may use the present image with this id without a pull.
+    /// Returns true if the pod may use the local image with this ID without pulling it.
     fn may_use(&self, request: &PullRequest<'_>, full_name: &str, id: &str) -> bool {
         let secrets: Vec<_> =
             request.keyring.for_image(full_name).into_iter().map(|credential| credential.secret).collect();
@@ -189,8 +189,8 @@ impl ImagePuller {
         self.pulls.lock().retain(|(p, _), _| p != pod);
     }
 
-    /// Uses up the pull of an image. Called when a container of the pod starts with it, so that `Always` pulls it again
-    /// for the next one.
+    /// Marks the finished pull of an image as used. Called when a container of the pod starts with the image, so that
+    /// `Always` pulls again before the next start.
     pub fn use_pull(&self, pod: &str, image: &str) {
         let key = (pod.to_owned(), image.to_owned());
         let mut pulls = self.pulls.lock();
@@ -199,7 +199,7 @@ impl ImagePuller {
         }
     }
 
-    /// Returns the pull of an image for this pod, if no container has started with it yet.
+    /// Returns this pod's finished pull of an image, if no container has started with the image yet.
     fn last_pull(&self, pod: &str, image: &str) -> Option<PulledImage> {
         match self.pulls.lock().get(&(pod.to_owned(), image.to_owned())) {
             Some(PullState::Done { pulled, .. }) => Some(*pulled),
@@ -211,7 +211,7 @@ impl ImagePuller {
         let PullRequest { pod, image, policy, notify, .. } = request;
         let key = (pod.to_owned(), image.to_owned());
         let now = self.clock.now();
-        // With other policies, somebody has removed the image since.
+        // With the other policies, a finished pull is only seen here if the image has been removed since.
         let valid_for = if policy == PullPolicy::Always { FRESH_PULL } else { MIN_BACKOFF };
         let mut pulls = self.pulls.lock();
         let mut last_backoff = None;
@@ -243,7 +243,7 @@ impl ImagePuller {
         ImageReadiness::Pulling { started: true }
     }
 
-    /// Returns the pod's credentials, followed by those of the node. Without any, the pull is anonymous.
+    /// Returns the pod's credentials, followed by the node's. If there are none, returns one anonymous attempt.
     fn attempts(&self, request: &PullRequest<'_>, full_name: &str) -> Vec<PullAttempt> {
         let pod_attempts = request.keyring.for_image(full_name).into_iter();
         let pod_attempts =
@@ -257,7 +257,7 @@ impl ImagePuller {
         all
     }
 
-    /// Pulls with each credential in turn. Returns the image's id, and the access that the successful one proves.
+    /// Tries each credential in order. Returns the image's ID, and the access that the successful credential proves.
     async fn pull_with_credentials(
         &self,
         full_name: &str,
@@ -334,7 +334,7 @@ mod tests {
     use std::collections::BTreeMap;
     use tempfile::TempDir;
 
-    /// A puller with its surroundings.
+    /// A puller and its test dependencies.
     type Fixture = (Arc<ImagePuller>, Arc<FakeRuntime>, Arc<FixedClock>, Arc<Notify>, TempDir);
 
     fn puller(images: &[&str]) -> Fixture {
@@ -487,7 +487,8 @@ mod tests {
                 ImageReadiness::Pulling { started: true }
             );
             notify.notified().await;
-            // The image may be a volume, too, or the container may wait for something else.
+            // The state is queried repeatedly if the image is also a volume, or if the container waits for something
+            // else.
             for _ in 0..2 {
                 assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulled");
             }
@@ -496,7 +497,7 @@ mod tests {
         assert_eq!(fake.state.lock().calls.len(), 2);
         assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");
         notify.notified().await;
-        // The container has waited for long.
+        // The finished pull expires if the container waits too long.
         clock.advance(Duration::from_secs(301));
         assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");
     }

@@ -1,8 +1,8 @@
-//! Detects pulls without progress. containerd 1.6 waits forever for a registry that has accepted a connection, whether
-//! it owes the manifest or the rest of a layer.
+//! Detects stalled pulls. Once a registry has accepted the connection, containerd 1.6 waits forever for the manifest or
+//! for the rest of a layer.
 //!
-//! Each pull has its own lease, to which containerd adds everything that the pull downloads and unpacks. So other pulls
-//! do not hide that one has stalled.
+//! Each pull has its own lease, to which containerd adds everything that the pull downloads and unpacks. This way the
+//! progress of other pulls cannot hide a stalled pull.
 
 use super::content_store::cri_request;
 use crate::error::{Error, Result};
@@ -25,15 +25,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of checks without progress after which a pull counts as stalled: ten minutes.
 const MAX_IDLE_CHECKS: u32 = 20;
 
-/// The directory of a snapshotter, without its name.
+/// The prefix of a snapshotter's directory name. The snapshotter's name follows it.
 const SNAPSHOTTER_DIR: &str = "io.containerd.snapshotter.v1.";
-/// Selects the snapshots to which containerd unpacks layers.
+/// The filter for the snapshots into which containerd is unpacking layers.
 const UNPACKING: &str = "kind==active,name~=\"^extract-\"";
-/// The prefix of the labels with which a manifest refers to its parts.
+/// The prefix of the labels that link a manifest to its config and layers.
 const REFERENCE_LABEL: &str = "containerd.io/gc.ref.content";
-/// The type of a lease's finished downloads.
+/// The resource type of finished downloads in a lease.
 const CONTENT: &str = "content";
-/// The time after which containerd removes the lease of a pull that has not ended in order. It is containerd's own.
+/// The time after which containerd removes a lease that its pull left behind. This is containerd's default.
 const LEASE_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 
 /// Watches containerd's pulls.
@@ -44,7 +44,7 @@ pub struct PullMonitor {
     uses_leases: Arc<AtomicBool>,
 }
 
-/// The work of a pull, or of all pulls.
+/// A snapshot of the work in progress for one pull, or for all pulls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct PullActivity {
     /// The resources in the pull's lease.
@@ -56,8 +56,8 @@ struct PullActivity {
 }
 
 impl PullActivity {
-    /// Returns the part that concerns the pull with this lease. `referenced` are the digests in its manifests. Another
-    /// pull may download or unpack a layer that both need.
+    /// Keeps only the activity that belongs to one pull. `leased` are the resources in its lease, and `referenced` are
+    /// the digests in its manifests. A shared layer counts even if another pull downloads or unpacks it.
     fn filter_for_pull(mut self, leased: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
         let is_referenced = |name: &str| name.split_once('-').is_some_and(|(_, digest)| referenced.contains(digest));
         self.downloads.retain(|name, _| leased.contains(name) || is_referenced(name));
@@ -107,8 +107,8 @@ impl PullMonitor {
         }
     }
 
-    /// Returns when the pull with this lease has downloaded and unpacked nothing for ten minutes. Never returns if the
-    /// runtime is not containerd.
+    /// Waits until the pull with this lease has neither downloaded nor unpacked anything for ten minutes. Never returns
+    /// if the runtime is not containerd.
     pub async fn wait_for_stall(&self, lease: Option<&str>) {
         let Some(lease) = lease else { return std::future::pending().await };
         let Ok((snapshotter, initial_downloads)) = self.initial_state().await else {
@@ -123,7 +123,7 @@ impl PullMonitor {
                 progress.update(current);
             }
         }
-        // This pull has resumed these downloads in vain, and so would the next one.
+        // Aborts downloads that this pull resumed without any progress, because the next pull would stall on them too.
         for (name, size) in &progress.last.downloads {
             if initial_downloads.get(name) == Some(size) && self.has_writer(name).await {
                 self.abort(name).await;
@@ -131,13 +131,13 @@ impl PullMonitor {
         }
     }
 
-    /// Returns the snapshotter's name and the present downloads.
+    /// Returns the snapshotter's name and the unfinished downloads.
     async fn initial_state(&self) -> Result<(String, BTreeMap<String, i64>)> {
         let snapshotter = self.snapshotter().await?;
         Ok((snapshotter, self.downloads().await?))
     }
 
-    /// Returns the name of the snapshotter that CRI uses. CRI only tells its directory.
+    /// Returns the name of the snapshotter that CRI uses. CRI reports only its directory.
     async fn snapshotter(&self) -> Result<String> {
         let mut client = pb::image_service_client::ImageServiceClient::new(self.channel.clone());
         let response = client.image_fs_info(pb::ImageFsInfoRequest {}).await.map_err(Error::runtime("ImageFsInfo"))?;
@@ -169,7 +169,7 @@ impl PullMonitor {
         Ok(all.filter_for_pull(resources.into_iter().map(|resource| resource.id).collect(), &referenced))
     }
 
-    /// Returns the digests to which a blob refers. Only manifests have any.
+    /// Returns the digests that a blob refers to. Only manifests refer to other blobs.
     async fn references(&self, digest: &str) -> Result<Vec<String>> {
         let response = match self.content().info(cri_request(content::InfoRequest { digest: digest.into() })).await {
             Err(s) if s.code() == Code::NotFound => return Ok(Vec::new()),
@@ -214,7 +214,7 @@ impl PullMonitor {
         content::content_client::ContentClient::new(self.channel.clone())
     }
 
-    /// Returns true if a download is active. containerd then refuses a second writer.
+    /// Returns true if a download is active, which shows in containerd rejecting a second writer.
     async fn has_writer(&self, name: &str) -> bool {
         let action = content::WriteAction::Stat.into();
         let request = content::WriteContentRequest { action, r#ref: name.into(), ..Default::default() };
@@ -232,7 +232,7 @@ impl PullMonitor {
     }
 }
 
-/// Adds a lease to a call, if there is one.
+/// Creates a request that carries `lease`, if there is one.
 pub fn with_lease<T>(body: T, lease: Option<&str>) -> Request<T> {
     let mut request = Request::new(body);
     if let Some(value) = lease.and_then(|lease| MetadataValue::try_from(lease).ok()) {

@@ -1,5 +1,6 @@
-//! Records of the images that the agent has pulled, with the credentials that gave access to them. Pods use a present
-//! image only with such credentials, as in the kubelet. The records survive restarts and are removed with their images.
+//! Records of the images that the agent has pulled, with the credentials that gave access to them. As with the kubelet,
+//! a pod may use an image on the node only if it has such credentials. The records survive restarts and are removed
+//! with their images.
 
 use super::credentials::PullSecret;
 use super::reference;
@@ -15,21 +16,22 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The number of Secrets in a record up to which a check adds those of other pods. It limits the writes for clusters
-/// whose namespaces come and go.
+/// Access checks add a pod's Secret to a record only while the record has fewer Secrets than this. It limits disk
+/// writes in clusters with many short-lived namespaces.
 const MAX_ADDED_SECRETS: usize = 100;
 
-/// The kubelet's `imagePullCredentialsVerificationPolicy`: the present images for which a pod needs credentials.
+/// The kubelet's `imagePullCredentialsVerificationPolicy`: selects the images on the node for which a pod's credentials
+/// are verified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum VerificationPolicy {
-    /// None.
+    /// Never verifies credentials.
     NeverVerify,
-    /// Those that the agent has pulled.
+    /// Verifies credentials for images that the agent has pulled.
     #[default]
     NeverVerifyPreloadedImages,
-    /// All but the preloaded ones in this list.
+    /// Verifies credentials for all images except the preloaded images in this list.
     NeverVerifyAllowlistedImages(Vec<AllowedImages>),
-    /// All.
+    /// Verifies credentials for all images.
     AlwaysVerify,
 }
 
@@ -64,10 +66,10 @@ impl AllowedImages {
 }
 
 impl VerificationPolicy {
-    /// Parses the kubelet's name of a policy, and the list of images for the one that needs it.
+    /// Parses the kubelet's name of a policy. `allowlist` is only for `NeverVerifyAllowlistedImages`.
     ///
     /// # Errors
-    /// Returns the problem with the name or the list.
+    /// When the name is unknown, an allowlist entry is invalid, or the policy takes no allowlist.
     pub fn parse(name: &str, allowlist: &[String]) -> std::result::Result<Self, String> {
         let policy = match name {
             "NeverVerify" => Self::NeverVerify,
@@ -112,17 +114,17 @@ pub struct ImageAccess {
 }
 
 impl ImageAccess {
-    /// Returns the access of all pods.
+    /// Returns access for all pods.
     pub fn all_pods() -> Self {
         Self { node_pods_accessible: true, ..Self::default() }
     }
 
-    /// Returns the access of pods with a Secret.
+    /// Returns access for the pods that have this Secret.
     pub fn secret(secret: PullSecret) -> Self {
         Self { kubernetes_secrets: vec![secret], ..Self::default() }
     }
 
-    /// Adds access. Returns true if that changes something.
+    /// Merges `other` into this access. Returns true if anything changed.
     fn add(&mut self, other: Self) -> bool {
         let before = self.clone();
         if other.node_pods_accessible && !self.node_pods_accessible {
@@ -143,7 +145,7 @@ impl ImageAccess {
 #[serde(rename_all = "camelCase")]
 struct PulledRecord {
     last_updated_time: Timestamp,
-    /// The image's id.
+    /// The image's ID.
     image_ref: String,
     /// The access by repository, because a registry grants it by repository.
     #[serde(default)]
@@ -159,15 +161,15 @@ struct PullIntent {
 /// The number of running pulls by image.
 type RunningPulls = HashMap<String, usize>;
 
-/// The records of a node. Images are given by their full references.
+/// A node's pull records. Images are identified by their full references.
 #[derive(Debug)]
 pub struct PullRecords {
     policy: VerificationPolicy,
     /// The directory with a [`PulledRecord`] for each image.
     pulled: PathBuf,
-    /// The directory with a [`PullIntent`] for each image that is being pulled. An agent that died may have left some.
+    /// The directory with a [`PullIntent`] for each image that is being pulled. A crash may leave intents behind.
     pulling: PathBuf,
-    /// Locked while files are used.
+    /// The running pulls. The lock also serialises access to the files.
     running: Mutex<RunningPulls>,
 }
 
@@ -177,7 +179,7 @@ impl PullRecords {
         Self { policy, pulled: dir.join("pulled"), pulling: dir.join("pulling"), running: Mutex::default() }
     }
 
-    /// Records that a pull starts. Until it has ended, the image does not count as preloaded.
+    /// Records the start of a pull. Until the pull has ended, the image does not count as preloaded.
     ///
     /// # Errors
     /// When the file cannot be written.
@@ -198,12 +200,12 @@ impl PullRecords {
         let mut running = self.running.lock();
         match self.add_access(image, id, access, now) {
             Ok(()) => self.end_pull(&mut running, image),
-            // The record of the running pull stays, so the image does not count as preloaded.
+            // The pull intent stays, so the image does not count as preloaded.
             Err(error) => tracing::warn!(image, %error, "cannot record the credentials of a pulled image"),
         }
     }
 
-    /// Returns true if a pod with these Secrets may use the present image with this id without pulling it again.
+    /// Returns true if a pod with these Secrets may use the local image with this ID without pulling it again.
     pub fn allows(&self, image: &str, id: &str, secrets: &[PullSecret], now: Timestamp) -> bool {
         let running = self.running.lock();
         let record = match read::<PulledRecord>(&self.pulled, id) {
@@ -230,7 +232,7 @@ impl PullRecords {
         else {
             return false;
         };
-        // The Secret stays valid when the one that it equals is deleted.
+        // Records the pod's Secret too, so that it keeps its access when the matching Secret is deleted.
         if recorded.len() < MAX_ADDED_SECRETS
             && let Err(error) = self.add_access(image, id, ImageAccess::secret(secret.clone()), now)
         {
@@ -239,8 +241,8 @@ impl PullRecords {
         true
     }
 
-    /// Removes the records of images that no longer exist, and completes those of pulls that an earlier agent has left.
-    /// `images` are the images that were present at the time `listed_at`.
+    /// Removes the records of images that no longer exist, and turns pull intents from before an agent restart into
+    /// records. `images` are the images that were on the node at `listed_at`.
     pub fn reconcile(&self, images: &[pb::Image], listed_at: Timestamp) {
         let running = self.running.lock();
         let present: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
@@ -280,7 +282,7 @@ impl PullRecords {
         }
     }
 
-    /// Adds access to the record of an image. Writes it only if it changes.
+    /// Adds access to the record of an image. Writes the record only if it changes.
     fn add_access(&self, image: &str, id: &str, access: ImageAccess, now: Timestamp) -> Result<()> {
         // A damaged record is replaced.
         let existing = read::<PulledRecord>(&self.pulled, id).ok().flatten();
@@ -301,12 +303,12 @@ impl PullRecords {
     }
 }
 
-/// Returns the name of the file for an image's name or id, which may contain slashes.
+/// Returns the file name for an image's name or ID. The key is hashed because it may contain slashes.
 fn file_name(key: &str) -> String {
     format!("sha256-{}", hex::encode(Sha256::digest(key)))
 }
 
-/// Returns the names and paths of the files in a directory, which may not exist.
+/// Returns the names and paths of the files in a directory. A missing directory counts as empty.
 fn files(dir: &Path) -> Vec<(String, PathBuf)> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path())).collect()

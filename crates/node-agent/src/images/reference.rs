@@ -27,7 +27,8 @@ pub fn normalise(text: &str) -> Option<String> {
     })
 }
 
-/// Returns true if the default pull policy is `Always`: for the tag `latest`, given or implied, without a digest.
+/// Returns true if the reference has the tag `latest`, explicitly or by default, and no digest. The default pull policy
+/// of such images is `Always`.
 pub fn is_latest(text: &str) -> bool {
     !text.contains('@') && normalise(text).is_some_and(|n| n.ends_with(":latest"))
 }

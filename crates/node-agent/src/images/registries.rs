@@ -8,7 +8,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The entry for registries without an entry of their own.
+/// The key of the default entry, which applies to registries that are not listed.
 pub(super) const WILDCARD: &str = "*";
 
 /// Mirrors and settings by registry.
@@ -22,7 +22,7 @@ pub struct Registries {
     pub(super) rewriter: Option<String>,
 }
 
-/// The mirrors of a registry, and their rules for repository names.
+/// The mirrors of a registry, and the rules that rewrite repository names for them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Mirrors {
     pub(super) endpoints: Vec<RegistryEndpoint>,
@@ -70,7 +70,7 @@ pub(super) struct TlsConfig {
     pub(super) insecure_skip_verify: Option<bool>,
 }
 
-/// Returns the registry for a key of the file or for an image's first part.
+/// Returns the canonical registry name for a key in the file or for the first segment of an image reference.
 fn registry_name(key: &str) -> String {
     RegistryEndpoint::parse(key).registry().to_owned()
 }
@@ -92,7 +92,7 @@ impl Registries {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        // Without a snippet, since the lines may contain passwords.
+        // Errors must not quote the file, because its lines may contain passwords.
         let options = serde_saphyr::options! { with_snippet: false };
         let file: RegistriesFile = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;
         let mut this = Self::default();
@@ -117,13 +117,13 @@ impl Registries {
         Ok(this)
     }
 
-    /// Sets the URLs of this node's own mirrors: the peer mirror and the one that rewrites repository names.
+    /// Sets the URLs of this node's local mirror servers: the peer mirror and the rewriter of repository names.
     #[must_use]
     pub fn with_servers(self, peers: Option<&str>, rewriter: Option<&str>) -> Self {
         Self { peer_mirror: peers.map(Into::into), rewriter: rewriter.map(Into::into), ..self }
     }
 
-    /// Returns the settings without mirrors, for an external runtime that has its own.
+    /// Returns the settings without mirrors, for an external runtime that configures mirrors itself.
     #[must_use]
     pub fn without_mirrors(self) -> Self {
         Self { mirrors: BTreeMap::new(), ..self }
@@ -147,7 +147,7 @@ impl Registries {
         all.flat_map(|(entry, m)| m.endpoints.iter().map(move |endpoint| (entry.as_str(), endpoint, &m.rewrites)))
     }
 
-    /// Parses a registry's name or URL. A host with TLS settings uses HTTPS unless its URL says otherwise.
+    /// Parses a registry's name or URL. A host with TLS settings uses HTTPS unless its URL has an explicit scheme.
     pub(super) fn endpoint(&self, text: &str) -> RegistryEndpoint {
         let endpoint = RegistryEndpoint::parse(text);
         let has_tls = self.configs.get(endpoint.registry()).is_some_and(|config| config.tls.is_some());
@@ -158,7 +158,7 @@ impl Registries {
         self.configs.get(endpoint.registry()).or_else(|| self.configs.get(WILDCARD))
     }
 
-    /// Returns the TLS settings for an endpoint of a registry. A mirror without an entry uses those of the registry.
+    /// Returns the TLS settings for an endpoint of a registry. A mirror without an entry uses the registry's settings.
     pub(super) fn tls(&self, registry: &str, endpoint: &RegistryEndpoint) -> Option<&TlsConfig> {
         if let Some(config) = self.configs.get(endpoint.registry()) {
             return config.tls.as_ref();
@@ -167,9 +167,9 @@ impl Registries {
         tls_for(registry).or_else(|| tls_for(WILDCARD))
     }
 
-    /// Returns the credentials for an image (its full reference), those for the registry's mirrors first. Each
-    /// contains the host that it is for, so that the runtime sends it to no other. A pull uses one credential, so the
-    /// caller tries them in order.
+    /// Returns the credentials for an image (its full reference), starting with the credentials for its mirrors. Each
+    /// credential names its host, so that the runtime never sends it to another host. A pull uses only one credential,
+    /// so the caller tries them in order.
     pub fn credentials(&self, image: &str) -> Vec<pb::AuthConfig> {
         let upstream = self.endpoint(image.split('/').next().unwrap_or_default());
         let mirrors = self.mirrors(upstream.registry()).into_iter().flat_map(|(_, mirrors)| &mirrors.endpoints);

@@ -1,8 +1,8 @@
-//! Repository names on mirrors (`rewrite` in `registries.yaml`).
+//! Rewrites repository names for mirrors (`rewrite` in `registries.yaml`).
 //!
-//! containerd has no such setting. So its configuration names this server instead of the mirror. The server redirects
-//! each request to the rewritten path on the mirror. containerd then connects to the mirror itself, with the mirror's
-//! certificates and credentials.
+//! containerd has no such setting, so its configuration points to this server instead of the mirror. The server
+//! redirects each request to the rewritten path on the mirror. containerd then connects to the mirror directly, with
+//! the mirror's certificates and credentials.
 
 use super::endpoint::RegistryEndpoint;
 use super::loopback_server::{LoopbackServer, Reply, empty_reply};
@@ -67,7 +67,7 @@ impl Rewriter {
         Ok(Some(Self { server, url, mirrors }))
     }
 
-    /// Returns the server's URL, to which the mirror's number is appended.
+    /// Returns the server's URL. Callers append the index of the mirror.
     pub fn url(&self) -> &str {
         &self.url
     }

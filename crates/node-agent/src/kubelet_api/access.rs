@@ -1,5 +1,5 @@
 //! Authentication and authorization as in the kubelet: client certificates or TokenReviews, then SubjectAccessReviews.
-//! The results of reviews are cached for as long as in the kubelet.
+//! Review results are cached with the kubelet's TTLs.
 
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::{Clock, Lister};
@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// The time for which the user of a token is cached.
+/// How long the result of a TokenReview is cached.
 const TOKEN_TTL: Duration = Duration::from_secs(120);
-/// The time for which a permission is cached.
+/// How long an allowed SubjectAccessReview is cached.
 const ALLOWED_TTL: Duration = Duration::from_secs(300);
-/// The time for which a denial is cached.
+/// How long a denied SubjectAccessReview is cached.
 const DENIED_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of results in a cache.
 const CACHE_LIMIT: usize = 1024;
@@ -40,10 +40,10 @@ pub(super) struct AccessChecker {
 }
 
 impl AccessChecker {
-    /// Creates the checker of a node. It trusts no client certificates before [`Self::set_client_ca`].
+    /// Creates the checker for a node. It trusts no client certificates until [`Self::set_client_ca`] is called.
     ///
     /// # Errors
-    /// Never without CAs, but the authenticator returns a result.
+    /// Never in practice: creating the authenticator can only fail for invalid CAs, and it starts with none.
     pub(super) fn new(
         node: &str,
         transport: Arc<dyn Transport>,
@@ -65,7 +65,7 @@ impl AccessChecker {
     /// Replaces the CAs of client certificates (PEM).
     ///
     /// # Errors
-    /// If the PEM is malformed. Then nothing changes.
+    /// When the PEM is malformed. The previous CAs then stay in use.
     pub(super) fn set_client_ca(&self, pem: &str) -> kybern_authn::Result<()> {
         self.certificates.set_authorities(&pki::certificates(pem)?)
     }
@@ -117,7 +117,7 @@ impl AccessChecker {
     /// Returns true if the user may use the verb on the subresource of this node.
     ///
     /// # Errors
-    /// When no server answers.
+    /// When the SubjectAccessReview fails, for example because no server responds.
     pub(super) async fn authorize(&self, user: &UserInfo, verb: &str, subresource: &str) -> Result<bool, Status> {
         let spec = json!({
             "user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra,
@@ -152,7 +152,7 @@ fn hash(text: &str) -> [u8; 32] {
     Sha256::digest(text.as_bytes()).into()
 }
 
-/// The results of reviews, by the hash of the reviewed token or spec. They expire.
+/// An expiring cache of review results, keyed by the hash of the reviewed token or spec.
 struct ReviewCache<V>(Mutex<HashMap<[u8; 32], (Instant, V)>>);
 
 impl<V> Default for ReviewCache<V> {

@@ -1,4 +1,4 @@
-//! The certificates of the kubelet's API: its own, and the CAs of its clients.
+//! The certificates of the kubelet's API: the serving certificate and the client CAs.
 
 use super::access::AccessChecker;
 use super::{KubeletApi, RETRY_INTERVAL};
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The namespace and name of the ConfigMap with the CAs of client certificates.
 const CLIENT_CA_MAP: (&str, &str) = (certificates::NAMESPACE, certificates::CLIENT_CA_CONFIG_MAP);
-/// The time after which a certificate is requested again, as in the kubelet.
+/// How long to wait for approval before a certificate is requested again, as in the kubelet.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The objects on which the certificates depend.
@@ -34,7 +34,7 @@ pub(super) struct CertificateSources {
 }
 
 impl CertificateSources {
-    /// Starts the informers, and waits until the revoked certificates are known.
+    /// Starts the informers, and waits until the list of revoked certificates has been loaded.
     pub(super) async fn start(transport: &Arc<dyn Transport>, node: &str, stop: &CancellationToken) -> Self {
         let start = |plural: &str, (namespace, name): (&str, &str)| {
             let fields = format!("metadata.name={name}");
@@ -56,7 +56,7 @@ impl CertificateSources {
     }
 }
 
-/// Finds the ConfigMap with the revoked certificates, and no other objects.
+/// A lister that only contains the ConfigMap with the revoked certificates.
 struct RevokedCertificates(Arc<Informer>);
 
 impl Lister for RevokedCertificates {
@@ -74,7 +74,7 @@ impl Lister for RevokedCertificates {
     }
 }
 
-/// Trusts the published CAs of client certificates. Notifies `changed` when they are replaced.
+/// Keeps `access` up to date with the published client CAs. Notifies `changed` when they are replaced.
 pub(super) async fn follow_client_ca(sources: &CertificateSources, access: &AccessChecker, changed: &Notify) {
     let mut changes = sources.client_ca.subscribe();
     let mut trusted = None;

@@ -1,5 +1,5 @@
-//! Limits the open connections. If a new client exceeds the limit, an idle connection is closed: first those of clients
-//! that have not authenticated, of these the one that has been idle the longest.
+//! Limits the number of open connections. If a new client exceeds the limit, the connection that has been idle the
+//! longest is closed. Unauthenticated connections are closed before authenticated ones.
 
 use super::request::Reply;
 use bytes::Bytes;
@@ -44,7 +44,7 @@ impl ConnectionLimit {
         Arc::new(Self { limit, open: Mutex::default(), released: Notify::new() })
     }
 
-    /// Admits a new connection. If none is idle, waits until one is.
+    /// Admits a new connection. At the limit, closes an idle connection, or waits until one becomes idle.
     pub(super) async fn admit(self: &Arc<Self>) -> Connection {
         loop {
             if let Some((id, close)) = self.try_admit() {
@@ -86,7 +86,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Returns when the connection has to give way to another.
+    /// Waits until the connection must be closed to make room for a new one.
     pub(super) async fn closed(&self) {
         self.close.cancelled().await;
     }
@@ -105,14 +105,14 @@ impl Drop for Connection {
     }
 }
 
-/// A request that is being answered.
+/// A request whose response has not been sent completely.
 pub(super) struct ActiveRequest {
     connection: u64,
     limit: Arc<ConnectionLimit>,
 }
 
 impl ActiveRequest {
-    /// Returns the response with a body that ends the request when it has been sent.
+    /// Wraps the response's body so that the request stays active until the body has been sent.
     pub(super) fn track(self, reply: Reply) -> http::Response<TrackedBody> {
         let is_authenticated = reply.status() != StatusCode::UNAUTHORIZED;
         self.limit.update(self.connection, |state| state.is_authenticated = is_authenticated);
@@ -130,7 +130,7 @@ impl Drop for ActiveRequest {
     }
 }
 
-/// The body of a response, with its request.
+/// A response body that keeps its request active until it is dropped.
 pub(super) struct TrackedBody {
     body: UnsyncBoxBody<Bytes, ChannelError>,
     _request: ActiveRequest,
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// Answers a request on a connection. The response is sent when the result is dropped.
+    /// Starts a response on a connection. The response counts as sent when the result is dropped.
     fn respond(connection: &Connection, code: StatusCode) -> http::Response<TrackedBody> {
         connection.start_request().track(text_reply(code, ""))
     }
@@ -180,7 +180,7 @@ mod tests {
             let next: Vec<usize> = (0..all.len()).filter(is_new).collect();
             closed.extend(next);
         }
-        assert_eq!(closed, [2, 3, 1], "unauthenticated clients first, and never one that gets a response");
+        assert_eq!(closed, [2, 3, 1], "unauthenticated clients first, and never a connection with an active request");
         assert!(tokio::time::timeout(Duration::from_secs(60), limit.admit()).await.is_err());
         drop(sending);
         limit.admit().await;

@@ -2,7 +2,7 @@
 //! Exec, attach and port-forward are only available through the API servers.
 //!
 //! `access` authenticates and authorizes requests, `certificates` keeps the serving certificate and the trusted CAs up
-//! to date, `connections` limits the connections, and `request` answers requests.
+//! to date, `connections` limits the connections, and `request` handles requests.
 
 mod access;
 mod certificates;
@@ -36,7 +36,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of connections. Idle ones give way to new ones. If all are in use, new ones wait in the kernel.
+/// Maximum number of connections. At the limit, an idle connection is closed for each new one. If none is idle, new
+/// connections wait in the listen backlog.
 const MAX_CONNECTIONS: usize = 256;
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,9 +45,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum size of a request's header in bytes.
 const MAX_HEADER_SIZE: usize = 64 << 10;
-/// The wait before a failed step is retried.
+/// The delay before a failed bind or certificate request is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a failed accept, which usually means that there are no file descriptors.
+/// The pause after a failed accept, which usually means that the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The kubelet's API on a node.
@@ -61,7 +62,7 @@ pub struct KubeletApi {
 }
 
 impl KubeletApi {
-    /// Creates the API that the settings ask for. Returns None if it is off.
+    /// Creates the API from the node's settings. Returns None if it is disabled.
     pub fn new(
         config: &Config,
         transport: Arc<dyn Transport>,

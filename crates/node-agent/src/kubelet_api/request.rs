@@ -1,4 +1,4 @@
-//! Answers requests with the handlers of the node proxy, after authentication and authorization.
+//! Serves requests with the handlers of the node proxy, after authentication and authorization.
 
 use super::access::AccessChecker;
 use crate::stream::{AnswerBytes, StreamServices};
@@ -19,7 +19,8 @@ use std::sync::Arc;
 
 /// The path prefix of container logs.
 const CONTAINER_LOGS: &str = "/containerLogs/";
-/// The subresources of nodes for path prefixes, in the kubelet's order. The permission for one of them is enough.
+/// Maps path prefixes to subresources of `nodes`, in the order in which the kubelet checks them. Permission for any one
+/// of a path's subresources is enough.
 static SUBRESOURCES: [(&str, &[&str]); 5] = [
     ("/healthz", &["healthz", "proxy"]),
     ("/pods", &["pods", "proxy"]),
@@ -28,14 +29,14 @@ static SUBRESOURCES: [(&str, &[&str]); 5] = [
     ("/logs", &["log"]),
 ];
 
-/// A response.
+/// An HTTP response with a streaming body.
 pub(super) type Reply = Response<UnsyncBoxBody<Bytes, ChannelError>>;
 
-/// Answers requests.
+/// Handles requests to the kubelet's API.
 pub(super) struct RequestHandler {
-    /// Authenticates and authorizes them.
+    /// Authenticates and authorizes requests.
     pub(super) access: AccessChecker,
-    /// The handlers.
+    /// The handlers of the node proxy.
     pub(super) services: Arc<StreamServices>,
 }
 
@@ -64,7 +65,7 @@ impl RequestHandler {
         }
     }
 
-    /// Returns the kubelet's response to a user without the permission. None if the user has it.
+    /// Returns the kubelet's error response if the user lacks permission, or None if the request is allowed.
     async fn check_permission(&self, user: &UserInfo, method: &Method, path: &str) -> Option<Reply> {
         let (name, verb, subresources) = (&user.name, api_verb(method), find_subresources(path));
         for subresource in subresources {
@@ -91,7 +92,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     Some(token.trim()).filter(|token| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty())
 }
 
-/// Returns the verb of the API for a method.
+/// Returns the API verb for an HTTP method.
 fn api_verb(method: &Method) -> String {
     match *method {
         Method::POST => "create".into(),
@@ -111,7 +112,7 @@ fn find_subresources(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Returns the request to the node's services.
+/// Translates a URI to a request for the node's services.
 fn find_target(uri: &Uri) -> Result<What, Status> {
     if let Some(container) = uri.path().strip_prefix(CONTAINER_LOGS) {
         return parse_log_request(container, uri.query().unwrap_or_default()).map(What::Logs);
@@ -120,7 +121,7 @@ fn find_target(uri: &Uri) -> Result<What, Status> {
     Ok(What::Http(Http { method: "GET".into(), path, ..Http::default() }))
 }
 
-/// Parses `NAMESPACE/POD/CONTAINER` and the parameters of a log.
+/// Parses `NAMESPACE/POD/CONTAINER` and the query parameters of a log request.
 fn parse_log_request(path: &str, query: &str) -> Result<Logs, Status> {
     let parts: Vec<&str> = path.split('/').collect();
     let [namespace, pod, container] = parts[..] else {
@@ -178,7 +179,7 @@ pub(super) fn text_reply(code: StatusCode, text: impl Into<Bytes>) -> Reply {
     reply
 }
 
-/// Returns the answer of a handler.
+/// Converts a handler's response to an HTTP response.
 fn stream_reply(opened: Opened, bytes: AnswerBytes) -> Reply {
     if let Some(location) = opened.location.and_then(|location| HeaderValue::try_from(location).ok()) {
         let mut reply = text_reply(StatusCode::MOVED_PERMANENTLY, "");

@@ -1,4 +1,4 @@
-//! Requests over TLS, like those of Prometheus.
+//! Tests that send requests over TLS, as Prometheus does.
 
 use super::access::AccessChecker;
 use super::request::RequestHandler;
@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// the user's name.
 #[derive(Default)]
 struct ReviewApi {
-    /// The resources of the reviews.
+    /// The resource name of each review that was created.
     reviews: Mutex<Vec<String>>,
 }
 

@@ -23,8 +23,8 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Returns the resources available to pods. `reserved` is kept for the system. `eviction_reserve` bytes are excluded,
-    /// because pods are evicted before they use them. Memory for huge pages is excluded, too.
+    /// Returns the resources available to pods: the capacity minus the system's `reserved` resources and the memory for
+    /// huge pages. Also subtracts `eviction_reserve` bytes of memory, because pods are evicted before they can use it.
     pub fn allocatable(&self, reserved: &BTreeMap<String, Quantity>, eviction_reserve: i64) -> Self {
         let reservation = |name: &str| reserved.get(name).copied().unwrap_or(Quantity::ZERO);
         Self {

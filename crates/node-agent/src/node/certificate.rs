@@ -113,7 +113,7 @@ impl CertificateStore {
         let key_start = text.find("-----BEGIN PRIVATE KEY").ok_or_else(damaged)?;
         let credential =
             Credential::new(text[..key_start].to_owned(), text[key_start..].to_owned()).map_err(|_| damaged())?;
-        // A truncated key is only noticed when it is used.
+        // Builds a TLS configuration as a check, because a truncated key would otherwise go unnoticed until it is used.
         tls_config(&credential.certificate, Some(&credential)).map_err(|_| damaged())?;
         Ok(Some(credential))
     }
@@ -193,14 +193,14 @@ fn new_signing_request(node: &str, names: &[String]) -> Result<(String, String)>
     Ok((key.serialize_pem(), csr))
 }
 
-/// The time for which a refused request is retried. A new cluster may not have its tokens and roles yet.
+/// How long a request is retried after Unauthorized or Forbidden. A new cluster may not have its tokens and roles yet.
 const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between these attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time after which a pending request is assumed to need manual approval.
 const APPROVAL_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// Creates the signing request. Retries after a refusal until [`AUTHORIZATION_TIMEOUT`] has passed.
+/// Creates the signing request. Retries after Unauthorized or Forbidden until [`AUTHORIZATION_TIMEOUT`] has passed.
 async fn create_signing_request(writer: &Writer, path: ObjectPath<'_>, body: &serde_json::Value) -> Result<()> {
     let deadline = tokio::time::Instant::now() + AUTHORIZATION_TIMEOUT;
     loop {
@@ -219,7 +219,7 @@ async fn create_signing_request(writer: &Writer, path: ObjectPath<'_>, body: &se
 /// Requests the node's client certificate, and waits until the request is approved and signed.
 ///
 /// # Errors
-/// When the request is refused or denied.
+/// When the request cannot be created, or is denied.
 pub async fn request_certificate(
     transport: Arc<dyn Transport>,
     node: &str,
@@ -228,11 +228,11 @@ pub async fn request_certificate(
     request(transport, node, &[], ids).await
 }
 
-/// Requests a certificate for a server with these names and addresses of the node. Waits as [`request_certificate`]
-/// does.
+/// Requests a serving certificate for these names and addresses of the node, and waits until the request is approved
+/// and signed.
 ///
 /// # Errors
-/// When the request is refused or denied.
+/// When the request cannot be created, or is denied.
 pub async fn request_serving_certificate(
     transport: Arc<dyn Transport>,
     node: &str,
@@ -276,7 +276,7 @@ fn signing_request_object(name: &str, csr: &str, is_serving: bool) -> serde_json
     })
 }
 
-/// Returns the message about a request that is not approved automatically.
+/// Returns the warning for a request that is not approved automatically.
 fn approval_warning(node: &str, request: &str, is_serving: bool) -> String {
     if is_serving {
         format!(
@@ -289,8 +289,8 @@ fn approval_warning(node: &str, request: &str, is_serving: bool) -> String {
     }
 }
 
-/// Waits until a signing request is answered, and returns the certificate as PEM. Logs `approval_warning` if the answer
-/// takes long.
+/// Waits until a signing request is signed or denied, and returns the certificate as PEM. Logs `approval_warning` if
+/// that takes longer than `APPROVAL_WARNING_DELAY`.
 async fn wait_for_certificate(
     transport: Arc<dyn Transport>,
     resource: Resource,
@@ -314,7 +314,8 @@ async fn wait_for_certificate(
     outcome(&informer.store()).unwrap_or_else(|| Err(certificate_error("the certificate request was deleted")))
 }
 
-/// Returns the certificate of a signed request, or the reason for a refusal. None while the request is pending.
+/// Returns the certificate of a signed request, or an error if it was denied or failed. None while the request is
+/// pending.
 fn signing_outcome(csr: CertificateSigningRequest) -> Option<Result<Vec<u8>>> {
     let status = csr.status.unwrap_or_default();
     let failure = status.conditions.into_iter().flatten().find(|c| matches!(c.type_.as_str(), "Denied" | "Failed"));
@@ -328,7 +329,7 @@ fn signing_outcome(csr: CertificateSigningRequest) -> Option<Result<Vec<u8>>> {
     }
 }
 
-/// A request to renew the certificate at once. It is answered when the new certificate is in use, and dropped on
+/// A request to renew the certificate immediately. It is completed when the new certificate is in use, and dropped on
 /// failure.
 pub type RenewalRequest = oneshot::Sender<()>;
 

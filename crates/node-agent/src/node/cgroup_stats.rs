@@ -9,8 +9,8 @@ const BLOCK_DEVICES: &str = "/sys/dev/block";
 const MICROS: f64 = 1e6;
 const NANOS: f64 = 1e9;
 
-/// The source of a value: the file, the key in it (empty if the file only has the number), and the number of its units
-/// in the metric's unit.
+/// The source of a value: the file, the key in that file (empty if the file contains only the number), and the divisor
+/// that converts the value to the metric's unit.
 type Source = (&'static str, &'static str, f64);
 
 /// Metrics with their sources in version 2 and in version 1.
@@ -174,7 +174,7 @@ static PRESSURE: [(Metric, &str, &str); 6] = [
     ),
 ];
 
-/// Returns the samples of a container with this cgroup. Values that the kernel does not have are left out.
+/// Returns the samples of the container with this cgroup. Values that the kernel does not provide are omitted.
 pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSample> {
     let files = CgroupFiles { cgroups, cgroup };
     let sample = |metric: Metric, value: f64| ContainerSample { metric, labels: Vec::new(), value };
@@ -259,7 +259,7 @@ fn device_name(devices: &Path, number: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Writes a cgroup's files and returns its samples, without their prefix.
+    /// Writes a cgroup's files and returns its samples, without the `container_` prefix.
     fn samples(files: &[(&str, &str)]) -> Vec<String> {
         let mount = tempfile::tempdir().unwrap();
         for (file, text) in files {

@@ -24,7 +24,7 @@ impl NodeState {
         Self { ready, cordoned: node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false) }
     }
 
-    /// Returns the reasons of the events for a change. The node controller reports nodes that do not answer.
+    /// Returns the reasons of the events for a change. Unresponsive nodes are reported by the node controller instead.
     fn event_reasons(self, after: Self) -> impl Iterator<Item = &'static str> {
         let ready = match (self.ready, after.ready) {
             (Some(false) | None, Some(true)) => Some("NodeReady"),

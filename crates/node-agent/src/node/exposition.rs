@@ -112,7 +112,7 @@ mod cadvisor {
     ];
 }
 
-/// A sample of a container, without the labels that all its samples have.
+/// A sample of a container, without the labels that are common to all of the container's samples.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ContainerSample {
     pub(super) metric: Metric,
@@ -120,7 +120,7 @@ pub(super) struct ContainerSample {
     pub(super) value: f64,
 }
 
-/// The samples from the cgroups of containers, by the containers' ids.
+/// The samples from containers' cgroups, by container ID.
 pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 
 /// Samples by metric and labels. Both are sorted, as in Go's client.
@@ -128,7 +128,7 @@ pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 struct Exposition(BTreeMap<Metric, BTreeMap<String, String>>);
 
 impl Exposition {
-    /// Adds a sample. It replaces an earlier one with the same labels, because Prometheus refuses duplicates.
+    /// Adds a sample. It replaces any earlier sample with the same labels, because Prometheus rejects duplicates.
     fn add(&mut self, metric: Metric, labels: &[(&str, &str)], value: f64, time: Option<Timestamp>) {
         let mut labels: Vec<String> =
             labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))).collect();
@@ -154,7 +154,7 @@ fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace('\n', "\\n").replace('"', "\\\"")
 }
 
-/// Formats a number as Go does: with an exponent of at least two digits from a million on.
+/// Formats a number as Go does: values of a million or more, or below 0.0001, get an exponent of at least two digits.
 fn format_value(value: f64) -> String {
     let scientific = format!("{value:e}");
     let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
@@ -164,7 +164,7 @@ fn format_value(value: f64) -> String {
     }
 }
 
-/// Returns the kubelet's `/metrics/resource`. None means that the usage cannot be read.
+/// Returns the kubelet's `/metrics/resource`. `usage` is None if it could not be read.
 pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     let mut out = Exposition::default();
     out.add(resource::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
@@ -195,7 +195,7 @@ pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     out.into_text()
 }
 
-/// Returns the kubelet's `/metrics/cadvisor`. None means that the usage cannot be read.
+/// Returns the kubelet's `/metrics/cadvisor`. `usage` is None if it could not be read.
 pub(super) fn cadvisor_metrics(usage: Option<&(NodeUsage, Vec<SandboxUsage>)>, cgroups: &CgroupSamples) -> String {
     let mut out = Exposition::default();
     out.add(cadvisor::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);

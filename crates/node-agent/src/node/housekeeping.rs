@@ -28,11 +28,12 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The interval, as in the kubelet. The kernel sends no notification when a disk fills up.
+/// The housekeeping interval, as in the kubelet. Polling is needed because the kernel sends no notification when a disk
+/// fills up.
 const PERIOD: Duration = Duration::from_secs(10);
 /// The grace period of an evicted pod in seconds.
 const EVICTION_GRACE_PERIOD: i64 = 1;
-/// The time in which the runtime frees the space of removed containers.
+/// How long to wait for the runtime to free the space of removed containers.
 const CLEANUP_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the node's periodic maintenance.
@@ -56,7 +57,7 @@ pub struct Housekeeper {
     pub thresholds: Thresholds,
     /// Image garbage collection starts when disk usage exceeds the first percentage and stops below the second.
     pub image_gc_thresholds: (u8, u8),
-    /// The credentials with which the present images were pulled.
+    /// Records which credentials were used to pull each image on the node.
     pub pull_records: Arc<PullRecords>,
     /// Publishes the current pressures.
     pub pressures: watch::Sender<Vec<Pressure>>,
@@ -120,13 +121,13 @@ impl Housekeeper {
         pressure::thresholds_met(&observe_signals(self.paths.data_dir()), &self.thresholds)
     }
 
-    /// Removes unused images if the disk is filling up; all of them if `under_pressure`.
+    /// Removes unused images if the disk is filling up, or all unused images if `under_pressure` is true.
     async fn remove_unused_images(&self, state: &mut HousekeepingState, under_pressure: bool) -> Result<()> {
         let now = self.clock.now();
         let (images, mut in_use) = (self.runtime.images().await?, gc::images_in_use(&*self.runtime).await?);
         self.pull_records.reconcile(&images, now);
         in_use.extend(self.active_pods().iter().flat_map(gc::pod_images));
-        // Removed images from archives would be imported again only at the next start.
+        // Keep images from archives, because they would not be imported again until the agent restarts.
         in_use.extend(archive_dir::imported_images(&self.paths.imported_images()));
         state.last_used.update(&images, &in_use, now);
         let Ok(disk) = FsStats::read(self.paths.data_dir()) else { return Ok(()) };
@@ -135,7 +136,7 @@ impl Housekeeper {
             tracing::info!(image = image.id, bytes = image.size, "removing an unused image");
             match self.runtime.remove_image(&image.id).await {
                 Err(e) if e.is_unavailable() => return Err(e),
-                // Such an image must not prevent evictions.
+                // An image that cannot be removed must not prevent evictions.
                 Err(error) => tracing::warn!(image = image.id, %error, "cannot remove an unused image"),
                 Ok(()) => {}
             }
@@ -143,8 +144,8 @@ impl Housekeeper {
         Ok(())
     }
 
-    /// Removes the containers and logs of ended pods, such as evicted ones. Otherwise they would fill the disk until
-    /// somebody deletes the pods, and each run would evict another one.
+    /// Removes the containers and logs of terminated pods, such as evicted pods. Otherwise they would fill the disk
+    /// until the pods are deleted, and each run would evict one more pod.
     async fn remove_ended_pods(&self) -> Result<()> {
         let items = self.pods.list();
         let ended = items.iter().filter_map(|i| i.object.deserialize::<Pod>().ok()).filter(has_ended);
@@ -225,7 +226,7 @@ fn has_ended(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Removes the ended containers of these pods. Returns the pods that had any.
+/// Removes the exited containers of these pods. Returns the UIDs of the pods for which a container was removed.
 async fn remove_ended_containers(runtime: &dyn Runtime, pods: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let mut removed = BTreeSet::new();
     for container in runtime.containers(None).await? {
@@ -235,7 +236,7 @@ async fn remove_ended_containers(runtime: &dyn Runtime, pods: &BTreeSet<String>)
         }
         match runtime.remove_container(&container.id).await {
             Err(e) if e.is_unavailable() => return Err(e),
-            // Such a container must not prevent evictions.
+            // A container that cannot be removed must not prevent evictions.
             Err(error) => tracing::warn!(container = container.id, %error, "cannot remove an ended container"),
             Ok(()) => {
                 removed.insert(uid.clone());
@@ -342,7 +343,7 @@ fn disk_usage(paths: &Paths, pod: &Pod, summary: &Value) -> DiskUsage {
                 .insert(volume.name.clone(), directory_size(&paths.pod(uid).join("volumes").join(&volume.name)));
         }
     }
-    // Parts of volumes are mounted in the second directory.
+    // Volumes are counted above, and `sub-paths` only contains bind mounts of their subdirectories.
     used.files = directory_size_without(&paths.pod(uid), &["volumes", "sub-paths"]);
     used
 }
@@ -351,9 +352,9 @@ fn directory_size(dir: &Path) -> i64 {
     directory_size_without(dir, &[])
 }
 
-/// Returns the bytes on disk below a directory, except in its entries `excluded`. As in the kubelet, symbolic links are
-/// not followed, other file systems do not count, and a file with several names counts once. Files that disappear
-/// meanwhile are ignored.
+/// Returns the bytes on disk below a directory, skipping its `excluded` entries. As in the kubelet, symbolic links are
+/// not followed, other file systems are not counted, and hard-linked files are counted once. Files that disappear
+/// during the walk are ignored.
 fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     use std::os::unix::fs::MetadataExt;
     /// The unit of `st_blocks`.
@@ -362,7 +363,7 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     let (mut total, mut todo, mut linked) = (0u64, vec![dir.to_path_buf()], HashSet::new());
     while let Some(current) = todo.pop() {
         for entry in std::fs::read_dir(&current).into_iter().flatten().flatten() {
-            // While a file server does not answer, even asking for the type of a mounted directory would block.
+            // Skip these before calling `stat`, which blocks on a mount whose file server is unresponsive.
             if current == dir && excluded.iter().any(|name| entry.file_name() == *name) {
                 continue;
             }
@@ -404,7 +405,7 @@ mod tests {
         assert!(directory_size(dir.path()) < size + 50_000, "a file with two names counts once");
     }
 
-    /// A pod was evicted because of files in its PersistentVolume.
+    /// Files in a PersistentVolume must not get the pod evicted.
     #[test]
     fn mounted_volumes_do_not_count_as_files_of_the_pod() {
         let dir = tempfile::tempdir().unwrap();

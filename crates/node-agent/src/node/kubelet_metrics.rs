@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-/// A metric's name without the ending of counters, its type and its help text.
+/// A metric's name (without the `_total` suffix of counters), type and help text.
 type Metric = (&'static str, &'static str, &'static str);
 
 const NODE_NAME: Metric = ("kubelet_node_name", "gauge", "The node's name. The value is always 1.");
@@ -23,7 +23,7 @@ const MAX_FILES: Metric = ("process_max_fds", "gauge", "Maximum number of open f
 /// The unit of the times in /proc: hundredths of a second.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// Returns the metrics, without the closing `# EOF`. Those that cannot be read are missing.
+/// Returns the metrics, without the closing `# EOF`. Metrics that cannot be read are omitted.
 pub(super) async fn metrics(node: &str, runtime: &dyn Runtime) -> String {
     let mut text = String::new();
     write_metric(&mut text, NODE_NAME, [(format!("{{node=\"{node}\"}}"), "1".to_owned())]);
@@ -53,7 +53,7 @@ fn state_name(state: pb::ContainerState) -> &'static str {
 fn write_process(text: &mut String, proc: &Path) -> Option<()> {
     let read = |file: &str| std::fs::read_to_string(proc.join(file)).ok();
     let stat = read("self/stat")?;
-    // The program's name, in parentheses, may contain spaces. The fields after it begin with the third one.
+    // The program's name, in parentheses, may contain spaces. The first field after it is field 3 of proc(5).
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
     let (cpu, start) = (ticks(14)? + ticks(15)?, ticks(22)?);

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The duration of the lease in seconds.
 const LEASE_DURATION_SECONDS: i64 = 40;
-/// The wait before a failed renewal is retried.
+/// The delay before a failed renewal is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const NAMESPACE: &str = "kube-node-lease";
 

@@ -1,4 +1,4 @@
-//! Measures the agent's own work for the kubelet's metrics. The values are those of the process.
+//! Measures the agent's own work for the kubelet's metrics. The values are process-wide.
 
 use super::kubelet_metrics::write_metric;
 use jiff::Timestamp;
@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The calls to the container runtime. The buckets of all metrics are the kubelet's, in seconds.
+/// The durations of calls to the container runtime. All histograms use the kubelet's buckets, in seconds.
 pub(crate) static RUNTIME_OPERATIONS: Durations = Durations::new(&[
     0.005,
     0.0125,
@@ -25,13 +25,13 @@ pub(crate) static RUNTIME_OPERATIONS: Durations = Durations::new(&[
     298.0232238769531,
     745.0580596923828,
 ]);
-/// The lists of all sandboxes and containers.
+/// The durations of relists, which list all sandboxes and containers.
 pub(crate) static RELISTS: Durations = Durations::new(&DEFAULT_BUCKETS);
-/// The times between their starts.
+/// The intervals between the starts of relists.
 pub(crate) static RELIST_INTERVALS: Durations = Durations::new(&DEFAULT_BUCKETS);
-/// The syncs of pods.
+/// The durations of pod syncs.
 pub(crate) static POD_SYNCS: Durations = Durations::new(&DEFAULT_BUCKETS);
-/// The starts of pods, from their arrival on the node until they run.
+/// The time from a pod's arrival on the node until it runs.
 pub(crate) static POD_STARTS: Durations = Durations::new(&[
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0, 480.0,
     600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
@@ -46,14 +46,14 @@ const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.
 /// The durations of operations.
 pub(crate) struct Durations {
     buckets: &'static [f64],
-    /// By the operation's type. The types are part of the program, so there are few.
+    /// The histograms by operation type. The types are hard-coded, so their number is bounded.
     operations: Mutex<BTreeMap<&'static str, Histogram>>,
 }
 
 struct Histogram {
-    /// The operations in each bucket, and those that took longer.
+    /// The number of operations in each bucket. The last element counts the operations that exceeded all buckets.
     counts: Vec<u64>,
-    /// The sum of their durations in seconds.
+    /// The sum of all durations in seconds.
     seconds: f64,
     errors: u64,
 }
@@ -63,7 +63,7 @@ impl Durations {
         Self { buckets, operations: Mutex::new(BTreeMap::new()) }
     }
 
-    /// Counts an operation. The type may be empty if there is only one.
+    /// Records an operation. `operation` may be empty if the metric has only one operation type.
     pub(crate) fn observe(&self, operation: &'static str, took: Duration, is_ok: bool) {
         let seconds = took.as_secs_f64();
         let bucket = self.buckets.partition_point(|limit| *limit < seconds);
@@ -135,7 +135,8 @@ impl CertificateState {
         };
         let help = "Seconds until the certificate expires. Infinite without a certificate.";
         write_metric(text, (lifetime, "gauge", help), [(String::new(), remaining)]);
-        // It is a counter, but its name does not have the ending that the format requires for counters.
+        // The error count is exported as a gauge, because the kubelet's name for it lacks the `_total` suffix that
+        // OpenMetrics requires for counters.
         let count = self.errors.load(Ordering::Relaxed).to_string();
         write_metric(text, (errors, "gauge", "Number of failed certificate renewals."), [(String::new(), count)]);
     }
@@ -152,7 +153,11 @@ pub(super) fn write_measurements(text: &mut String, now: Timestamp) {
     for (durations, name, help) in [
         (runtime, "kubelet_runtime_operations_duration_seconds", "Duration of container runtime operations by type."),
         (&RELISTS, "kubelet_pleg_relist_duration_seconds", "Duration of listing all sandboxes and containers."),
-        (&RELIST_INTERVALS, "kubelet_pleg_relist_interval_seconds", "Interval between these lists."),
+        (
+            &RELIST_INTERVALS,
+            "kubelet_pleg_relist_interval_seconds",
+            "Interval between listings of all sandboxes and containers.",
+        ),
         (&POD_SYNCS, "kubelet_pod_worker_duration_seconds", "Duration of syncing a pod by type."),
         (&POD_STARTS, "kubelet_pod_start_duration_seconds", "Duration from a pod's arrival on the node until it runs."),
     ] {

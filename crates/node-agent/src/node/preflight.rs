@@ -1,4 +1,4 @@
-//! Checks of a machine before an agent runs on it, for `kybern check`. They change nothing.
+//! Read-only checks for `kybern check`, which verify that a machine can run an agent.
 
 use crate::error::Error;
 use crate::runtime::containerd::find_program;
@@ -11,7 +11,7 @@ const MIN_CONTAINERD_VERSION: [u32; 3] = [1, 6, 0];
 /// Returns the versions of containerd and runc.
 ///
 /// # Errors
-/// Returns which of them is missing or too old, with the remedy.
+/// When a program is missing or too old. The message includes the remedy.
 pub fn check_runtime() -> Result<String, String> {
     let found = ["containerd", "runc"].map(|name| (name, program_version(name)));
     let missing: Vec<&str> =

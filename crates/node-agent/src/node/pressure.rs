@@ -12,13 +12,13 @@ pub enum Signal {
     Memory,
     /// Free space on the data directory's file system.
     NodeFs,
-    /// Free inodes on that file system.
+    /// Free inodes on the data directory's file system.
     NodeFsInodes,
-    /// Free space for images, on the same file system.
+    /// Free space for images, which are also on the data directory's file system.
     ImageFs,
     /// Free inodes for images.
     ImageFsInodes,
-    /// Available process ids.
+    /// Available process IDs.
     Pids,
 }
 
@@ -100,7 +100,7 @@ impl Thresholds {
     /// Parses thresholds such as `memory.available<100Mi`.
     ///
     /// # Errors
-    /// Returns the problem with the first invalid threshold.
+    /// When a threshold is invalid. The message describes the first invalid threshold.
     pub fn parse(texts: &[String]) -> Result<Self, String> {
         let mut all = BTreeMap::new();
         for text in texts {
@@ -158,7 +158,7 @@ pub struct Shortage {
     pub available: Quantity,
 }
 
-/// Returns the signals below their thresholds. Memory comes first, because it is the first reason for evictions.
+/// Returns the signals below their thresholds. Memory comes first, because it takes priority as a reason for eviction.
 pub fn thresholds_met(observations: &BTreeMap<Signal, SignalObservation>, thresholds: &Thresholds) -> Vec<Shortage> {
     let below = |(signal, observation): (&Signal, &SignalObservation)| {
         let threshold = thresholds.threshold(*signal, observation.capacity)?;
@@ -168,7 +168,7 @@ pub fn thresholds_met(observations: &BTreeMap<Signal, SignalObservation>, thresh
     observations.iter().filter_map(below).collect()
 }
 
-/// The time for which a condition remains after the shortage, so that new pods do not cause it again.
+/// How long a pressure condition stays set after the shortage ends, so that new pods do not cause it again.
 const PRESSURE_TRANSITION_PERIOD: SignedDuration = SignedDuration::from_secs(300);
 
 /// The time when each pressure was last observed.
@@ -195,7 +195,7 @@ pub struct EvictionCandidate {
     pub priority: i32,
     /// True for critical and static pods, which are not evicted.
     pub critical: bool,
-    /// The containers' names with their usage of the scarce resource and their requests.
+    /// Each container's name, its usage of the scarce resource, and its request for that resource.
     pub containers: Vec<(String, i64, i64)>,
     /// The pod's request for that resource.
     pub request: i64,
@@ -242,7 +242,8 @@ fn format_kibibytes(bytes: Quantity) -> String {
     format!("{}Ki", bytes.value() / 1024)
 }
 
-/// Returns true if a pod may start on a node with these pressures. Only memory pressure admits some pods.
+/// Returns true if a pod may start on a node with these pressures. Critical pods always may. Other pods are only
+/// admitted under memory pressure, and BestEffort pods must tolerate it.
 pub fn admits_pod(pressures: &[Pressure], qos: QosClass, critical: bool, tolerates_memory: bool) -> bool {
     critical
         || pressures.is_empty()
@@ -293,7 +294,7 @@ mod tests {
         assert_eq!(
             victim(&[&within, &important]).as_deref(),
             Some("important"),
-            "exceeding the request counts more than priority"
+            "exceeding the request outweighs priority"
         );
         assert_eq!(victim(&[&critical]), None);
         let filling = EvictionCandidate { other_usage: 500, ..candidate("filling", 0, 30, 20) };

@@ -1,5 +1,5 @@
-//! The node's steps in a rotation of the cluster's CAs or certificates. It trusts the published CAs, renews its own
-//! certificate if that is too old, and then records the generation in an annotation of its Node.
+//! The node's part in a rotation of the cluster's CAs or certificates. The node trusts the published CAs, renews its
+//! certificate if it is too old, and then records the generation in an annotation on its Node.
 
 use super::certificate::RenewalRequest;
 use super::tls::NodeTls;
@@ -18,15 +18,15 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// The wait before a failed step is retried.
+/// The delay before a failed step is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Follows the published rotation.
+/// Watches the published rotation state and applies it to this node.
 #[derive(Clone)]
 pub struct CertificateRotation {
     /// The node's name.
     pub node: String,
-    /// Writes with the node's identity.
+    /// Writes to the API with the node's identity.
     pub writer: Writer,
     /// The node's CAs and client certificate.
     pub node_tls: Arc<NodeTls>,
@@ -53,7 +53,7 @@ impl PublishedRotation {
 }
 
 impl CertificateRotation {
-    /// Follows the published state until cancelled.
+    /// Applies each published state until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
         let maps = Resource::new("", "v1", "configmaps");
         let selection = Selection {
@@ -136,7 +136,7 @@ mod tests {
         CertificateParams::new(Vec::new()).expect("params").self_signed(&key).expect("signed").pem()
     }
 
-    /// A node that follows the rotation, the API, and the requested renewals.
+    /// A running `CertificateRotation` with its API and the renewal requests that it sends.
     struct Fixture {
         api: Arc<MemoryApi>,
         writer: Writer,
@@ -156,7 +156,7 @@ mod tests {
                 .create(ObjectPath { resource: &all, namespace: "", name: "", subresource: "" }, &node)
                 .await
                 .expect("a node");
-            let node_tls = NodeTls::new(ca, &dir.path().join("ca"), None).expect("trust");
+            let node_tls = NodeTls::new(ca, &dir.path().join("ca"), None).expect("TLS settings");
             let ((renew, renewals), cancel) = (mpsc::channel(1), CancellationToken::new());
             let rotation =
                 CertificateRotation { node: "n1".into(), writer: writer.clone(), node_tls: node_tls.clone(), renew };
@@ -183,7 +183,7 @@ mod tests {
             }
         }
 
-        /// Returns the node's annotation after a while.
+        /// Waits for pending retries, and returns the Node's generation annotation.
         async fn node_annotation(&self) -> Value {
             tokio::time::sleep(RETRY_DELAY * 2).await;
             self.api.tree(&nodes(), "", "n1").expect("the node")["metadata"]["annotations"][GENERATION_ANNOTATION]
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(fixture.node_annotation().await, "1");
         assert!(!Arc::ptr_eq(&before, &fixture.node_tls.client_config()), "both CAs are trusted");
         fixture.publish(&format!("{old}{new}"), 2, 2).await;
-        let request = fixture.renewals.recv().await.expect("an order");
+        let request = fixture.renewals.recv().await.expect("a renewal request");
         assert_eq!(fixture.node_annotation().await, "1", "not before the new certificate is in use");
         drop(request);
         let request = fixture.renewals.recv().await.expect("a second request, because the first one failed");
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(fixture.node_annotation().await, "2");
         fixture.publish(&new, 3, 2).await;
         assert_eq!(fixture.node_annotation().await, "3");
-        assert!(fixture.renewals.try_recv().is_err(), "its certificate is new enough");
+        assert!(fixture.renewals.try_recv().is_err(), "the certificate is recent enough");
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ use serde_json::Value;
 /// A running sandbox.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SandboxUsage {
-    /// The runtime id.
+    /// The sandbox's ID in the runtime.
     pub id: String,
     /// The pod's namespace.
     pub namespace: String,
@@ -27,8 +27,7 @@ pub struct SandboxUsage {
 }
 
 impl SandboxUsage {
-    /// Returns the cgroup of a container in the sandbox. The runtime names the cgroups of both in the same way, after
-    /// their ids.
+    /// Returns the cgroup of a container in the sandbox. Its path differs from the sandbox's cgroup only in the ID.
     pub fn container_cgroup(&self, container: &str) -> String {
         self.cgroup.replace(&self.id, container)
     }
@@ -37,7 +36,7 @@ impl SandboxUsage {
 /// Returns the running sandboxes.
 ///
 /// # Errors
-/// When the runtime does not answer.
+/// When the runtime does not respond.
 pub async fn read_sandboxes(runtime: &dyn Runtime) -> Result<Vec<SandboxUsage>> {
     let mut sandboxes = runtime.sandboxes(None).await?;
     sandboxes.retain(|s| s.state() == pb::PodSandboxState::SandboxReady);
@@ -58,7 +57,7 @@ async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Result<
     Ok(Some((sandbox, info.unwrap_or_default())))
 }
 
-/// Reads the kernel's files about a sandbox. They are missing if it has just ended.
+/// Reads a sandbox's cgroup and network counters from /proc. They are missing if the sandbox has just exited.
 fn read_sandbox(sandbox: pb::PodSandbox, info: &Value) -> SandboxUsage {
     let label = |key: &str| sandbox.labels.get(key).cloned().unwrap_or_default();
     let process = info["pid"].as_i64().filter(|pid| *pid > 0);
@@ -75,7 +74,7 @@ fn read_sandbox(sandbox: pb::PodSandbox, info: &Value) -> SandboxUsage {
     }
 }
 
-/// Returns the sandbox's own path in `/proc/PID/cgroup`. Some hierarchies of version 1 may not have one.
+/// Finds the path with the sandbox's ID in `/proc/PID/cgroup`. Some version 1 hierarchies may not have such a path.
 fn find_cgroup<'a>(cgroups: &'a str, id: &str) -> &'a str {
     let mut paths = cgroups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     paths.find(|path| path.contains(id)).unwrap_or_default()

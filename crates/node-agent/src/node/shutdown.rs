@@ -1,6 +1,6 @@
-//! Graceful node shutdown. On a power failure (SIGPWR) or a shutdown announced by logind, the node accepts no more
-//! pods and terminates the present ones, critical pods last. logind waits for that. CSI drivers are critical pods, so
-//! other pods' volumes are unmounted before the drivers end.
+//! Graceful node shutdown. On a power failure (SIGPWR) or a shutdown announced by logind, the node stops admitting pods
+//! and terminates its running pods, critical pods last. logind delays the shutdown until that is done. CSI drivers are
+//! critical pods, so other pods' volumes are unmounted before the drivers exit.
 
 use super::logind;
 use crate::pods::Command;
@@ -21,12 +21,12 @@ use tokio_util::sync::CancellationToken;
 
 /// The traditional signal for a power failure.
 const SIGPWR: i32 = 30;
-/// The grace periods of ordinary pods, and then of critical ones.
+/// The grace periods of ordinary pods and of critical pods, which are terminated afterwards.
 const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
 const GRACE_PERIOD_CRITICAL_PODS: SignedDuration = SignedDuration::from_secs(10);
 /// The additional time to observe and report killed containers.
 const REPORT_MARGIN: Duration = Duration::from_secs(5);
-/// The wait before a lost connection to the system bus is opened again.
+/// The delay before reconnecting to the system bus.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Terminates the node's pods on shutdown.
@@ -43,8 +43,8 @@ pub struct ShutdownManager {
 }
 
 impl ShutdownManager {
-    /// Waits for a shutdown and terminates the node's pods. On a power failure, the agent then stops through `stop`.
-    /// In an orderly shutdown, the init system stops it, unless the shutdown is cancelled.
+    /// Waits for a shutdown and terminates the node's pods. After a power failure, this then stops the agent through
+    /// `stop`. In an orderly shutdown, the init system stops the agent, unless the shutdown is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         while let Some(pending) = stop.run_until_cancelled(wait_for_shutdown()).await {
             self.terminate_all_pods().await;
@@ -73,10 +73,11 @@ impl ShutdownManager {
             .collect()
     }
 
-    /// Terminates these pods, and waits for their grace period until they have ended and their volumes are unmounted.
+    /// Terminates these pods, and waits until they have ended and their volumes are unmounted, or until the grace
+    /// period `limit` plus `REPORT_MARGIN` has passed.
     async fn terminate_pods(&self, pods: &[Pod], limit: SignedDuration) {
         let api_uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
-        // The API only has the mirrors of static pods.
+        // For a static pod, the API has only the mirror pod, whose UID differs from the pod's UID on the node.
         let local_uid = |pod: &Pod| static_uid(pod).map_or_else(|| api_uid(pod), str::to_owned);
         let unmounted = self.volumes.wait_until_unmounted(pods.iter().map(local_uid).collect());
         for pod in pods {
@@ -136,7 +137,7 @@ async fn wait_for_logind() -> logind::PendingShutdown {
     }
 }
 
-/// Returns the termination of a pod, with the pod's own grace period if that is shorter.
+/// Returns the termination of a pod. Its grace period is the shorter of `limit` and the pod's own.
 fn pod_termination(pod: &Pod, limit: SignedDuration) -> Termination {
     let pod_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(i64::MAX);
     Termination {
@@ -202,7 +203,7 @@ mod tests {
         let ended = json!({"status": {"phase": "Failed"}});
         writer.patch(path("p", "status"), MERGE_PATCH, &ended).await.unwrap();
         shutdown.await.unwrap();
-        assert!(start.elapsed() < Duration::from_secs(1), "the shutdown sees the end of the pod");
+        assert!(start.elapsed() < Duration::from_secs(1), "the shutdown continues as soon as the pod has ended");
         cancel.cancel();
     }
 }

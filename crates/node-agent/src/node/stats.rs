@@ -1,7 +1,7 @@
 //! Resource usage of the node and its pods, read from the runtime and the kernel on request.
 //!
-//! A rate needs two samples. The last sample of each container is kept, and a new rate is computed when it is old
-//! enough. The rate of a new container covers its whole lifetime.
+//! A rate needs two samples. The last sample of each container is kept, and a new rate is computed once that sample is
+//! old enough. The rate of a new container covers its whole lifetime.
 
 use super::cgroup_stats::read_cgroup;
 use super::exposition::{self, CgroupSamples};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 /// The shortest window for a meaningful rate.
 const MIN_WINDOW_NANOS: i128 = 2_000_000_000;
-/// The node's own key among the samples.
+/// The key of the node's sample. The other keys are container IDs.
 const NODE_KEY: &str = "";
 
 /// A sample of a CPU time counter.
@@ -55,7 +55,7 @@ pub struct NodeUsage {
     pub containers: Vec<(pb::Container, pb::ContainerStats)>,
 }
 
-/// Collects statistics.
+/// Collects the resource usage of the node and its pods.
 pub struct StatsProvider {
     node: String,
     runtime: Arc<dyn Runtime>,
@@ -88,7 +88,7 @@ impl StatsProvider {
     /// Returns the kubelet's `/stats/summary`.
     ///
     /// # Errors
-    /// When the runtime does not answer.
+    /// When the runtime does not respond.
     pub async fn summary(&self) -> Result<Value> {
         let now = self.clock.now();
         let running = self.running_containers().await?;

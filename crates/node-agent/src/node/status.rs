@@ -30,24 +30,24 @@ use tokio_util::sync::CancellationToken;
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// The interval for checking the runtime's state.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
-/// The wait before a failed step is retried.
+/// The delay before a failed write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The time in which several changes are combined.
+/// How long to wait after an image change, so that several changes result in one write.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// The first pause between checks whether the runtime has noticed the pod network. It doubles each time.
 const MIN_NETWORK_WAIT: Duration = Duration::from_millis(10);
-/// After a pause of this length, the next regular check decides.
+/// Polling stops once the pause exceeds this length. The next regular check then picks up the change.
 const MAX_NETWORK_WAIT: Duration = Duration::from_millis(500);
 /// The Kubernetes version that the agent implements.
 const KUBELET_VERSION: &str = "v1.36.0";
 
-/// The annotation of a Node whose volumes the control plane attaches. Every kubelet sets it.
+/// The annotation that lets the attach/detach controller attach the node's volumes. Every kubelet sets it.
 const CONTROLLER_ATTACHES: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
-/// The feature that guaranteed pods can be resized. The CPU manager's static policy does not allow that.
+/// The feature that allows resizing the CPU of Guaranteed pods. The CPU manager's static policy does not support it.
 const GUARANTEED_CPU_RESIZE: &str = "GuaranteedQoSPodCPUResize";
-/// The agent's features that kubelets of Kubernetes 1.36 declare, because older ones lack them. Sorted, as the API
-/// requires.
+/// The agent's `status.declaredFeatures`: features that kubelets declare in Kubernetes 1.36 because older kubelets lack
+/// them. Sorted, as the API requires.
 const DECLARED_FEATURES: [&str; 4] = [
     GUARANTEED_CPU_RESIZE,
     "InPlacePodLevelResourcesVerticalScaling",
@@ -60,9 +60,9 @@ const DECLARED_FEATURES: [&str; 4] = [
 pub struct NodeHealth {
     /// The runtime's error. None if it works.
     pub runtime_error: Option<String>,
-    /// True if pods can get a network.
+    /// True if the pod network is ready.
     pub network_ready: bool,
-    /// The runtime's own network error. None if it has none.
+    /// The network error that the runtime reports, if any.
     pub runtime_network_error: Option<String>,
     /// The resources under pressure.
     pub pressures: Vec<Pressure>,
@@ -83,11 +83,11 @@ pub struct NodeStatusUpdater {
     pub allocatable: Capacity,
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// Writes with the node's identity.
+    /// Writes to the API with the node's identity.
     pub writer: Writer,
     /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// True if pods can get a network.
+    /// True if the pod network is ready.
     pub network_ready: watch::Receiver<bool>,
     /// The resources under pressure.
     pub pressures: watch::Receiver<Vec<Pressure>>,
@@ -95,7 +95,7 @@ pub struct NodeStatusUpdater {
     pub shutting_down: watch::Receiver<bool>,
     /// Notified when the images change.
     pub images: Arc<Notify>,
-    /// The numbers of devices that plugins offer.
+    /// The number of devices that plugins offer, by resource.
     pub devices: watch::Receiver<DeviceCounts>,
     /// The features of the node and its runtime.
     pub features: RuntimeFeatures,
@@ -108,7 +108,7 @@ fn nodes() -> Resource {
 }
 
 impl NodeStatusUpdater {
-    /// Creates the Node, or adopts the existing one, and returns its uid. Retries until the API answers.
+    /// Creates the Node, or adopts the existing one, and returns its UID. Retries until it succeeds.
     pub async fn register(&self) -> String {
         loop {
             match self.try_register().await {
@@ -155,8 +155,8 @@ impl NodeStatusUpdater {
         })
     }
 
-    /// Keeps the status up to date until cancelled. It is written at once when the network's state or the images
-    /// change, within seconds when the runtime's state changes, and every five minutes.
+    /// Keeps the status up to date until cancelled. It is written immediately when the network's state or the images
+    /// change, within seconds when the runtime's state changes, and otherwise every five minutes.
     pub async fn run(mut self, cancel: CancellationToken) {
         let mut last_write: Option<(NodeHealth, tokio::time::Instant)> = None;
         loop {
@@ -215,7 +215,8 @@ impl NodeStatusUpdater {
         }
     }
 
-    /// Returns the runtime's conditions. The runtime notices the CNI configuration shortly after it is written.
+    /// Returns the runtime's conditions. If the pod network is ready, first waits briefly for the runtime to notice the
+    /// CNI configuration.
     async fn runtime_conditions(&self, network_ready: bool) -> Result<Vec<pb::RuntimeCondition>> {
         let mut pause = MIN_NETWORK_WAIT;
         loop {
@@ -229,8 +230,8 @@ impl NodeStatusUpdater {
         }
     }
 
-    /// Returns the capacity and allocatable resources. Extended resources that others have added to the capacity
-    /// stay, and are fully allocatable.
+    /// Returns the capacity and allocatable resources. Extended resources that other clients have added to the capacity
+    /// are kept, and are fully allocatable.
     fn resources(&self, old: &Value) -> (Value, Value) {
         let to_json = |c: &Capacity| resources(c, self.config.max_pods);
         let capacity =
@@ -284,7 +285,7 @@ fn runtime_handlers(features: &RuntimeFeatures) -> Value {
     handlers.iter().map(handler).collect()
 }
 
-/// Returns the well-known labels of every node. Old manifests still use the beta ones.
+/// Returns the well-known labels of every node. Old manifests still use the beta labels.
 fn default_labels(name: &str) -> [(&'static str, &str); 5] {
     [
         ("kubernetes.io/hostname", name),
@@ -295,7 +296,7 @@ fn default_labels(name: &str) -> [(&'static str, &str); 5] {
     ]
 }
 
-/// Returns the machine's architecture with Go's name.
+/// Returns Go's name for the machine's architecture.
 fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -313,7 +314,7 @@ fn merge_objects(mut base: Value, overlay: Value) -> Value {
     base
 }
 
-/// Adds devices to a node's capacity and allocatable resources. Only healthy ones are allocatable.
+/// Adds devices to a node's capacity and allocatable resources. Only healthy devices are allocatable.
 fn with_devices(mut capacity: Value, mut allocatable: Value, devices: &DeviceCounts) -> (Value, Value) {
     for (resource, (all, healthy)) in devices {
         capacity[resource.as_str()] = all.to_string().into();
@@ -336,7 +337,7 @@ pub fn resources(capacity: &Capacity, pods: u32) -> Value {
     all
 }
 
-/// Returns the node's images, the largest first. The kubelet reports at most 50, too.
+/// Returns the node's largest images in descending order of size. Like the kubelet, it reports at most 50.
 fn images(mut images: Vec<pb::Image>) -> Value {
     const MAX_IMAGES: usize = 50;
     /// The number of names reported per image.

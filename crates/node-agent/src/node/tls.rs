@@ -46,7 +46,7 @@ impl NodeTls {
     /// Replaces the credential for all later connections.
     ///
     /// # Errors
-    /// When the credential cannot be used. Then nothing changes.
+    /// When the credential cannot be used. The previous credential then stays in use.
     pub fn set_credential(&self, credential: &Credential) -> Result<()> {
         let mut state = self.state.lock();
         self.client_config.store(tls_config(&state.0, Some(credential))?);
@@ -54,11 +54,11 @@ impl NodeTls {
         Ok(())
     }
 
-    /// Replaces the CAs for all later connections, also after a restart.
+    /// Replaces the CAs for all later connections, and stores them for the next start.
     ///
     /// # Errors
-    /// When the CAs cannot be used or stored, or have none in common with the present ones, because the node could
-    /// then lose its cluster for good. Then nothing changes.
+    /// When the new CAs cannot be used or stored, or do not overlap with the current CAs. Without an overlap, the node
+    /// could lose contact with its cluster permanently. The current CAs then stay in use.
     pub fn set_ca(&self, ca: &str) -> Result<()> {
         let mut state = self.state.lock();
         if state.0 == ca {
@@ -66,7 +66,7 @@ impl NodeTls {
         }
         let (old, new) = (parse_certificates(&state.0)?, parse_certificates(ca)?);
         if !new.iter().any(|c| old.contains(c)) {
-            return Err(Error::Certificate("the published CAs have none in common with the trusted ones".into()));
+            return Err(Error::Certificate("the published CAs include none of the trusted CAs".into()));
         }
         let (client_config, anonymous_config) = (tls_config(ca, state.1.as_ref())?, tls_config(ca, None)?);
         private_file::replace(&self.file, ca).map_err(Error::file("replace", &self.file))?;
@@ -98,9 +98,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("dir");
         let file = dir.path().join("server-ca.crt");
         let (old, new) = (ca(), ca());
-        let tls = NodeTls::new(&old, &file, None).expect("trust");
+        let tls = NodeTls::new(&old, &file, None).expect("TLS settings");
         let before = tls.client_config();
-        tls.set_ca(&old).expect("the same again");
+        tls.set_ca(&old).expect("the same CA");
         assert!(Arc::ptr_eq(&before, &tls.client_config()) && !file.exists(), "nothing to do");
         assert!(tls.set_ca(&new).is_err(), "unrelated CAs");
         assert!(tls.set_ca("rubbish").is_err() && tls.set_ca("").is_err());
@@ -109,7 +109,7 @@ mod tests {
         tls.set_ca(&both).expect("both");
         assert_eq!(std::fs::read_to_string(&file).expect("kept"), both);
         assert!(!Arc::ptr_eq(&before, &tls.client_config()));
-        tls.set_ca(&new).expect("the new one alone");
+        tls.set_ca(&new).expect("only the new CA");
         assert_eq!(std::fs::read_to_string(&file).expect("kept"), new);
         assert!(tls.set_ca(&old).is_err(), "the old CA is no longer trusted");
     }

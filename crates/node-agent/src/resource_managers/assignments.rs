@@ -1,11 +1,11 @@
-//! The CPUs and memory that containers have for themselves.
+//! The CPUs and memory that are exclusively assigned to containers.
 
 use super::cpu_set::CpuSet;
 use super::topology::NodeMask;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Memory of certain NUMA nodes.
+/// An amount of memory on a set of NUMA nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryBlock {
     /// The NUMA nodes.
@@ -29,11 +29,11 @@ impl MemoryBlock {
 pub struct Assignment {
     /// The container's name.
     pub container: String,
-    /// True if later containers of the pod can use the resources.
+    /// True for an init container, whose resources the pod's later containers can reuse.
     pub is_init: bool,
-    /// The CPUs. Empty if the container shares its CPUs.
+    /// The exclusive CPUs. Empty if the container runs in the shared pool.
     pub cpus: CpuSet,
-    /// The memory.
+    /// The assigned memory.
     pub memory: Vec<MemoryBlock>,
 }
 
@@ -51,11 +51,11 @@ impl Assignments {
     pub fn of_container(&self, uid: &str, container: &str) -> Option<&Assignment> {
         self.of_pod(uid).iter().find(|a| a.container == container)
     }
-    /// Returns the CPUs that containers have for themselves.
+    /// Returns all CPUs that are exclusively assigned to containers.
     pub fn exclusive_cpus(&self) -> CpuSet {
         self.0.values().flatten().flat_map(|a| a.cpus.iter()).collect()
     }
-    /// Returns the CPUs that the pod's init containers leave for its next container.
+    /// Returns the CPUs of the pod's init containers that its next container can reuse.
     pub fn reusable_cpus(&self, uid: &str) -> CpuSet {
         let cpus = |is_init| self.of_pod(uid).iter().filter(move |a| a.is_init == is_init).flat_map(|a| a.cpus.iter());
         let (init, others): (CpuSet, CpuSet) = (cpus(true).collect(), cpus(false).collect());

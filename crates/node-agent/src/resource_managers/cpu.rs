@@ -1,5 +1,5 @@
-//! CPU manager with the static policy: containers of guaranteed pods that request whole CPUs have them for themselves.
-//! All others share the rest. Pure.
+//! The CPU manager's static policy: containers of Guaranteed pods that request whole CPUs get exclusive CPUs. All other
+//! containers share the remaining CPUs. This module does no I/O.
 
 use super::AllocationError;
 use super::assignments::Assignments;
@@ -12,29 +12,29 @@ use std::collections::BTreeSet;
 /// The static policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StaticCpuPolicy {
-    /// The CPUs that no container has for itself.
+    /// The CPUs that are reserved for the system and never assigned exclusively.
     pub reserved: CpuSet,
-    /// `full-pcpus-only`: containers get whole cores, and are rejected if they request parts of one.
+    /// `full-pcpus-only`: containers get whole cores, and are rejected if their request would split a core.
     pub full_cores: bool,
-    /// `strict-cpu-reservation`: the other containers do not use the reserved CPUs either.
+    /// `strict-cpu-reservation`: the shared pool excludes the reserved CPUs.
     pub strict_reservation: bool,
 }
 
 impl StaticCpuPolicy {
-    /// Returns the CPUs that the other containers share.
+    /// Returns the shared pool: the CPUs for containers without exclusive CPUs.
     pub fn shared_cpus(&self, machine: &Machine, assignments: &Assignments) -> CpuSet {
         let shared = machine.all_cpus().difference(&assignments.exclusive_cpus());
         let unreserved = shared.difference(&self.reserved);
-        // An empty set would mean all CPUs, including the exclusive ones. Then the reserved CPUs are shared.
+        // An empty cpuset would mean all CPUs, including the exclusive ones, so fall back to the reserved CPUs.
         if self.strict_reservation && !unreserved.is_empty() { unreserved } else { shared }
     }
 
-    /// Returns true if a container can have these CPUs for itself: all are online, and none is reserved.
+    /// Returns true if these CPUs can be assigned exclusively: all are online, and none is reserved.
     pub fn is_assignable(&self, machine: &Machine, cpus: &CpuSet) -> bool {
         cpus.iter().all(|cpu| machine.cpus.contains_key(&cpu) && !self.reserved.contains(cpu))
     }
 
-    /// Returns the CPUs that a container can have for itself.
+    /// Returns the CPUs that are available for exclusive assignment.
     fn free_cpus(&self, machine: &Machine, assignments: &Assignments) -> CpuSet {
         let free = machine.all_cpus().difference(&self.reserved).difference(&assignments.exclusive_cpus());
         if self.full_cores { whole_cores(machine, &free) } else { free }
@@ -58,7 +58,7 @@ impl StaticCpuPolicy {
     /// Chooses `count` CPUs for a container, from these NUMA nodes if possible.
     ///
     /// # Errors
-    /// When there are not enough free CPUs, or a part of a core would be left.
+    /// When there are not enough free CPUs, or the request would split a core under `full-pcpus-only`.
     pub fn allocate(
         &self,
         machine: &Machine,
@@ -94,7 +94,7 @@ impl StaticCpuPolicy {
     }
 }
 
-/// Returns the CPUs of the cores of which all CPUs are in the set.
+/// Returns the CPUs in `cpus` whose whole core is in `cpus`.
 fn whole_cores(machine: &Machine, cpus: &CpuSet) -> CpuSet {
     let incomplete = machine.cpus.iter().filter(|(cpu, _)| !cpus.contains(**cpu)).map(|(_, location)| location.core);
     let incomplete: BTreeSet<u32> = incomplete.collect();
@@ -141,7 +141,7 @@ mod tests {
             ("c", 2, None, "2,10"),
             ("c", 2, node(1), "12-13"),
             ("c", 6, node(1), "2,10,12-15"),
-            // The CPU of an init container, but not the one that a sidecar already uses.
+            // Reuses the init container's CPU 1, but not CPU 9, which a sidecar already uses.
             ("b", 9, None, "1-3,10-15"),
         ] {
             let chosen = policy("0,8").allocate(&machine, &taken, uid, count, nodes).unwrap();

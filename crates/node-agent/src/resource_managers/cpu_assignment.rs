@@ -1,11 +1,12 @@
-//! Chooses the CPUs of a container so that it shares as little as possible with others: whole NUMA nodes and sockets
-//! first, then whole cores, then single threads. Takes from the fullest parts, which keeps others free. Pure.
+//! Chooses a container's CPUs so that it shares as little hardware as possible with other containers: whole NUMA nodes
+//! and sockets first, then whole cores, then single threads. It prefers the units with the fewest free CPUs, which
+//! keeps the other units whole. This module does no I/O.
 
 use super::cpu_set::CpuSet;
 use super::machine::{CpuPlace, Machine};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A part of the machine that contains CPUs.
+/// A level of the CPU topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Level {
     Node,
@@ -40,7 +41,7 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
     }
     let mut allocation = Allocation { machine, free, chosen: CpuSet::default(), missing: count };
     let sockets: BTreeSet<u32> = machine.cpus.values().map(|location| location.socket).collect();
-    // The larger part comes first: a NUMA node can have several sockets, or a socket several NUMA nodes.
+    // The larger level comes first: a NUMA node can span several sockets, or a socket several NUMA nodes.
     let [first, second] =
         if sockets.len() >= machine.nodes.len() { [Level::Node, Level::Socket] } else { [Level::Socket, Level::Node] };
     allocation.take_whole(&[first]);
@@ -53,12 +54,13 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
 }
 
 impl Allocation<'_> {
-    /// Returns the free CPUs by part, the fullest part first. Each further part divides the previous one.
+    /// Returns the free CPUs grouped by `levels`, where each level subdivides the previous one. At each level, the
+    /// groups with the fewest free CPUs come first.
     fn groups(&self, levels: &[Level]) -> Vec<Vec<u32>> {
         divide(self.machine, self.free.iter().collect(), levels)
     }
 
-    /// Takes all parts that are completely free and not larger than the rest of the request.
+    /// Takes each unit of the last level that is completely free and not larger than the rest of the request.
     fn take_whole(&mut self, levels: &[Level]) {
         let Some(level) = levels.last() else { return };
         let mut sizes: BTreeMap<u32, usize> = BTreeMap::new();

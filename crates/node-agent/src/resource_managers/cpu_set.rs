@@ -1,11 +1,11 @@
-//! Sets of CPUs, written as the kernel does: `0-3,8`.
+//! Sets of CPUs in the kernel's list format: `0-3,8`.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// The highest CPU in a list. The kernel supports fewer.
+/// The highest CPU ID that a list may contain. The kernel's own limit is lower.
 const CPU_MAX: u32 = 65_535;
 
 /// A set of CPUs.
@@ -30,7 +30,7 @@ impl CpuSet {
     pub fn iter(&self) -> impl Iterator<Item = u32> {
         self.0.iter().copied()
     }
-    /// Returns the CPUs of both sets.
+    /// Returns the CPUs that are in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         Self(self.0.union(&other.0).copied().collect())

@@ -1,4 +1,4 @@
-//! Moves running containers to the CPUs that are left when another container gets some for itself.
+//! Moves running containers to the remaining shared CPUs when another container is assigned exclusive CPUs.
 
 use super::ResourceManagers;
 use crate::error::Result;
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The wait before a failed update is repeated.
+/// The delay before a failed update is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ResourceManagers {
     /// Keeps the CPUs of running containers up to date until cancelled. Does nothing without the static policy.
     pub async fn run(self: Arc<Self>, runtime: Arc<dyn Runtime>, cancel: CancellationToken) {
-        // The CPUs that each container has, by id.
+        // The cpuset that was last applied to each container, by container ID.
         let mut applied = HashMap::new();
         while self.policies.cpu.is_some() && !cancel.is_cancelled() {
             let updated = self.update_containers(&*runtime, &mut applied).await;
@@ -32,7 +32,8 @@ impl ResourceManagers {
         }
     }
 
-    /// Checks a container that has just started, because the CPUs may have changed since its creation.
+    /// Triggers an update after a container has started, because the shared pool may have changed since the container
+    /// was created.
     pub fn container_started(&self) {
         if self.policies.cpu.is_some() {
             self.shared_cpus_changed.notify_one();
@@ -52,7 +53,7 @@ impl ResourceManagers {
             }
             let resources = pb::LinuxContainerResources { cpuset_cpus: cpus.clone(), ..Default::default() };
             match runtime.update_container(&container.id, resources).await {
-                // The other containers have to leave the exclusive CPUs nevertheless.
+                // Keep going, because the other containers must still be moved off the exclusive CPUs.
                 Err(e) if !e.is_not_found() => outcome = Err(e),
                 // A container that is not found has ended meanwhile.
                 _ => drop(applied.insert(container.id, cpus)),

@@ -4,17 +4,18 @@ use super::cpu_set::CpuSet;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The highest id of a NUMA node that the managers support.
+/// The highest NUMA node ID that the managers support.
 const NODE_MAX: u32 = 63;
 
-/// The position of a CPU.
+/// The location of a CPU in the machine's topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CpuPlace {
     /// The NUMA node.
     pub node: u32,
     /// The socket.
     pub socket: u32,
-    /// The lowest CPU of the physical core. Core numbers are only unique within a socket.
+    /// The lowest CPU ID on the physical core. It identifies the core, because the kernel's core IDs are only unique
+    /// within a socket.
     pub core: u32,
 }
 
@@ -25,11 +26,11 @@ pub struct NumaNode {
     pub memory: u64,
     /// The huge pages in bytes, by page size.
     pub huge_pages: BTreeMap<u64, u64>,
-    /// The distances to all nodes, by position.
+    /// The distances to all NUMA nodes, in the order of their IDs.
     pub distances: Vec<u64>,
 }
 
-/// The machine.
+/// The machine's CPU and memory topology.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Machine {
     /// The online CPUs.
@@ -39,8 +40,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Reads the machine from the kernel's directory `devices/system`. `memory` is the machine's memory, for kernels
-    /// without NUMA support.
+    /// Reads the topology from the sysfs directory `devices/system`. `memory` is the machine's total memory, which is
+    /// used if the kernel has no NUMA support.
     pub fn read(system: &Path, memory: u64) -> Self {
         let text = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
         let online: CpuSet = text(&system.join("cpu/online")).parse().unwrap_or_default();
@@ -58,7 +59,7 @@ impl Machine {
             let siblings: CpuSet = text(&dir.join("thread_siblings_list")).parse().unwrap_or_default();
             CpuPlace {
                 node: node_of.get(&cpu).copied().unwrap_or(0),
-                // The kernel reports -1 if it does not know the socket.
+                // The kernel reports -1 if the socket is unknown.
                 socket: text(&dir.join("physical_package_id")).trim().parse().unwrap_or(0),
                 core: siblings.iter().next().unwrap_or(cpu),
             }
@@ -110,7 +111,7 @@ fn read_node(dir: &Path) -> NumaNode {
 pub(crate) mod tests {
     use super::*;
 
-    /// Returns a machine with this number of NUMA nodes per socket. Hyper-threads of a core are `cores` CPUs apart.
+    /// Returns a machine with this topology. The IDs of a core's hyper-threads differ by the total number of cores.
     pub(crate) fn machine(sockets: u32, nodes_per_socket: u32, cores_per_node: u32, threads: u32) -> Machine {
         let nodes = sockets * nodes_per_socket;
         let cores = nodes * cores_per_node;

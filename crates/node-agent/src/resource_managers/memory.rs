@@ -1,5 +1,5 @@
-//! Memory manager with the static policy: guaranteed pods get their memory from as few NUMA nodes as possible. A node
-//! serves either pods that only use this node, or one group of nodes. Pure.
+//! The memory manager's static policy: Guaranteed pods get their memory from as few NUMA nodes as possible. A NUMA node
+//! serves either single-node allocations or the allocations of exactly one group of nodes. This module does no I/O.
 
 use super::AllocationError;
 use super::assignments::{Assignment, Assignments, MemoryBlock};
@@ -14,16 +14,16 @@ type Amounts = BTreeMap<String, u64>;
 /// The static policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StaticMemoryPolicy {
-    /// The memory of each NUMA node that pods do not get.
+    /// The memory of each NUMA node that is reserved for the system.
     pub reserved: BTreeMap<u32, Amounts>,
 }
 
-/// The use of a NUMA node.
+/// The memory usage of a NUMA node.
 #[derive(Debug, Default)]
 struct NodeUsage {
     allocatable: Amounts,
     free: Amounts,
-    /// The group of nodes that its pods use. None without pods.
+    /// The group of nodes that this node's allocations span. None if it has no allocations.
     group: Option<NodeMask>,
 }
 
@@ -54,7 +54,7 @@ impl StaticMemoryPolicy {
         machine.nodes.iter().map(node_amounts).collect()
     }
 
-    /// Returns the use of all NUMA nodes.
+    /// Returns the memory usage of all NUMA nodes.
     fn usage(&self, machine: &Machine, assignments: &Assignments) -> BTreeMap<u32, NodeUsage> {
         let unused = |allocatable: Amounts| NodeUsage { free: allocatable.clone(), allocatable, group: None };
         let allocatable = self.allocatable(machine).into_iter();
@@ -142,7 +142,7 @@ impl StaticMemoryPolicy {
     }
 }
 
-/// The memory that a pod has of a group of NUMA nodes.
+/// A pod's memory on one group of NUMA nodes.
 #[derive(Debug, Clone, Copy, Default)]
 struct PodMemory {
     /// The memory of the containers that run until the pod ends.
@@ -152,7 +152,7 @@ struct PodMemory {
 }
 
 impl PodMemory {
-    /// Returns the memory that init containers leave for the next container.
+    /// Returns the memory of init containers that the next container can reuse.
     fn reusable(&self) -> u64 {
         self.peak - self.running
     }
@@ -201,7 +201,11 @@ mod tests {
         assert_eq!(allocate(&mut all, "b", 4 * GIB, false, None), [1], "node 0 has 3 GiB left");
         assert_eq!(allocate(&mut all, "c", 4 * GIB, false, Some(&[0])), [] as [u32; 0]);
         assert_eq!(allocate(&mut all, "c", 4 * GIB, false, None), [1]);
-        assert_eq!(allocate(&mut all, "d", 9 * GIB, false, None), [] as [u32; 0], "both nodes serve single nodes");
+        assert_eq!(
+            allocate(&mut all, "d", 9 * GIB, false, None),
+            [] as [u32; 0],
+            "both nodes have single-node allocations"
+        );
         all.0.clear();
         assert_eq!(allocate(&mut all, "d", 9 * GIB, false, None), [0, 1]);
         assert_eq!(allocate(&mut all, "e", GIB, false, None), [0, 1], "both nodes serve a group");

@@ -1,7 +1,7 @@
-//! Gives containers their CPUs, their memory of certain NUMA nodes and their devices when a pod is admitted.
+//! Allocates CPUs, NUMA-local memory and devices to containers when a pod is admitted.
 //!
-//! The policies are pure. [`ResourceManagers`] applies them, stores the result for the next agent, and moves the other
-//! containers away from CPUs that one of them has for itself.
+//! The policies are pure functions. [`ResourceManagers`] applies them, stores the result across agent restarts, and
+//! moves other containers off CPUs that are exclusively assigned.
 
 pub mod assignments;
 pub mod cpu;
@@ -39,7 +39,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use topology::{NodeMask, TopologyPolicy, merge_hints};
 
-/// The reason why a pod cannot have its resources.
+/// The reason why a pod's resources cannot be allocated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AllocationError {
     /// The policy of the topology manager rejects the pod.
@@ -71,13 +71,13 @@ pub struct ResourceManagers {
     policies: ResourcePolicies,
     assignments: Mutex<Assignments>,
     file: StateFile,
-    /// The devices of plugins.
+    /// Manages the devices of device plugins.
     pub devices: Arc<DeviceManager>,
-    /// The devices of claims. None without an API.
+    /// Manages the devices of ResourceClaims. None if there is no API connection.
     pub claims: Option<Arc<ClaimManager>>,
-    /// Held while a pod gets aligned resources, because its hints must stay valid.
+    /// Held while NUMA-aligned resources are allocated to a pod, so that its topology hints stay valid.
     alignment: tokio::sync::Mutex<()>,
-    /// Notified when the CPUs change that containers share.
+    /// Notified when the shared CPU pool changes.
     shared_cpus_changed: Notify,
 }
 
@@ -90,13 +90,13 @@ impl Default for ResourceManagers {
     }
 }
 
-/// The settings of a container that its resources require.
+/// The container settings that follow from its allocated resources.
 #[derive(Debug, Default)]
 pub struct PreparedContainer {
     edits: ContainerEdits,
-    /// The CPUs. Empty for all.
+    /// The container's cpuset. Empty means all CPUs.
     cpus: String,
-    /// The NUMA nodes of its memory. Empty for all.
+    /// The NUMA nodes for the container's memory. Empty means all nodes.
     memory_nodes: String,
     has_exclusive_cpus: bool,
 }
@@ -109,7 +109,7 @@ impl PreparedContainer {
             resources.cpuset_cpus = self.cpus;
             resources.cpuset_mems = self.memory_nodes;
             if self.has_exclusive_cpus {
-                // A quota could only slow it down.
+                // A quota would only throttle a container that has exclusive CPUs.
                 (resources.cpu_quota, resources.cpu_period) = (0, 0);
             }
         }
@@ -130,7 +130,7 @@ impl ResourceManagers {
         }
     }
 
-    /// Creates the managers with the assignments of an earlier agent.
+    /// Creates the managers, and restores the assignments from before the agent's restart.
     pub fn new(
         policies: ResourcePolicies,
         file: StateFile,
@@ -139,7 +139,8 @@ impl ResourceManagers {
     ) -> Self {
         let mut assignments: Assignments = file.load();
         for assignment in assignments.0.values_mut().flatten() {
-            // A container keeps what it has until it restarts, but only the present policies reserve it.
+            // A running container keeps its CPUs and memory until it restarts, but they stay reserved only if the
+            // current policies allow it.
             match &policies.cpu {
                 Some(policy) if policy.is_assignable(&policies.machine, &assignment.cpus) => {}
                 Some(_) => {
@@ -156,10 +157,10 @@ impl ResourceManagers {
         Self { policies, assignments, file, ..Self::without_policies(devices, Some(claims)) }
     }
 
-    /// Gives a new pod its CPUs, memory and devices.
+    /// Allocates CPUs, memory and devices to a new pod.
     ///
     /// # Errors
-    /// The kubelet's reason and message if the node does not have them.
+    /// Returns the kubelet's reason and message if the node cannot provide the resources.
     pub async fn allocate(&self, pod: &Pod) -> std::result::Result<(), Termination> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let allocated = self.allocate_containers(uid, &container_requests(pod)).await;
@@ -192,12 +193,12 @@ impl ResourceManagers {
         requests: &[ContainerRequest],
     ) -> std::result::Result<(), AllocationError> {
         let is_aligned = self.policies.settings.topology != TopologyPolicy::None;
-        // A device plugin may be asked for its preference meanwhile. That must not delay the pods that need nothing of
-        // this kind.
+        // The lock may be held during a call for a device plugin's preferred allocation. Pods without aligned resources
+        // skip it, so that such a call does not delay them.
         let is_affected = is_aligned && requests.iter().any(|request| self.can_align(request));
         let _alignment = if is_affected { Some(self.alignment.lock().await) } else { None };
-        // A restarted agent admits a pod again unless its status says that it has started. The hints would count the
-        // pod's own resources as taken.
+        // After a restart, the agent admits a pod again unless its status shows that it has started. Skip alignment in
+        // that case, because the hints would count the pod's own resources as taken.
         let pod_nodes = match is_aligned && self.policies.settings.align_pods {
             true if requests.iter().any(|request| self.has_resources(uid, request)) => Some(None),
             true => Some(self.align(uid, &pod_request(requests))?),
@@ -215,7 +216,7 @@ impl ResourceManagers {
         Ok(())
     }
 
-    /// Returns true if a container has got its CPUs, memory or devices.
+    /// Returns true if a container already has CPUs, memory or devices allocated.
     fn has_resources(&self, uid: &str, request: &ContainerRequest) -> bool {
         let is_assigned = self.assignments.lock().of_container(uid, &request.name).is_some();
         let has_devices =
@@ -231,7 +232,7 @@ impl ResourceManagers {
             || request.devices.iter().any(|(resource, _)| self.devices.is_managed(resource))
     }
 
-    /// Returns the NUMA nodes from which a container should get its resources. None for any.
+    /// Returns the NUMA nodes from which a container should get its resources. None means any node.
     fn align(&self, uid: &str, request: &ContainerRequest) -> std::result::Result<Option<NodeMask>, AllocationError> {
         let mut hints = Vec::new();
         let machine = &self.policies.machine;
@@ -264,7 +265,7 @@ impl ResourceManagers {
         Ok(())
     }
 
-    /// Assigns CPUs and memory to a container. Does nothing if it has them.
+    /// Assigns CPUs and memory to a container. Does nothing if it already has an assignment.
     fn assign(
         &self,
         uid: &str,
@@ -309,7 +310,7 @@ impl ResourceManagers {
     /// Releases the CPUs, memory and devices of a pod whose containers have ended, and the devices of its claims.
     ///
     /// # Errors
-    /// When a driver is not there or refuses. The pod cannot end yet.
+    /// When a DRA driver is unavailable or returns an error. The pod then cannot finish terminating yet.
     pub async fn release_all(&self, uid: &str) -> Result<()> {
         self.release(uid);
         let Some(claims) = &self.claims else { return Ok(()) };
@@ -327,7 +328,7 @@ impl ResourceManagers {
     /// Prepares the devices of a pod's claims before its sandbox is created.
     ///
     /// # Errors
-    /// When the pod has to wait.
+    /// When the claims cannot be prepared yet. The pod then has to wait.
     pub async fn prepare_claims(&self, pod: &Pod) -> Result<()> {
         let Some(claims) = &self.claims else { return Ok(()) };
         claims.prepare(pod).await.map_err(|e| Error::Pod(format!("prepare dynamic resources: {e}")))
@@ -337,7 +338,7 @@ impl ResourceManagers {
     /// the Container Device Interface.
     ///
     /// # Errors
-    /// When the container has to wait.
+    /// When the devices cannot be prepared yet. The container then has to wait.
     pub async fn prepare_container(&self, pod: &Pod, c: &Container, has_cdi: bool) -> Result<PreparedContainer> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let requests = container_requests(pod);
@@ -362,7 +363,7 @@ impl ResourceManagers {
         })
     }
 
-    /// Returns the CPUs on which a container runs. Empty for all.
+    /// Returns the CPUs on which a container runs. An empty set means all CPUs.
     fn cpus_of(&self, assignments: &Assignments, uid: &str, container: &str) -> CpuSet {
         let Some(policy) = &self.policies.cpu else { return CpuSet::default() };
         let exclusive =
@@ -370,12 +371,12 @@ impl ResourceManagers {
         exclusive.unwrap_or_else(|| policy.shared_cpus(&self.policies.machine, assignments))
     }
 
-    /// Returns true if a container of the pod has CPUs for itself.
+    /// Returns true if a container of the pod has exclusive CPUs.
     pub fn has_exclusive_cpus(&self, uid: &str) -> bool {
         self.assignments.lock().of_pod(uid).iter().any(|a| !a.cpus.is_empty())
     }
 
-    /// Returns the name of the policy that does not allow the resources of guaranteed pods to change, if there is one.
+    /// Returns the name of the policy that prevents resizing Guaranteed pods, if there is one.
     pub fn resize_obstacle(&self) -> Option<&'static str> {
         let policies = [
             (self.policies.cpu.is_some(), "CPU Manager policy \"static\""),
@@ -384,7 +385,8 @@ impl ResourceManagers {
         policies.into_iter().find(|(is_static, _)| *is_static).map(|(_, policy)| policy)
     }
 
-    /// Adds the health of the devices to a pod's status. Without devices, the reported health stays.
+    /// Adds the health of the devices to a pod's status. If a container has no devices, its previously reported health
+    /// is kept.
     pub fn add_device_health(&self, pod: &Pod, status: &mut PodStatus) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let reported = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
@@ -398,7 +400,7 @@ impl ResourceManagers {
         }
     }
 
-    /// Returns the CPUs that containers can have for themselves, and the memory of each NUMA node that they can have.
+    /// Returns the CPUs that can be assigned exclusively, and the allocatable memory of each NUMA node.
     pub fn allocatable(&self) -> (CpuSet, BTreeMap<u32, BTreeMap<String, u64>>) {
         let ResourcePolicies { machine, cpu, memory, .. } = &self.policies;
         let cpus = cpu.as_ref().map(|policy| machine.all_cpus().difference(&policy.reserved));
@@ -411,7 +413,7 @@ impl ResourceManagers {
         self.assignments.lock().clone()
     }
 
-    /// Stores the assignments, and lets the other containers move to the remaining CPUs.
+    /// Stores the assignments, and triggers an update of the containers in the shared CPU pool.
     fn save(&self) {
         self.file.save(|| self.assignments.lock().clone());
         self.shared_cpus_changed.notify_one();

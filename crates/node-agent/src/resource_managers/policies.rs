@@ -1,4 +1,4 @@
-//! The policies of the managers on a machine.
+//! Creates the policies of the resource managers from the settings and the machine's topology.
 
 use super::cpu::StaticCpuPolicy;
 use super::cpu_assignment::choose_cpus;
@@ -18,7 +18,7 @@ pub struct NodeReservation {
     pub memory: i64,
 }
 
-/// The policies of the managers. By default, all are off.
+/// The policies of the managers. By default, all are disabled.
 #[derive(Debug, Default)]
 pub struct ResourcePolicies {
     pub(super) settings: ResourceManagerSettings,
@@ -31,7 +31,7 @@ impl ResourcePolicies {
     /// Creates the policies.
     ///
     /// # Errors
-    /// When the machine does not allow them.
+    /// When the settings do not fit the machine's topology or the node's reservations.
     pub fn new(settings: ResourceManagerSettings, machine: Machine, reservation: NodeReservation) -> Result<Self> {
         let uses_nodes = settings.static_memory || settings.topology != TopologyPolicy::None;
         if uses_nodes && machine.nodes.len() > settings.nodes_max {
@@ -65,7 +65,8 @@ fn cpu_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved_mi
     Ok(StaticCpuPolicy { reserved, full_cores, strict_reservation })
 }
 
-/// Creates the memory manager's static policy. Given reservations must add up to the memory that pods cannot use.
+/// Creates the memory manager's static policy. If `--reserved-memory` is set, it must add up to `reserved`, the memory
+/// that pods cannot use.
 fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved: i64) -> Result<StaticMemoryPolicy> {
     let expected = u64::try_from(reserved).unwrap_or(0);
     if settings.reserved_memory.is_empty() {

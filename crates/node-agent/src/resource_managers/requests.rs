@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 pub struct ContainerRequest {
     /// The container's name.
     pub name: String,
-    /// True if the container ends before the next one starts, which can then use its resources.
+    /// True for an init container that exits before the next container starts, which can then reuse its resources.
     pub is_init: bool,
     /// The number of exclusive CPUs. 0 if the container shares its CPUs.
     pub cpus: usize,
@@ -22,8 +22,8 @@ pub struct ContainerRequest {
     pub devices: BTreeMap<String, u64>,
 }
 
-/// Returns the requests of a pod's containers, in the order in which they start. Only guaranteed pods have exclusive
-/// CPUs and memory of certain NUMA nodes.
+/// Returns the requests of a pod's containers, in the order in which they start. Only Guaranteed pods get exclusive
+/// CPUs and NUMA-local memory.
 pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     // As in Kubernetes, the managers do not support pod-level resources.
@@ -50,7 +50,8 @@ fn memory(c: &Container) -> BTreeMap<String, u64> {
     names.filter_map(|name| Some((name.clone(), amount(name)?))).collect()
 }
 
-/// Returns the extended resources, except those that are devices of a claim. Their requests and limits are equal.
+/// Returns a container's extended resources, except those that a ResourceClaim provides. Only limits are read, because
+/// requests must equal them.
 fn devices(pod: &Pod, c: &Container) -> BTreeMap<String, u64> {
     let claimed = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref());
     let is_claimed = |resource: &String| {
@@ -63,8 +64,8 @@ fn devices(pod: &Pod, c: &Container) -> BTreeMap<String, u64> {
     extended.filter_map(|(name, q)| Some((name.clone(), count(&q.0).filter(|count| *count > 0)?))).collect()
 }
 
-/// Returns the requests of a pod as a whole. Containers that run at the same time are added; init containers count
-/// only if they need more than those.
+/// Returns the requests of a pod as a whole. The requests of containers that run at the same time are summed. An init
+/// container counts only if it needs more than that sum.
 pub fn pod_request(containers: &[ContainerRequest]) -> ContainerRequest {
     let mut total = ContainerRequest::default();
     let mut running = ContainerRequest::default();

@@ -1,4 +1,4 @@
-//! The settings of the managers, with the names and values that the kubelet has.
+//! The settings of the resource managers, with the kubelet's flag names and values.
 
 use super::cpu_set::CpuSet;
 use super::topology::TopologyPolicy;
@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 /// The number of NUMA nodes that the topology manager supports by default. The number of their combinations doubles
 /// with each node.
 const NODES_DEFAULT: usize = 8;
-/// The largest number that can be set.
+/// The largest allowed value of `max-allowable-numa-nodes`.
 const NODES_MAX: usize = 16;
 
-/// The settings as they are given.
+/// The unparsed command-line flags of the managers.
 #[derive(Debug, Clone, Default)]
 pub struct ResourceManagerFlags {
     /// `--cpu-manager-policy`
@@ -22,7 +22,7 @@ pub struct ResourceManagerFlags {
     pub reserved_cpus: Option<String>,
     /// `--memory-manager-policy`
     pub memory_manager_policy: Option<String>,
-    /// `--reserved-memory`: `NODE:RESOURCE=QUANTITY`, with further resources of the node as further elements.
+    /// `--reserved-memory`: `NODE:RESOURCE=QUANTITY`. An element without `NODE:` applies to the preceding node.
     pub reserved_memory: Vec<String>,
     /// `--topology-manager-policy`
     pub topology_manager_policy: Option<String>,
@@ -32,7 +32,7 @@ pub struct ResourceManagerFlags {
     pub topology_manager_policy_options: Vec<(String, String)>,
 }
 
-/// The settings of the managers. By default, all are off.
+/// The settings of the managers. By default, all managers are disabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceManagerSettings {
     /// True for the CPU manager's static policy.
@@ -41,11 +41,11 @@ pub struct ResourceManagerSettings {
     pub full_cores: bool,
     /// `strict-cpu-reservation`
     pub strict_reservation: bool,
-    /// The CPUs that are reserved for the system. None leaves the choice to the agent.
+    /// The CPUs that are reserved for the system. If None, the agent chooses them.
     pub reserved_cpus: Option<CpuSet>,
     /// True for the memory manager's static policy.
     pub static_memory: bool,
-    /// The reserved bytes by NUMA node and resource. Empty leaves the choice to the agent.
+    /// The reserved bytes by NUMA node and resource. If empty, the agent chooses the nodes.
     pub reserved_memory: BTreeMap<u32, BTreeMap<String, u64>>,
     /// The topology manager's policy.
     pub topology: TopologyPolicy,
@@ -75,10 +75,10 @@ impl Default for ResourceManagerSettings {
 }
 
 impl ResourceManagerSettings {
-    /// Reads the settings.
+    /// Parses the flags.
     ///
     /// # Errors
-    /// The flag and the problem.
+    /// When a flag is invalid. The message names the flag and the problem.
     pub fn parse(flags: &ResourceManagerFlags) -> Result<Self, String> {
         const SWITCH: [(&str, bool); 2] = [("none", false), ("static", true)];
         let mut settings = Self {
@@ -134,7 +134,7 @@ impl ResourceManagerSettings {
     }
 }
 
-/// Returns the choice with this name, whatever its case, or the first one if none is given.
+/// Returns the choice whose name matches `input` case-insensitively, or the first choice if `input` is not set.
 fn choice<T: Copy>(flag: &str, input: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
     let input = input.filter(|input| !input.is_empty()).unwrap_or(choices[0].0);
     let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(input)).map(|(_, value)| *value);
@@ -148,7 +148,8 @@ fn parse_bool(flag: &str, name: &str, value: &str) -> Result<bool, String> {
     value.parse().map_err(|_| format!("--{flag} {name}={value}: must be true or false"))
 }
 
-/// Parses `0:memory=1Gi`, and `hugepages-2Mi=4Mi` for the same node.
+/// Parses elements such as `0:memory=1Gi`. An element without a node, such as `hugepages-2Mi=4Mi`, applies to the
+/// preceding node.
 fn parse_reserved_memory(input: &[String]) -> Result<BTreeMap<u32, BTreeMap<String, u64>>, String> {
     let mut reserved: BTreeMap<u32, BTreeMap<String, u64>> = BTreeMap::new();
     let mut node = None;
@@ -165,7 +166,7 @@ fn parse_reserved_memory(input: &[String]) -> Result<BTreeMap<u32, BTreeMap<Stri
         let size = quantity.parse::<Quantity>().ok().and_then(|q| u64::try_from(q.value()).ok());
         let node_amounts = reserved.entry(node.ok_or_else(invalid)?).or_default();
         if node_amounts.insert(resource.to_owned(), size.filter(|size| *size > 0).ok_or_else(invalid)?).is_some() {
-            return Err(format!("--reserved-memory {text}: the node has a value for this resource already"));
+            return Err(format!("--reserved-memory {text}: this resource is already set for the node"));
         }
     }
     Ok(reserved)

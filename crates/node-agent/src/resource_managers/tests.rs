@@ -7,8 +7,8 @@ use futures::FutureExt;
 use kybern_client::memory::MemoryApi;
 use serde_json::json;
 
-/// Returns managers with the static policies, and an earlier agent's state in this directory. The machine has two NUMA
-/// nodes with two CPUs each. CPU 0 is reserved.
+/// Returns managers with the static policies, which load and store their state in `dir`. The machine has two NUMA nodes
+/// with two CPUs each. CPU 0 is reserved.
 pub(super) fn managers(dir: &Path, topology: TopologyPolicy) -> ResourceManagers {
     let settings = ResourceManagerSettings { static_cpus: true, static_memory: true, topology, ..Default::default() };
     let machine = machine::tests::machine(2, 1, 2, 1);

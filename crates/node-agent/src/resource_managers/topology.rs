@@ -1,4 +1,4 @@
-//! Topology manager: decides from which NUMA nodes a container gets its resources. Pure.
+//! Topology manager: decides from which NUMA nodes a container gets its resources. This module does no I/O.
 //!
 //! Each resource offers hints: sets of NUMA nodes that could provide it. The manager merges one hint of each resource
 //! by intersection, and takes the best result.
@@ -7,7 +7,7 @@ use super::machine::Machine;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-/// A set of NUMA nodes with ids up to 63.
+/// A set of NUMA nodes with IDs up to 63.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeMask(u64);
 
@@ -29,7 +29,7 @@ impl NodeMask {
     pub fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
-    /// Returns the nodes of both sets.
+    /// Returns the nodes that are in either set.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -38,7 +38,7 @@ impl NodeMask {
     pub fn iter(self) -> impl Iterator<Item = u32> {
         (0..u64::BITS).filter(move |node| self.contains(*node))
     }
-    /// Returns all sets of these nodes except the empty one, the smallest first.
+    /// Returns all non-empty subsets, the smallest first.
     pub fn subsets(self) -> Vec<Self> {
         let mut subsets = vec![Self::default()];
         for node in self.iter() {
@@ -63,7 +63,7 @@ impl FromIterator<u32> for NodeMask {
 pub struct TopologyHint {
     /// The nodes. None if the resource is not bound to nodes.
     pub nodes: Option<NodeMask>,
-    /// True if no smaller set could ever provide it.
+    /// True if no smaller set could provide the resource, even on an idle machine.
     pub preferred: bool,
 }
 
@@ -78,9 +78,9 @@ pub enum TopologyPolicy {
     None,
     /// Resources are aligned if possible.
     BestEffort,
-    /// Pods that would get resources of more nodes than necessary are rejected.
+    /// Rejects pods whose resources would span more NUMA nodes than necessary.
     Restricted,
-    /// Pods that would get resources of several nodes are rejected.
+    /// Rejects pods whose resources would span several NUMA nodes.
     SingleNumaNode,
 }
 
@@ -94,7 +94,7 @@ impl TopologyPolicy {
     ];
 }
 
-/// The hints that a container's resources are merged to.
+/// The result of merging one hint from each of a container's resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct MergedHint {
     nodes: NodeMask,
@@ -104,7 +104,7 @@ struct MergedHint {
 }
 
 impl MergedHint {
-    /// The result is only preferred if all hints are, and have the same nodes.
+    /// Merges another hint. The result is preferred only if all hints are preferred and have the same nodes.
     fn merge(self, hint: TopologyHint) -> Self {
         let preferred = self.preferred && hint.preferred;
         let Some(nodes) = hint.nodes else { return Self { preferred, ..self } };
@@ -113,8 +113,8 @@ impl MergedHint {
     }
 }
 
-/// Merges the hints of a container's resources. Returns the nodes from which to allocate them (None for any), or None
-/// if the policy rejects the container.
+/// Merges the hints of a container's resources. Returns `Some(Some(nodes))` with the nodes to allocate from,
+/// `Some(None)` if any node will do, or `None` if the policy rejects the container.
 pub fn merge_hints(
     machine: &Machine,
     policy: TopologyPolicy,
@@ -129,7 +129,7 @@ pub fn merge_hints(
     let mut merged = vec![MergedHint { nodes: all, preferred: true, is_bound: false }];
     for hints in resources {
         let hints: Vec<TopologyHint> = hints.iter().filter(is_usable).copied().collect();
-        // Most combinations give the same result, so their number stays small.
+        // Most combinations give the same result, so removing duplicates keeps their number small.
         let mut seen = BTreeSet::new();
         let combined = merged.iter().flat_map(|m| hints.iter().map(move |hint| m.merge(*hint)));
         merged = combined.filter(|m| seen.insert((m.nodes, m.preferred, m.is_bound))).collect();
@@ -146,14 +146,14 @@ pub fn merge_hints(
     }
 }
 
-/// Returns the number of nodes that at least one resource needs in any case.
+/// Returns the minimum number of nodes that the most demanding resource needs.
 fn required_nodes(resources: &[Vec<TopologyHint>]) -> u32 {
     let smallest_hint = |hints: &Vec<TopologyHint>| hints.iter().filter_map(|h| h.nodes).map(NodeMask::count).min();
     resources.iter().filter_map(smallest_hint).max().unwrap_or(0)
 }
 
-/// Orders merged hints, the best first: preferred ones with few nodes. Of the others, those are best that have as many
-/// nodes as the resources need, or nearly as many.
+/// Orders merged hints, the best first. Preferred hints come first, fewest nodes first. Next come hints with exactly
+/// `min_nodes` nodes, then smaller hints, then larger hints, each ordered by how close they are to `min_nodes`.
 fn compare(machine: &Machine, prefer_closest: bool, min_nodes: u32, a: &MergedHint, b: &MergedHint) -> Ordering {
     let rank = |hint: &MergedHint| {
         let count = hint.nodes.count();
@@ -178,14 +178,14 @@ fn total_distance(machine: &Machine, nodes: NodeMask) -> u64 {
     chosen.map(|(_, node)| sum_distances(&node.distances)).sum()
 }
 
-/// The units of a resource, such as CPUs or devices, each with the NUMA nodes that it is near to.
+/// The units of a resource, such as CPUs or devices, each represented by the NUMA nodes that it is local to.
 #[derive(Debug, Clone, Default)]
 pub struct ResourceUnits {
     /// All units of the machine.
     pub all: Vec<NodeMask>,
-    /// The free ones.
+    /// The free units.
     pub available: Vec<NodeMask>,
-    /// The ones that the pod's init containers leave. They must be used first.
+    /// The units of the pod's init containers that can be reused. They must be used first.
     pub reusable: Vec<NodeMask>,
 }
 
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn the_closest_nodes_are_chosen_if_the_option_is_set() {
         let mut machine = machine(4, 1, 1, 1);
-        // Nodes 2 and 3 are near to each other.
+        // Nodes 2 and 3 are close to each other.
         for (from, to) in [(2, 3), (3, 2)] {
             machine.nodes.get_mut(&from).unwrap().distances[to] = 11;
         }

@@ -25,21 +25,21 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-/// The time for containerd to open its database and start its plugins, also on a busy machine.
+/// How long containerd may take to open its database and start its plugins, even on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time for containerd to exit after SIGTERM.
+/// How long containerd may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The log's maximum size in bytes. Then it is truncated.
+/// The size in bytes above which the log is truncated.
 const MAX_LOG: u64 = 64 << 20;
-/// The number of bytes at the end of the log in which the last line is searched.
+/// How many bytes to read from the end of the log to find its last line.
 const LOG_END: u64 = 16 << 10;
-/// Directories in which programs are searched, in addition to PATH.
+/// Directories to search for programs, in addition to PATH.
 const PROGRAM_DIRS: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin"];
 
 /// The receivers of the runtime's events.
 #[derive(Debug, Clone)]
 pub struct RuntimeEvents {
-    /// Gets containers whose processes ended.
+    /// Receives an event for each container that exits.
     pub container_events: mpsc::Sender<ContainerEvent>,
     /// Notified when the images change.
     pub images_changed: Arc<Notify>,
@@ -51,14 +51,14 @@ pub struct Containerd {
     paths: Paths,
     program: PathBuf,
     channel: Channel,
-    /// None for an adopted process, which is not a child of this one.
+    /// None for an adopted containerd, which is not a child of the agent.
     child: Option<Child>,
-    /// True if the node has started to use it. It then outlives the agent.
+    /// True once the node has started to use containerd. From then on, containerd outlives the agent.
     is_in_use: bool,
 }
 
 impl Drop for Containerd {
-    /// Stops a containerd that was started but not used, for example because the servers refused the node.
+    /// Stops a containerd that was started but never used, for example because the servers rejected the node.
     fn drop(&mut self) {
         let started = self.child.as_ref().filter(|_| !self.is_in_use).and_then(Child::id);
         if let Some(pid) = started.and_then(|pid| i32::try_from(pid).ok()) {
@@ -69,8 +69,8 @@ impl Drop for Containerd {
 }
 
 impl Containerd {
-    /// Starts containerd, or adopts the running one with this node's configuration. It reads the registry settings
-    /// again at each pull.
+    /// Starts containerd, or adopts a containerd that already runs with this node's configuration. containerd rereads
+    /// the registry settings for each pull.
     ///
     /// # Errors
     /// When a program is missing, the process is not root, or containerd does not start. The error then contains the
@@ -98,7 +98,7 @@ impl Containerd {
         Ok(this)
     }
 
-    /// Writes the configuration. A running containerd with another one is stopped, because it only reads it at start.
+    /// Writes the configuration. If it has changed, stops a running containerd, which only reads it on startup.
     async fn write_config(&mut self, text: &str) -> Result<()> {
         let path = self.paths.containerd_config();
         if std::fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
@@ -132,9 +132,9 @@ impl Containerd {
         Ok(())
     }
 
-    /// Forwards events, and restarts containerd whenever it dies, until cancelled. The end of the event stream
-    /// indicates its death, for child and adopted processes alike. After each start, an event without an id requests
-    /// a complete check.
+    /// Forwards events, and restarts containerd whenever it dies, until cancelled. The end of the event stream signals
+    /// its death, for child and adopted processes alike. After each start, an event with an empty ID triggers a check
+    /// of all containers.
     pub async fn supervise(&mut self, receivers: RuntimeEvents, cancel: CancellationToken) {
         self.is_in_use = true;
         let mut pause = Duration::from_millis(100);
@@ -172,8 +172,8 @@ impl Containerd {
         let _ = std::fs::remove_file(self.paths.containerd_pid());
     }
 
-    /// Forwards events until the stream ends. containerd answers a subscription only with the first event, so a
-    /// separate call determines when it is ready.
+    /// Forwards events until the stream ends. containerd does not respond to a subscription until the first event, so a
+    /// separate call detects when it is ready.
     async fn forward_events(&self, receivers: &RuntimeEvents) {
         let mut client = VersionClient::new(self.channel());
         let notify_when_ready = async {
@@ -234,7 +234,7 @@ impl Containerd {
         Ok(())
     }
 
-    /// Returns the process in the pid file, if it still is a containerd with this node's configuration.
+    /// Returns the PID in the PID file, if that process is still a containerd with this node's configuration.
     fn running_pid(&self) -> Option<Pid> {
         let pid: i32 = std::fs::read_to_string(self.paths.containerd_pid()).ok()?.trim().parse().ok()?;
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
@@ -243,8 +243,8 @@ impl Containerd {
         has_config.then(|| Pid::from_raw(pid))
     }
 
-    /// Polls containerd's version until it answers. Its socket exists before it serves, and it sends no notification
-    /// when it is ready.
+    /// Polls containerd's version until it responds. Its socket exists before it serves requests, and it sends no
+    /// notification when it is ready.
     async fn wait_until_ready(&mut self) -> Result<()> {
         let deadline = tokio::time::Instant::now() + START_TIMEOUT;
         let mut pause = Duration::from_millis(5);
@@ -306,9 +306,9 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
 /// The privileges of this process that affect containerd's configuration.
 #[derive(Debug, Clone, Copy)]
 struct Privileges {
-    /// True if it may lower oom_score_adj (CAP_SYS_RESOURCE).
+    /// True if the process may lower oom_score_adj (CAP_SYS_RESOURCE).
     lower_oom_score: bool,
-    /// True if it may create cgroups.
+    /// True if the process may create cgroups.
     cgroups: bool,
 }
 
@@ -325,11 +325,11 @@ impl Privileges {
     }
 }
 
-/// Returns containerd's configuration. All its files are below the node's directories, so several nodes fit on one
-/// machine.
+/// Returns containerd's configuration. All of containerd's files are below the node's directories, so several nodes can
+/// share a machine.
 ///
-/// All releases from 1.6 on support version 2. The CNI directory has its old key and the one of 2.1; each release
-/// uses the one that it knows.
+/// All releases since 1.6 support configuration version 2. The CNI plugin directory is set as both `bin_dir` and
+/// `bin_dirs` (new in 2.1); each release uses the key that it supports.
 fn containerd_config(paths: &Paths, privileges: &Privileges) -> String {
     format!(
         r#"version = 2
@@ -371,7 +371,8 @@ disabled_plugins = [
 /// Returns the configuration of containerd's CRI plugin.
 fn cri_config(paths: &Paths, privileges: &Privileges) -> String {
     let cdi_dirs: Vec<String> = paths.cdi_dirs().into_iter().map(quote).collect();
-    // These are the default directories unless the node has one of its own.
+    // The setting is only needed if the node has a private CDI directory. Otherwise the list equals containerd's
+    // default.
     let cdi_dirs = paths.own_cdi_dir().map(|_| format!("  cdi_spec_dirs = [{}]\n", cdi_dirs.join(", ")));
     format!(
         r#"[plugins."io.containerd.grpc.v1.cri"]
@@ -425,7 +426,7 @@ mod tests {
         assert!(paths.contains(&"/run/n1/nri.sock"), "plugins of another runtime must not connect to this one");
         assert!(text.contains("restrict_oom_score_adj = true") && text.contains("disable_cgroup = false"));
         assert!(text.contains("netns_mounts_under_state_dir = true"));
-        // containerd 2.1 has another key for the plugins, and later releases have no credentials in this file.
+        // containerd 2.1 renamed `bin_dir` to `bin_dirs`, and later releases no longer accept credentials in this file.
         assert!(text.contains("\n    bin_dir = ") && text.contains("\n    bin_dirs = ["), "{text}");
         assert!(text.contains("config_path = ") && !text.contains("registry.configs"), "{text}");
     }

@@ -23,11 +23,11 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
 
-/// The size limit of a response in bytes: a list of a few thousand containers with their annotations.
+/// The size limit of a response in bytes. It fits a list of a few thousand containers with their annotations.
 const MAX_MESSAGE: usize = 16 << 20;
-/// The time limit of a call. The pod's next plan starts from the state at that time.
+/// The time limit of a call. After a timeout, the pod's next sync starts from whatever state the runtime is in.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time limit for creating a sandbox, which includes the network. It is the same as the kubelet's.
+/// The time limit for creating a sandbox, including its network setup. It is the same as the kubelet's.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Returns a gRPC channel to a Unix socket. It connects on first use, and reconnects after a failure.
@@ -40,8 +40,8 @@ pub fn channel(socket: &Path) -> Result<Channel> {
     Ok(endpoint.connect_with_connector_lazy(SocketConnector(socket.to_owned())))
 }
 
-/// Connects to a socket. Unlike tonic's own connector, it also does so if the path is long: the name of a plugin is
-/// part of it.
+/// Connects to a Unix socket. Unlike tonic's connector, it supports long paths, which occur because a plugin's socket
+/// path contains the plugin's name.
 struct SocketConnector(PathBuf);
 
 impl Service<Uri> for SocketConnector {
@@ -89,16 +89,16 @@ async fn with_timeout<T>(
         Ok(response) => response.map(tonic::Response::into_inner).map_err(Error::runtime(call)),
         Err(_) => Err(Error::Runtime {
             call,
-            // The runtime's own timeouts have the code DeadlineExceeded.
+            // DeadlineExceeded is reserved for timeouts that the runtime itself reports.
             code: tonic::Code::Unavailable,
-            message: format!("{call} did not answer within {} s", limit.as_secs()),
+            message: format!("{call} did not respond within {} s", limit.as_secs()),
         }),
     };
     RUNTIME_OPERATIONS.observe(operation_type(call), start.elapsed(), response.is_ok());
     response
 }
 
-/// Returns the type of a call in the kubelet's metrics.
+/// Returns the `operation_type` label of a call in the kubelet's metrics.
 fn operation_type(call: &'static str) -> &'static str {
     match call {
         "Version" => "version",
@@ -131,8 +131,8 @@ fn operation_type(call: &'static str) -> &'static str {
     }
 }
 
-/// Turns a "not found" error into success, for idempotent calls. `status` queries the object itself, because the error
-/// may be about something that belongs to it.
+/// Turns a "not found" error into success, for idempotent calls. `status` confirms that the object itself is gone,
+/// because the error may refer to one of its parts instead.
 async fn ignore_not_found<T>(result: Result<()>, status: impl Future<Output = Result<T>>) -> Result<()> {
     match result {
         Err(e) if e.is_not_found() => match status.await {
@@ -269,7 +269,7 @@ impl Runtime for CriClient {
         response.status.ok_or_else(|| Error::Runtime {
             call: "ContainerStatus",
             code: tonic::Code::Internal,
-            message: "the runtime answered without a status".into(),
+            message: "the runtime's response has no status".into(),
         })
     }
     async fn container_stats(&self) -> Result<Vec<pb::ContainerStats>> {
@@ -306,7 +306,7 @@ impl Runtime for CriClient {
         let request = pb::PullImageRequest { image: image_spec(reference), auth, sandbox_config: None };
         let start = Instant::now();
         let (mut images, lease) = (self.images.clone(), self.pulls.create_lease().await);
-        // A large image may take hours, as long as there is progress.
+        // There is no overall timeout: a large image may take hours, as long as the pull makes progress.
         let response = tokio::select! {
             response = images.pull_image(with_lease(request, lease.as_deref())) => response,
             // The lease remains until it expires, so that the next pull can resume the downloads.
@@ -336,7 +336,7 @@ impl Runtime for CriClient {
     }
 }
 
-/// Converts a grace period to CRI's whole seconds, rounded up, because a hook leaves a fraction.
+/// Converts a grace period to CRI's whole seconds. Rounds up, because a preStop hook leaves a fractional remainder.
 fn whole_seconds(grace: Duration) -> i64 {
     let rounded = grace.as_secs().saturating_add(u64::from(grace.subsec_nanos() > 0));
     i64::try_from(rounded).unwrap_or(i64::MAX)

@@ -23,7 +23,7 @@ impl ContainerEngine {
     /// Starts, adopts or connects to the engine.
     ///
     /// # Errors
-    /// When the engine does not start or answer.
+    /// When the engine does not start or does not respond.
     pub async fn start(config: &Config, registries: &Registries) -> Result<Self> {
         if let Some(socket) = &config.runtime_endpoint {
             let cri = CriClient::new(channel(socket)?);
@@ -34,7 +34,8 @@ impl ContainerEngine {
         containerd.ensure_pause_image().await?;
         Ok(Self::Managed(Box::new(containerd)))
     }
-    /// Returns the registry settings for the credentials of pulls. An external runtime has its own mirrors.
+    /// Returns the registry settings from which pulls take their credentials. For an external runtime, the mirrors are
+    /// removed, because it configures mirrors itself.
     pub fn pull_credentials(&self, registries: Registries) -> Registries {
         match self {
             Self::Managed(_) => registries,
@@ -62,7 +63,8 @@ impl ContainerEngine {
             Self::External(_) => None,
         }
     }
-    /// Forwards events. An external runtime has none, so the relist finds its changes.
+    /// Forwards events until cancelled. An external runtime sends none, so its changes are found by the periodic
+    /// relist.
     pub async fn supervise(self, receivers: RuntimeEvents, cancel: CancellationToken) {
         match self {
             Self::Managed(mut containerd) => containerd.supervise(receivers, cancel).await,
@@ -83,7 +85,7 @@ mod tests {
     use std::path::{Path, PathBuf};
     use tonic::Code;
 
-    /// Gives answers like those of CRI-O 1.33. It is a stand-in: no container runs.
+    /// Returns the responses that CRI-O 1.33 would send. No container actually runs.
     fn respond_like_cri_o(call: &str) -> StubAnswer {
         let condition = |name: &str, status, reason: &str| pb::RuntimeCondition {
             r#type: name.into(),
@@ -112,7 +114,7 @@ mod tests {
                 pb::RuntimeConfigResponse { linux: Some(linux) }.encode_to_vec()
             }
             "/runtime.v1.RuntimeService/PodSandboxStatus" => {
-                // It has no `pid`.
+                // CRI-O reports no `pid`.
                 let namespaces = json!([{"type": "network", "path": "/var/run/netns/pod"}]);
                 let info = json!({"image": "", "runtimeSpec": {"linux": {"namespaces": namespaces}}}).to_string();
                 pb::PodSandboxStatusResponse { info: [("info".to_owned(), info)].into(), ..Default::default() }
@@ -121,7 +123,7 @@ mod tests {
             "/runtime.v1.ImageService/PullImage" => {
                 pb::PullImageResponse { image_ref: "docker.io/library/app@sha256:1".into() }.encode_to_vec()
             }
-            // It has none of containerd's own services.
+            // CRI-O has none of containerd's native services.
             _ => return StubAnswer::Error(Code::Unimplemented),
         })
     }
@@ -139,7 +141,7 @@ mod tests {
         let states: Vec<(&str, bool)> = conditions.iter().map(|c| (c.r#type.as_str(), c.status)).collect();
         assert_eq!(states, [("RuntimeReady", true), ("NetworkReady", false)]);
         assert_eq!(runtime.cgroup_driver().await.unwrap(), CgroupDriver::Systemd);
-        // The monitor of containerd's downloads finds nothing to watch, and must not end the pull.
+        // The pull monitor finds no containerd downloads to watch, and must not abort the pull.
         assert_eq!(runtime.pull("app", None).await.unwrap(), "docker.io/library/app@sha256:1");
         let info = &runtime.sandbox_status("s", true).await.unwrap().info["info"];
         let netns = netns_path(&serde_json::from_str(info).unwrap());

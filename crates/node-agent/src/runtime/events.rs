@@ -6,33 +6,32 @@ use kybern_wire::containerd::services::events::v1 as pb;
 use prost::Message;
 use tonic::transport::Channel;
 
-/// A container or sandbox whose process has ended. An empty id means that anything may have changed.
+/// A container or sandbox whose process has exited. An empty ID means that anything may have changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerEvent {
-    /// The id of the container or sandbox.
+    /// The ID of the container or sandbox.
     pub id: String,
 }
 
 /// An event of the runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeEvent {
-    /// A process has ended.
+    /// A container's main process has exited.
     Container(ContainerEvent),
     /// The images have changed.
     Images,
 }
 
-/// An open subscription. It ends with containerd.
+/// An open subscription. It ends when containerd exits.
 #[derive(Debug)]
 pub struct EventSubscription {
     stream: tonic::Streaming<pb::Envelope>,
 }
 
-/// Subscribes to the ends of containers and to changes of images. The agent itself starts containers, so it needs no
-/// events for that.
+/// Subscribes to container exits and image changes. The agent starts containers itself, so it needs no start events.
 ///
 /// # Errors
-/// When containerd does not answer.
+/// When containerd does not respond.
 pub async fn subscribe(channel: Channel) -> Result<EventSubscription> {
     let topics = ["topic==\"/tasks/exit\"", "topic~=\"^/images/\""];
     let filters = topics.map(|topic| format!("{topic},namespace==k8s.io")).into();
@@ -50,7 +49,7 @@ impl EventSubscription {
                 return Some(RuntimeEvent::Images);
             }
             let Some(event) = envelope.event else { continue };
-            // The end of an exec process only concerns its caller.
+            // The exit of an exec process only concerns its caller.
             if let Ok(exit) = TaskExit::decode(event.value.as_ref())
                 && exit.id == exit.container_id
             {

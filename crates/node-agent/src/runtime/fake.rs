@@ -14,13 +14,13 @@ use tokio::sync::Semaphore;
 /// The state of the fake runtime.
 #[derive(Debug, Default)]
 pub struct FakeState {
-    /// The sandboxes by id.
+    /// The sandboxes by ID.
     pub sandboxes: BTreeMap<String, pb::PodSandboxStatus>,
-    /// The containers by id, with their sandboxes.
+    /// The containers by ID, each with the ID of its sandbox.
     pub containers: BTreeMap<String, (String, pb::ContainerStatus)>,
-    /// The configurations of containers, by id.
+    /// The configurations of containers, by ID.
     pub configs: BTreeMap<String, pb::ContainerConfig>,
-    /// The present images.
+    /// The images on the node.
     pub images: BTreeSet<String>,
     /// The images that can be pulled.
     pub registry: BTreeSet<String>,
@@ -30,11 +30,11 @@ pub struct FakeState {
     pub failing: BTreeMap<&'static str, String>,
     /// Calls that panic, and how many times.
     pub panicking: BTreeMap<&'static str, u32>,
-    /// True while the runtime does not answer.
+    /// True while the runtime does not respond.
     pub is_unavailable: bool,
     /// Sandboxes that cannot be removed.
     pub unremovable: BTreeSet<String>,
-    /// Creating a sandbox requires a permit. None for no limit.
+    /// If set, creating a sandbox waits for a permit.
     pub sandbox_permits: Option<Arc<Semaphore>>,
     /// Every call that changes something, in order, for example `StartContainer c1`.
     pub calls: Vec<String>,
@@ -49,7 +49,7 @@ pub struct FakeState {
     next: u64,
 }
 
-/// The fake runtime. Its times are a counter.
+/// The fake runtime. Its timestamps come from a counter.
 #[derive(Debug, Default)]
 pub struct FakeRuntime {
     /// The state, which tests read and change.
@@ -63,7 +63,7 @@ impl FakeRuntime {
         fake.state.lock().images = images.iter().map(|s| (*s).to_owned()).collect();
         fake
     }
-    /// Ends a running container.
+    /// Makes a running container exit with this code.
     pub fn exit(&self, id: &str, code: i32) {
         let mut state = self.state.lock();
         let now = state.tick();

@@ -18,13 +18,12 @@ use std::time::Duration;
 pub const POD_NAME: &str = "io.kubernetes.pod.name";
 /// The label of sandboxes and containers with the pod's namespace.
 pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
-/// The label of sandboxes and containers with the pod's uid. It identifies their pod, also after a restart of the
-/// agent.
+/// The label of sandboxes and containers with the pod's UID. It identifies their pod, even after an agent restart.
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
-/// The label of containers with the name in the pod.
+/// The label of containers with the container's name in the pod spec.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 
-/// The interface to a container runtime. The messages are those of CRI v1.
+/// The interface to a container runtime. It uses the message types of CRI v1.
 #[async_trait::async_trait]
 pub trait Runtime: Send + Sync + 'static {
     /// Returns the runtime's name and version.
@@ -34,7 +33,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns the runtime's cgroup driver.
     async fn cgroup_driver(&self) -> Result<CgroupDriver>;
 
-    /// Creates and starts a sandbox with a runtime handler (empty for the default). Returns its id.
+    /// Creates and starts a sandbox with a runtime handler (empty for the default). Returns its ID.
     async fn run_sandbox(&self, config: pb::PodSandboxConfig, handler: &str) -> Result<String>;
     /// Stops a sandbox and everything in it. Idempotent.
     async fn stop_sandbox(&self, id: &str) -> Result<()>;
@@ -42,10 +41,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_sandbox(&self, id: &str) -> Result<()>;
     /// Returns all sandboxes, or those of one pod.
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<pb::PodSandbox>>;
-    /// Returns the status of a sandbox. With `verbose`, the response includes the runtime's own information.
+    /// Returns the status of a sandbox. With `verbose`, the response includes runtime-specific information.
     async fn sandbox_status(&self, id: &str, verbose: bool) -> Result<pb::PodSandboxStatusResponse>;
 
-    /// Creates a container in a sandbox. Returns its id.
+    /// Creates a container in a sandbox. Returns its ID.
     async fn create_container(
         &self,
         sandbox: &str,
@@ -69,7 +68,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns the resource usage of all containers.
     async fn container_stats(&self) -> Result<Vec<pb::ContainerStats>>;
 
-    /// Runs a command in a container and waits at most `timeout` for its end.
+    /// Runs a command in a container and waits at most `timeout` for it to exit.
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<pb::ExecSyncResponse>;
     /// Returns the streaming URL for a command in a container.
     async fn exec_url(&self, request: pb::ExecRequest) -> Result<String>;
@@ -82,7 +81,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn image(&self, reference: &str) -> Result<Option<pb::Image>>;
     /// Returns all images.
     async fn images(&self) -> Result<Vec<pb::Image>>;
-    /// Pulls an image. Returns its id.
+    /// Pulls an image. Returns its ID.
     async fn pull(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String>;
     /// Removes an image. Idempotent.
     async fn remove_image(&self, reference: &str) -> Result<()>;

@@ -44,7 +44,7 @@ const CODE_AARCH64: [u32; 14] = [
 /// `struct sigaction`: handler SIG_IGN (1), no flags, no restorer, empty mask.
 const ACTION: [u64; 4] = [1, 0, 0, 0];
 
-/// Returns the program as a static ELF file for a processor, given by Rust's name.
+/// Returns the program as a static ELF file for an architecture, named as in `std::env::consts::ARCH`.
 fn build_elf(arch: &str) -> Vec<u8> {
     let (machine, mut body) = match arch {
         "aarch64" => (183, CODE_AARCH64.iter().flat_map(|w| w.to_le_bytes()).collect()),
@@ -71,7 +71,7 @@ fn build_elf(arch: &str) -> Vec<u8> {
     elf
 }
 
-/// Returns the image for the import.
+/// Returns the pause image as an archive that can be imported.
 pub fn image() -> ImageArchive {
     let mut archive = ImageArchive::default();
     let layer = archive.add_layer(Blob::from_bytes(crate::images::archive::build_layer(&[(
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn the_aarch64_program_is_consistent() {
         let elf = build_elf("aarch64");
-        assert_eq!(elf[18..20], [183, 0], "the processor that the header names");
+        assert_eq!(elf[18..20], [183, 0], "the header's architecture");
         let immediate = |word: u32| u64::from(word >> 5 & 0xffff);
         let in_code = immediate(CODE_AARCH64[3]) << 16 | immediate(CODE_AARCH64[2]);
         let action = BASE_ADDRESS + HEADERS_LEN + 4 * CODE_AARCH64.len() as u64;

@@ -1,4 +1,4 @@
-//! A runtime for tests that gives fixed answers over gRPC.
+//! A stub runtime for tests that sends canned responses over gRPC.
 
 use super::cri::channel;
 use bytes::Bytes;
@@ -17,18 +17,18 @@ use tokio::net::UnixListener;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// The answer to a call.
+/// The response to a call.
 pub(crate) enum StubAnswer {
-    /// An encoded message. Without bytes, all its fields have their default values.
+    /// An encoded message. An empty vector encodes a message with default values in all fields.
     Message(Vec<u8>),
     /// An error.
     Error(Code),
-    /// No answer at all.
+    /// The call never gets a response.
     Silence,
 }
 
-/// Serves a Unix socket in a new directory and returns a channel to it. `handler` gets the path of each call, for
-/// example `/runtime.v1.ImageService/PullImage`.
+/// Serves a Unix socket in a new directory and returns a channel to it. `handler` is called with the path of each call,
+/// for example `/runtime.v1.ImageService/PullImage`.
 pub(crate) fn serve(handler: impl Fn(&str) -> StubAnswer + Send + Sync + 'static) -> (Channel, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("stub.sock");
@@ -38,11 +38,11 @@ pub(crate) fn serve(handler: impl Fn(&str) -> StubAnswer + Send + Sync + 'static
         while let Ok((stream, _)) = listener.accept().await {
             let handler = handler.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                let handler = handler(request.uri().path());
+                let response = handler(request.uri().path());
                 async move {
-                    // The client sends its message in any case.
+                    // Read the request body first, because the client always sends it.
                     request.into_body().collect().await.ok();
-                    Ok::<_, Infallible>(respond(handler).await)
+                    Ok::<_, Infallible>(respond(response).await)
                 }
             });
             tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service));

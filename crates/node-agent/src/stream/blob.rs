@@ -4,10 +4,10 @@ use super::{PendingChannel, StreamServices};
 use kybern_api::error::{Reason, Status};
 use kybern_wire::node::{Blob, Opened};
 
-/// The stream id within the channel.
+/// The stream ID within the channel.
 const DATA: u32 = 0;
 
-/// Sends a blob if the node has it completely.
+/// Sends a blob if the node has all of it.
 pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: PendingChannel) {
     let Blob { digest, offset } = blob;
     let missing = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));

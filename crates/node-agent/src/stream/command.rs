@@ -18,9 +18,10 @@ use tokio::net::TcpStream;
 
 /// The time limit for connecting to the streaming server on this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A container younger than this may have ended already, which the runtime reports with a delay.
+/// A container that started less than this long ago may have exited already, because the runtime reports exits with a
+/// delay.
 const RECENT_START: SignedDuration = SignedDuration::from_secs(1);
-/// The longest such delay.
+/// The maximum delay before the runtime reports an exit.
 const EXIT_DELAY: Duration = Duration::from_millis(300);
 
 /// Runs a command in a container.
@@ -60,8 +61,8 @@ fn stream_options(exec: &Exec) -> StreamOptions {
     StreamOptions { stdin: exec.stdin, stdout: exec.stdout, stderr: exec.stderr && !exec.tty, tty: exec.tty }
 }
 
-/// Returns the container, which must be running. For a new container, this is checked twice. Attaching to an ended
-/// process would succeed and show nothing; after an error, kubectl shows the log.
+/// Returns the container, which must be running. A new container is checked twice, because attaching to an exited
+/// process would succeed and show nothing, whereas an error makes kubectl show the log.
 async fn find_attachable(services: &StreamServices, attach: &Exec) -> Result<ContainerRef, Status> {
     let found = find_running(services, attach).await?;
     if services.clock.now().duration_since(found.created) >= RECENT_START {
@@ -118,5 +119,5 @@ async fn connect(url: &str, options: StreamOptions) -> Result<Session, Status> {
         let io = hyper::upgrade::on(response).await.map_err(|e| failed(&e))?;
         Session::open(TokioIo::new(io), Framing::Spdy, options).await.map_err(|e| failed(&e))
     };
-    tokio::time::timeout(CONNECT_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(failed(&"no answer in time")))
+    tokio::time::timeout(CONNECT_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(failed(&"the connection timed out")))
 }

@@ -1,4 +1,4 @@
-//! Relays TCP connections over a channel: into a pod's network namespace, or from the node's own.
+//! Relays TCP connections over a channel. They are opened in a pod's network namespace or in the node's.
 
 use super::{PendingChannel, StreamServices};
 use bytes::BytesMut;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_SIZE: usize = 32 * 1024;
-/// The stream id for both directions.
+/// The stream ID for both directions.
 const DATA: u32 = 0;
 
 /// Connects to a port on the loopback address of the pod's network namespace.
@@ -51,7 +51,7 @@ fn parse_port(port: u32) -> Result<u16, Status> {
         .ok_or_else(|| Status::bad_request(format!("invalid port number: {port}")))
 }
 
-/// Tries IPv4 first, because most programs listen there.
+/// Connects to a port on the loopback address. Tries IPv4 first, because most programs listen there.
 fn connect_loopback(port: u16) -> io::Result<std::net::TcpStream> {
     let connect = |ip: IpAddr| std::net::TcpStream::connect_timeout(&SocketAddr::new(ip, port), CONNECT_TIMEOUT);
     let stream = connect(Ipv4Addr::LOCALHOST.into()).or_else(|e| connect(Ipv6Addr::LOCALHOST.into()).map_err(|_| e))?;

@@ -1,4 +1,4 @@
-//! Requests from this process. They reach the same handlers as those from a reverse stream.
+//! In-process requests. They reach the same handlers as requests from a reverse stream.
 
 use super::{PendingChannel, StreamServices};
 use bytes::Bytes;
@@ -12,17 +12,17 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The id of the only channel between two links.
+/// The ID of the only channel between the two links.
 const CHANNEL: u64 = 1;
 
-/// The bytes of an answer. Dropping them ends the request.
+/// The body of a response. Dropping it ends the request.
 pub(crate) type AnswerBytes = BoxStream<'static, Result<Bytes, ChannelError>>;
 
 impl StreamServices {
-    /// Serves a request, and returns the properties and the bytes of the answer.
+    /// Serves a request, and returns the response's metadata and body.
     ///
     /// # Errors
-    /// Returns the Status with which the handler refused the request.
+    /// Returns the Status with which the handler rejected the request.
     pub(crate) async fn request(self: Arc<Self>, target: What) -> Result<(Opened, AnswerBytes), Status> {
         let (mut client, node) = connect_channels().ok_or_else(|| Status::internal("cannot create a channel"))?;
         let (out, mut responses) = mpsc::unbounded_channel();
@@ -35,7 +35,7 @@ impl StreamServices {
             Err(ChannelError::Remote(text)) => {
                 Status::from_json(500, text.as_bytes()).unwrap_or_else(|| Status::internal(text))
             }
-            _ => Status::internal("the request was not answered"),
+            _ => Status::internal("the request got no response"),
         })
     }
 }

@@ -1,5 +1,5 @@
-//! Queries of the machine's logs, `/logs/?query=NAME`, with the kubelet's parameters. A name is that of a service, or
-//! the path of a file. Services log to systemd's journal or to files.
+//! Queries of the machine's logs, `/logs/?query=NAME`, with the kubelet's parameters. NAME is a service name or a file
+//! path. Services log to systemd's journal or to files.
 
 use super::system_logs::send_all;
 use jiff::Timestamp;
@@ -14,14 +14,14 @@ use tokio::process::Command;
 const JOURNALCTL: &str = "journalctl";
 /// The time limit for reading the journal, as in the kubelet.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of lines that a query may ask for.
+/// Maximum number of lines that a query may request.
 const MAX_LINES: i64 = 100_000;
 /// Maximum length of a service's name.
 const MAX_NAME: usize = 256;
-/// The unit that does the kubelet's work on this machine.
+/// The systemd unit that a query for `kubelet` reads.
 const AGENT_UNIT: &str = "kybern-agent";
 
-/// A query.
+/// A parsed log query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LogQuery {
     /// The path of a log file.
@@ -71,8 +71,8 @@ impl LogQuery {
             let refuse = |reason: &str| Err(Status::bad_request(format!("query: {reason}")));
             return match names.pop() {
                 Some(file) if names.is_empty() && options == LogOptions::default() => Ok(Some(Self::File(file))),
-                Some(_) if names.is_empty() => refuse("a file has no other parameters"),
-                _ => refuse("must be one file, or services"),
+                Some(_) if names.is_empty() => refuse("a file takes no other parameters"),
+                _ => refuse("must be a single file or a list of services"),
             };
         }
         match names.iter().find(|name| !is_service(name)) {
@@ -114,10 +114,10 @@ impl LogOptions {
     }
 }
 
-/// Sends the services' entries in the journal. Returns the services without any, which may log to files.
+/// Sends the services' journal entries. Returns the services that have no entries, which may log to files instead.
 ///
 /// # Errors
-/// When the client is gone, or the journal cannot be read.
+/// When the client has disconnected, or the journal cannot be read.
 pub(super) async fn send_journal<'a>(
     services: &'a [String],
     options: &LogOptions,
@@ -133,13 +133,13 @@ pub(super) async fn send_journal<'a>(
         let mut child = command.kill_on_drop(true).spawn()?;
         if let Some(output) = child.stdout.take() {
             let sent = tokio::time::timeout(TIMEOUT, send_all(output, channel)).await;
-            sent.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "journalctl has not ended within 30 s"))??;
+            sent.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "journalctl did not finish within 30 s"))??;
         }
     }
     Ok(others)
 }
 
-/// Returns the names of the units with entries in the journal, one a line. Empty if there is no journal.
+/// Returns the names of the units with entries in the journal, one per line. Empty if there is no journal.
 async fn journal_units() -> String {
     let mut command = Command::new(JOURNALCTL);
     command.args(["--field", "_SYSTEMD_UNIT"]).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn the_kubelets_parameters_are_parsed() {
         let parse = |text: &str| LogQuery::parse(text).map_err(|status| status.message);
-        assert_eq!(parse("tailLines=x&other=1"), Ok(None), "without a query, this is a directory");
+        assert_eq!(parse("tailLines=x&other=1"), Ok(None), "no query means a directory listing");
         assert_eq!(parse("query=/syslog"), Ok(Some(LogQuery::File("/syslog".into()))));
         let names = "query=kubelet&query=containerd";
         let query = format!("{names}&boot=-1&tailLines=5&pattern=a+b&sinceTime=2026-01-01T01:00:00%2B01:00");

@@ -37,7 +37,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The first and the longest pause before a lost server is connected again.
+/// The initial and maximum delay before reconnecting to a lost server.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 const OPENMETRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -53,21 +53,21 @@ pub struct ReverseStreams {
     pub services: Arc<StreamServices>,
 }
 
-/// The path of requests about the program of this host. Only servers can send them: paths of users and of the kubelet's
-/// port begin with a slash.
+/// The path for requests about the `kybern` binary on this host, such as upgrades. Only servers can send them, because
+/// paths from users and from the kubelet's port always begin with a slash.
 pub const HOST_PATH: &str = "host";
 
-/// Handles requests of the servers about the program of this host.
+/// Handles the servers' requests about the `kybern` binary on this host, such as upgrades.
 #[async_trait::async_trait]
 pub trait HostHandler: Send + Sync + 'static {
     /// Handles a request, and returns the response as JSON.
     ///
     /// # Errors
-    /// A Status with the cause and the remedy.
+    /// Returns a Status with the cause and the remedy.
     async fn handle(&self, request: Bytes) -> Result<Bytes, Status>;
 }
 
-/// The services that channels lead to.
+/// The node's services that servers reach through channels.
 pub struct StreamServices {
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
@@ -81,16 +81,16 @@ pub struct StreamServices {
     pub volumes: Arc<CsiVolumes>,
     /// The content of images. None if it is not shared.
     pub content_store: Option<ContentStore>,
-    /// The check of the pods' network.
+    /// Checks the pod network's connectivity.
     pub net_check: Arc<NetCheck>,
     /// The metrics of the Ingress proxy.
     pub ingress_metrics: Arc<kybern_ingress::Metrics>,
-    /// Handles requests about the program of this host.
+    /// Handles requests about the `kybern` binary on this host.
     pub host: Option<Arc<dyn HostHandler>>,
 }
 
 impl ReverseStreams {
-    /// Keeps the streams in line with the list of servers until cancelled.
+    /// Opens and closes streams as the list of servers changes, until cancelled.
     pub async fn run(self, api: &ApiConnection, cancel: CancellationToken) {
         let mut servers = api.servers();
         let mut tasks: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
@@ -129,7 +129,7 @@ impl ReverseStreams {
     }
 }
 
-/// A channel that a server has requested and that is not answered yet.
+/// A channel that a server has requested and that the node has not yet accepted or rejected.
 struct PendingChannel {
     id: u64,
     channel: Channel,
@@ -143,11 +143,11 @@ impl PendingChannel {
     }
     /// Accepts the channel with these properties.
     fn accept_with(self, opened: Opened) -> Channel {
-        // If the transport is lost, sending the first frame fails.
+        // If the connection is lost, the caller finds out when it sends the first frame.
         self.out.send(FromNode { channel: self.id, frame: Some(from_node::Frame::Opened(opened)) }).ok();
         self.channel
     }
-    /// Refuses the channel.
+    /// Rejects the channel with this Status.
     fn refuse(self, status: &Status) {
         self.channel.sender.close(&String::from_utf8_lossy(&status.to_json()));
     }
@@ -164,7 +164,7 @@ impl StreamServices {
             Some(What::Dial(dial)) => connection::dial(dial, pending).await,
             Some(What::Blob(request)) => blob::send_blob(self, request, pending).await,
             Some(What::Http(http)) => serve_http(self, &http, pending).await,
-            None => pending.refuse(&Status::bad_request("the request does not say what to open")),
+            None => pending.refuse(&Status::bad_request("the request does not specify what to open")),
         }
     }
 }

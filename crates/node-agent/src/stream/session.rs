@@ -1,4 +1,4 @@
-//! One reverse stream.
+//! Runs the reverse stream to one server.
 
 use super::{PendingChannel, StreamServices};
 use kybern_stream::mux::{Data, FrameBody, Link};
@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 
-/// Serves a server until the stream is lost, and calls `on_open` when it is open. Returns an error if it was never
-/// opened.
+/// Serves a server's requests until the stream is lost, and calls `on_open` once it is open. Returns an error if it was
+/// never opened.
 pub(super) async fn run_reverse_stream(
     channel: Channel,
     node: &str,
@@ -32,7 +32,8 @@ pub(super) async fn run_reverse_stream(
         while tasks.try_join_next().is_some() {}
         match frame {
             Some(to_node::Frame::Open(open)) => {
-                // The id is in use, or there are too many channels. Closing the channel reports this to the server.
+                // Registration fails if the ID is in use or there are too many channels. Closing the channel reports
+                // this to the server.
                 let Some(registered) = link.register(channel) else {
                     let error = "too many channels".to_owned();
                     out.send(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) }).ok();

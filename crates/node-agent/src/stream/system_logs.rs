@@ -1,6 +1,6 @@
-//! The machine's own logs below `/logs/`, as in the kubelet. A directory is returned as a page of links, a file as it
-//! is. A directory's path without a slash at its end is redirected. With the parameter `query`, the logs of services
-//! are returned.
+//! Serves the machine's logs below `/logs/`, as the kubelet does. A directory is returned as a page of links, and a
+//! file is returned unchanged. A directory path without a trailing slash is redirected. With the `query` parameter, the
+//! logs of services are returned.
 
 use super::PendingChannel;
 use super::log_query::{self, LogOptions, LogQuery};
@@ -22,10 +22,10 @@ pub(super) const LOG_DIR: &str = "/var/log";
 
 const TEXT_TYPE: &str = "text/plain; charset=utf-8";
 
-/// The size in bytes of the parts in which a file is sent.
+/// The chunk size in bytes for sending a file.
 const CHUNK_SIZE: usize = 64 << 10;
 
-/// The characters that are percent-encoded in links: all but the unreserved ones.
+/// The characters that are percent-encoded in links: all except RFC 3986's unreserved characters.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'~');
 
 enum LogEntry {
@@ -73,10 +73,10 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
     }
 }
 
-/// Sends everything that can be read.
+/// Sends the reader's data until its end.
 ///
 /// # Errors
-/// When reading fails, or the client is gone.
+/// When reading fails, or the client has disconnected.
 pub(super) async fn send_all(mut reader: impl AsyncRead + Unpin, channel: &Channel) -> io::Result<()> {
     loop {
         let mut part = Vec::with_capacity(CHUNK_SIZE);
@@ -113,15 +113,15 @@ async fn send_service_logs(
     Ok(())
 }
 
-/// Returns the relative address of a directory with a slash at its end, and the request's query. None if the request
-/// had the slash.
+/// Returns the relative redirect target for a directory: its name with a trailing slash, followed by the request's
+/// query. None if the request already had the slash.
 fn redirect_location(base: &str, query: &str) -> Option<String> {
     let mark = if query.is_empty() { "" } else { "?" };
     (!base.is_empty()).then(|| format!("{base}{mark}{query}"))
 }
 
-/// Returns the prefix of a page's relative links. They are relative to the last slash of the page's URL. So the links
-/// need the directory's name if the URL has no slash at its end, and the server does not redirect the client.
+/// Returns the prefix for a page's relative links, which resolve against the last slash of the page's URL. If the URL
+/// has no trailing slash and the server does not redirect the client, the links need the directory's name.
 fn link_base(path: &str) -> String {
     let last = path.rsplit('/').next().unwrap_or_default();
     if last.is_empty() {
@@ -130,15 +130,15 @@ fn link_base(path: &str) -> String {
     format!("{}/", utf8_percent_encode(&percent_decode_str(last).decode_utf8_lossy(), ENCODE_SET))
 }
 
-/// Opens a file or directory. Symbolic links may lead to other logs, but not outside, because pods that mount this
-/// directory can create them.
+/// Opens a file or directory. Symbolic links may point to other logs, but not outside `root`, because pods that mount
+/// this directory can create links.
 fn open_log_entry(root: &Path, name: &str, base: &str) -> io::Result<LogEntry> {
     let root = root.canonicalize()?;
     let real = root.join(name).canonicalize()?;
     if !real.starts_with(&root) {
         return Err(io::ErrorKind::NotFound.into());
     }
-    // A part of the path may have been replaced by a link since. Opening a pipe must not block.
+    // A path component may have been replaced by a link since the check. Opening a pipe must not block.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
     let file = File::from(openat2(AT_FDCWD, &real, how)?);
@@ -185,7 +185,7 @@ mod tests {
         nix::unistd::mkfifo(&root.join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         for name in ["a.log", "pods/a.log", "pods/../a.log"] {
             let LogEntry::File(mut file) = open_log_entry(&root, name, "").unwrap() else {
-                panic!("{name} is no file")
+                panic!("{name} is not a file")
             };
             let mut text = String::new();
             file.read_to_string(&mut text).unwrap();

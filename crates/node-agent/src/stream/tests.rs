@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 const NOW: &str = "2024-05-01T10:00:10Z";
 
-/// A container `c` that has just been created and logs to a file.
+/// A container lookup with a single container `c`, which has just been created and logs to a file.
 pub(crate) struct SingleContainer {
     log: PathBuf,
     running: std::sync::atomic::AtomicBool,
@@ -86,7 +86,7 @@ pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<SingleContaine
     )
 }
 
-/// Connects the server's and the node's end of a channel. The receiver yields the node's answer.
+/// Returns the server's and the node's end of a new channel. The receiver yields the node's `Opened` frame.
 fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>) {
     let (to_node, mut for_node) = mpsc::unbounded_channel();
     let (to_server, mut for_server) = mpsc::unbounded_channel();
@@ -152,8 +152,8 @@ async fn a_followed_log_ends_with_its_container() {
     task.await.expect("task");
 }
 
-/// A program may close its output and keep running, or end before the log is watched. Then no file event indicates
-/// its end.
+/// A program may close its output and keep running, or exit before the log is watched. No file event then signals its
+/// exit.
 #[tokio::test(start_paused = true)]
 async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
     use std::sync::atomic::Ordering::SeqCst;
@@ -188,7 +188,7 @@ async fn missing_container_is_rejected_with_a_status() {
     assert!(responses.try_recv().is_err(), "never opened");
 }
 
-/// The runtime reports a process as running for a moment after its end.
+/// The runtime still reports a process as running for a moment after it has exited.
 #[tokio::test(start_paused = true)]
 async fn attach_fails_if_the_container_exits_immediately() {
     let (services, container) = services(PathBuf::new());
@@ -203,7 +203,7 @@ async fn attach_fails_if_the_container_exits_immediately() {
     task.await.expect("task");
 }
 
-/// Starts a streaming server as in a runtime. It returns the input in upper case, and ends with exit code 3.
+/// Starts a streaming server like a runtime's. It echoes the input in upper case, and ends with exit code 3.
 async fn streaming_server(options: StreamOptions) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let url = format!("http://{}/exec/token", listener.local_addr().expect("address"));
@@ -246,7 +246,7 @@ async fn a_command_runs_through_the_runtimes_streaming_server() {
     read_until(&mut channel, 1, "HELLO").await;
     channel.sender.end(0).expect("end");
     read_until(&mut channel, 3, r#"{"exit":3}"#).await;
-    while channel.receiver.recv().await.expect("orderly").is_some() {}
+    while channel.receiver.recv().await.expect("a clean close").is_some() {}
     task.await.expect("task");
 }
 
@@ -268,7 +268,7 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
     channel.sender.send(0, Bytes::from_static(b"ping")).await.expect("send");
     channel.sender.end(0).expect("end");
     read_until(&mut channel, 0, "got ping").await;
-    while channel.receiver.recv().await.expect("orderly").is_some() {}
+    while channel.receiver.recv().await.expect("a clean close").is_some() {}
 }
 
 #[tokio::test]

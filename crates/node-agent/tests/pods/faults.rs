@@ -93,7 +93,7 @@ fn a_pod_is_deleted_even_if_its_sandbox_and_logs_remain() {
         let removals = || fake.state.lock().calls.iter().filter(|c| c.starts_with("RemovePodSandbox")).count();
         assert!(removals() <= 2, "the removal is not repeated constantly: {}", removals());
 
-        // The log directory of such a pod cannot be created.
+        // The log directory cannot be created for a pod with such a long name.
         let long = format!("{}.{}", "b".repeat(100), "c".repeat(152));
         api.put("pods", simple_pod(&long));
         let message = api.wait_for_event(&long, "FailedCreatePodSandBox").await;
@@ -227,7 +227,7 @@ fn containers_survive_an_unavailable_runtime() {
         api.wait_until("pods", "default", "next", is_ready).await;
         let after = api.wait_until("pods", "default", "p", is_ready).await["status"]["containerStatuses"].clone();
         assert_eq!(after, before);
-        assert_eq!(creations(), 3, "one container each of p, deleted and next");
+        assert_eq!(creations(), 3, "one container each for p, deleted and next");
         delete_pods(&api, &["p", "next"]).await;
         node.stop().await;
     });
@@ -242,7 +242,7 @@ fn containers_survive_failures_of_containerd() {
         let node = start_node(&paths, &cgroup, api.clone()).await;
         let pid = || std::fs::read_to_string(paths.containerd_pid()).expect("pid").parse::<i32>().expect("number");
         let send = |signal: Signal| kill(nix::unistd::Pid::from_raw(pid()), signal).expect("signal");
-        // Three probes, because a single one may exceed its second on a busy machine.
+        // The threshold is 3, because a single probe may exceed its one-second timeout on a busy machine.
         let probe =
             json!({ "exec": { "command": ["/bin/busybox", "true"] }, "periodSeconds": 1, "failureThreshold": 3 });
         let probed = json!({ "livenessProbe": probe, "readinessProbe": probe });

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The messages stay in the status after the pod's end and after a restart of the agent.
+/// The messages stay in the status after the pod has terminated and after an agent restart.
 #[test]
 fn termination_messages_stay_in_the_status() {
     on_a_node("messages", |paths, cgroup| async move {

@@ -1,4 +1,4 @@
-//! Volumes with files from the API on a real containerd.
+//! Tests volumes that are populated from API objects, on a real containerd.
 
 use super::*;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn config_map_volumes_are_read_only_and_updated_independently() {
         let kubelet_volumes = paths.kubelet_volumes(ready["metadata"]["uid"].as_str().expect("uid"));
         let content =
             |volume: &str| std::fs::read_to_string(kubelet_volumes.join("kubernetes.io~configmap").join(volume)).ok();
-        assert_eq!(content("outer/a").as_deref(), Some("1"), "tools find the volumes where a kubelet has them");
+        assert_eq!(content("outer/a").as_deref(), Some("1"), "the volumes are visible at the kubelet's path");
         let write = "echo 2 > /outer/a || echo 2 > /outer/new || echo 2 > /outer/inner/b || echo refused";
         assert_eq!(node.exec("p", write).await, "refused\n");
 

@@ -1,5 +1,5 @@
-//! An API in memory with objects, merge patches and watches. It does not distinguish kinds. As in the real one, a
-//! pod's deletion waits for the node.
+//! An in-memory API with objects, merge patches and watches. It does not distinguish kinds. As in the real API, a pod's
+//! deletion waits for the node.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -22,7 +22,7 @@ struct ApiState {
     history: Vec<(Key, EventType, Value)>,
 }
 
-/// The API. Clones are handles to the same one.
+/// The fake API. Clones share the same state.
 #[derive(Clone)]
 pub struct FakeApi {
     state: Arc<Mutex<ApiState>>,
@@ -86,7 +86,7 @@ impl FakeApi {
         let key: Key = (plural.into(), namespace.into(), name.into());
         self.state.lock().history.iter().filter(|(k, _, _)| *k == key).map(|(_, _, v)| v.clone()).collect()
     }
-    /// Waits until an object fulfils a condition. Null stands for a deleted object.
+    /// Waits until an object meets a condition. A deleted object is passed to the condition as null.
     pub async fn wait_until(
         &self,
         plural: &str,

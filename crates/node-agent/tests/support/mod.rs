@@ -74,7 +74,7 @@ fn assert_nothing_left(dir: &Path, cgroup_root: &str) {
 pub async fn import_busybox(containerd: &Containerd, dir: &Path) {
     let path = dir.join("busybox.tar");
     std::fs::write(&path, busybox_archive(BUSYBOX)).expect("archive");
-    let archive = archive::open(&path, &dir.join("scratch")).expect("bundle");
+    let archive = archive::open(&path, &dir.join("scratch")).expect("open");
     let names = Importer::new(containerd.channel()).import(&archive, &containerd.cri(), "test").await.expect("import");
     assert_eq!(names, [BUSYBOX]);
 }

@@ -18,7 +18,7 @@ fn message(message: &impl Message) -> StubAnswer {
     StubAnswer::Message(message.encode_to_vec())
 }
 
-/// Answers like a containerd without downloads, whose registry never answers.
+/// Simulates a containerd that has no downloads and whose registry never responds.
 fn silent_registry(call: &str) -> StubAnswer {
     match call {
         "/runtime.v1.ImageService/PullImage" => StubAnswer::Silence,
@@ -46,7 +46,7 @@ fn keyring() -> Keyring {
     keyring
 }
 
-/// With the paused clock, ten minutes pass at once.
+/// With the paused clock, ten minutes pass instantly.
 #[tokio::test(start_paused = true)]
 async fn pull_fails_if_the_registry_never_responds() {
     let pulls = Arc::new(AtomicI64::new(0));
@@ -75,7 +75,7 @@ async fn pull_fails_if_the_registry_never_responds() {
     }
 }
 
-/// A large layer may take longer than ten minutes to unpack, without any download.
+/// A large layer may take longer than ten minutes to unpack, and nothing is downloaded during that time.
 #[tokio::test(start_paused = true)]
 async fn unpacking_is_progress() {
     const GROWING_CHECKS: i64 = 100;
@@ -120,7 +120,7 @@ fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
     let sizes = |all: &[&str]| all.iter().map(|name| ((*name).to_owned(), 1)).collect();
     let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
     for (leased, referenced, downloads, layers) in [
-        // The registry has not answered yet.
+        // The registry has not responded yet.
         (&[][..], &[][..], &[][..], &[][..]),
         (&["layer-a", "extract-1"], &["a", "c"], &["layer-a"], &["extract-1"]),
         // Another pull downloads a layer of this image.
@@ -143,7 +143,7 @@ fn any_change_is_progress() {
     let sizes = |all: &[(&str, i64)]| all.iter().map(|(name, size)| ((*name).to_owned(), *size)).collect();
     let mut progress = PullProgress { last: PullActivity::default(), idle: 0 };
     for (downloads, layers, idle) in [
-        // The registry has not answered yet.
+        // The registry has not responded yet.
         (&[][..], &[][..], 1),
         (&[], &[], 2),
         (&[("a", 1)], &[], 0),

@@ -41,7 +41,7 @@ fn only_pods_with_the_same_access_use_a_pulled_image() {
     assert!(records.allows(IMAGE, "id", &[secret("copy", "new")], at(1)), "the check has added this Secret");
     records.finish_pull(IMAGE, "id", ImageAccess::all_pods(), at(2));
     records.finish_pull(IMAGE, "id", ImageAccess::secret(secret("b", "2")), at(3));
-    assert!(records.allows(IMAGE, "id", &[], at(4)), "an image that all pods may use stays so");
+    assert!(records.allows(IMAGE, "id", &[], at(4)), "access for all pods is not narrowed later");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn image_from_an_interrupted_pull_is_not_preloaded() {
     assert!(files(&records.pulling).is_empty());
     assert!(!records.allows("r.x/team/app@sha256:00", "id", &[secret("a", "1")], at(2)), "by another name");
     assert!(!records.allows("r.x/both:1@sha256:00", "both", &[], at(2)), "the runtime lists it without the tag");
-    assert!(records.allows("r.x/none:1", "other", &[], at(2)), "this image came after the agent's restart");
+    assert!(records.allows("r.x/none:1", "other", &[], at(2)), "this image was added after the agent restarted");
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Drop for Descriptor {
     }
 }
 
-/// The connection.
+/// A connection to the system bus.
 #[derive(Debug)]
 pub(super) struct Bus {
     stream: UnixStream,
@@ -55,7 +55,7 @@ impl Bus {
         let stream = UnixStream::connect(socket).await?;
         let mut bus =
             Self { stream, serial: 0, received: Vec::new(), descriptors: VecDeque::new(), signals: VecDeque::new() };
-        // The user id as text, in hexadecimal.
+        // The user ID as decimal text, hex-encoded.
         let user = hex::encode(nix::unistd::getuid().to_string());
         bus.handshake(&format!("\0AUTH EXTERNAL {user}\r\n"), "OK ").await?;
         bus.handshake("NEGOTIATE_UNIX_FD\r\n", "AGREE_UNIX_FD").await?;
@@ -69,7 +69,7 @@ impl Bus {
         self.call(BUS, "org.freedesktop.DBus", "AddMatch", &[Value::text(rule)]).await.map(drop)
     }
 
-    /// Sends a line of the handshake and checks the beginning of the answer.
+    /// Sends a line of the handshake, and checks that the reply starts with `expected`.
     async fn handshake(&mut self, line: &str, expected: &str) -> io::Result<()> {
         self.stream.write_all(line.as_bytes()).await?;
         let end = loop {
@@ -104,7 +104,7 @@ impl Bus {
         let call = Message { kind: METHOD_CALL, serial: self.serial, fields, body: Vec::new() };
         self.stream.write_all(&call.encode(arguments)).await?;
         let reply = tokio::time::timeout(CALL_TIMEOUT, self.next_reply()).await;
-        let (reply, descriptor) = reply.map_err(|_| io::Error::other(format!("{method}: no answer")))??;
+        let (reply, descriptor) = reply.map_err(|_| io::Error::other(format!("{method}: the call timed out")))??;
         if reply.kind == ERROR {
             let (name, message) = (reply.field_text(ERROR_NAME), reply.first_text().unwrap_or_default());
             return Err(io::Error::other(format!("{method}: {name}: {message}")));

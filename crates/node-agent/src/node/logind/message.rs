@@ -21,7 +21,7 @@ pub(super) const UNIX_FDS: u8 = 9;
 
 /// The length of the header before its fields.
 const FIXED_HEADER_LEN: usize = 16;
-/// The protocol allows 128 MiB. No expected message comes close to this limit.
+/// The maximum size of a message. The protocol allows 128 MiB, but no expected message comes close to 1 MiB.
 const MAX_MESSAGE_LEN: usize = 1 << 20;
 
 /// A value in a header or body.
@@ -59,7 +59,7 @@ impl Value {
     }
 }
 
-/// A message.
+/// A D-Bus message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Message {
     pub(super) kind: u8,
@@ -129,7 +129,7 @@ impl Message {
         out
     }
 
-    /// Decodes the first message in the received bytes, and returns its length, too. None if it is incomplete.
+    /// Decodes the first message in `bytes`, and returns it with its length. None if the message is incomplete.
     pub(super) fn decode(bytes: &[u8]) -> io::Result<Option<(Self, usize)>> {
         let mut reader = Reader { bytes, offset: 4 };
         let (Ok(body), Ok(serial), Ok(header)) = (reader.number(), reader.number(), reader.number()) else {
@@ -204,7 +204,7 @@ impl<'a> Reader<'a> {
 mod tests {
     use super::*;
 
-    /// The first message of libdbus, byte for byte.
+    /// The expected bytes are the first message that libdbus sends.
     #[cfg(target_endian = "little")]
     #[test]
     fn a_call_is_encoded_as_by_libdbus() {

@@ -1,4 +1,4 @@
-//! systemd-logind announces a shutdown, and delays it while a process holds an inhibitor lock.
+//! A client for systemd-logind, which announces a shutdown and delays it while a process holds an inhibitor lock.
 
 mod bus;
 mod message;
@@ -43,7 +43,7 @@ impl PendingShutdown {
 /// Waits until logind announces a shutdown.
 ///
 /// # Errors
-/// When logind does not answer, or the connection to the bus is lost. Returns `NotFound` if there is no system bus.
+/// When logind does not respond, or the connection to the bus is lost. Returns `NotFound` if there is no system bus.
 pub(super) async fn wait_for_shutdown(socket: &Path, settings: &Path, delay: Duration) -> io::Result<PendingShutdown> {
     let mut bus = Bus::connect(socket).await?;
     bus.add_match(SHUTDOWN_MATCH_RULE).await?;
@@ -58,7 +58,7 @@ pub(super) async fn wait_for_shutdown(socket: &Path, settings: &Path, delay: Dur
     Ok(PendingShutdown { bus, inhibitor_lock: lock })
 }
 
-/// Waits until logind announces a shutdown, or its cancellation.
+/// Waits until logind announces a shutdown or, if `shutting_down` is false, its cancellation.
 async fn wait_for_signal(bus: &mut Bus, shutting_down: bool) -> io::Result<()> {
     loop {
         let signal = bus.next_signal().await?;
@@ -74,7 +74,7 @@ async fn inhibit(bus: &mut Bus) -> io::Result<Descriptor> {
     descriptor.ok_or_else(|| io::Error::other("Inhibit: logind returned no lock"))
 }
 
-/// Sets logind's delay, which is five seconds by default.
+/// Sets logind's `InhibitDelayMaxSec`, which is five seconds by default.
 async fn extend_inhibit_delay(bus: &mut Bus, settings: &Path, delay: Duration) -> io::Result<()> {
     let text = format!("[Login]\nInhibitDelayMaxSec={}\n", delay.as_secs());
     if std::fs::read_to_string(settings).is_ok_and(|current| current == text) {

@@ -38,7 +38,8 @@ fn shutdown_signal(shutting_down: u32) -> Vec<u8> {
     Message { kind: SIGNAL, serial: 9, fields, body: Vec::new() }.encode(&[Value::Number('b', shutting_down)])
 }
 
-/// Serves one client as bus and logind. Returns the connection and the calls. `lock` is the inhibitor lock.
+/// Acts as both the bus and logind for one client. Returns the connection and the calls that the client made. `lock` is
+/// sent as the inhibitor lock.
 fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(String, String)>) {
     let (mut client, _) = listener.accept().unwrap();
     let expected_auth = format!("\0AUTH EXTERNAL {}\r\n", hex::encode(nix::unistd::getuid().to_string()));
@@ -61,7 +62,7 @@ fn serve_client(listener: &UnixListener, lock: UnixStream) -> (UnixStream, Vec<(
         sendmsg::<()>(client.as_raw_fd(), &[IoSlice::new(&reply)], &control_messages, MsgFlags::empty(), None).unwrap();
         calls.push((method, first));
     }
-    // A cancelled shutdown, followed by a real one in two parts.
+    // A cancellation, followed by a shutdown signal that is split across two writes.
     let (cancellation, shutdown) = (shutdown_signal(0), shutdown_signal(1));
     client.write_all(&cancellation).unwrap();
     client.write_all(&shutdown[..9]).unwrap();

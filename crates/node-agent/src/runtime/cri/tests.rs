@@ -37,11 +37,11 @@ async fn calls_without_a_response_time_out() {
     let created = runtime.run_sandbox(pb::PodSandboxConfig::default(), "").await.unwrap_err();
     let started = runtime.start_container("c").await.unwrap_err();
     assert!(created.is_unavailable() && started.is_unavailable());
-    assert_eq!(created.to_string(), "RunPodSandbox did not answer within 240 s");
-    assert_eq!(started.to_string(), "StartContainer did not answer within 120 s");
+    assert_eq!(created.to_string(), "RunPodSandbox did not respond within 240 s");
+    assert_eq!(started.to_string(), "StartContainer did not respond within 120 s");
 }
 
-/// Several nodes of one machine have longer directories than a kubelet.
+/// Nodes that share a machine have longer directory paths than a kubelet.
 #[tokio::test]
 async fn long_socket_paths_are_supported() {
     let (_, dir) = serve(|_| StubAnswer::Message(Vec::new()));

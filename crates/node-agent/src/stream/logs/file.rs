@@ -10,8 +10,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader};
 
 /// The size in bytes of the blocks that are searched for the last lines.
 const BLOCK_SIZE: u64 = 64 * 1024;
-/// The longest line in bytes. Runtimes split lines at 16 KiB, so a longer one is not a log line, and is passed on in
-/// parts.
+/// The maximum line length in bytes. Runtimes split lines at 16 KiB, so a longer line is not a valid log line, and is
+/// passed on in parts.
 const MAX_LINE: u64 = 1 << 20;
 
 /// An open log file.
@@ -19,7 +19,7 @@ pub(super) struct LogFile {
     path: PathBuf,
     reader: BufReader<File>,
     line: Vec<u8>,
-    /// True if the file was rotated. The new one is opened at the end of this one.
+    /// True if the file was rotated. The new file is opened once this one has been read to its end.
     reopen: bool,
 }
 
@@ -38,7 +38,7 @@ impl LogFile {
         let file = self.reader.get_mut();
         let mut end = file.seek(SeekFrom::End(0)).await?;
         let mut start = if lines == 0 { end } else { 0 };
-        // The newline at the end terminates the last line, so one more newline is searched.
+        // The final newline terminates the last line, so look for one more newline than `lines`.
         let mut newlines_left = lines + 1;
         let mut block = Vec::new();
         'search: while end > 0 && lines > 0 {
@@ -77,7 +77,8 @@ impl LogFile {
     fn has_complete_line(&self) -> bool {
         self.line.last() == Some(&b'\n') || self.line.len() as u64 >= MAX_LINE
     }
-    /// Continues with the new file of the same name after this one has been read, because the log was rotated.
+    /// Handles a log rotation: once this file has been read to its end, reading continues in the new file of the same
+    /// name.
     pub(super) async fn reopen_after_end(&mut self) -> io::Result<()> {
         // Until the runtime has created the new file, only the old one exists.
         self.reopen = tokio::fs::try_exists(&self.path).await?;
@@ -104,7 +105,7 @@ pub(super) struct LogWatch {
 }
 
 impl LogWatch {
-    /// Starts to watch the file. The directory is watched, too, because a rotation renames the file and creates a new
+    /// Starts watching the file. The directory is watched too, because a rotation renames the file and creates a new
     /// one.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
         let events = FileEvents::new()?;
@@ -114,7 +115,8 @@ impl LogWatch {
         }
         Ok(Self { events, name: path.file_name().unwrap_or_default().to_owned() })
     }
-    /// Waits for events. Returns the most important one.
+    /// Waits for events. If several arrive together, returns the most significant: `Replaced`, then `Closed`, then
+    /// `Written`.
     pub(super) async fn next(&mut self) -> io::Result<LogEvent> {
         loop {
             if let Some(event) = classify_events(&self.events.next().await?, &self.name) {
@@ -124,7 +126,8 @@ impl LogWatch {
     }
 }
 
-/// Events without a name belong to the file itself. Those of the directory contain the name of the affected file.
+/// Returns the most significant event for the file `name`. Events from the file's watch have no name; events from the
+/// directory's watch name the affected file.
 fn classify_events(events: &[InotifyEvent], name: &OsStr) -> Option<LogEvent> {
     let has = |flags: AddWatchFlags| {
         events.iter().any(|e| e.mask.intersects(flags) && e.name.as_deref().is_none_or(|n| n == name))
@@ -181,17 +184,17 @@ mod tests {
         let mut watch = LogWatch::new(&path).expect("watch");
         let mut file = LogFile::open(&path).await.expect("open");
         writer.write_all(b"half").expect("write");
-        assert_eq!(watch.next().await.expect("news"), LogEvent::Written);
+        assert_eq!(watch.next().await.expect("an event"), LogEvent::Written);
         assert_eq!(lines(&mut file).await, "");
         writer.write_all(b" and half\nnext\n").expect("write");
-        assert_eq!(watch.next().await.expect("news"), LogEvent::Written);
+        assert_eq!(watch.next().await.expect("an event"), LogEvent::Written);
         assert_eq!(lines(&mut file).await, "half and half\nnext\n");
         drop(writer);
-        assert_eq!(watch.next().await.expect("news"), LogEvent::Closed);
+        assert_eq!(watch.next().await.expect("an event"), LogEvent::Closed);
         std::fs::write(dir.path().join("1.log"), "another container's").expect("write");
         std::fs::rename(&path, dir.path().join("0.log.1")).expect("rename");
         std::fs::write(&path, "new file\n").expect("write");
-        assert_eq!(watch.next().await.expect("news"), LogEvent::Replaced);
+        assert_eq!(watch.next().await.expect("an event"), LogEvent::Replaced);
         file.reopen_after_end().await.expect("reopen");
         assert_eq!(lines(&mut file).await, "new file\n");
     }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 /// The number of bytes that are collected before they are sent.
 const CHUNK_SIZE: usize = 32 * 1024;
 
-/// The parts of a line. The text includes the newline, unless the container's line continues.
+/// The parts of a line. The text includes the newline, unless the line is partial.
 #[derive(Debug, PartialEq, Eq)]
 struct LogLine<'a> {
     time: &'a [u8],
@@ -41,7 +41,7 @@ impl<'a> LogLine<'a> {
 /// Converts log lines to the client's format.
 #[derive(Debug)]
 pub(super) struct LogWriter {
-    /// Earlier lines are skipped. None once the first line has passed.
+    /// Lines before this time are skipped. Set to None once a line is recent enough.
     since: Option<jiff::Timestamp>,
     timestamps: bool,
     /// The requested stream. None for both.
@@ -80,7 +80,8 @@ impl LogWriter {
         self.in_partial_line = line.partial;
         !self.is_done()
     }
-    /// Returns true if the line is too early. Times only increase, so the check ends with the first line that passes.
+    /// Returns true if the line is older than `since`. Timestamps only increase, so checking stops at the first line
+    /// that is recent enough.
     fn is_before(&mut self, time: &[u8]) -> bool {
         let Some(since) = self.since else { return false };
         let time = std::str::from_utf8(time).ok().and_then(|t| t.parse::<jiff::Timestamp>().ok());

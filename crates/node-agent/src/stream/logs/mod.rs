@@ -1,4 +1,5 @@
-//! Container logs in the CRI format, read from a number of last lines or a time, and followed.
+//! Serves container logs in the CRI format: all lines, the last N lines or the lines since a given time, optionally
+//! followed by new output.
 
 mod file;
 mod line;
@@ -13,12 +14,12 @@ use line::LogWriter;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The time for which a container is checked after its log was closed. The runtime closes the log before it reports
-/// the exit.
+/// How long to poll for a container's exit after its log was closed. The runtime closes the log before it reports the
+/// exit.
 const EXIT_GRACE: Duration = Duration::from_secs(5);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval for checking the container's state. It may end long after its log was closed, and then there is no
-/// file event.
+/// The interval for checking the container's state. A container may exit long after its log was closed, and no file
+/// event signals that.
 const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sends a container's log. With `follow`, continues until the container ends or the client disconnects.
@@ -40,7 +41,7 @@ pub(super) async fn serve(services: &StreamServices, logs: Logs, pending: Pendin
 
 /// An open log.
 struct Log {
-    /// The id of the container. After a restart, the new one has its own log.
+    /// The ID of the container. A restarted container has a new ID and a new log.
     container: String,
     file: LogFile,
     /// Watches for more data. Created before the first read, so that nothing is missed.
@@ -119,7 +120,7 @@ async fn send_log(
     }
 }
 
-/// Waits for the container's end after its log was closed. Returns false if it keeps running, because of a rotation
+/// Waits for the container to exit after its log was closed. Returns false if it keeps running, because of a rotation
 /// or because the program only closed its output.
 async fn wait_for_exit(services: &StreamServices, logs: &Logs, container: &str) -> bool {
     let deadline = Instant::now() + EXIT_GRACE;
@@ -132,7 +133,7 @@ async fn wait_for_exit(services: &StreamServices, logs: &Logs, container: &str) 
     false
 }
 
-/// Returns true if the container is running, or if the runtime does not answer.
+/// Returns true if the container is running, or if the runtime does not respond.
 async fn is_running(services: &StreamServices, logs: &Logs, container: &str) -> bool {
     match find_container(services, logs).await {
         Ok(found) => found.running && found.id == container,
