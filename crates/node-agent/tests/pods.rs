@@ -445,12 +445,12 @@ fn probes_hooks_and_security_contexts_work() {
         let node = start_node(&paths, &cgroup, api.clone()).await;
         let failing = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
             "failureThreshold": 1, "terminationGracePeriodSeconds": 1 } });
-        let ignore_sigterm = "trap '' TERM; while true; do /bin/busybox sleep 0.1; done";
+        let trap_term = "trap '' TERM; while true; do /bin/busybox sleep 0.1; done";
         api.put(
             "pods",
             pod(
                 "live",
-                json!({ "terminationGracePeriodSeconds": 600, "containers": [container("main", ignore_sigterm, failing)] }),
+                json!({ "terminationGracePeriodSeconds": 600, "containers": [container("main", trap_term, failing)] }),
             ),
         );
         let hook = json!({ "lifecycle": { "postStart": { "exec": { "command": ["/bin/busybox", "sleep", "2"] } } } });

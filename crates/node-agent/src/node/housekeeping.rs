@@ -343,7 +343,7 @@ fn disk_usage(paths: &Paths, pod: &Pod, summary: &Value) -> DiskUsage {
                 .insert(volume.name.clone(), directory_size(&paths.pod(uid).join("volumes").join(&volume.name)));
         }
     }
-    // Volumes are counted above, and `sub-paths` only contains bind mounts of their subdirectories.
+    // Volumes are counted above, and `sub-paths` only contains bind mounts of paths inside them.
     used.files = directory_size_without(&paths.pod(uid), &["volumes", "sub-paths"]);
     used
 }

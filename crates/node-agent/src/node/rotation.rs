@@ -78,7 +78,8 @@ impl CertificateRotation {
                 None => return,
                 Some(Ok(())) => None,
                 Some(Err(error)) => {
-                    tracing::warn!(%error, generation = desired.generation, "cannot apply the certificate rotation yet");
+                    let generation = desired.generation;
+                    tracing::warn!(%error, generation, "cannot apply the certificate rotation yet");
                     Some(desired)
                 }
             };
