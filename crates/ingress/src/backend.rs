@@ -3,7 +3,7 @@
 use arc_swap::ArcSwap;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 pub use kybern_api::ingress::Protocol;
-use kybern_api::ingress::{Backend as Wanted, Port};
+use kybern_api::ingress::{Backend as ServiceRef, Port};
 use kybern_api::object::Object;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -64,39 +64,39 @@ pub fn cookie_value(endpoint: &SocketAddr) -> String {
 }
 
 /// Namespace, service and port.
-type Key = (SmolStr, Wanted);
+type Key = (SmolStr, ServiceRef);
 
 /// The backends in use. A routing table keeps its backends alive; the others are dropped.
 #[derive(Debug, Default)]
 pub struct Backends {
-    known: HashMap<Key, Weak<Backend>>,
+    entries: HashMap<Key, Weak<Backend>>,
 }
 
 impl Backends {
     /// Returns the backend of a Service's port, and whether it is new and needs its endpoints.
-    pub fn get(&mut self, namespace: &SmolStr, wanted: &Wanted) -> (Arc<Backend>, bool) {
-        let key = (namespace.clone(), wanted.clone());
-        if let Some(known) = self.known.get(&key).and_then(Weak::upgrade) {
-            return (known, false);
+    pub fn get(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
+        let key = (namespace.clone(), service_ref.clone());
+        if let Some(existing) = self.entries.get(&key).and_then(Weak::upgrade) {
+            return (existing, false);
         }
         let new = Arc::new(Backend::default());
-        self.known.insert(key, Arc::downgrade(&new));
+        self.entries.insert(key, Arc::downgrade(&new));
         (new, true)
     }
     /// Removes unused backends.
     pub fn remove_unused(&mut self) {
-        self.known.retain(|_, b| b.strong_count() > 0);
+        self.entries.retain(|_, b| b.strong_count() > 0);
     }
     /// Returns the backends of a Service.
-    pub fn of<'a>(
+    pub fn for_service<'a>(
         &'a self,
         namespace: &'a str,
         service: &'a str,
-    ) -> impl Iterator<Item = (&'a Wanted, Arc<Backend>)> + 'a {
-        let of = move |((ns, wanted), backend): (&'a Key, &'a Weak<Backend>)| {
-            (ns == namespace && wanted.service == service).then(|| Some((wanted, backend.upgrade()?)))?
+    ) -> impl Iterator<Item = (&'a ServiceRef, Arc<Backend>)> + 'a {
+        let if_matching = move |((ns, service_ref), backend): (&'a Key, &'a Weak<Backend>)| {
+            (ns == namespace && service_ref.service == service).then(|| Some((service_ref, backend.upgrade()?)))?
         };
-        self.known.iter().filter_map(of)
+        self.entries.iter().filter_map(if_matching)
     }
 }
 
@@ -135,18 +135,18 @@ struct ServicePort {
 /// If the Service or a slice cannot be decoded.
 pub fn endpoints<'a>(
     service: &Object,
-    wanted: &Port,
+    port_ref: &Port,
     slices: impl Iterator<Item = &'a Object>,
 ) -> Result<Endpoints, serde_json::Error> {
     let view: Service = service.deserialize()?;
-    let is_wanted = |p: &&ServicePort| {
+    let is_referenced = |p: &&ServicePort| {
         matches!(p.protocol.as_str(), "" | "TCP")
-            && match wanted {
+            && match port_ref {
                 Port::Name(name) => p.name == *name,
                 Port::Number(number) => p.port == *number,
             }
     };
-    let Some(port) = view.spec.ports.iter().find(is_wanted).filter(|_| view.spec.kind != "ExternalName") else {
+    let Some(port) = view.spec.ports.iter().find(is_referenced).filter(|_| view.spec.kind != "ExternalName") else {
         return Ok(Endpoints::default());
     };
     let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
@@ -162,8 +162,8 @@ pub fn endpoints<'a>(
             }
         }
     }
-    let chosen = if ready.is_empty() { serving } else { ready };
-    Ok(Endpoints { addresses: chosen.into_iter().collect(), protocol: protocol(&port.app_protocol) })
+    let selected = if ready.is_empty() { serving } else { ready };
+    Ok(Endpoints { addresses: selected.into_iter().collect(), protocol: protocol(&port.app_protocol) })
 }
 
 #[cfg(test)]
@@ -175,43 +175,43 @@ mod tests {
         Object { metadata: Arc::default(), revision: 1, bytes: body.to_string().into() }
     }
 
-    fn found(port: &Port, endpoints: Value) -> (Vec<String>, Protocol) {
+    fn resolve(port: &Port, endpoints: Value) -> (Vec<String>, Protocol) {
         let service = object(json!({ "spec": { "ports": [
             { "name": "http", "port": 80, "protocol": "TCP" },
             { "name": "grpc", "port": 90, "protocol": "TCP", "appProtocol": "kubernetes.io/h2c" },
         ] } }));
         let slice = object(json!({ "endpoints": endpoints, "ports": [
             { "name": "http", "port": 8080 }, { "name": "grpc", "port": 9090 } ] }));
-        let found = super::endpoints(&service, port, [&slice].into_iter()).expect("endpoints");
-        (found.addresses.iter().map(ToString::to_string).collect(), found.protocol)
+        let resolved = super::endpoints(&service, port, [&slice].into_iter()).expect("endpoints");
+        (resolved.addresses.iter().map(ToString::to_string).collect(), resolved.protocol)
     }
 
     #[test]
     fn ready_endpoints_win_over_terminating_ones() {
-        let ending = json!({ "addresses": ["10.42.0.3"],
+        let terminating = json!({ "addresses": ["10.42.0.3"],
             "conditions": { "ready": false, "serving": true, "terminating": true } });
         let ready = json!({ "addresses": ["10.42.0.2"], "conditions": { "ready": true } });
         let http = Port::Number(80);
-        assert_eq!(found(&http, json!([ending, ready])).0, ["10.42.0.2:8080"]);
-        assert_eq!(found(&http, json!([ending])).0, ["10.42.0.3:8080"]);
-        assert_eq!(found(&Port::Name("grpc".into()), json!([ready])), (vec!["10.42.0.2:9090".into()], Protocol::H2c));
-        assert!(found(&Port::Number(81), json!([ready])).0.is_empty(), "the service does not have the port");
+        assert_eq!(resolve(&http, json!([terminating, ready])).0, ["10.42.0.2:8080"]);
+        assert_eq!(resolve(&http, json!([terminating])).0, ["10.42.0.3:8080"]);
+        assert_eq!(resolve(&Port::Name("grpc".into()), json!([ready])), (vec!["10.42.0.2:9090".into()], Protocol::H2c));
+        assert!(resolve(&Port::Number(81), json!([ready])).0.is_empty(), "the service does not have the port");
     }
 
     #[test]
-    fn the_node_itself_is_no_endpoint() {
-        assert!(found(&Port::Number(80), json!([{ "addresses": ["127.0.0.1"] }])).0.is_empty());
+    fn loopback_address_is_not_an_endpoint() {
+        assert!(resolve(&Port::Number(80), json!([{ "addresses": ["127.0.0.1"] }])).0.is_empty());
     }
 
     #[test]
-    fn a_backend_lives_as_long_as_somebody_uses_it() {
+    fn unused_backend_is_dropped() {
         let mut backends = Backends::default();
-        let wanted = Wanted { service: "web".into(), port: Port::Number(80) };
-        let (first, new) = backends.get(&"ns".into(), &wanted);
-        assert!(new && !backends.get(&"ns".into(), &wanted).1);
-        assert_eq!((backends.of("ns", "web").count(), backends.of("other", "web").count()), (1, 0));
+        let service_ref = ServiceRef { service: "web".into(), port: Port::Number(80) };
+        let (first, new) = backends.get(&"ns".into(), &service_ref);
+        assert!(new && !backends.get(&"ns".into(), &service_ref).1);
+        assert_eq!((backends.for_service("ns", "web").count(), backends.for_service("other", "web").count()), (1, 0));
         drop(first);
         backends.remove_unused();
-        assert_eq!(backends.of("ns", "web").count(), 0);
+        assert_eq!(backends.for_service("ns", "web").count(), 0);
     }
 }

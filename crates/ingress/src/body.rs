@@ -23,7 +23,7 @@ pub(crate) enum Error {
 struct Shared {
     body: Incoming,
     /// Number of bytes that may still follow. `None`: no limit.
-    left: Option<u64>,
+    remaining: Option<u64>,
     too_large: bool,
     started: bool,
     progress: bool,
@@ -35,7 +35,7 @@ pub(crate) struct SharedBody(Arc<Mutex<Shared>>);
 
 impl SharedBody {
     pub(crate) fn new(body: Incoming, limit: Option<u64>) -> Self {
-        let shared = Shared { body, left: limit, too_large: false, started: false, progress: false };
+        let shared = Shared { body, remaining: limit, too_large: false, started: false, progress: false };
         Self(Arc::new(Mutex::new(shared)))
     }
     /// Returns true if another attempt can still send the whole body.
@@ -61,9 +61,9 @@ impl Body for SharedBody {
         let Some(frame) = ready!(Pin::new(&mut shared.body).poll_frame(cx)) else { return Poll::Ready(None) };
         let frame = frame?;
         (shared.started, shared.progress) = (true, true);
-        if let (Some(left), Some(data)) = (shared.left, frame.data_ref()) {
-            match left.checked_sub(data.len() as u64) {
-                Some(rest) => shared.left = Some(rest),
+        if let (Some(remaining), Some(data)) = (shared.remaining, frame.data_ref()) {
+            match remaining.checked_sub(data.len() as u64) {
+                Some(rest) => shared.remaining = Some(rest),
                 None => {
                     shared.too_large = true;
                     return Poll::Ready(Some(Err(Error::TooLarge)));

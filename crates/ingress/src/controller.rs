@@ -7,7 +7,7 @@ use crate::proxy::Proxy;
 use crate::routes::Table;
 use crate::secrets::SecretWatches;
 use crate::tls::{self, Certificates};
-use kybern_api::ingress::{self as facts, Backend as Wanted};
+use kybern_api::ingress::{self as api, Backend as ServiceRef};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::store::{Delta, NamespacedName};
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Delay before another attempt to open a port that is in use.
-const RETRY: Duration = Duration::from_secs(5);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The API clients and informers of the proxy.
 pub struct Sources {
@@ -65,7 +65,7 @@ impl Ingress {
             Informer::start(self.sources.own.clone(), resource, Selection::default(), None, cancel.clone())
         };
         let (ingresses, classes) = (start("ingresses"), start("ingressclasses"));
-        let follower = Controller {
+        let controller = Controller {
             proxy: Arc::new(Proxy::new(
                 certificates.clone(),
                 self.config.https.port(),
@@ -87,8 +87,8 @@ impl Ingress {
             active: None,
             tracker: TaskTracker::new(),
         };
-        let tracker = follower.tracker.clone();
-        cancel.run_until_cancelled(follower.run()).await;
+        let tracker = controller.tracker.clone();
+        cancel.run_until_cancelled(controller.run()).await;
         tracker.close();
         tracker.wait().await;
         Ok(())
@@ -142,9 +142,9 @@ impl Controller {
         let mut ingresses = self.ingresses.subscribe();
         let mut classes = self.classes.subscribe();
         let mut nodes = self.nodes.subscribe();
-        let mut step = PendingUpdate::Routes;
+        let mut update = PendingUpdate::Routes;
         loop {
-            match step {
+            match update {
                 PendingUpdate::Routes => {
                     // These changes are already in the stores that are read now.
                     while ingresses.try_recv().is_ok() || classes.try_recv().is_ok() {}
@@ -155,12 +155,12 @@ impl Controller {
                 PendingUpdate::Endpoints(service) => self.update_endpoints(&service),
                 PendingUpdate::Nothing => {}
             }
-            step = tokio::select! {
+            update = tokio::select! {
                 Some(_) = ingresses.recv() => PendingUpdate::Routes,
                 Some(_) = classes.recv() => PendingUpdate::Routes,
                 Some(delta) = nodes.recv() => self.node_update(&delta),
                 () = self.secrets.changed() => PendingUpdate::Certificates,
-                step = next(&mut self.active) => step,
+                update = next_endpoints_update(&mut self.active) => update,
                 else => return,
             };
         }
@@ -168,27 +168,31 @@ impl Controller {
 
     fn node_update(&self, delta: &Delta) -> PendingUpdate {
         let labels = |i: &Option<kybern_client::store::Item>| i.as_ref().map(|i| i.object.metadata.labels.clone());
-        let is_own = delta.latest().is_some_and(|i| i.object.metadata.name == self.node.name);
-        if is_own && labels(&delta.old) != labels(&delta.new) { PendingUpdate::Routes } else { PendingUpdate::Nothing }
+        let is_this_node = delta.latest().is_some_and(|i| i.object.metadata.name == self.node.name);
+        if is_this_node && labels(&delta.old) != labels(&delta.new) {
+            PendingUpdate::Routes
+        } else {
+            PendingUpdate::Nothing
+        }
     }
 
     /// Returns the Ingresses that this node serves, oldest first.
-    fn served_ingresses(&self) -> Vec<facts::Ingress> {
+    fn served_ingresses(&self) -> Vec<api::Ingress> {
         let Some(node) = self.nodes.get(&self.node) else { return Vec::new() };
         let classes = self.classes.store();
-        let mut classes = facts::classes(classes.iter().map(|i| &i.object));
+        let mut classes = api::classes(classes.iter().map(|i| &i.object));
         classes.retain(|c| c.is_served_by(&node.object.metadata));
-        let read = |object: &Object| {
-            facts::Ingress::from_object(object)
+        let decode = |object: &Object| {
+            api::Ingress::from_object(object)
                 .inspect_err(
                     |e| tracing::warn!(ingress = %object.metadata.key(), "cannot decode the Ingress; ignoring it: {e}"),
                 )
                 .ok()
         };
         let store = self.ingresses.store();
-        let mut served: Vec<facts::Ingress> = store.iter().filter_map(|i| read(&i.object)).collect();
+        let mut served: Vec<api::Ingress> = store.iter().filter_map(|i| decode(&i.object)).collect();
         served.retain(|i| classes.iter().any(|c| c.name == i.class));
-        served.sort_by(facts::compare_age);
+        served.sort_by(api::compare_age);
         served
     }
 
@@ -200,17 +204,17 @@ impl Controller {
         } else if self.active.is_none() {
             self.active = Some(self.start_listening());
         }
-        let mut new = Vec::new();
+        let mut new_backends = Vec::new();
         let backends = &mut self.backends;
-        let table = Table::new(&served, |namespace, wanted| {
-            let (backend, is_new) = backends.get(namespace, wanted);
+        let table = Table::new(&served, |namespace, service_ref| {
+            let (backend, is_new) = backends.get(namespace, service_ref);
             if is_new {
-                new.push((namespace.clone(), wanted.clone(), backend.clone()));
+                new_backends.push((namespace.clone(), service_ref.clone(), backend.clone()));
             }
             backend
         });
-        for (namespace, wanted, backend) in new {
-            self.load_endpoints(&namespace, &wanted, &backend);
+        for (namespace, service_ref, backend) in new_backends {
+            self.load_endpoints(&namespace, &service_ref, &backend);
         }
         self.tls_secrets = table
             .certificates
@@ -238,18 +242,18 @@ impl Controller {
     }
 
     fn update_endpoints(&self, service: &NamespacedName) {
-        for (wanted, backend) in self.backends.of(&service.namespace, &service.name) {
-            self.load_endpoints(&service.namespace, wanted, &backend);
+        for (service_ref, backend) in self.backends.of(&service.namespace, &service.name) {
+            self.load_endpoints(&service.namespace, service_ref, &backend);
         }
     }
 
-    fn load_endpoints(&self, namespace: &str, wanted: &Wanted, backend: &Backend) {
-        let name = NamespacedName::new(namespace, wanted.service.clone());
+    fn load_endpoints(&self, namespace: &str, service_ref: &ServiceRef, backend: &Backend) {
+        let name = NamespacedName::new(namespace, service_ref.service.clone());
         let slices = self.slices.store();
-        let of_service = slices.in_namespace(namespace).map(|i| &i.object);
-        let of_service = of_service.filter(|o| service_of(o) == Some(wanted.service.as_str()));
+        let service_slices = slices.in_namespace(namespace).map(|i| &i.object);
+        let service_slices = service_slices.filter(|o| service_of(o) == Some(service_ref.service.as_str()));
         let found = match self.services.get(&name) {
-            Some(service) => backend::endpoints(&service.object, &wanted.port, of_service),
+            Some(service) => backend::endpoints(&service.object, &service_ref.port, service_slices),
             None => Ok(Endpoints::default()),
         };
         match found {
@@ -263,16 +267,16 @@ impl Controller {
 }
 
 /// Waits for the next change of a Service or its endpoints. Never returns while there is no Ingress to serve.
-async fn next(active: &mut Option<Active>) -> PendingUpdate {
+async fn next_endpoints_update(active: &mut Option<Active>) -> PendingUpdate {
     let Some(active) = active else { return std::future::pending().await };
-    let of_service = |delta: &Delta| delta.latest().map(|i| NamespacedName::of(&i.object));
-    let of_slice = |delta: &Delta| {
+    let service_name = |delta: &Delta| delta.latest().map(|i| NamespacedName::of(&i.object));
+    let slice_service_name = |delta: &Delta| {
         let object = &delta.latest()?.object;
         Some(NamespacedName::new(object.metadata.namespace.clone(), service_of(object)?))
     };
     let service = tokio::select! {
-        delta = active.services.recv() => delta.and_then(|d| of_service(&d)),
-        delta = active.slices.recv() => delta.and_then(|d| of_slice(&d)),
+        delta = active.services.recv() => delta.and_then(|d| service_name(&d)),
+        delta = active.slices.recv() => delta.and_then(|d| slice_service_name(&d)),
     };
     service.map_or(PendingUpdate::Nothing, PendingUpdate::Endpoints)
 }
@@ -285,7 +289,7 @@ async fn listen(config: Config, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cance
                 Ok(listeners) => return listeners,
                 Err(e) => tracing::error!("cannot serve Ingresses: {e}; trying again"),
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(BIND_RETRY_DELAY).await;
         }
     };
     let Some(listeners) = cancel.run_until_cancelled(bound).await else { return };

@@ -22,11 +22,11 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Timeout of a connection attempt to an endpoint. Pods are near.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which an idle connection to an endpoint is kept.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of idle connections for each endpoint.
-const IDLE_CONNECTIONS: usize = 32;
+const MAX_IDLE_CONNECTIONS: usize = 32;
 /// Minimum and maximum number of attempts. A single endpoint is tried twice, because an idle connection may
 /// just have been closed.
 const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
@@ -59,11 +59,14 @@ impl Upstream {
     pub(crate) fn new(cancel: CancellationToken) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(CONNECT));
+        connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let mut client = Client::builder(TokioExecutor::new());
-        client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).pool_max_idle_per_host(IDLE_CONNECTIONS);
+        client
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS);
         let https = client.build(Connector::new(insecure_tls_config(&[b"http/1.1"])));
-        let (http1, http2) = (client.build(connector), Http2Pool::new(CONNECT, cancel.clone()));
+        let (http1, http2) = (client.build(connector), Http2Pool::new(CONNECT_TIMEOUT, cancel.clone()));
         Self { http1, https, http2, tunnels: TaskTracker::new(), cancel }
     }
 
@@ -79,34 +82,36 @@ impl Upstream {
         let endpoints = target.backend.endpoints();
         let count = endpoints.addresses.len();
         let cookie = target.settings.sticky.then(|| cookie_name(target));
-        let known = cookie.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
-        let known = known.and_then(|mark| endpoints.addresses.iter().position(|a| self::cookie_value(a) == mark));
-        let first = known.unwrap_or_else(|| target.backend.next(count));
+        let sticky_endpoint = cookie.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
+        let sticky_endpoint =
+            sticky_endpoint.and_then(|value| endpoints.addresses.iter().position(|a| self::cookie_value(a) == value));
+        let first = sticky_endpoint.unwrap_or_else(|| target.backend.next(count));
         let protocol = target.settings.protocol.unwrap_or(endpoints.protocol);
-        let wanted = outgoing.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
-        headers::prepare_request(&mut outgoing.head, &outgoing.host, &outgoing.from, wanted.as_ref());
-        let mut refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint");
+        let upgrade_protocol = outgoing.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
+        headers::prepare_request(&mut outgoing.head, &outgoing.host, &outgoing.from, upgrade_protocol.as_ref());
+        let mut error_response =
+            ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint");
         let attempts = if count == 0 { 0 } else { count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
         for attempt in 0..attempts {
             let endpoint = endpoints.addresses[(first + attempt) % count];
             match self.attempt(&outgoing, endpoint, protocol).await {
                 Ok(mut response) => {
-                    let is_known = known.is_some() && attempt == 0;
-                    if let Some(name) = cookie.filter(|_| !is_known) {
+                    let has_valid_cookie = sticky_endpoint.is_some() && attempt == 0;
+                    if let Some(name) = cookie.filter(|_| !has_valid_cookie) {
                         set_session_cookie(&mut response, &name, &endpoint, outgoing.from.tls);
                     }
                     return Ok(self.finish(response, outgoing.upgrade));
                 }
                 Err(failure) => {
-                    let again = failure.unsent || outgoing.head.method.is_idempotent();
-                    refusal = failure.refusal;
-                    if failure.is_final || !again || !outgoing.body.is_replayable() {
+                    let can_retry = failure.unsent || outgoing.head.method.is_idempotent();
+                    error_response = failure.error_response;
+                    if failure.is_final || !can_retry || !outgoing.body.is_replayable() {
                         break;
                     }
                 }
             }
         }
-        Err(refusal)
+        Err(error_response)
     }
 
     async fn attempt(
@@ -115,21 +120,26 @@ impl Upstream {
         endpoint: SocketAddr,
         protocol: Protocol,
     ) -> Result<Response<Incoming>, Failure> {
-        let request = outgoing.request(endpoint, protocol).map_err(|e| Failure::last(ErrorResponse::unsendable(&e)))?;
+        let request =
+            outgoing.request(endpoint, protocol).map_err(|e| Failure::fatal(ErrorResponse::unsendable(&e)))?;
         let sending = async {
             match protocol {
-                Protocol::Http1 => self.http1.request(request).await.map_err(|e| Failure::of(&e, e.is_connect())),
-                Protocol::Https => self.https.request(request).await.map_err(|e| Failure::of(&e, e.is_connect())),
+                Protocol::Http1 => {
+                    self.http1.request(request).await.map_err(|e| Failure::retryable(&e, e.is_connect()))
+                }
+                Protocol::Https => {
+                    self.https.request(request).await.map_err(|e| Failure::retryable(&e, e.is_connect()))
+                }
                 Protocol::H2c | Protocol::H2 => {
                     let sent = self.http2.send(endpoint, protocol.is_tls(), request).await;
-                    sent.map_err(|e| Failure::of(&e, e.is_unsent()))
+                    sent.map_err(|e| Failure::retryable(&e, e.is_unsent()))
                 }
             }
         };
         match with_idle_timeout(sending, outgoing.target.settings.timeout, &outgoing.body).await {
-            Some(Err(_)) if outgoing.body.is_too_large() => Err(Failure::last(ErrorResponse::too_large())),
-            Some(done) => done,
-            None => Err(Failure::last(ErrorResponse::new(
+            Some(Err(_)) if outgoing.body.is_too_large() => Err(Failure::fatal(ErrorResponse::too_large())),
+            Some(result) => result,
+            None => Err(Failure::fatal(ErrorResponse::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "the backend did not respond in time",
             ))),
@@ -152,16 +162,16 @@ impl Upstream {
                 .into();
         };
         let backend = hyper::upgrade::on(&mut response);
-        let joined = async move {
+        let tunnel = async move {
             let (client, backend) = tokio::try_join!(client, backend)?;
             let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
             tokio::io::copy_bidirectional(&mut client, &mut backend).await.map_err(Into::into)
         };
         let cancel = self.cancel.clone();
         self.tunnels.spawn(async move {
-            let done: Option<Result<_, Box<dyn std::error::Error + Send + Sync>>> =
-                cancel.run_until_cancelled(joined).await;
-            if let Some(Err(e)) = done {
+            let result: Option<Result<_, Box<dyn std::error::Error + Send + Sync>>> =
+                cancel.run_until_cancelled(tunnel).await;
+            if let Some(Err(e)) = result {
                 tracing::debug!("an upgraded connection failed: {e}");
             }
         });
@@ -188,7 +198,7 @@ impl UpstreamRequest<'_> {
 
 /// A failed attempt.
 struct Failure {
-    refusal: ErrorResponse,
+    error_response: ErrorResponse,
     /// True if nothing reached the backend.
     unsent: bool,
     /// True if another endpoint would fail too.
@@ -196,13 +206,13 @@ struct Failure {
 }
 
 impl Failure {
-    fn last(refusal: ErrorResponse) -> Self {
-        Self { refusal, unsent: false, is_final: true }
+    fn fatal(error_response: ErrorResponse) -> Self {
+        Self { error_response, unsent: false, is_final: true }
     }
-    fn of(error: &(dyn std::error::Error + 'static), unsent: bool) -> Self {
+    fn retryable(error: &(dyn std::error::Error + 'static), unsent: bool) -> Self {
         tracing::debug!(unsent, error, "a request failed");
-        let refusal = ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend cannot be reached");
-        Self { refusal, unsent, is_final: false }
+        let error_response = ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend cannot be reached");
+        Self { error_response, unsent, is_final: false }
     }
 }
 
@@ -215,7 +225,7 @@ async fn with_idle_timeout<T>(
     let mut sending = pin!(sending);
     loop {
         tokio::select! {
-            done = &mut sending => return Some(done),
+            result = &mut sending => return Some(result),
             () = tokio::time::sleep(idle_timeout) => if !body.take_progress() {
                 return None;
             },
@@ -225,8 +235,8 @@ async fn with_idle_timeout<T>(
 
 /// Returns the name of a target's session cookie. It differs between the Services of a host.
 fn cookie_name(target: &Target) -> String {
-    let whole = format!("{} {:?}", target.route.ingress, target.service);
-    format!("kybern-{}", hex::encode(&Sha256::digest(whole)[..4]))
+    let key = format!("{} {:?}", target.route.ingress, target.service);
+    format!("kybern-{}", hex::encode(&Sha256::digest(key)[..4]))
 }
 
 fn set_session_cookie(response: &mut Response<Incoming>, name: &str, endpoint: &SocketAddr, tls: bool) {

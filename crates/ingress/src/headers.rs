@@ -37,8 +37,8 @@ pub struct ClientConnection {
 
 /// Returns the protocol to which a request asks to upgrade, if that is possible.
 pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
-    let asks = tokens(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
-    headers.get(UPGRADE).filter(|_| asks && version == Version::HTTP_11).cloned()
+    let has_upgrade_token = tokens(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
+    headers.get(UPGRADE).filter(|_| has_upgrade_token && version == Version::HTTP_11).cloned()
 }
 
 fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
@@ -47,8 +47,8 @@ fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item =
 
 /// Removes the headers that concern only the connection.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|t| t.parse().ok()).collect();
-    for name in named.iter().chain(&HOP_BY_HOP) {
+    let listed_names: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|t| t.parse().ok()).collect();
+    for name in listed_names.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
     }
 }
@@ -137,11 +137,11 @@ mod tests {
         ]);
         let from = ClientConnection { client: "::ffff:192.0.2.7".parse().expect("ip"), port: 80, tls: false };
         prepare_request(&mut head, "a.example.com:8080", &from, None);
-        let mut have: Vec<String> =
+        let mut actual: Vec<String> =
             head.headers.iter().map(|(k, v)| format!("{k}: {}", v.to_str().expect("text"))).collect();
-        have.sort();
+        actual.sort();
         assert_eq!(
-            have,
+            actual,
             [
                 "accept: */*",
                 "cookie: a=1; b=2",
@@ -157,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_has_to_be_asked_for_in_both_headers() {
-        let with = |c: &str| head(&[("upgrade", "websocket"), ("connection", c)]);
-        assert!(upgrade(Version::HTTP_11, &with("keep-alive, Upgrade").headers).is_some());
-        assert!(upgrade(Version::HTTP_11, &with("keep-alive").headers).is_none());
-        assert!(upgrade(Version::HTTP_10, &with("upgrade").headers).is_none());
+    fn upgrade_requires_connection_and_upgrade_headers() {
+        let with_connection = |c: &str| head(&[("upgrade", "websocket"), ("connection", c)]);
+        assert!(upgrade(Version::HTTP_11, &with_connection("keep-alive, Upgrade").headers).is_some());
+        assert!(upgrade(Version::HTTP_11, &with_connection("keep-alive").headers).is_none());
+        assert!(upgrade(Version::HTTP_10, &with_connection("upgrade").headers).is_none());
     }
 
     #[test]

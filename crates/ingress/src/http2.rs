@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Interval and timeout of HTTP/2 pings. An unresponsive endpoint is detected after about twice this time.
-const PING: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Errors of a request.
 #[derive(Debug, thiserror::Error)]
@@ -52,57 +52,57 @@ impl Error {
 pub(crate) struct Http2Pool {
     connect: Duration,
     tls: TlsConnector,
-    known: Mutex<HashMap<(SocketAddr, bool), SendRequest<SharedBody>>>,
+    connections: Mutex<HashMap<(SocketAddr, bool), SendRequest<SharedBody>>>,
     tracker: TaskTracker,
     cancel: CancellationToken,
 }
 
 impl std::fmt::Debug for Http2Pool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Http2Pool").field("known", &self.known.lock().len()).finish_non_exhaustive()
+        f.debug_struct("Http2Pool").field("known", &self.connections.lock().len()).finish_non_exhaustive()
     }
 }
 
 impl Http2Pool {
-    /// Creates an empty pool. `connect` is the timeout of a connection attempt. All connections end when
+    /// Creates an empty pool. `connect_timeout` is the timeout of a connection attempt. All connections end when
     /// `cancel` is cancelled.
-    pub(crate) fn new(connect: Duration, cancel: CancellationToken) -> Self {
+    pub(crate) fn new(connect_timeout: Duration, cancel: CancellationToken) -> Self {
         let tls = TlsConnector::from(insecure_tls_config(&[b"h2"]));
-        Self { connect, tls, known: Mutex::default(), tracker: TaskTracker::new(), cancel }
+        Self { connect: connect_timeout, tls, connections: Mutex::default(), tracker: TaskTracker::new(), cancel }
     }
 
     /// Sends a request to an endpoint, optionally over TLS, and returns the response.
     pub(crate) async fn send(
         &self,
-        to: SocketAddr,
+        endpoint: SocketAddr,
         tls: bool,
         request: Request<SharedBody>,
     ) -> Result<Response<Incoming>, Error> {
-        let known = self.known.lock().get(&(to, tls)).filter(|s| !s.is_closed()).cloned();
-        let mut sender = match known {
+        let existing = self.connections.lock().get(&(endpoint, tls)).filter(|s| !s.is_closed()).cloned();
+        let mut sender = match existing {
             Some(sender) => sender,
-            None => self.connect(to, tls).await?,
+            None => self.connect(endpoint, tls).await?,
         };
         sender.send_request(request).await.map_err(Error::Send)
     }
 
-    async fn connect(&self, to: SocketAddr, tls: bool) -> Result<SendRequest<SharedBody>, Error> {
-        let opened = async {
-            let stream = TcpStream::connect(to).await?;
+    async fn connect(&self, endpoint: SocketAddr, tls: bool) -> Result<SendRequest<SharedBody>, Error> {
+        let connecting = async {
+            let stream = TcpStream::connect(endpoint).await?;
             stream.set_nodelay(true)?;
             if !tls {
-                return self.handshake(to, stream).await;
+                return self.handshake(endpoint, stream).await;
             }
-            let stream = self.tls.connect(ServerName::IpAddress(to.ip().into()), stream).await?;
+            let stream = self.tls.connect(ServerName::IpAddress(endpoint.ip().into()), stream).await?;
             if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
                 return Err(Error::Connect(std::io::Error::other("the endpoint does not support HTTP/2 over TLS")));
             }
-            self.handshake(to, stream).await
+            self.handshake(endpoint, stream).await
         };
-        let sender = tokio::time::timeout(self.connect, opened).await.map_err(std::io::Error::from)??;
-        let mut known = self.known.lock();
-        known.retain(|_, s| !s.is_closed());
-        known.insert((to, tls), sender.clone());
+        let sender = tokio::time::timeout(self.connect, connecting).await.map_err(std::io::Error::from)??;
+        let mut connections = self.connections.lock();
+        connections.retain(|_, s| !s.is_closed());
+        connections.insert((endpoint, tls), sender.clone());
         Ok(sender)
     }
 
@@ -112,7 +112,7 @@ impl Http2Pool {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Result<SendRequest<SharedBody>, Error> {
         let mut builder = Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).keep_alive_interval(PING).keep_alive_timeout(PING);
+        builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(Error::Handshake)?;
         let cancel = self.cancel.clone();
         self.tracker.spawn(async move {

@@ -23,19 +23,19 @@ use tokio_util::task::TaskTracker;
 /// Maximum number of connections. Further ones wait in the kernel.
 const MAX_CONNECTIONS: usize = 8192;
 /// Timeout of a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the headers of a request, including the idle time before it.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a request's headers in bytes.
-const HEAD_SIZE: usize = 64 << 10;
+const MAX_HEADER_BYTES: usize = 64 << 10;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
-const STREAMS: u32 = 128;
+const MAX_STREAMS: u32 = 128;
 /// Interval and timeout of HTTP/2 pings. An unresponsive client is detected after about twice this time.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Time that requests have to complete when the proxy stops.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, which usually means that there are no file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The addresses on which the proxy listens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,8 +59,10 @@ impl Listeners {
     /// # Errors
     /// If a port is in use.
     pub async fn bind(config: &Config) -> io::Result<Self> {
-        let bind = async |at: SocketAddr| {
-            TcpListener::bind(at).await.map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {at}: {e}")))
+        let bind = async |address: SocketAddr| {
+            TcpListener::bind(address)
+                .await
+                .map_err(|e| io::Error::new(e.kind(), format!("cannot listen on {address}: {e}")))
         };
         Ok(Self { http: bind(config.http).await?, https: bind(config.https).await? })
     }
@@ -110,7 +112,7 @@ impl Shared {
                 }
                 Err(e) => {
                     tracing::debug!("cannot accept a connection: {e}");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -127,8 +129,9 @@ impl Shared {
             tracing::debug!(client = %from.client, "{e}");
         }
         let Some(tls) = tls else { return self.http1(stream, from).await };
-        let shaken = self.cancel.run_until_cancelled(tokio::time::timeout(HANDSHAKE, tls.accept(stream))).await;
-        match shaken {
+        let handshake =
+            self.cancel.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await;
+        match handshake {
             Some(Ok(Ok(stream))) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => self.http2(stream, from).await,
             Some(Ok(Ok(stream))) => self.http1(stream, from).await,
             Some(Ok(Err(e))) => tracing::debug!(client = %from.client, "the TLS handshake failed: {e}"),
@@ -139,15 +142,15 @@ impl Shared {
 
     async fn http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, from: ClientConnection) {
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEAD_SIZE);
+        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
         let connection = builder.serve_connection(TokioIo::new(stream), self.service(from)).with_upgrades();
         self.serve_connection(connection, from, |c| c.graceful_shutdown()).await;
     }
 
     async fn http2(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, from: ClientConnection) {
         let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).keep_alive_interval(PING).keep_alive_timeout(PING);
-        builder.max_concurrent_streams(STREAMS).max_header_list_size(HEAD_SIZE as u32);
+        builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
+        builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES as u32);
         let connection = builder.serve_connection(TokioIo::new(stream), self.service(from));
         self.serve_connection(connection, from, |c| c.graceful_shutdown()).await;
     }
@@ -172,20 +175,20 @@ impl Shared {
         C: Future<Output = hyper::Result<()>>,
     {
         let mut connection = pin!(connection);
-        let done = tokio::select! {
-            done = &mut connection => Ok(done),
+        let result = tokio::select! {
+            result = &mut connection => Ok(result),
             () = self.cancel.cancelled() => {
                 shut_down(connection.as_mut());
-                tokio::time::timeout(DRAIN, connection).await
+                tokio::time::timeout(DRAIN_TIMEOUT, connection).await
             }
         };
-        log_end(from, done);
+        log_end(from, result);
     }
 }
 
 /// Logs the end of a connection at debug level: clients may disconnect at any time.
-fn log_end(from: ClientConnection, done: Result<hyper::Result<()>, tokio::time::error::Elapsed>) {
-    match done {
+fn log_end(from: ClientConnection, result: Result<hyper::Result<()>, tokio::time::error::Elapsed>) {
+    match result {
         Ok(Ok(())) => {}
         Ok(Err(e)) => tracing::debug!(client = %from.client, "a connection ended: {e}"),
         Err(_) => tracing::debug!(client = %from.client, "a connection was closed during a request"),

@@ -33,7 +33,7 @@ struct RequestLabels {
 }
 
 impl RequestLabels {
-    fn of(route: &Route, code: u16) -> Self {
+    fn for_route(route: &Route, code: u16) -> Self {
         let Route { ingress, host, path, service } = route.clone();
         Self { ingress, host, path, service, code }
     }
@@ -71,9 +71,9 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Counts a request and its duration.
-    pub(crate) fn observe(&self, route: &Route, code: u16, took: Duration) {
-        self.durations.get_or_create(route).observe(took.as_secs_f64());
-        self.requests.get_or_create(&RequestLabels::of(route, code)).inc();
+    pub(crate) fn observe(&self, route: &Route, code: u16, duration: Duration) {
+        self.durations.get_or_create(route).observe(duration.as_secs_f64());
+        self.requests.get_or_create(&RequestLabels::for_route(route, code)).inc();
     }
 
     /// Removes the metrics of routes that no longer exist.
@@ -81,7 +81,7 @@ impl Metrics {
         for route in old.filter(|route| !new.contains(*route)) {
             self.durations.remove(route);
             for code in 100..600 {
-                self.requests.remove(&RequestLabels::of(route, code));
+                self.requests.remove(&RequestLabels::for_route(route, code));
             }
         }
     }
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routes_are_counted_and_forgotten() {
+    fn routes_are_counted_and_stale_routes_are_removed() {
         let metrics = Metrics::default();
         let route =
             |path: &str| Route { ingress: "n/a".into(), host: "h".into(), path: path.into(), service: "s".into() };

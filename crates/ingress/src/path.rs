@@ -13,7 +13,7 @@ pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     }
     let (mut out, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
     while let Some((first, after)) = rest.split_first() {
-        let escaped = if *first == b'%' { byte(after) } else { None };
+        let escaped = if *first == b'%' { decode_hex_byte(after) } else { None };
         rest = if escaped.is_some() { &after[2..] } else { after };
         let next = escaped.unwrap_or(*first);
         if next != b'/' || out.last() != Some(&b'/') {
@@ -24,7 +24,7 @@ pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
 }
 
 /// Returns the byte that two hexadecimal digits encode.
-fn byte(text: &[u8]) -> Option<u8> {
+fn decode_hex_byte(text: &[u8]) -> Option<u8> {
     let mut byte = [0];
     hex::decode_to_slice(text.get(..2)?, &mut byte).ok()?;
     Some(byte[0])
@@ -32,15 +32,15 @@ fn byte(text: &[u8]) -> Option<u8> {
 
 /// Returns true if a backend may interpret a decoded path differently. This applies to dot segments, also
 /// between backslashes and before parameters (`..;x`), and to a zero byte, at which some programs stop reading.
-pub(crate) fn is_ambiguous(plain: &str) -> bool {
+pub(crate) fn is_ambiguous(decoded: &str) -> bool {
     let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
-    plain.contains('\0') || plain.split(['/', '\\']).any(is_dots)
+    decoded.contains('\0') || decoded.split(['/', '\\']).any(is_dots)
 }
 
 /// Escapes text for use in a path.
-pub(crate) fn escape(plain: &str) -> String {
-    let mut out = String::with_capacity(plain.len());
-    for byte in plain.bytes() {
+pub(crate) fn escape(decoded: &str) -> String {
+    let mut out = String::with_capacity(decoded.len());
+    for byte in decoded.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/".contains(&byte) {
             out.push(char::from(byte));
         } else {
@@ -55,13 +55,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_spellings_of_a_path_are_one() {
-        for written in ["/admin/x", "/%61dmin/x", "//admin///x", "/%2Fadmin%2fx", "/admin/%78"] {
-            assert_eq!(normalize(written), "/admin/x", "{written}");
+    fn equivalent_paths_normalize_to_the_same_path() {
+        for raw in ["/admin/x", "/%61dmin/x", "//admin///x", "/%2Fadmin%2fx", "/admin/%78"] {
+            assert_eq!(normalize(raw), "/admin/x", "{raw}");
         }
-        for (written, read) in [("/%2561", "/%61"), ("/%zz%", "/%zz%"), ("/%+1", "/%+1"), ("/%C3%A9", "/é"), ("*", "*")]
+        for (raw, expected) in [("/%2561", "/%61"), ("/%zz%", "/%zz%"), ("/%+1", "/%+1"), ("/%C3%A9", "/é"), ("*", "*")]
         {
-            assert_eq!(normalize(written), read);
+            assert_eq!(normalize(raw), expected);
         }
     }
 
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_becomes_no_query() {
+    fn escape_encodes_query_and_fragment_separators() {
         assert_eq!(escape("/a b?c#d%é"), "/a%20b%3Fc%23d%25%C3%A9");
     }
 }

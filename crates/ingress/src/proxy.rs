@@ -49,10 +49,10 @@ impl ErrorResponse {
 }
 
 impl From<ErrorResponse> for Response<ResponseBody> {
-    fn from(refusal: ErrorResponse) -> Self {
-        let text = format!("{}: {}\n", refusal.status, refusal.text);
+    fn from(error: ErrorResponse) -> Self {
+        let text = format!("{}: {}\n", error.status, error.text);
         let mut response = Response::new(Either::Right(Full::from(text)));
-        *response.status_mut() = refusal.status;
+        *response.status_mut() = error.status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         response
     }
@@ -72,7 +72,7 @@ pub struct Proxy {
 /// The host that a request asks for.
 struct RequestHost {
     /// As the client sent it, with its port. Empty for an HTTP/1.0 request without a host.
-    whole: String,
+    raw: String,
     /// In lower case and without the port.
     host: String,
 }
@@ -96,15 +96,15 @@ impl Proxy {
     /// Handles a request.
     pub(crate) async fn serve(&self, request: Request<Incoming>, from: ClientConnection) -> Response<ResponseBody> {
         let started = tokio::time::Instant::now();
-        let line = tracing::enabled!(target: "access", tracing::Level::DEBUG).then(|| {
+        let access_log = tracing::enabled!(target: "access", tracing::Level::DEBUG).then(|| {
             let host = request.headers().get(HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
             (request.method().clone(), request.uri().clone(), host.to_owned())
         });
         let table = self.table.load_full();
         let mut route = None;
-        let response = self.answer(request, from, &table, &mut route).await.unwrap_or_else(Into::into);
+        let response = self.route_and_forward(request, from, &table, &mut route).await.unwrap_or_else(Into::into);
         self.metrics.observe(route.unwrap_or(&Route::default()), response.status().as_u16(), started.elapsed());
-        if let Some((method, uri, host)) = line {
+        if let Some((method, uri, host)) = access_log {
             let (client, status, took) = (from.client, response.status().as_u16(), started.elapsed());
             tracing::debug!(target: "access", %client, %method, host, %uri, status, ?took);
         }
@@ -112,22 +112,22 @@ impl Proxy {
     }
 
     /// Handles a request and sets `route` to the matching route, even if the request fails.
-    async fn answer<'a>(
+    async fn route_and_forward<'a>(
         &self,
         mut request: Request<Incoming>,
         from: ClientConnection,
         table: &'a Table,
         route: &mut Option<&'a Route>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let to = request_host(&request)?;
+        let requested = request_host(&request)?;
         if request.method() == Method::CONNECT {
             return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
         }
-        let plain = path::normalize(request.uri().path());
-        if path::is_ambiguous(&plain) {
+        let decoded_path = path::normalize(request.uri().path());
+        if path::is_ambiguous(&decoded_path) {
             return Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous"));
         }
-        let (target, expression) = match table.find(&to.host, &plain) {
+        let (target, expression) = match table.find(&requested.host, &decoded_path) {
             RouteMatch::Target(target, expression) => (target, expression),
             RouteMatch::NoService => {
                 return Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"));
@@ -137,22 +137,22 @@ impl Proxy {
             }
         };
         *route = Some(&target.route);
-        if !from.tls && target.settings.ssl_redirect && self.certificates.find(&to.host).is_some() {
-            return self.redirect(&to, request.uri());
+        if !from.tls && target.settings.ssl_redirect && self.certificates.find(&requested.host).is_some() {
+            return self.redirect(&requested, request.uri());
         }
         check_length(&request, target)?;
-        let path = upstream_path(request.uri(), &plain, target, expression)?;
+        let path = upstream_path(request.uri(), &decoded_path, target, expression)?;
         let upgrade = headers::upgrade(request.version(), request.headers());
         let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
         let (head, body) = request.into_parts();
         let body = SharedBody::new(body, target.settings.body_size);
-        self.upstream.send(UpstreamRequest { target, head, host: to.whole, path, body, from, upgrade }).await
+        self.upstream.send(UpstreamRequest { target, head, host: requested.raw, path, body, from, upgrade }).await
     }
 
-    fn redirect(&self, to: &RequestHost, uri: &Uri) -> Result<Response<ResponseBody>, ErrorResponse> {
+    fn redirect(&self, requested: &RequestHost, uri: &Uri) -> Result<Response<ResponseBody>, ErrorResponse> {
         let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
         let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
-        let location = HeaderValue::try_from(format!("https://{}{port}{path}", to.host));
+        let location = HeaderValue::try_from(format!("https://{}{port}{path}", requested.host));
         let location = location.map_err(|e| ErrorResponse::unsendable(&e.into()))?;
         let mut response: Response<ResponseBody> =
             ErrorResponse::new(StatusCode::PERMANENT_REDIRECT, "use HTTPS").into();
@@ -163,34 +163,35 @@ impl Proxy {
 
 /// Returns the requested host, from the request target or the only Host header.
 fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorResponse> {
-    let wrong = |text| ErrorResponse::new(StatusCode::BAD_REQUEST, text);
-    let mut named = request.headers().get_all(HOST).into_iter();
-    let header = named.next();
-    if named.next().is_some() {
-        return Err(wrong("the request has several Host headers"));
+    let bad_request = |text| ErrorResponse::new(StatusCode::BAD_REQUEST, text);
+    let mut host_headers = request.headers().get_all(HOST).into_iter();
+    let header = host_headers.next();
+    if host_headers.next().is_some() {
+        return Err(bad_request("the request has several Host headers"));
     }
     let authority = match (request.uri().authority(), header) {
         (Some(authority), _) => authority.clone(),
         (None, Some(header)) => {
-            Authority::try_from(header.as_bytes()).map_err(|_| wrong("the Host header is malformed"))?
+            Authority::try_from(header.as_bytes()).map_err(|_| bad_request("the Host header is malformed"))?
         }
         (None, None) if request.version() == Version::HTTP_10 => {
-            return Ok(RequestHost { whole: String::new(), host: String::new() });
+            return Ok(RequestHost { raw: String::new(), host: String::new() });
         }
-        (None, None) => return Err(wrong("the request has no Host header")),
+        (None, None) => return Err(bad_request("the request has no Host header")),
     };
     if authority.as_str().contains('@') {
-        return Err(wrong("the Host header is malformed"));
+        return Err(bad_request("the Host header is malformed"));
     }
     let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    Ok(RequestHost { whole: authority.as_str().to_owned(), host })
+    Ok(RequestHost { raw: authority.as_str().to_owned(), host })
 }
 
 /// Rejects a request if its Content-Length exceeds the limit, without reading the body.
 fn check_length(request: &Request<Incoming>, target: &Target) -> Result<(), ErrorResponse> {
-    let said = request.headers().get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
-    match (said, target.settings.body_size) {
-        (Some(said), Some(limit)) if said > limit => Err(ErrorResponse::too_large()),
+    let length =
+        request.headers().get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
+    match (length, target.settings.body_size) {
+        (Some(length), Some(limit)) if length > limit => Err(ErrorResponse::too_large()),
         _ => Ok(()),
     }
 }
@@ -198,13 +199,13 @@ fn check_length(request: &Request<Incoming>, target: &Target) -> Result<(), Erro
 /// Returns the path and query for the backend: unchanged, unless the path is rewritten.
 fn upstream_path(
     uri: &Uri,
-    plain: &str,
+    decoded_path: &str,
     target: &Target,
     expression: Option<&Regex>,
 ) -> Result<PathAndQuery, ErrorResponse> {
-    let present = || uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-    let Some(to) = &target.settings.rewrite else { return Ok(present()) };
-    let mut path = rewrite::rewrite_path(to, expression, plain);
+    let original = || uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+    let Some(rewrite_target) = &target.settings.rewrite else { return Ok(original()) };
+    let mut path = rewrite::rewrite_path(rewrite_target, expression, decoded_path);
     if let Some(query) = uri.query() {
         path.push(if path.contains('?') { '&' } else { '?' });
         path.push_str(query);

@@ -39,20 +39,20 @@ mod tests {
     }
 
     #[test]
-    fn captures_go_where_the_target_says() {
+    fn captures_are_substituted_into_the_target() {
         let e = path("/app(/|$)(.*)").expression(true).expect("expression");
-        let make = |target: &str, path: &str| rewrite_path(target, e.as_ref(), path);
-        assert_eq!(make("/$2", "/app/a/b"), "/a/b");
-        assert_eq!(make("/$2", "/app"), "/");
-        assert_eq!(make("/x/$2/$1$$", "/app/a"), "/x/a//$$");
-        assert_eq!(make("$2", "/app/a"), "/a");
-        assert_eq!(make("/$9", "/app/a"), "/");
-        assert_eq!(make("/$2", "/app/a b?c"), "/a%20b%3Fc", "a query separator in the path is escaped");
+        let rewrite = |target: &str, path: &str| rewrite_path(target, e.as_ref(), path);
+        assert_eq!(rewrite("/$2", "/app/a/b"), "/a/b");
+        assert_eq!(rewrite("/$2", "/app"), "/");
+        assert_eq!(rewrite("/x/$2/$1$$", "/app/a"), "/x/a//$$");
+        assert_eq!(rewrite("$2", "/app/a"), "/a");
+        assert_eq!(rewrite("/$9", "/app/a"), "/");
+        assert_eq!(rewrite("/$2", "/app/a b?c"), "/a%20b%3Fc", "a query separator in the path is escaped");
         assert_eq!(rewrite_path("/", None, "/anything"), "/");
     }
 
     #[test]
-    fn only_with_a_target_and_special_characters_a_path_is_an_expression() {
+    fn path_is_a_regex_only_with_a_rewrite_target_and_special_characters() {
         assert!(path("/a(.*)").expression(false).expect("none").is_none());
         assert!(path("/a.b").expression(true).expect("none").is_none());
         assert!(path("/a(.*").expression(true).is_err());

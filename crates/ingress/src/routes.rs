@@ -8,7 +8,7 @@
 use crate::backend::Backend;
 use crate::metrics;
 use crate::path::normalize;
-use kybern_api::ingress::{Backend as Wanted, HostOwnership, Ingress, Path, PathType, Settings};
+use kybern_api::ingress::{Backend as ServiceRef, HostOwnership, Ingress, Path, PathType, Settings};
 use regex::Regex;
 use smol_str::SmolStr;
 use std::cmp::Reverse;
@@ -21,7 +21,7 @@ pub struct Target {
     /// The labels of its metrics.
     pub route: metrics::Route,
     /// The Service and port.
-    pub service: Wanted,
+    pub service: ServiceRef,
     /// Its endpoints.
     pub backend: Arc<Backend>,
     /// The settings from the Ingress' annotations.
@@ -61,7 +61,7 @@ pub struct Table {
     /// By host name. Wildcards include their `*.`.
     hosts: HashMap<SmolStr, Host>,
     /// Rules without a host.
-    others: Host,
+    catch_all: Host,
     default: Option<Arc<Target>>,
     /// Hosts and the Secrets with their certificates: `(host, namespace, secret)`.
     pub certificates: Vec<(SmolStr, SmolStr, SmolStr)>,
@@ -70,48 +70,49 @@ pub struct Table {
 impl Table {
     /// Creates the table of these Ingresses, which must be sorted by [`kybern_api::ingress::compare_age`].
     /// `backend` returns the endpoints of a Service in a namespace.
-    pub fn new(ingresses: &[Ingress], mut backend: impl FnMut(&SmolStr, &Wanted) -> Arc<Backend>) -> Self {
-        let (mut table, mut claims) = (Self::default(), HostOwnership::default());
+    pub fn new(ingresses: &[Ingress], mut backend: impl FnMut(&SmolStr, &ServiceRef) -> Arc<Backend>) -> Self {
+        let (mut table, mut ownership) = (Self::default(), HostOwnership::default());
         for ingress in ingresses {
-            let taken = claims.assign(ingress);
+            let assigned = ownership.assign(ingress);
             let settings = Arc::new(Settings::read(&ingress.annotations).0);
             let key: Arc<str> = ingress.key().into();
-            let mut target = |host: &str, path: &str, wanted: &Wanted| {
-                let service = wanted.service.as_str().into();
+            let mut target = |host: &str, path: &str, service_ref: &ServiceRef| {
+                let service = service_ref.service.as_str().into();
                 Arc::new(Target {
                     route: metrics::Route { ingress: key.clone(), host: host.into(), path: path.into(), service },
-                    service: wanted.clone(),
-                    backend: backend(&ingress.namespace, wanted),
+                    service: service_ref.clone(),
+                    backend: backend(&ingress.namespace, service_ref),
                     settings: settings.clone(),
                 })
             };
-            let fallback = ingress.default.as_ref().map(|wanted| target("", "", wanted));
-            for (name, paths) in taken.rules {
+            let fallback = ingress.default.as_ref().map(|service_ref| target("", "", service_ref));
+            for (name, paths) in assigned.rules {
                 let host = table.host(name);
                 host.fallback = host.fallback.take().or_else(|| fallback.clone());
-                let mut target = |path: &str, wanted: &Wanted| target(name, path, wanted);
+                let mut target = |path: &str, service_ref: &ServiceRef| target(name, path, service_ref);
                 host.routes.extend(paths.into_iter().filter_map(|p| Route::new(p, ingress, &settings, &mut target)));
             }
-            if taken.is_default {
+            if assigned.is_default {
                 table.default = fallback;
             }
             let namespace = &ingress.namespace;
-            let of = |(host, secret): (&SmolStr, &SmolStr)| (host.clone(), namespace.clone(), secret.clone());
-            table.certificates.extend(taken.certificates.into_iter().map(of));
+            let with_namespace =
+                |(host, secret): (&SmolStr, &SmolStr)| (host.clone(), namespace.clone(), secret.clone());
+            table.certificates.extend(assigned.certificates.into_iter().map(with_namespace));
         }
-        for host in table.hosts.values_mut().chain([&mut table.others]) {
+        for host in table.hosts.values_mut().chain([&mut table.catch_all]) {
             host.routes.sort_by_key(|r| (Reverse(r.path.trim_end_matches('/').len()), r.kind));
         }
         table
     }
 
     fn host(&mut self, name: &SmolStr) -> &mut Host {
-        if name.is_empty() { &mut self.others } else { self.hosts.entry(name.clone()).or_default() }
+        if name.is_empty() { &mut self.catch_all } else { self.hosts.entry(name.clone()).or_default() }
     }
 
     /// Returns the route of a request. `host` is in lower case and without a port, `path` is decoded.
     pub fn find(&self, host: &str, path: &str) -> RouteMatch<'_> {
-        let host = self.hosts.get(host).or_else(|| self.hosts.get(&*wildcard(host)?)).unwrap_or(&self.others);
+        let host = self.hosts.get(host).or_else(|| self.hosts.get(&*wildcard(host)?)).unwrap_or(&self.catch_all);
         if let Some((route, target)) = host.routes.iter().find_map(|r| r.matches(path).then_some((r, &r.target))) {
             return target.as_ref().map_or(RouteMatch::NoService, |t| RouteMatch::Target(t, route.expression.as_ref()));
         }
@@ -121,14 +122,14 @@ impl Table {
 
     /// Returns the metric labels of all routes.
     pub(crate) fn routes(&self) -> impl Iterator<Item = &metrics::Route> {
-        let hosts = self.hosts.values().chain([&self.others]);
+        let hosts = self.hosts.values().chain([&self.catch_all]);
         let targets = hosts.flat_map(|h| h.routes.iter().filter_map(|r| r.target.as_ref()).chain(&h.fallback));
         targets.chain(&self.default).map(|t| &t.route)
     }
 
     /// Returns true if there are no routes.
     pub fn is_empty(&self) -> bool {
-        self.hosts.is_empty() && self.others.routes.is_empty() && self.default.is_none()
+        self.hosts.is_empty() && self.catch_all.routes.is_empty() && self.default.is_none()
     }
 }
 
@@ -144,7 +145,7 @@ impl Route {
         path: &Path,
         ingress: &Ingress,
         settings: &Settings,
-        target: &mut impl FnMut(&str, &Wanted) -> Arc<Target>,
+        target: &mut impl FnMut(&str, &ServiceRef) -> Arc<Target>,
     ) -> Option<Self> {
         let expression = path
             .expression(settings.rewrite.is_some())
@@ -155,7 +156,7 @@ impl Route {
             PathType::Exact => normalize(&path.path).into_owned(),
             _ => normalize(&path.path).trim_end_matches('/').to_owned(),
         };
-        let target = path.backend.as_ref().map(|wanted| target(&path.path, wanted));
+        let target = path.backend.as_ref().map(|service_ref| target(&path.path, service_ref));
         Some(Self { kind: path.kind, path: text, expression, target })
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct SecretWatches {
 struct Entry {
     informer: Arc<Informer>,
     /// The revision that was last decoded, and the newest valid certificate.
-    seen: u64,
+    decoded_revision: u64,
     certificate: Option<Arc<CertifiedKey>>,
     /// Ends the watch when the entry is dropped.
     _watch: DropGuard,
@@ -64,7 +64,7 @@ impl SecretWatches {
                 changed.notify_one();
             }
         });
-        Entry { informer, seen: 0, certificate: None, _watch: cancel.drop_guard() }
+        Entry { informer, decoded_revision: 0, certificate: None, _watch: cancel.drop_guard() }
     }
 
     /// Returns the certificate of a Secret. If the new contents are invalid, the last valid certificate is
@@ -72,11 +72,11 @@ impl SecretWatches {
     pub(crate) fn certificate(&mut self, name: &NamespacedName) -> Option<Arc<CertifiedKey>> {
         let entry = self.entries.get_mut(name)?;
         let Some(item) = entry.informer.get(name) else {
-            (entry.seen, entry.certificate) = (0, None);
+            (entry.decoded_revision, entry.certificate) = (0, None);
             return None;
         };
-        if entry.seen != item.object.revision {
-            entry.seen = item.object.revision;
+        if entry.decoded_revision != item.object.revision {
+            entry.decoded_revision = item.object.revision;
             entry.load_certificate(&item.object, &self.provider);
         }
         entry.certificate.clone()
@@ -88,8 +88,8 @@ impl Entry {
         match tls::certificate(secret, provider) {
             Ok(certificate) => self.certificate = Some(Arc::new(certificate)),
             Err(e) => {
-                let kept = self.certificate.is_some();
-                tracing::warn!(secret = %secret.metadata.key(), kept, "cannot use the Secret's certificate: {e}");
+                let keeping_previous = self.certificate.is_some();
+                tracing::warn!(secret = %secret.metadata.key(), keeping_previous, "cannot use the Secret's certificate: {e}");
             }
         }
     }

@@ -35,7 +35,7 @@ pub enum Error {
     Empty(&'static str),
     /// The private key does not belong to the certificate.
     #[error("the private key does not belong to the certificate")]
-    Unfit(#[source] rustls::Error),
+    KeyMismatch(#[source] rustls::Error),
 }
 
 const CERTIFICATE: &str = "tls.crt";
@@ -64,7 +64,7 @@ pub fn certificate(secret: &Object, provider: &CryptoProvider) -> Result<Certifi
         return Err(Error::Empty(CERTIFICATE));
     }
     let key = rustls_pemfile::private_key(&mut pem(KEY)?.as_slice()).map_err(|e| Error::Pem(KEY, e))?;
-    CertifiedKey::from_der(chain, key.ok_or(Error::Empty(KEY))?, provider).map_err(Error::Unfit)
+    CertifiedKey::from_der(chain, key.ok_or(Error::Empty(KEY))?, provider).map_err(Error::KeyMismatch)
 }
 
 /// The certificates by host. A name with `*.` matches one label.

@@ -221,7 +221,7 @@ impl ServerConfig {
             encryption_provider: args.encryption_provider_config.as_deref().map(encryption::read).transpose()?,
             audit,
             snapshots,
-            disabled: server_components(&disable, &data_dir)?,
+            disabled: disabled_server_components(&disable, &data_dir)?,
             disabled_manifests,
             console,
             warnings,
@@ -319,9 +319,9 @@ fn check_join_flags(args: &ServerArgs) -> Result<()> {
 }
 
 /// Returns the URL of the server to join, or an empty text if there is none and none is needed.
-fn server_url(given: Option<String>, is_needed: bool) -> Result<String> {
-    let server = given.unwrap_or_default();
-    if server.is_empty() && is_needed {
+fn server_url(flag: Option<String>, is_required: bool) -> Result<String> {
+    let server = flag.unwrap_or_default();
+    if server.is_empty() && is_required {
         bail!("--server is missing; set it to the URL of a server of the cluster, https://HOST:6443");
     }
     if !server.is_empty() && !server.starts_with("https://") {
@@ -331,12 +331,12 @@ fn server_url(given: Option<String>, is_needed: bool) -> Result<String> {
 }
 
 /// Splits each value of a flag at its first `=`. `form` describes the values in errors.
-fn parse_pairs(flag: &str, form: &str, given: &[String]) -> Result<Vec<(String, String)>> {
+fn parse_pairs(flag: &str, form: &str, values: &[String]) -> Result<Vec<(String, String)>> {
     let parse = |text: &String| {
         let pair = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
         pair.with_context(|| format!("--{flag} {text}: must be {form}"))
     };
-    given.iter().map(parse).collect()
+    values.iter().map(parse).collect()
 }
 
 /// Parses a file mode such as `600` or `0640`.
@@ -349,7 +349,7 @@ fn file_mode(text: String) -> Result<u32> {
 
 /// Returns the disabled components of a server: those in the flags and the file, and those with a file such as
 /// `traefik.yaml.skip` in its manifests directory.
-fn server_components(names: &[String], data_dir: &Path) -> Result<Vec<Component>> {
+fn disabled_server_components(names: &[String], data_dir: &Path) -> Result<Vec<Component>> {
     let mut disabled = parse_components(names)?;
     disabled.extend(skipped_components(&manifests::directory(data_dir)));
     Ok(disabled)
@@ -367,10 +367,10 @@ fn image_gc(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
 /// Reads the scheduler's settings. A given file must exist.
 fn scheduler(path: Option<PathBuf>) -> Result<kybern_scheduler::Settings> {
     let Some(path) = path else { return Ok(kybern_scheduler::Settings::default()) };
-    let about = || format!("--kube-scheduler-config {}", path.display());
-    let text = std::fs::read_to_string(&path).with_context(about)?;
-    let config: serde_json::Value = serde_saphyr::from_str(&text).with_context(about)?;
-    kybern_scheduler::Settings::read(&config).with_context(about)
+    let context = || format!("--kube-scheduler-config {}", path.display());
+    let text = std::fs::read_to_string(&path).with_context(context)?;
+    let config: serde_json::Value = serde_saphyr::from_str(&text).with_context(context)?;
+    kybern_scheduler::Settings::read(&config).with_context(context)
 }
 
 #[cfg(test)]

@@ -71,19 +71,21 @@ fn type_of(arg: &Arg) -> String {
         ("address:port", TypeId::of::<SocketAddrV4>()),
         ("network", TypeId::of::<ipnet::Ipv4Net>()),
     ];
-    let known = types.iter().find(|(_, id)| parser.type_id() == *id);
-    let (name, _) = known.unwrap_or_else(|| panic!("add the type of {} to the table above", arg.get_id()));
+    let entry = types.iter().find(|(_, id)| parser.type_id() == *id);
+    let (name, _) = entry.unwrap_or_else(|| panic!("add the type of {} to the table above", arg.get_id()));
     if matches!(arg.get_action(), ArgAction::Append) { format!("list of {name}s") } else { (*name).to_owned() }
 }
 
 /// Returns an argument's description and default. Where clap does not know the default, the help names it at its end.
 fn describe(arg: &Arg, defaults: &Defaults) -> (String, String) {
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default().replace('|', "\\|");
-    let (text, named) = split_default(&help);
-    let named = named.map(str::to_owned);
+    let (text, help_default) = split_default(&help);
+    let help_default = help_default.map(str::to_owned);
     let values: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
-    let known = (!values.is_empty()).then(|| values.join(","));
-    let default = named.or(known).or_else(|| defaults.get(arg.get_id().as_str().replace('_', "-").as_str()).cloned());
+    let clap_default = (!values.is_empty()).then(|| values.join(","));
+    let default = help_default
+        .or(clap_default)
+        .or_else(|| defaults.get(arg.get_id().as_str().replace('_', "-").as_str()).cloned());
     let default = default.filter(|value| !value.is_empty());
     // A default of several words is a description of it.
     let default = default.map(|value| if value.contains(' ') { value } else { format!("`{value}`") });
@@ -105,8 +107,8 @@ fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| !["help", "version"].contains(&arg.get_id().as_str()) && !arg.is_hide_set())
 }
 
-/// Returns the table of a role's flags and their keys, and removes these keys from `keys`.
-fn role_table(command: &Command, all: &BTreeSet<&str>, keys: &mut BTreeSet<&str>) -> String {
+/// Returns the table of a role's flags and their keys, and removes these keys from `remaining_keys`.
+fn role_table(command: &Command, all_keys: &BTreeSet<&str>, remaining_keys: &mut BTreeSet<&str>) -> String {
     let defaults = if command.get_name() == "agent" { agent_defaults() } else { Defaults::new() };
     let mut text = format!(
         "\n## Flags of `kybern {}`\n\n| Flag | Key | Type | Default | Description |\n|---|---|---|---|---|\n",
@@ -114,8 +116,8 @@ fn role_table(command: &Command, all: &BTreeSet<&str>, keys: &mut BTreeSet<&str>
     );
     for arg in arguments(command) {
         let long = arg.get_long().unwrap_or_default();
-        keys.remove(long);
-        let key = if all.contains(long) { format!("`{long}`") } else { String::new() };
+        remaining_keys.remove(long);
+        let key = if all_keys.contains(long) { format!("`{long}`") } else { String::new() };
         let (about, default) = describe(arg, &defaults);
         text += &format!("| {} | {key} | {} | {default} | {about} |\n", syntax(arg), type_of(arg));
     }
@@ -140,8 +142,8 @@ fn append(command: &mut Command, text: &mut String) {
             *text += &rows.concat();
         }
     }
-    for below in command.get_subcommands_mut().filter(|c| c.get_name() != "help" && !c.is_hide_set()) {
-        append(below, text);
+    for subcommand in command.get_subcommands_mut().filter(|c| c.get_name() != "help" && !c.is_hide_set()) {
+        append(subcommand, text);
     }
 }
 
@@ -150,26 +152,26 @@ fn collect_variables(command: &Command, found: &mut BTreeMap<String, String>) {
     for arg in arguments(command) {
         found.extend(arg.get_env().map(|name| (name.to_string_lossy().into_owned(), syntax(arg))));
     }
-    command.get_subcommands().for_each(|below| collect_variables(below, found));
+    command.get_subcommands().for_each(|subcommand| collect_variables(subcommand, found));
 }
 
 /// Returns the generated part of the page.
 fn generate() -> String {
     let mut program = Cli::command().term_width(10_000);
     program.build();
-    let all: BTreeSet<&str> = config::file_keys().iter().copied().collect();
-    let (mut keys, mut text) = (all.clone(), String::new());
+    let all_keys: BTreeSet<&str> = config::file_keys().iter().copied().collect();
+    let (mut remaining_keys, mut text) = (all_keys.clone(), String::new());
     for name in ROLES {
-        text += &role_table(program.find_subcommand(name).expect("a command"), &all, &mut keys);
+        text += &role_table(program.find_subcommand(name).expect("a command"), &all_keys, &mut remaining_keys);
     }
-    assert!(keys.is_empty(), "keys of the configuration file that are no flags: {keys:?}");
+    assert!(remaining_keys.is_empty(), "keys of the configuration file that are no flags: {remaining_keys:?}");
     text += "\n## Variables that set flags\n\n| Variable | Flag |\n|---|---|\n";
     let mut found = BTreeMap::new();
     collect_variables(&program, &mut found);
     found.iter().for_each(|(name, flag)| text += &format!("| `{name}` | {flag} |\n"));
     text += "\n## Other commands\n";
-    for below in program.get_subcommands_mut().filter(|c| c.get_name() != "help" && c.get_name() != "agent") {
-        append(below, &mut text);
+    for subcommand in program.get_subcommands_mut().filter(|c| c.get_name() != "help" && c.get_name() != "agent") {
+        append(subcommand, &mut text);
     }
     text
 }
@@ -177,14 +179,14 @@ fn generate() -> String {
 #[test]
 fn the_configuration_reference_is_up_to_date() {
     let page = std::fs::read_to_string(PAGE).expect("docs/configuration.md");
-    let (written, _) = page.split_once(MARKER).expect("the line before the generated part");
-    let wanted = format!("{written}{MARKER}{}", generate());
+    let (handwritten, _) = page.split_once(MARKER).expect("the line before the generated part");
+    let expected = format!("{handwritten}{MARKER}{}", generate());
     if std::env::var_os(UPDATE).is_some() {
-        std::fs::write(PAGE, wanted).expect("docs/configuration.md");
+        std::fs::write(PAGE, expected).expect("docs/configuration.md");
         return;
     }
     assert!(
-        page == wanted,
+        page == expected,
         "docs/configuration.md is out of date; run: {UPDATE}=1 cargo test --release -p kybern reference"
     );
 }

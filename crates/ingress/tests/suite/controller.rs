@@ -61,41 +61,41 @@ impl Cluster {
 
     async fn create(&self, plural: &str, object: Value) {
         let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
-        let at = ObjectPath { resource: &resource(plural), namespace, name: "", subresource: "" };
-        self.writer.create(at, &object).await.expect("create");
+        let path = ObjectPath { resource: &resource(plural), namespace, name: "", subresource: "" };
+        self.writer.create(path, &object).await.expect("create");
     }
     async fn patch(&self, plural: &str, namespace: &str, name: &str, patch: Value) {
-        let at = ObjectPath { resource: &resource(plural), namespace, name, subresource: "" };
-        self.writer.patch(at, MERGE_PATCH, &patch).await.expect("patch");
+        let path = ObjectPath { resource: &resource(plural), namespace, name, subresource: "" };
+        self.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     }
     async fn delete(&self, plural: &str, namespace: &str, name: &str) {
-        let at = ObjectPath { resource: &resource(plural), namespace, name, subresource: "" };
-        self.writer.delete(at, &DeleteOptions::default()).await.expect("delete");
+        let path = ObjectPath { resource: &resource(plural), namespace, name, subresource: "" };
+        self.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     }
-    async fn listens(&self) -> bool {
+    async fn is_listening(&self) -> bool {
         TcpStream::connect(self.http).await.is_ok()
     }
     /// Waits for a response with this status.
-    async fn answers(&self, status: u16) {
+    async fn wait_for_status(&self, status: u16) {
         eventually(&format!("an answer of {status}"), async || {
-            self.listens().await && ask(self.http, get("/")).await.status.as_u16() == status
+            self.is_listening().await && ask(self.http, get("/")).await.status.as_u16() == status
         })
         .await;
     }
 }
 
-async fn eventually(what: &str, check: impl AsyncFn() -> bool) {
+async fn eventually(description: &str, check: impl AsyncFn() -> bool) {
     for _ in 0..500 {
         if check().await {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("{what}: never");
+    panic!("{description}: never");
 }
 
 /// Returns the Ingress of the other tests, with the existing class.
-fn served() -> Value {
+fn served_ingress() -> Value {
     let mut tree = ingress(Value::Null, &[("/", "web")]);
     tree["spec"]["ingressClassName"] = "kybern".into();
     tree["spec"]["tls"] = json!([{ "hosts": ["a.example.com"], "secretName": "cert" }]);
@@ -104,32 +104,32 @@ fn served() -> Value {
 }
 
 #[tokio::test]
-async fn it_listens_while_there_is_something_to_serve() {
+async fn proxy_listens_only_while_there_is_an_ingress_to_serve() {
     let cluster = Cluster::start().await;
-    let mut other = served();
+    let mut other = served_ingress();
     other["metadata"]["name"] = "other".into();
     other["spec"]["ingressClassName"] = "nginx".into();
     cluster.create("ingresses", other).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(!cluster.listens().await, "another controller's Ingress");
-    cluster.create("ingresses", served()).await;
+    assert!(!cluster.is_listening().await, "another controller's Ingress");
+    cluster.create("ingresses", served_ingress()).await;
     // The request is routed, but the Service does not exist.
-    cluster.answers(503).await;
+    cluster.wait_for_status(503).await;
     cluster.patch("ingresses", "n", "a", json!({ "spec": { "rules": [{ "host": "b.example.com" }] } })).await;
-    cluster.answers(404).await;
+    cluster.wait_for_status(404).await;
     cluster.patch("nodes", "", "n1", json!({ "metadata": { "labels": { "kybern.io/ingress": "false" } } })).await;
-    eventually("the node is switched off", async || !cluster.listens().await).await;
+    eventually("the node is switched off", async || !cluster.is_listening().await).await;
     cluster.patch("nodes", "", "n1", json!({ "metadata": { "labels": { "kybern.io/ingress": null } } })).await;
-    cluster.answers(404).await;
+    cluster.wait_for_status(404).await;
     cluster.delete("ingresses", "n", "a").await;
-    eventually("the last Ingress is gone", async || !cluster.listens().await).await;
+    eventually("the last Ingress is gone", async || !cluster.is_listening().await).await;
 }
 
 #[tokio::test]
-async fn endpoints_and_certificates_are_followed() {
+async fn endpoint_and_certificate_changes_are_applied() {
     let cluster = Cluster::start().await;
-    cluster.create("ingresses", served()).await;
-    cluster.answers(503).await;
+    cluster.create("ingresses", served_ingress()).await;
+    cluster.wait_for_status(503).await;
     let ports = json!([{ "name": "http", "port": 80, "protocol": "TCP" }]);
     let service = json!({ "metadata": { "name": "web", "namespace": "n" }, "spec": { "ports": ports } });
     cluster.create("services", service).await;
@@ -138,19 +138,19 @@ async fn endpoints_and_certificates_are_followed() {
     let slice = json!({ "metadata": { "name": "web-1", "namespace": "n", "labels": labels }, "addressType": "IPv4",
         "endpoints": [{ "addresses": ["255.255.255.255"] }], "ports": [{ "name": "http", "port": 8080 }] });
     cluster.create("endpointslices", slice).await;
-    cluster.answers(502).await;
+    cluster.wait_for_status(502).await;
     cluster.delete("endpointslices", "n", "web-1").await;
-    cluster.answers(503).await;
+    cluster.wait_for_status(503).await;
 
     let ((old, old_der), (new, new_der)) = (certificate("a.example.com"), certificate("a.example.com"));
     cluster.create("secrets", old).await;
-    let shown = async |der| connect_tls(cluster.https, "a.example.com", der, b"h2").await.is_ok();
-    eventually("the certificate is shown", async || shown(&old_der).await).await;
+    let is_presented = async |der| connect_tls(cluster.https, "a.example.com", der, b"h2").await.is_ok();
+    eventually("the certificate is shown", async || is_presented(&old_der).await).await;
     cluster.patch("secrets", "n", "cert", json!({ "data": new["data"] })).await;
-    eventually("the new certificate is shown", async || shown(&new_der).await).await;
+    eventually("the new certificate is shown", async || is_presented(&new_der).await).await;
     cluster.patch("secrets", "n", "cert", json!({ "data": { "tls.crt": "eA==" } })).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(shown(&new_der).await, "an invalid certificate does not replace the last valid one");
+    assert!(is_presented(&new_der).await, "an invalid certificate does not replace the last valid one");
     cluster.delete("secrets", "n", "cert").await;
-    eventually("it is gone with its Secret", async || !shown(&new_der).await).await;
+    eventually("it is gone with its Secret", async || !is_presented(&new_der).await).await;
 }

@@ -19,76 +19,79 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 #[tokio::test]
-async fn a_request_reaches_its_endpoint_with_the_heads_a_proxy_makes() {
+async fn request_is_forwarded_with_proxy_headers() {
     let echo = Echo::start("web").await;
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
     let request = Request::post("/a/b?c=d")
         .header("host", "A.example.com:8080")
         .header("connection", "x-mine")
         .header("x-mine", "1")
         .header("x-forwarded-for", "192.0.2.1");
-    let got = ask(site.http, request.body(Full::<Bytes>::from("hello")).unwrap()).await;
-    let said = got.said();
-    assert_eq!((&said["method"], &said["uri"], &said["body"]), (&json!("POST"), &json!("/a/b?c=d"), &json!("hello")));
-    let headers = &said["headers"];
+    let response = ask(proxy.http, request.body(Full::<Bytes>::from("hello")).unwrap()).await;
+    let echoed = response.said();
+    assert_eq!(
+        (&echoed["method"], &echoed["uri"], &echoed["body"]),
+        (&json!("POST"), &json!("/a/b?c=d"), &json!("hello"))
+    );
+    let headers = &echoed["headers"];
     assert_eq!(headers["host"], "A.example.com:8080");
     assert_eq!(headers["x-forwarded-for"], "127.0.0.1");
     assert_eq!(headers["x-forwarded-host"], "A.example.com:8080");
     assert_eq!(headers["x-forwarded-proto"], "http");
-    assert_eq!(headers["x-forwarded-port"], site.http.port().to_string());
-    assert!(headers["x-mine"].is_null() && got.headers.get("x-hop").is_none(), "hop by hop");
+    assert_eq!(headers["x-forwarded-port"], proxy.http.port().to_string());
+    assert!(headers["x-mine"].is_null() && response.headers.get("x-hop").is_none(), "hop by hop");
 }
 
 #[tokio::test]
 async fn rejected_requests_receive_an_error_response() {
     let echo = Echo::start("web").await;
-    let site =
+    let proxy =
         TestProxy::start(ingress(Value::Null, &[("/", "web"), ("/none", "gone")]), &[("web", &[echo.address], Http1)])
             .await;
-    let status = async |request: Request<Full<Bytes>>| ask(site.http, request).await.status.as_u16();
+    let status = async |request: Request<Full<Bytes>>| ask(proxy.http, request).await.status.as_u16();
     let other = Request::get("/").header("host", "b.example.com").body(Full::default()).unwrap();
     assert_eq!(status(other).await, 404);
     assert_eq!(status(get("/none")).await, 503);
     for path in ["/a/../b", "/a/%2e%2E/b", "/."] {
         assert_eq!(status(get(path)).await, 400, "{path}");
     }
-    let twice = Request::get("/").header("host", "a.example.com").header("host", "b.example.com");
-    assert_eq!(status(twice.body(Full::default()).unwrap()).await, 400);
+    let two_hosts = Request::get("/").header("host", "a.example.com").header("host", "b.example.com");
+    assert_eq!(status(two_hosts.body(Full::default()).unwrap()).await, 400);
     assert_eq!(status(Request::get("/").body(Full::default()).unwrap()).await, 400, "no host");
-    let odd = Request::get("/").header("host", "x@a.example.com").body(Full::default()).unwrap();
-    assert_eq!(status(odd).await, 400);
+    let with_userinfo = Request::get("/").header("host", "x@a.example.com").body(Full::default()).unwrap();
+    assert_eq!(status(with_userinfo).await, 400);
     assert_eq!(echo.count(), 0);
 }
 
 #[tokio::test]
-async fn no_spelling_of_a_path_leads_past_its_route() {
+async fn encoded_paths_cannot_bypass_their_route() {
     let (open, guard) = (Echo::start("open").await, Echo::start("guard").await);
     let services = [("open", &[open.address][..], Http1), ("guard", &[guard.address][..], Http1)];
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "open"), ("/admin", "guard")]), &services).await;
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "open"), ("/admin", "guard")]), &services).await;
     for path in ["/admin/x", "/%61dmin/x", "//admin/x", "/%2Fadmin/x", "/admin%2Fx"] {
-        let said = ask(site.http, get(path)).await.said();
-        assert_eq!((&said["name"], &said["uri"]), (&json!("guard"), &json!(path)), "as it was written");
+        let echoed = ask(proxy.http, get(path)).await.said();
+        assert_eq!((&echoed["name"], &echoed["uri"]), (&json!("guard"), &json!(path)), "as it was written");
     }
     for path in ["/a%2F..%2Fadmin", "/a\\..\\admin", "/a/..;/admin"] {
-        assert_eq!(ask(site.http, get(path)).await.status, 400, "{path}");
+        assert_eq!(ask(proxy.http, get(path)).await.status, 400, "{path}");
     }
     assert_eq!(open.count(), 0);
 }
 
 #[tokio::test]
-async fn backends_over_tls_are_asked_over_tls() {
+async fn tls_backend_protocols_connect_over_tls() {
     let (one, two, plain) =
         (Echo::over_tls("one", b"http/1.1").await, Echo::over_tls("two", b"h2").await, Echo::start("plain").await);
-    for (protocol, echo, answer) in
+    for (protocol, echo, expected_status) in
         [("HTTPS", &one, 200), ("GRPCS", &two, 200), ("GRPCS", &one, 502), ("https", &plain, 502)]
     {
         let annotations = json!({ "nginx.ingress.kubernetes.io/backend-protocol": protocol });
-        let site = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
+        let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
         for _ in 0..2 {
-            let got = ask(site.http, get("/a?b=c")).await;
-            assert_eq!(got.status, answer, "{protocol}");
-            if answer == 200 {
-                let uri = got.said()["uri"].as_str().unwrap().to_owned();
+            let response = ask(proxy.http, get("/a?b=c")).await;
+            assert_eq!(response.status, expected_status, "{protocol}");
+            if expected_status == 200 {
+                let uri = response.said()["uri"].as_str().unwrap().to_owned();
                 assert!(uri.ends_with("/a?b=c"), "{uri}");
             }
         }
@@ -99,21 +102,21 @@ async fn backends_over_tls_are_asked_over_tls() {
 async fn requests_are_counted_by_their_route() {
     let echo = Echo::start("web").await;
     let annotations = json!({ "kybern.io/proxy-body-size": "1" });
-    let site =
+    let proxy =
         TestProxy::start(ingress(annotations, &[("/a", "web"), ("/b", "gone")]), &[("web", &[echo.address], Http1)])
             .await;
     for request in [get("/a"), get("/a/x?y=z"), post("/a", "too long"), get("/b"), get("/elsewhere")] {
-        ask(site.http, request).await;
+        ask(proxy.http, request).await;
     }
-    let text = site.metrics.text().unwrap();
+    let text = proxy.metrics.text().unwrap();
     let route = |path: &str, service: &str| {
         format!(
             "kybern_ingress_requests_total{{ingress=\"n/a\",host=\"a.example.com\",path=\"{path}\",service=\"{service}\""
         )
     };
-    let nobody = "kybern_ingress_requests_total{ingress=\"\",host=\"\",path=\"\",service=\"\"".to_owned();
+    let no_route = "kybern_ingress_requests_total{ingress=\"\",host=\"\",path=\"\",service=\"\"".to_owned();
     for (labels, code, count) in
-        [(route("/a", "web"), 200, 2), (route("/a", "web"), 413, 1), (route("/b", "gone"), 503, 1), (nobody, 404, 1)]
+        [(route("/a", "web"), 200, 2), (route("/a", "web"), 413, 1), (route("/b", "gone"), 503, 1), (no_route, 404, 1)]
     {
         let line = format!("{labels},code=\"{code}\"}} {count}\n");
         assert!(text.contains(&line), "{line} is not in {text}");
@@ -121,17 +124,17 @@ async fn requests_are_counted_by_their_route() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_cannot_be_reached_costs_no_request() {
+async fn unreachable_endpoint_is_skipped() {
     let echo = Echo::start("web").await;
     let endpoints = [unused_address().await, echo.address, unused_address().await];
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &endpoints, Http1)]).await;
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &endpoints, Http1)]).await;
     for _ in 0..6 {
-        assert_eq!(ask(site.http, get("/")).await.status, 200);
-        assert_eq!(ask(site.http, post("/", "body")).await.said()["body"], "body", "nothing was sent before");
+        assert_eq!(ask(proxy.http, get("/")).await.status, 200);
+        assert_eq!(ask(proxy.http, post("/", "body")).await.said()["body"], "body", "nothing was sent before");
     }
-    let nobody =
+    let unreachable =
         TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[unused_address().await], Http1)]).await;
-    assert_eq!(ask(nobody.http, get("/")).await.status, 502);
+    assert_eq!(ask(unreachable.http, get("/")).await.status, 502);
 }
 
 /// Reads a request's headers and closes the connection.
@@ -140,74 +143,74 @@ async fn hang_up(mut stream: TcpStream) {
 }
 
 #[tokio::test]
-async fn only_what_may_be_repeated_is_repeated_after_it_was_sent() {
+async fn only_idempotent_requests_are_retried_after_sending() {
     let (echo, broken) = (Echo::start("web").await, raw(hang_up).await);
-    let site =
+    let proxy =
         TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[broken, echo.address], Http1)]).await;
-    let mut refused = 0;
+    let mut failures = 0;
     for _ in 0..4 {
-        assert_eq!(ask(site.http, get("/")).await.status, 200);
-        refused += usize::from(ask(site.http, post("/", "")).await.status == 502);
+        assert_eq!(ask(proxy.http, get("/")).await.status, 200);
+        failures += usize::from(ask(proxy.http, post("/", "")).await.status == 502);
         // The extra request shifts the round robin, so that reads do not always use the same endpoint.
-        ask(site.http, get("/")).await;
+        ask(proxy.http, get("/")).await;
     }
-    assert!(refused > 0, "a POST that may have arrived is not repeated");
+    assert!(failures > 0, "a POST that may have arrived is not repeated");
 }
 
 #[tokio::test]
 async fn bodies_are_limited() {
     let echo = Echo::start("web").await;
     let annotations = json!({ "nginx.ingress.kubernetes.io/proxy-body-size": "10" });
-    let site = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
-    assert_eq!(ask(site.http, post("/", "0123456789")).await.status, 200);
-    assert_eq!(ask(site.http, post("/", "0123456789a")).await.status, 413);
+    let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
+    assert_eq!(ask(proxy.http, post("/", "0123456789")).await.status, 200);
+    assert_eq!(ask(proxy.http, post("/", "0123456789a")).await.status, 413);
     assert_eq!(echo.count(), 1, "a request with a too large Content-Length is not forwarded");
-    let chunks = || tokio_stream(["01234", "56789", "a"]);
+    let chunks = || chunked_body(["01234", "56789", "a"]);
     let request = Request::post("/").header("host", "a.example.com").body(StreamBody::new(chunks())).unwrap();
-    assert_eq!(ask(site.http, request).await.status, 413);
+    assert_eq!(ask(proxy.http, request).await.status, 413);
 }
 
 /// Returns a body in pieces, without a length.
-fn tokio_stream<const N: usize>(
+fn chunked_body<const N: usize>(
     parts: [&'static str; N],
 ) -> impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>> + Send + 'static {
     futures::stream::iter(parts.map(|p| Ok(Frame::data(Bytes::from_static(p.as_bytes())))))
 }
 
 #[tokio::test]
-async fn a_silent_backend_is_not_waited_for_for_ever() {
+async fn unresponsive_backend_times_out() {
     async fn silence(stream: TcpStream) {
         tokio::time::sleep(Duration::from_secs(60)).await;
         drop(stream);
     }
     let annotations = json!({ "kybern.io/proxy-timeout": "1s" });
-    let site = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[raw(silence).await], Http1)]).await;
-    assert_eq!(ask(site.http, get("/")).await.status, 504);
+    let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[raw(silence).await], Http1)]).await;
+    assert_eq!(ask(proxy.http, get("/")).await.status, 504);
 }
 
 #[tokio::test]
 async fn paths_are_rewritten() {
     let echo = Echo::start("web").await;
     let annotations = json!({ "nginx.ingress.kubernetes.io/rewrite-target": "/$2" });
-    let site =
+    let proxy =
         TestProxy::start(ingress(annotations, &[("/app(/|$)(.*)", "web")]), &[("web", &[echo.address], Http1)]).await;
-    assert_eq!(ask(site.http, get("/app/x/y?q=1")).await.said()["uri"], "/x/y?q=1");
-    assert_eq!(ask(site.http, get("/app")).await.said()["uri"], "/");
+    assert_eq!(ask(proxy.http, get("/app/x/y?q=1")).await.said()["uri"], "/x/y?q=1");
+    assert_eq!(ask(proxy.http, get("/app")).await.said()["uri"], "/");
 }
 
 #[tokio::test]
-async fn a_client_stays_with_its_endpoint_where_it_is_to() {
+async fn sticky_session_keeps_its_endpoint() {
     let (one, two) = (Echo::start("one").await, Echo::start("two").await);
     let services = [("web", &[one.address, two.address][..], Http1)];
-    let site =
+    let proxy =
         TestProxy::start(ingress(json!({ "kybern.io/sticky-sessions": "true" }), &[("/", "web")]), &services).await;
-    let first = ask(site.http, get("/")).await;
+    let first = ask(proxy.http, get("/")).await;
     let cookie = first.headers["set-cookie"].to_str().unwrap();
     assert!(cookie.contains("; Path=/; HttpOnly; SameSite=Lax") && !cookie.contains("127.0.0.1"), "{cookie}");
     let cookie = cookie.split(';').next().unwrap().to_owned();
     for _ in 0..4 {
         let request = Request::get("/").header("host", "a.example.com").header("cookie", format!("x=y; {cookie}"));
-        let again = ask(site.http, request.body(Full::<Bytes>::default()).unwrap()).await;
+        let again = ask(proxy.http, request.body(Full::<Bytes>::default()).unwrap()).await;
         assert_eq!(again.said()["name"], first.said()["name"]);
         assert!(again.headers.get("set-cookie").is_none());
     }
@@ -226,8 +229,8 @@ async fn echo_socket(mut stream: TcpStream) {
     }
     let head = String::from_utf8(head).unwrap().to_lowercase();
     assert!(head.contains("upgrade: websocket") && head.contains("connection: upgrade"), "{head}");
-    let answer = "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    let response = "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n";
+    stream.write_all(response.as_bytes()).await.unwrap();
     let (mut read, mut write) = stream.split();
     tokio::io::copy(&mut read, &mut write).await.unwrap();
 }
@@ -235,66 +238,69 @@ async fn echo_socket(mut stream: TcpStream) {
 #[tokio::test]
 async fn connections_can_be_upgraded() {
     let backend = raw(echo_socket).await;
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[backend], Http1)]).await;
-    let mut stream = TcpStream::connect(site.http).await.unwrap();
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[backend], Http1)]).await;
+    let mut stream = TcpStream::connect(proxy.http).await.unwrap();
     let head = "GET /chat HTTP/1.1\r\nHost: a.example.com\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(stream.read_u8().await.unwrap());
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(stream.read_u8().await.unwrap());
     }
-    let answer = String::from_utf8(answer).unwrap().to_lowercase();
-    assert!(answer.starts_with("http/1.1 101") && answer.contains("upgrade: websocket"), "{answer}");
+    let response = String::from_utf8(response).unwrap().to_lowercase();
+    assert!(response.starts_with("http/1.1 101") && response.contains("upgrade: websocket"), "{response}");
     for word in ["hello", "again"] {
         stream.write_all(word.as_bytes()).await.unwrap();
-        let mut back = vec![0; word.len()];
-        stream.read_exact(&mut back).await.unwrap();
-        assert_eq!(back, word.as_bytes());
+        let mut echoed = vec![0; word.len()];
+        stream.read_exact(&mut echoed).await.unwrap();
+        assert_eq!(echoed, word.as_bytes());
     }
 }
 
 #[tokio::test]
-async fn certificates_are_chosen_by_name_and_exchanged_live() {
+async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
     let echo = Echo::start("web").await;
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
     let ((old, old_der), (new, new_der), (wild, wild_der)) =
         (certificate("a.example.com"), certificate("a.example.com"), certificate("*.example.org"));
-    let with =
+    let certificates_with =
         |a: &Value| HashMap::from([("a.example.com".into(), certified(a)), ("*.example.org".into(), certified(&wild))]);
-    site.certificates.set(with(&old));
-    let stream = connect_tls(site.https, "a.example.com", &old_der, b"h2").await.unwrap();
+    proxy.certificates.set(certificates_with(&old));
+    let stream = connect_tls(proxy.https, "a.example.com", &old_der, b"h2").await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
-    let mut open = http2(stream).await;
+    let mut client = http2(stream).await;
     let request = || {
         let body = Full::<Bytes>::default().boxed();
         Request::get("https://a.example.com/x").body(body).unwrap()
     };
-    assert_eq!(got(open.send_request(request()).await.unwrap()).await.said()["headers"]["x-forwarded-proto"], "https");
-    assert!(connect_tls(site.https, "b.example.org", &wild_der, b"http/1.1").await.is_ok());
-    assert!(connect_tls(site.https, "x.b.example.org", &wild_der, b"http/1.1").await.is_err(), "one label");
-    assert!(connect_tls(site.https, "b.example.com", &old_der, b"http/1.1").await.is_err(), "no certificate");
-    site.certificates.set(with(&new));
-    assert!(connect_tls(site.https, "a.example.com", &new_der, b"h2").await.is_ok());
-    assert!(connect_tls(site.https, "a.example.com", &old_der, b"h2").await.is_err());
-    assert_eq!(got(open.send_request(request()).await.unwrap()).await.status, 200, "open connections stay open");
+    assert_eq!(
+        got(client.send_request(request()).await.unwrap()).await.said()["headers"]["x-forwarded-proto"],
+        "https"
+    );
+    assert!(connect_tls(proxy.https, "b.example.org", &wild_der, b"http/1.1").await.is_ok());
+    assert!(connect_tls(proxy.https, "x.b.example.org", &wild_der, b"http/1.1").await.is_err(), "one label");
+    assert!(connect_tls(proxy.https, "b.example.com", &old_der, b"http/1.1").await.is_err(), "no certificate");
+    proxy.certificates.set(certificates_with(&new));
+    assert!(connect_tls(proxy.https, "a.example.com", &new_der, b"h2").await.is_ok());
+    assert!(connect_tls(proxy.https, "a.example.com", &old_der, b"h2").await.is_err());
+    assert_eq!(got(client.send_request(request()).await.unwrap()).await.status, 200, "open connections stay open");
 }
 
 #[tokio::test]
-async fn plain_http_is_redirected_where_there_is_a_certificate() {
+async fn http_is_redirected_if_the_host_has_a_certificate() {
     let echo = Echo::start("web").await;
     let services = [("web", &[echo.address][..], Http1)];
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
-    assert_eq!(ask(site.http, get("/")).await.status, 200);
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
+    assert_eq!(ask(proxy.http, get("/")).await.status, 200);
     let (secret, _) = certificate("a.example.com");
     let certificates = || HashMap::from([("a.example.com".into(), certified(&secret))]);
-    site.certificates.set(certificates());
-    let got = ask(site.http, get("/x?y=z")).await;
-    assert_eq!(got.status, 308);
-    assert_eq!(got.headers["location"], format!("https://a.example.com:{}/x?y=z", site.https.port()));
-    let off = ingress(json!({ "nginx.ingress.kubernetes.io/ssl-redirect": "false" }), &[("/", "web")]);
-    let site = TestProxy::start(off, &services).await;
-    site.certificates.set(certificates());
-    assert_eq!(ask(site.http, get("/")).await.status, 200);
+    proxy.certificates.set(certificates());
+    let response = ask(proxy.http, get("/x?y=z")).await;
+    assert_eq!(response.status, 308);
+    assert_eq!(response.headers["location"], format!("https://a.example.com:{}/x?y=z", proxy.https.port()));
+    let no_redirect = ingress(json!({ "nginx.ingress.kubernetes.io/ssl-redirect": "false" }), &[("/", "web")]);
+    let proxy = TestProxy::start(no_redirect, &services).await;
+    proxy.certificates.set(certificates());
+    assert_eq!(ask(proxy.http, get("/")).await.status, 200);
 }
 
 /// Serves a gRPC-like backend: HTTP/2 without TLS, and a response with trailers.
@@ -312,12 +318,12 @@ async fn grpc(stream: TcpStream) {
 }
 
 #[tokio::test]
-async fn grpc_passes_with_its_trailers() {
+async fn grpc_is_forwarded_with_trailers() {
     let backend = raw(grpc).await;
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "rpc")]), &[("rpc", &[backend], H2c)]).await;
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "rpc")]), &[("rpc", &[backend], H2c)]).await;
     let (secret, der) = certificate("a.example.com");
-    site.certificates.set(HashMap::from([("a.example.com".into(), certified(&secret))]));
-    let mut client = http2(connect_tls(site.https, "a.example.com", &der, b"h2").await.unwrap()).await;
+    proxy.certificates.set(HashMap::from([("a.example.com".into(), certified(&secret))]));
+    let mut client = http2(connect_tls(proxy.https, "a.example.com", &der, b"h2").await.unwrap()).await;
     let body = Full::<Bytes>::from("message").boxed();
     let request =
         Request::post("https://a.example.com/pkg.Service/Method").header("te", "trailers").body(body).unwrap();
@@ -329,18 +335,18 @@ async fn grpc_passes_with_its_trailers() {
 }
 
 #[tokio::test]
-async fn requests_that_have_begun_come_to_their_end() {
+async fn requests_in_progress_complete_on_shutdown() {
     async fn slow(mut stream: TcpStream) {
         _ = stream.read(&mut [0; 1024]).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ndone").await;
     }
-    let site = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[raw(slow).await], Http1)]).await;
-    let asking = tokio::spawn(ask(site.http, get("/")));
+    let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[raw(slow).await], Http1)]).await;
+    let request = tokio::spawn(ask(proxy.http, get("/")));
     tokio::time::sleep(Duration::from_millis(100)).await;
-    site.cancel.cancel();
-    let got = asking.await.unwrap();
-    assert_eq!((got.status.as_u16(), got.text.as_str()), (200, "done"));
-    site.serving.await.unwrap();
-    assert!(TcpStream::connect(site.http).await.is_err(), "the port is closed");
+    proxy.cancel.cancel();
+    let response = request.await.unwrap();
+    assert_eq!((response.status.as_u16(), response.text.as_str()), (200, "done"));
+    proxy.serving.await.unwrap();
+    assert!(TcpStream::connect(proxy.http).await.is_err(), "the port is closed");
 }

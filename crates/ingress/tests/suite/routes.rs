@@ -26,16 +26,16 @@ struct Case {
 }
 
 /// Decodes an Ingress as the proxy does. Without a timestamp, its age follows from its position.
-fn ingress(place: usize, tree: &Value) -> Ingress {
+fn ingress(position: usize, tree: &Value) -> Ingress {
     let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object");
     let mut ingress = Ingress::from_object(&object).expect("an Ingress");
     if ingress.created == 0 {
-        ingress.created = i64::try_from(place).expect("small") + 1;
+        ingress.created = i64::try_from(position).expect("small") + 1;
     }
     ingress
 }
 
-fn goes(table: &Table, owners: &HashMap<*const Backend, String>, host: &str, path: &str) -> String {
+fn destination(table: &Table, owners: &HashMap<*const Backend, String>, host: &str, path: &str) -> String {
     match table.find(host, path) {
         RouteMatch::NotFound => "404".to_owned(),
         RouteMatch::NoService => "503".to_owned(),
@@ -47,31 +47,31 @@ fn check(case: &Case) {
     let mut ingresses: Vec<Ingress> = case.ingresses.iter().enumerate().map(|(i, t)| ingress(i, t)).collect();
     ingresses.sort_by(compare_age);
     let (mut backends, mut owners) = (HashMap::new(), HashMap::new());
-    let table = Table::new(&ingresses, |namespace, wanted| {
-        let port = match &wanted.port {
+    let table = Table::new(&ingresses, |namespace, service_ref| {
+        let port = match &service_ref.port {
             Port::Name(name) => name.to_string(),
             Port::Number(number) => number.to_string(),
         };
-        let key = format!("{namespace}/{}:{port}", wanted.service);
+        let key = format!("{namespace}/{}:{port}", service_ref.service);
         let backend: &Arc<Backend> = backends.entry(key.clone()).or_default();
         owners.insert(Arc::as_ptr(backend), key);
         backend.clone()
     });
     for (request, expected) in &case.requests {
         let (host, path) = request.split_at(request.find('/').expect("a path"));
-        assert_eq!(&goes(&table, &owners, host, path), expected, "{}: {request}", case.name);
+        assert_eq!(&destination(&table, &owners, host, path), expected, "{}: {request}", case.name);
     }
-    let mut claims = HostOwnership::default();
+    let mut ownership = HostOwnership::default();
     let refused: BTreeMap<String, Vec<String>> = ingresses
         .iter()
-        .map(|i| (i.key(), claims.assign(i).conflicts))
+        .map(|i| (i.key(), ownership.assign(i).conflicts))
         .filter(|(_, refused)| !refused.is_empty())
         .collect();
     assert_eq!(refused, case.refused, "{}", case.name);
     if let Some(expected) = &case.certificates {
-        let have: BTreeMap<String, String> =
+        let actual: BTreeMap<String, String> =
             table.certificates.iter().map(|(h, ns, s)| (h.to_string(), format!("{ns}/{s}"))).collect();
-        assert_eq!(&have, expected, "{}", case.name);
+        assert_eq!(&actual, expected, "{}", case.name);
     }
 }
 

@@ -52,7 +52,7 @@ pub fn ingress(annotations: Value, paths: &[(&str, &str)]) -> Value {
     json!({ "metadata": { "name": "a", "namespace": "n", "annotations": annotations }, "spec": { "rules": [rule] } })
 }
 
-pub fn read(tree: &Value) -> Ingress {
+pub fn decode_ingress(tree: &Value) -> Ingress {
     Ingress::from_object(&kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("object"))
         .expect("Ingress")
 }
@@ -67,8 +67,9 @@ impl TestProxy {
                 (*name, Arc::new(Backend::new(endpoints)))
             })
             .collect();
-        let table =
-            Table::new(&[read(&tree)], |_, wanted| backends.get(wanted.service.as_str()).cloned().unwrap_or_default());
+        let table = Table::new(&[decode_ingress(&tree)], |_, service_ref| {
+            backends.get(service_ref.service.as_str()).cloned().unwrap_or_default()
+        });
         let listen = LOOPBACK.parse().expect("address");
         let listeners = Listeners::bind(&Config { http: listen, https: listen }).await.expect("bind");
         let (http, https) = listeners.addresses().expect("addresses");
@@ -89,24 +90,24 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// A backend that returns its name and the request, and counts requests.
 pub struct Echo {
     pub address: SocketAddr,
-    pub asked: Arc<AtomicUsize>,
+    pub request_count: Arc<AtomicUsize>,
 }
 
 impl Echo {
     pub async fn start(name: &'static str) -> Self {
         let listener = TcpListener::bind(LOOPBACK).await.expect("bind");
-        let (address, asked) = (listener.local_addr().expect("address"), Arc::new(AtomicUsize::new(0)));
-        let counted = asked.clone();
+        let (address, request_count) = (listener.local_addr().expect("address"), Arc::new(AtomicUsize::new(0)));
+        let counter = request_count.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let asked = counted.clone();
-                let service = service_fn(move |request| echo(name, asked.clone(), request));
+                let request_count = counter.clone();
+                let service = service_fn(move |request| echo(name, request_count.clone(), request));
                 tokio::spawn(
                     hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
                 );
             }
         });
-        Self { address, asked }
+        Self { address, request_count }
     }
     /// Starts it with TLS and a self-signed certificate, and with HTTP/2 if `alpn` says so.
     pub async fn over_tls(name: &'static str, alpn: &[u8]) -> Self {
@@ -117,12 +118,12 @@ impl Echo {
         config.alpn_protocols = vec![alpn.to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind(LOOPBACK).await.expect("bind");
-        let (address, asked) = (listener.local_addr().expect("address"), Arc::new(AtomicUsize::new(0)));
-        let counted = asked.clone();
+        let (address, request_count) = (listener.local_addr().expect("address"), Arc::new(AtomicUsize::new(0)));
+        let counter = request_count.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (asked, acceptor) = (counted.clone(), acceptor.clone());
-                let service = service_fn(move |request| echo(name, asked.clone(), request));
+                let (request_count, acceptor) = (counter.clone(), acceptor.clone());
+                let service = service_fn(move |request| echo(name, request_count.clone(), request));
                 tokio::spawn(async move {
                     let stream = acceptor.accept(stream).await.expect("TLS");
                     // Serves the protocol that was negotiated.
@@ -132,27 +133,27 @@ impl Echo {
                 });
             }
         });
-        Self { address, asked }
+        Self { address, request_count }
     }
     pub fn count(&self) -> usize {
-        self.asked.load(Ordering::SeqCst)
+        self.request_count.load(Ordering::SeqCst)
     }
 }
 
 async fn echo(
     name: &'static str,
-    asked: Arc<AtomicUsize>,
+    request_count: Arc<AtomicUsize>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, hyper::Error> {
-    asked.fetch_add(1, Ordering::SeqCst);
+    request_count.fetch_add(1, Ordering::SeqCst);
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
     let headers: HashMap<&str, &str> =
         head.headers.iter().map(|(k, v)| (k.as_str(), v.to_str().expect("text"))).collect();
-    let said = json!({ "name": name, "method": head.method.as_str(), "uri": head.uri.to_string(),
+    let echoed = json!({ "name": name, "method": head.method.as_str(), "uri": head.uri.to_string(),
         "headers": headers, "body": String::from_utf8_lossy(&body) });
     let response = Response::builder().header("connection", "x-hop").header("x-hop", "1");
-    Ok(response.body(Full::from(said.to_string())).expect("response"))
+    Ok(response.body(Full::from(echoed.to_string())).expect("response"))
 }
 
 /// Returns an address on which nothing listens.
@@ -187,13 +188,13 @@ impl TestResponse {
 }
 
 /// Sends one request on its own connection.
-pub async fn ask<B>(to: SocketAddr, request: Request<B>) -> TestResponse
+pub async fn ask<B>(address: SocketAddr, request: Request<B>) -> TestResponse
 where
     B: http_body::Body + Send + 'static,
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let stream = TcpStream::connect(to).await.expect("connect");
+    let stream = TcpStream::connect(address).await.expect("connect");
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.expect("handshake");
     tokio::spawn(connection);
     got(sender.send_request(request).await.expect("an answer")).await
@@ -234,7 +235,7 @@ pub fn certified(secret: &Value) -> Arc<rustls::sign::CertifiedKey> {
 
 /// Opens a TLS connection that trusts only this certificate.
 pub async fn connect_tls(
-    to: SocketAddr,
+    address: SocketAddr,
     host: &str,
     trusted: &CertificateDer<'static>,
     alpn: &[u8],
@@ -245,7 +246,7 @@ pub async fn connect_tls(
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![alpn.to_vec()];
     let name = ServerName::try_from(host.to_owned()).expect("a name");
-    TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(to).await?).await
+    TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(address).await?).await
 }
 
 /// Creates an HTTP/2 client on a TLS connection.

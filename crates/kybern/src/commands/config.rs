@@ -13,25 +13,25 @@ use std::ffi::OsString;
 /// Fails if a setting is invalid. The error has the key, the cause and the remedy.
 pub fn run(command: ConfigCommand) -> Result<()> {
     match command {
-        ConfigCommand::Show { all, of } => {
-            let is_service = of.command.is_empty();
-            for line in command_lines(of)? {
+        ConfigCommand::Show { all, of: role } => {
+            let is_service = role.command.is_empty();
+            for line in command_lines(role)? {
                 let settings = RoleSettings::read(&line)?;
                 println!("# kybern {}", settings.role);
                 // A service has its flags and variables in a file.
-                let flags = is_service.then(|| service::settings_path(&settings.role).display().to_string());
-                let flags = flags.as_deref().unwrap_or("flag");
-                let lines = settings.settings.iter().filter_map(|setting| describe(setting, flags, all));
+                let flags_origin = is_service.then(|| service::settings_path(&settings.role).display().to_string());
+                let flags_origin = flags_origin.as_deref().unwrap_or("flag");
+                let lines = settings.settings.iter().filter_map(|setting| describe(setting, flags_origin, all));
                 lines.for_each(|line| println!("{line}"));
             }
         }
-        ConfigCommand::Validate(of) => {
-            for line in command_lines(of)? {
+        ConfigCommand::Validate(role) => {
+            for line in command_lines(role)? {
                 println!("{}", validate(&line)?);
             }
         }
-        ConfigCommand::Diff(of) => {
-            for line in command_lines(of)? {
+        ConfigCommand::Diff(role) => {
+            for line in command_lines(role)? {
                 diff(&RoleSettings::read(&line)?)?.iter().for_each(|line| println!("{line}"));
             }
         }
@@ -40,8 +40,8 @@ pub fn run(command: ConfigCommand) -> Result<()> {
 }
 
 /// Returns the command lines of this machine's services, or the given one.
-fn command_lines(of: RoleCommandArgs) -> Result<Vec<Vec<OsString>>> {
-    let mut lines = if of.command.is_empty() { service::command_lines()? } else { vec![of.command] };
+fn command_lines(role: RoleCommandArgs) -> Result<Vec<Vec<OsString>>> {
+    let mut lines = if role.command.is_empty() { service::command_lines()? } else { vec![role.command] };
     if lines.is_empty() {
         bail!("this machine has no service; name the command whose settings you mean, for example `server`");
     }
@@ -59,23 +59,23 @@ fn validate(line: &[OsString]) -> Result<String> {
     Ok(format!("the settings of `kybern {role}` are valid{warnings}"))
 }
 
-/// Returns a setting as a line of the configuration file. None for a default, unless `all` is set. `flags` is the place
+/// Returns a setting as a line of the configuration file. None for a default, unless `all` is set. `flags_origin` is the place
 /// where flags are set.
-fn describe(setting: &Setting, flags: &str, all: bool) -> Option<String> {
+fn describe(setting: &Setting, flags_origin: &str, all: bool) -> Option<String> {
     let Setting { key, values, source, is_list, is_secret } = setting;
     let value = match values.as_slice() {
         _ if *is_secret && !values.is_empty() => "(hidden)".to_owned(),
         values if *is_list => format!("[{}]", values.iter().map(|v| quote(v)).collect::<Vec<_>>().join(", ")),
         values => values.first().map(|v| quote(v)).unwrap_or_default(),
     };
-    let place = match source {
-        Source::Flag => flags,
+    let origin = match source {
+        Source::Flag => flags_origin,
         Source::Variable => "environment variable",
         Source::File => "file",
         Source::Default => return all.then(|| format!("#{key}: {value}").trim_end().to_owned()),
     };
     let line = format!("{key}: {value}");
-    Some(format!("{line:<40}  # {place}"))
+    Some(format!("{line:<40}  # {origin}"))
 }
 
 /// Returns a value as YAML.
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_lines_of_the_configuration_file() {
+    fn settings_are_shown_in_config_file_format() {
         let shown = lines("token: xyzzy\nnode-label: ['a=b: c']\n", &["--node-name", "n", "--debug"], false);
         let squeeze = |line: &String| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let words: Vec<String> = shown.iter().map(squeeze).collect();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_never_ran_has_no_difference() {
+    fn diff_compares_with_the_settings_recorded_at_startup() {
         let dir = tempfile::tempdir().unwrap();
         let line = ["kybern", "server", "--config", "/nonexistent", "--data-dir", dir.path().to_str().unwrap()];
         let settings = RoleSettings::read(&line.map(OsString::from)).unwrap();
@@ -158,9 +158,9 @@ mod tests {
         assert!(diff(&settings).unwrap()[0].contains("runs with these settings"));
         let flags = ["--peer-port", "9", "--debug"].map(OsString::from);
         let changed: Vec<OsString> = line.map(OsString::from).into_iter().chain(flags).collect();
-        let said = diff(&RoleSettings::read(&changed).unwrap()).unwrap();
+        let output = diff(&RoleSettings::read(&changed).unwrap()).unwrap();
         let expected = [("debug: default -> true", "reload"), ("peer-port: default -> 9", "restart")]
             .map(|(change, verb)| format!("{change}; apply it with `systemctl {verb} kybern-server`"));
-        assert_eq!(said, expected);
+        assert_eq!(output, expected);
     }
 }

@@ -14,7 +14,7 @@ use anyhow::{Result, bail};
 pub fn run(args: DoctorArgs) -> Result<()> {
     let mut failed = 0;
     if !args.security {
-        failed += explain_cluster(&args)?;
+        failed += diagnose_cluster(&args)?;
     }
     if args.security || keys::load(&args.data_dir)?.is_some() {
         failed += hardening::check_server(&args)?;
@@ -25,7 +25,7 @@ pub fn run(args: DoctorArgs) -> Result<()> {
 }
 
 /// Prints the problems of the cluster and of its network. Returns their number.
-fn explain_cluster(args: &DoctorArgs) -> Result<usize> {
+fn diagnose_cluster(args: &DoctorArgs) -> Result<usize> {
     let connection = args.kubeconfig.connection()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let state = runtime.block_on(ClusterState::load(&connection))?;

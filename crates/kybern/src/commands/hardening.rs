@@ -41,7 +41,7 @@ struct HardeningFacts {
     /// HTTP status of a request without credentials to an API path.
     anonymous_status: u16,
     /// Permissions that ordinary users should not have.
-    too_much: Vec<String>,
+    excessive_permissions: Vec<String>,
     /// ClusterRoleBindings of cluster-admin, with their subjects.
     admins: Vec<(String, String)>,
 }
@@ -56,8 +56,8 @@ struct Finding {
 }
 
 /// Returns the affected names and the remedy, or None if there are no names.
-fn describe_failure(these: Vec<String>, remedy: &str) -> Option<String> {
-    (!these.is_empty()).then(|| format!("{}; {remedy}", these.join(", ")))
+fn describe_failure(names: Vec<String>, remedy: &str) -> Option<String> {
+    (!names.is_empty()).then(|| format!("{}; {remedy}", names.join(", ")))
 }
 
 fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
@@ -71,10 +71,10 @@ fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
         ("system:serviceaccount:default:default", "system:serviceaccounts", "list", "secrets"),
         ("system:serviceaccount:default:default", "system:serviceaccounts", "create", "pods"),
     ];
-    let mut too_much = Vec::new();
+    let mut excessive_permissions = Vec::new();
     for (user, group, verb, resource) in forbidden {
         if is_allowed(config, user, group, verb, resource)? {
-            too_much.push(format!("{user} may {verb} {resource}"));
+            excessive_permissions.push(format!("{user} may {verb} {resource}"));
         }
     }
     let bindings = list(config, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
@@ -84,7 +84,7 @@ fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
         fingerprints: cas.iter().map(|(_, ca)| ca.fingerprint()).collect(),
         expires_soon: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
         anonymous_status: anonymous_status(config, &keys)?,
-        too_much,
+        excessive_permissions,
         admins: bindings.iter().flat_map(admins).collect(),
     })
 }
@@ -115,35 +115,39 @@ fn admins(binding: &Value) -> Vec<(String, String)> {
     subjects.map(|s| (text(&binding["metadata"]["name"]), text(&s["name"]))).collect()
 }
 
-fn check_hardening(f: &HardeningFacts) -> Vec<Finding> {
-    let open = f.modes.iter().filter(|(_, mode, uid)| mode & 0o077 != 0 || *uid != 0);
-    let open = open.map(|(path, mode, uid)| format!("{} has mode {mode:o} and owner {uid}", path.display())).collect();
-    let mut distinct = f.fingerprints.clone();
+fn check_hardening(facts: &HardeningFacts) -> Vec<Finding> {
+    let exposed = facts.modes.iter().filter(|(_, mode, uid)| mode & 0o077 != 0 || *uid != 0);
+    let exposed =
+        exposed.map(|(path, mode, uid)| format!("{} has mode {mode:o} and owner {uid}", path.display())).collect();
+    let mut distinct = facts.fingerprints.clone();
     distinct.sort();
     distinct.dedup();
-    let others = f.admins.iter().filter(|(_, subject)| subject != "system:masters");
-    let others = others.map(|(binding, subject)| format!("{binding} binds {subject}")).collect();
+    let extra_admins = facts.admins.iter().filter(|(_, subject)| subject != "system:masters");
+    let extra_admins = extra_admins.map(|(binding, subject)| format!("{binding} binds {subject}")).collect();
     vec![
         Finding {
             id: "1.1, 4.1",
             description: "only root can read the keys, the store and the kubeconfig",
-            failure: describe_failure(open, "chmod go= and chown root"),
+            failure: describe_failure(exposed, "chmod go= and chown root"),
         },
         Finding {
             id: "1.2.1",
             description: "requests without credentials are rejected",
-            failure: (f.anonymous_status != 401)
-                .then(|| format!("a request got the HTTP status {}; report this bug", f.anonymous_status)),
+            failure: (facts.anonymous_status != 401)
+                .then(|| format!("a request got the HTTP status {}; report this bug", facts.anonymous_status)),
         },
         Finding {
             id: "1.2.6-8",
             description: "ordinary users have no permissions without a role",
-            failure: describe_failure(f.too_much.clone(), "delete the binding that `kybern auth why` names"),
+            failure: describe_failure(
+                facts.excessive_permissions.clone(),
+                "delete the binding that `kybern auth why` names",
+            ),
         },
         Finding {
             id: "1.2.16-19",
             description: "the audit log is enabled",
-            failure: (!f.audit_log).then(|| {
+            failure: (!facts.audit_log).then(|| {
                 "there is no server/audit/audit.log; remove --audit-log-path none, unless the log is elsewhere"
                     .to_owned()
             }),
@@ -151,18 +155,18 @@ fn check_hardening(f: &HardeningFacts) -> Vec<Finding> {
         Finding {
             id: "2.7",
             description: "clients, servers and peers have separate CAs",
-            failure: (distinct.len() != f.fingerprints.len())
+            failure: (distinct.len() != facts.fingerprints.len())
                 .then(|| "two CAs are the same; recreate the cluster".to_owned()),
         },
         Finding {
             id: "-",
             description: "no CA expires within 90 days",
-            failure: describe_failure(f.expires_soon.clone(), "`kybern certificate rotate-ca`"),
+            failure: describe_failure(facts.expires_soon.clone(), "`kybern certificate rotate-ca`"),
         },
         Finding {
             id: "5.1.1",
             description: "only system:masters is bound to cluster-admin",
-            failure: describe_failure(others, "bind a narrower role"),
+            failure: describe_failure(extra_admins, "bind a narrower role"),
         },
     ]
 }
@@ -179,7 +183,7 @@ mod tests {
             fingerprints: vec!["a".into(), "b".into(), "c".into()],
             expires_soon: Vec::new(),
             anonymous_status: 401,
-            too_much: Vec::new(),
+            excessive_permissions: Vec::new(),
             admins: vec![("cluster-admin".into(), "system:masters".into())],
         }
     }
@@ -198,20 +202,23 @@ mod tests {
                 "1.1, 4.1 /k has mode 600 and owner 1000",
             ),
             (HardeningFacts { anonymous_status: 200, ..good() }, "1.2.1 a request got the HTTP status 200"),
-            (HardeningFacts { too_much: vec!["x may list secrets".into()], ..good() }, "1.2.6-8 x may list secrets"),
+            (
+                HardeningFacts { excessive_permissions: vec!["x may list secrets".into()], ..good() },
+                "1.2.6-8 x may list secrets",
+            ),
             (HardeningFacts { audit_log: false, ..good() }, "1.2.16-19 there is no"),
             (HardeningFacts { fingerprints: vec!["a".into(), "a".into()], ..good() }, "2.7 two CAs are the same"),
             (HardeningFacts { expires_soon: vec!["peer".into()], ..good() }, "- peer"),
             (HardeningFacts { admins: vec![("b".into(), "ann".into())], ..good() }, "5.1.1 b binds ann"),
         ];
-        for (facts, wanted) in cases {
+        for (facts, expected) in cases {
             let found = failures(&facts);
-            assert!(found.len() == 1 && found[0].starts_with(wanted), "{found:?}, not {wanted}");
+            assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}, not {expected}");
         }
     }
 
     #[test]
-    fn only_bindings_of_cluster_admin_make_administrators() {
+    fn only_cluster_admin_bindings_count_as_admins() {
         let binding = |role: &str| json!({"metadata": {"name": "b"}, "roleRef": {"name": role}, "subjects": [{"name": "ann"}, {"name": "bob"}]});
         assert!(admins(&binding("view")).is_empty());
         assert_eq!(admins(&binding("cluster-admin")).len(), 2);

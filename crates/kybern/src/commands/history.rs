@@ -20,7 +20,7 @@ use serde_json::Value;
 use std::path::Path;
 
 /// Maximum length of a printed value.
-const MAX_VALUE: usize = 100;
+const MAX_VALUE_CHARS: usize = 100;
 
 /// Runs `kybern history`.
 ///
@@ -29,22 +29,22 @@ const MAX_VALUE: usize = 100;
 pub fn run(args: HistoryArgs) -> Result<()> {
     let (kind, name) = args.object.split_once('/').with_context(|| format!("{}: must be KIND/NAME", args.object))?;
     let (group, plural) = find_resource(kind)?;
-    let given = read_secret(&args.secret)?;
+    let secret = read_secret(&args.secret)?;
     let (is_namespaced, states) = with_client(&args.kubeconfig, async |api| {
         let (version, is_namespaced) = find_version(api, group, plural).await?;
         let id = ObjectId { group, plural, namespace: if is_namespaced { &args.namespace } else { "" }, name };
         let mut states = read_states(api, &Resource::new(group, &version, plural), id).await;
         if let Some(dir) = &args.from_snapshots {
-            let recovery = if given.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
+            let recovery = if secret.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
             let cluster = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
             let cluster = cluster.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
-            let older = read_snapshots(dir, given.as_ref().or(recovery.as_ref()), id, &cluster)?;
+            let older = read_snapshots(dir, secret.as_ref().or(recovery.as_ref()), id, &cluster)?;
             // An object that the API no longer knows may still be in a snapshot.
-            let is_known = older.iter().any(|state| state.object.is_some());
-            if is_known && matches!(&states, Err(status) if status.reason == Reason::NotFound) {
+            let is_in_snapshot = older.iter().any(|state| state.object.is_some());
+            if is_in_snapshot && matches!(&states, Err(status) if status.reason == Reason::NotFound) {
                 states = Ok(Vec::new());
             }
-            states = states.map(|known| merge(known, older));
+            states = states.map(|recent| merge(recent, older));
         }
         Ok((is_namespaced, states?))
     })?;
@@ -70,37 +70,38 @@ async fn find_version(api: &HttpTransport, group: &str, plural: &str) -> Result<
     if let Some(def) = kinds::find(group, plural) {
         return Ok((def.stored_version().version.to_string(), def.namespaced()));
     }
-    let about = || format!("cannot find the resource {plural}.{group}");
-    let found: Value = serde_json::from_slice(&api.get_raw(&format!("/apis/{group}")).await.with_context(about)?)?;
-    let version = tree::text(&found, "preferredVersion.version");
+    let context = || format!("cannot find the resource {plural}.{group}");
+    let api_group: Value =
+        serde_json::from_slice(&api.get_raw(&format!("/apis/{group}")).await.with_context(context)?)?;
+    let version = tree::text(&api_group, "preferredVersion.version");
     let path = format!("/apis/{group}/{version}");
-    let resources: Value = serde_json::from_slice(&api.get_raw(&path).await.with_context(about)?)?;
+    let resources: Value = serde_json::from_slice(&api.get_raw(&path).await.with_context(context)?)?;
     let resource = tree::list(&resources, "resources").iter().find(|resource| resource["name"] == plural);
-    Ok((version.to_owned(), tree::flag(resource.with_context(about)?, "namespaced")))
+    Ok((version.to_owned(), tree::flag(resource.with_context(context)?, "namespaced")))
 }
 
 /// Returns the states that the API knows, newest first.
 async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>) -> Result<Vec<PastState>, Status> {
-    let (mut states, mut next) = (Vec::new(), String::new());
+    let (mut states, mut continue_token) = (Vec::new(), String::new());
     loop {
         let mut path = object_path(resource, id.namespace, id.name, "");
-        push_query(&mut path, [("history", "true"), ("continue", next.as_str())].into_iter());
-        let answer = match api.get_raw(&path).await {
+        push_query(&mut path, [("history", "true"), ("continue", continue_token.as_str())].into_iter());
+        let response = match api.get_raw(&path).await {
             // The rest has become too old meanwhile.
-            Err(status) if status.reason == Reason::Expired && !next.is_empty() => return Ok(states),
-            answer => answer?,
+            Err(status) if status.reason == Reason::Expired && !continue_token.is_empty() => return Ok(states),
+            response => response?,
         };
-        let answer: Value = serde_json::from_slice(&answer).map_err(|error| Status::internal(error.to_string()))?;
-        if answer["kind"] != "ObjectHistory" {
+        let response: Value = serde_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))?;
+        if response["kind"] != "ObjectHistory" {
             let text = format!("the API server of {}.{} keeps no history", id.plural, id.group);
             return Err(Status::new(Reason::NotAcceptable, text));
         }
-        for item in tree::list(&answer, "items") {
+        for item in tree::list(&response, "items") {
             add_state(&mut states, item);
         }
-        match tree::text(&answer, "metadata.continue") {
+        match tree::text(&response, "metadata.continue") {
             "" => return Ok(states),
-            token => token.clone_into(&mut next),
+            token => token.clone_into(&mut continue_token),
         }
     }
 }
@@ -149,13 +150,13 @@ fn read_snapshots(
 }
 
 /// Appends the states that are older than those of the API, newest first.
-fn merge(mut known: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
-    let first = known.last().map_or(u64::MAX, |state| state.revision);
-    older.retain(|state| state.revision < first);
+fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
+    let oldest_recent = recent.last().map_or(u64::MAX, |state| state.revision);
+    older.retain(|state| state.revision < oldest_recent);
     older.sort_by_key(|state| std::cmp::Reverse((state.revision, state.until)));
     older.dedup_by_key(|state| state.revision);
-    known.append(&mut older);
-    known
+    recent.append(&mut older);
+    recent
 }
 
 /// Returns the object as it was at a revision.
@@ -165,9 +166,9 @@ fn find_revision(states: &[PastState], revision: u64) -> Result<&Value> {
         Some(Some(object)) => Ok(object),
         Some(None) => bail!("it did not exist at revision {revision}"),
         None => {
-            let known: Vec<String> =
+            let revisions: Vec<String> =
                 states.iter().filter(|state| state.object.is_some()).map(|state| state.revision.to_string()).collect();
-            bail!("its state at revision {revision} is not known; the known revisions are {}", known.join(", "))
+            bail!("its state at revision {revision} is not known; the known revisions are {}", revisions.join(", "))
         }
     }
 }
@@ -219,7 +220,7 @@ fn describe_writer(writer: &Writer) -> String {
 
 fn describe_value(value: Option<&Value>) -> String {
     let text = value.map_or("none".to_owned(), Value::to_string);
-    let mut short: String = text.chars().take(MAX_VALUE).collect();
+    let mut short: String = text.chars().take(MAX_VALUE_CHARS).collect();
     if short.len() < text.len() {
         short.push('…');
     }
@@ -241,11 +242,11 @@ mod tests {
 
     #[test]
     fn an_object_can_be_found_at_every_known_revision() {
-        let mut known = Vec::new();
+        let mut recent = Vec::new();
         for item in [item("MODIFIED", 50), item("ADDED", 40), item("DELETED", 30), item("", 20)] {
-            add_state(&mut known, &item);
+            add_state(&mut recent, &item);
         }
-        let states = merge(known, vec![snapshot(20, 25), snapshot(10, 12), snapshot(10, 15), snapshot(5, 6)]);
+        let states = merge(recent, vec![snapshot(20, 25), snapshot(10, 12), snapshot(10, 15), snapshot(5, 6)]);
         let find = |revision| match find_revision(&states, revision) {
             Ok(object) => {
                 let version = tree::text(object, "metadata.resourceVersion").parse().ok();
@@ -261,8 +262,8 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_cut() {
+    fn long_values_are_truncated() {
         assert_eq!(describe_value(Some(&json!("a"))), "\"a\"");
-        assert_eq!(describe_value(Some(&json!("ä".repeat(200)))).chars().count(), MAX_VALUE + 1);
+        assert_eq!(describe_value(Some(&json!("ä".repeat(200)))).chars().count(), MAX_VALUE_CHARS + 1);
     }
 }

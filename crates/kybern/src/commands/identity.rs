@@ -37,7 +37,7 @@ pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
     let identity = keys.client_certificate(&user, &groups, now, lifetime)?;
     let connection = kubeconfig.connection()?;
     let server = connection.servers.first().context("the kubeconfig has no server")?;
-    let made = pki::Kubeconfig {
+    let user_kubeconfig = pki::Kubeconfig {
         cluster: "kybern",
         server,
         ca: &keys.server_ca.certificate_pem(),
@@ -45,11 +45,11 @@ pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
         identity: &identity,
     };
     match output {
-        Some(path) => {
-            made.write(&std::path::absolute(&path)?).with_context(|| format!("cannot write {}", path.display()))
-        }
+        Some(path) => user_kubeconfig
+            .write(&std::path::absolute(&path)?)
+            .with_context(|| format!("cannot write {}", path.display())),
         None => {
-            print!("{}", made.to_yaml());
+            print!("{}", user_kubeconfig.to_yaml());
             Ok(())
         }
     }
@@ -66,8 +66,8 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
             println!("{:<10} {:<26} {:<10} FINGERPRINT", "CA", "EXPIRES", "USE");
             for (name, ca) in keys.authorities() {
                 for (i, der) in ca.trusted().iter().enumerate() {
-                    let (until, used) = (pki::validity(der)?.1.to_string(), if i == 0 { "signs" } else { "trusted" });
-                    println!("{name:<10} {until:<26} {used:<10} {}", pki::fingerprint(der));
+                    let (until, usage) = (pki::validity(der)?.1.to_string(), if i == 0 { "signs" } else { "trusted" });
+                    println!("{name:<10} {until:<26} {usage:<10} {}", pki::fingerprint(der));
                 }
             }
             Ok(())
@@ -75,13 +75,13 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
         CertificateCommand::Check { within, data_dir } => {
             let (keys, within) = (load_keys(&data_dir)?, parse_lifetime(&within)?);
             let until = SystemClock::default().now().saturating_add(within)?;
-            let late: Vec<String> = keys
+            let expiring: Vec<String> = keys
                 .authorities()
                 .into_iter()
                 .filter(|(_, ca)| ca.not_after() < until)
                 .map(|(name, ca)| format!("the {name} CA expires at {}", ca.not_after()))
                 .collect();
-            if late.is_empty() { Ok(()) } else { bail!("{}", late.join("; ")) }
+            if expiring.is_empty() { Ok(()) } else { bail!("{}", expiring.join("; ")) }
         }
         CertificateCommand::Rotate(args) => rotate::run(&args, RotationKind::Leaves, None),
         CertificateCommand::RotateCa { pause, args } => rotate::run(&args, RotationKind::Authorities, Some(&pause)),
@@ -100,13 +100,14 @@ pub fn auth(command: AuthCommand) -> Result<()> {
     Ok(())
 }
 
-/// Returns the status of a SubjectAccessReview with the attributes `asked`.
-fn review(kubeconfig: &KubeconfigPaths, user: &str, groups: &[String], asked: &Value) -> Result<Value> {
-    let what = if asked.get("path").is_some() { "nonResourceAttributes" } else { "resourceAttributes" };
-    let spec = json!({"user": user, "groups": groups, what: asked});
+/// Returns the status of a SubjectAccessReview with the attributes `attributes`.
+fn review(kubeconfig: &KubeconfigPaths, user: &str, groups: &[String], attributes: &Value) -> Result<Value> {
+    let attributes_field =
+        if attributes.get("path").is_some() { "nonResourceAttributes" } else { "resourceAttributes" };
+    let spec = json!({"user": user, "groups": groups, attributes_field: attributes});
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec});
     let target =
-        Target { resource: Resource::new("authorization.k8s.io", "v1", "subjectaccessreviews"), ..no_target() };
+        Target { resource: Resource::new("authorization.k8s.io", "v1", "subjectaccessreviews"), ..empty_target() };
     Ok(send(kubeconfig, &target, Write::Create(review.to_string().into()))?["status"].take())
 }
 
@@ -126,10 +127,10 @@ fn access_attributes(verb: &str, resource: &str, namespace: &str, name: &str) ->
     if resource.starts_with('/') {
         return Ok(json!({"verb": verb, "path": resource}));
     }
-    let (of, sub) = resource.split_once('/').unwrap_or((resource, ""));
-    let (group, plural) = find_resource(of)?;
+    let (resource_name, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+    let (group, plural) = find_resource(resource_name)?;
     Ok(json!({
-        "verb": verb, "group": group, "version": "*", "resource": plural, "subresource": sub,
+        "verb": verb, "group": group, "version": "*", "resource": plural, "subresource": subresource,
         "namespace": namespace, "name": name,
     }))
 }
@@ -139,11 +140,11 @@ fn access_attributes(verb: &str, resource: &str, namespace: &str, name: &str) ->
 pub(super) fn find_resource(name: &str) -> Result<(&str, &str)> {
     let (word, group) = name.split_once('.').map_or((name, None), |(w, g)| (w, Some(g)));
     let lower = word.to_lowercase();
-    let known = kybern_api::kinds::table().iter().find(|kind| {
-        let named = kind.plural == lower || kind.singular == lower || kind.short_names.iter().any(|s| *s == lower);
-        named && group.is_none_or(|g| kind.group == g)
+    let builtin = kybern_api::kinds::table().iter().find(|kind| {
+        let has_name = kind.plural == lower || kind.singular == lower || kind.short_names.iter().any(|s| *s == lower);
+        has_name && group.is_none_or(|g| kind.group == g)
     });
-    match (known, group) {
+    match (builtin, group) {
         (Some(kind), _) => Ok((kind.group.as_str(), kind.plural.as_str())),
         (None, Some(group)) => Ok((group, word)),
         (None, None) => bail!("{word}: unknown resource; write custom resources as RESOURCE.GROUP"),
@@ -153,38 +154,38 @@ pub(super) fn find_resource(name: &str) -> Result<(&str, &str)> {
 fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Result<()> {
     let fingerprint = fingerprint(certificate)?;
     let entry = json!({"data": {&fingerprint: reason}});
-    let map = Target {
+    let target = Target {
         resource: Resource::new("", "v1", "configmaps"),
         namespace: revocation::NAMESPACE.into(),
         name: revocation::CONFIG_MAP.into(),
-        ..no_target()
+        ..empty_target()
     };
     // Server-side apply of one key would own the others too, and could remove them. So patch the ConfigMap, and create
     // it if it does not exist.
-    let patched = send(kubeconfig, &map, Write::Patch(MERGE_PATCH, entry.to_string().into()));
+    let patched = send(kubeconfig, &target, Write::Patch(MERGE_PATCH, entry.to_string().into()));
     if let Err(error) = patched {
         if error.downcast_ref::<kybern_api::error::Status>().is_none_or(|s| s.code != 404) {
             return Err(error);
         }
-        let made = json!({
-            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": map.name}, "data": entry["data"],
+        let config_map = json!({
+            "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": target.name}, "data": entry["data"],
         });
-        send(kubeconfig, &Target { name: String::new(), ..map }, Write::Create(made.to_string().into()))?;
+        send(kubeconfig, &Target { name: String::new(), ..target }, Write::Create(config_map.to_string().into()))?;
     }
     println!("{fingerprint} is revoked");
     Ok(())
 }
 
 /// Returns a fingerprint as it is (also in the form of the audit log), or that of the first certificate in a PEM file.
-fn fingerprint(of: &str) -> Result<String> {
-    let hex = of.trim_start_matches("X509SHA256=").replace(':', "").to_lowercase();
+fn fingerprint(argument: &str) -> Result<String> {
+    let hex = argument.trim_start_matches("X509SHA256=").replace(':', "").to_lowercase();
     if hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_hexdigit()) {
         return Ok(hex);
     }
-    let text = std::fs::read_to_string(of)
-        .with_context(|| format!("{of}: must be a certificate's SHA-256 or a PEM file with the certificate"))?;
+    let text = std::fs::read_to_string(argument)
+        .with_context(|| format!("{argument}: must be a certificate's SHA-256 or a PEM file with the certificate"))?;
     let certificates = pki::certificates(&text)?;
-    let first = certificates.first().with_context(|| format!("{of} contains no certificate"))?;
+    let first = certificates.first().with_context(|| format!("{argument} contains no certificate"))?;
     Ok(pki::fingerprint(first))
 }
 
@@ -197,18 +198,18 @@ pub(super) fn load_keys(data_dir: &Path) -> Result<ClusterKeys> {
 /// Parses a duration such as `24h` or `90d`.
 pub(super) fn parse_lifetime(text: &str) -> Result<SignedDuration> {
     let days = text.strip_suffix('d').and_then(|d| d.parse::<i64>().ok()).and_then(|d| d.checked_mul(24));
-    let found = match days {
+    let lifetime = match days {
         Some(hours) => SignedDuration::try_from_hours(hours),
         None => text.parse().ok(),
     };
-    let found = found.with_context(|| format!("{text}: must be a duration such as 24h or 90d"))?;
-    if found <= SignedDuration::ZERO || Timestamp::UNIX_EPOCH.checked_add(found).is_err() {
+    let lifetime = lifetime.with_context(|| format!("{text}: must be a duration such as 24h or 90d"))?;
+    if lifetime <= SignedDuration::ZERO || Timestamp::UNIX_EPOCH.checked_add(lifetime).is_err() {
         bail!("{text}: must be greater than zero and end before the year 10000");
     }
-    Ok(found)
+    Ok(lifetime)
 }
 
-fn no_target() -> Target {
+fn empty_target() -> Target {
     Target {
         resource: Resource::new("", "v1", ""),
         namespace: String::new(),
@@ -241,7 +242,7 @@ pub(super) fn list_selected(
     resource: &Resource,
     selection: &Selection,
 ) -> Result<Vec<Value>> {
-    let listed = with_client(kubeconfig, async |t| Ok(t.list(resource, selection).await?))?;
+    let listed = with_client(kubeconfig, async |api| Ok(api.list(resource, selection).await?))?;
     listed.items.iter().map(|object| Ok(serde_json::from_slice(&object.bytes)?)).collect()
 }
 
@@ -251,13 +252,13 @@ pub(super) fn anonymous_status(kubeconfig: &KubeconfigPaths, keys: &ClusterKeys)
     let tls = Arc::new(tls::client(tls::TrustStore::new(keys.server_ca.trusted())?, None)?);
     let anonymous = HttpConfig { tls, token: None, ..connection };
     let secrets = Resource::new("", "v1", "secrets");
-    let asked = run(anonymous, async |t| Ok(t.list(&secrets, &Selection::default()).await.map(|_| 200)))?;
-    Ok(asked.unwrap_or_else(|status| status.code))
+    let result = run(anonymous, async |api| Ok(api.list(&secrets, &Selection::default()).await.map(|_| 200)))?;
+    Ok(result.unwrap_or_else(|status| status.code))
 }
 
 pub(super) fn send(kubeconfig: &KubeconfigPaths, target: &Target, write: Write) -> Result<Value> {
-    let answer = with_client(kubeconfig, async |t| Ok(t.write(target, write.clone()).await?))?;
-    Ok(serde_json::from_slice(&answer)?)
+    let response = with_client(kubeconfig, async |api| Ok(api.write(target, write.clone()).await?))?;
+    Ok(serde_json::from_slice(&response)?)
 }
 
 /// Calls `work` with a connection to the cluster.
@@ -278,8 +279,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resources_are_named_as_kubectl_names_them() {
-        let of = |resource| {
+    fn resource_names_are_parsed_like_kubectl() {
+        let parse = |resource| {
             access_attributes("get", resource, "ns", "")
                 .map(|a| format!("{}/{}/{}", a["group"], a["resource"], a["subresource"]))
         };
@@ -290,38 +291,38 @@ mod tests {
             ("deployments.apps/scale", "\"apps\"/\"deployments\"/\"scale\""),
             ("widgets.example.org", "\"example.org\"/\"widgets\"/\"\""),
         ];
-        for (word, wanted) in cases {
-            assert_eq!(of(word).unwrap(), wanted, "{word}");
+        for (word, expected) in cases {
+            assert_eq!(parse(word).unwrap(), expected, "{word}");
         }
-        assert!(of("widgets").is_err());
+        assert!(parse("widgets").is_err());
         assert_eq!(access_attributes("get", "/metrics", "", "").unwrap(), json!({"verb": "get", "path": "/metrics"}));
     }
 
     #[test]
-    fn answers_have_their_reason() {
-        let said = |s: Value| format_review(&s);
-        assert_eq!(said(json!({"allowed": true, "reason": "RBAC: x"})), "yes: RBAC: x");
-        assert!(said(json!({"allowed": false})).starts_with("no: no role"));
+    fn review_output_includes_the_reason() {
+        let output = |s: Value| format_review(&s);
+        assert_eq!(output(json!({"allowed": true, "reason": "RBAC: x"})), "yes: RBAC: x");
+        assert!(output(json!({"allowed": false})).starts_with("no: no role"));
     }
 
     /// CVE-2021-25743: data from the cluster contained escape sequences that changed the user's terminal.
     #[test]
     fn printed_text_contains_no_escape_sequences() {
-        let said = format_review(&json!({"allowed": true, "reason": "role \"a\u{1b}[2J\u{7}\r\""}));
-        assert_eq!(said, "yes: role \"a[2J\"");
+        let output = format_review(&json!({"allowed": true, "reason": "role \"a\u{1b}[2J\u{7}\r\""}));
+        assert_eq!(output, "yes: role \"a[2J\"");
     }
 
     #[test]
     fn lifetimes_are_days_or_durations() {
         assert_eq!(parse_lifetime("90d").unwrap(), SignedDuration::from_hours(90 * 24));
         assert_eq!(parse_lifetime("24h").unwrap(), SignedDuration::from_hours(24));
-        for wrong in ["", "d", "0d", "-1h", "soon", "99999999999999999d"] {
-            assert!(parse_lifetime(wrong).is_err(), "{wrong}");
+        for invalid in ["", "d", "0d", "-1h", "soon", "99999999999999999d"] {
+            assert!(parse_lifetime(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn fingerprints_are_taken_in_every_spelling() {
+    fn all_fingerprint_formats_are_accepted() {
         let hex = "ab".repeat(32);
         let colons = vec!["AB"; 32].join(":");
         for spelling in [hex.clone(), format!("X509SHA256={hex}"), colons] {

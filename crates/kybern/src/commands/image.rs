@@ -39,24 +39,24 @@ pub fn run(command: ImageCommand) -> Result<()> {
     })
 }
 
-fn nodes(onto: ImageNodeArgs) -> Result<Vec<Node>> {
-    if let Some(socket) = onto.containerd {
+fn nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
+    if let Some(socket) = args.containerd {
         return Ok(vec![Node { name: "this node".into(), socket, last_error: None }]);
     }
-    let cluster = Cluster::existing(&onto.cluster.name)?;
+    let cluster = Cluster::existing(&args.cluster.name)?;
     let node = |h: &Host| {
         let socket = Paths::new(&cluster.host_dir(h), &cluster.host_run_dir(h)).containerd_socket();
         Node { name: h.name.clone(), socket, last_error: last_error(&cluster, &h.name) }
     };
     let found: Vec<Node> = cluster.nodes().map(node).collect();
     if found.is_empty() {
-        bail!("cluster {} has no nodes", onto.cluster.name);
+        bail!("cluster {} has no nodes", args.cluster.name);
     }
     Ok(found)
 }
 
 /// Returns the context for errors on a node: its name, and whether its containerd is running.
-fn about(node: &Node) -> impl Fn() -> String {
+fn error_context(node: &Node) -> impl Fn() -> String {
     let Node { name, socket, last_error: complaint } = node;
     move || match (UnixStream::connect(socket), complaint) {
         (Ok(_), _) => name.clone(),
@@ -70,15 +70,15 @@ fn about(node: &Node) -> impl Fn() -> String {
 }
 
 fn cri(node: &Node) -> Result<CriClient> {
-    Ok(CriClient::new(channel(&node.socket).with_context(about(node))?))
+    Ok(CriClient::new(channel(&node.socket).with_context(error_context(node))?))
 }
 
 async fn import(file: &Path, nodes: &[Node]) -> Result<()> {
     let scratch = std::env::temp_dir().join(format!("kybern-import-{}", std::process::id()));
     std::fs::create_dir_all(&scratch)?;
-    let done = import_from(file, &scratch, nodes).await;
+    let result = import_from(file, &scratch, nodes).await;
     std::fs::remove_dir_all(&scratch).ok();
-    done
+    result
 }
 
 async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> {
@@ -86,47 +86,54 @@ async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> 
     let file = if file.exists() { file } else { save(file, &saved)? };
     let bundle = archive::open(file, &scratch.join("plain.tar"))?;
     for node in nodes {
-        let channel = channel(&node.socket).with_context(about(node))?;
+        let channel = channel(&node.socket).with_context(error_context(node))?;
         let cri = CriClient::new(channel.clone());
         let lease = format!("kybern-import-{}", std::process::id());
-        let names = Importer::new(channel).import(&bundle, &cri, &lease).await.with_context(about(node))?;
+        let names = Importer::new(channel).import(&bundle, &cri, &lease).await.with_context(error_context(node))?;
         println!("{}: {}", node.name, names.join(", "));
     }
     Ok(())
 }
 
 /// Saves an image of this machine's docker, for an argument that is not a file.
-fn save<'a>(image: &Path, to: &'a Path) -> Result<&'a Path> {
+fn save<'a>(image: &Path, archive_path: &'a Path) -> Result<&'a Path> {
     let missing =
         || format!("there is no file {}, and this machine has no docker to save such an image from", image.display());
-    let saved = Command::new("docker").args(["image", "save", "--output"]).arg(to).arg("--").arg(image).output();
+    let saved =
+        Command::new("docker").args(["image", "save", "--output"]).arg(archive_path).arg("--").arg(image).output();
     let saved = saved.with_context(missing)?;
     if !saved.status.success() {
-        let why = String::from_utf8_lossy(&saved.stderr).trim().to_owned();
-        bail!("there is no file {}, and docker has no such image: {why}", image.display());
+        let reason = String::from_utf8_lossy(&saved.stderr).trim().to_owned();
+        bail!("there is no file {}, and docker has no such image: {reason}", image.display());
     }
-    Ok(to)
+    Ok(archive_path)
 }
 
 async fn list(nodes: &[Node]) -> Result<()> {
     println!("{:<16} {:<14} {:>10}  NAME", "NODE", "ID", "SIZE");
     for node in nodes {
-        let mut images = cri(node)?.images().await.with_context(about(node))?;
+        let mut images = cri(node)?.images().await.with_context(error_context(node))?;
         images.sort_by(|a, b| a.repo_tags.cmp(&b.repo_tags));
         for image in images {
             let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
-            println!("{:<16} {:<14} {:>10}  {}", node.name, short(&image.id), size(image.size), names.join(", "));
+            println!(
+                "{:<16} {:<14} {:>10}  {}",
+                node.name,
+                short_id(&image.id),
+                format_size(image.size),
+                names.join(", ")
+            );
         }
     }
     Ok(())
 }
 
 /// Returns the first 12 digits of an id, as in `docker images`.
-fn short(id: &str) -> String {
+fn short_id(id: &str) -> String {
     id.trim_start_matches("sha256:").chars().take(12).collect()
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let tenths = |unit: u64| format!("{}.{}", bytes / unit, bytes % unit * 10 / unit);
     match bytes {
         0..1_000_000 => format!("{} kB", tenths(1000)),
@@ -139,17 +146,19 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
     let mut found = false;
     for node in nodes {
         let cri = cri(node)?;
-        let present = cri.images().await.with_context(about(node))?;
-        for wanted in images {
-            let full = reference::normalise(wanted).map(|full| reference::listed_name(&full));
-            let named = |n: &String| full.as_ref() == Some(n);
+        let present = cri.images().await.with_context(error_context(node))?;
+        for requested in images {
+            let full = reference::normalise(requested).map(|full| reference::listed_name(&full));
+            let is_requested = |n: &String| full.as_ref() == Some(n);
             let matches = present.iter().filter(|i| {
-                i.repo_tags.iter().chain(&i.repo_digests).any(named) || *wanted == i.id || *wanted == short(&i.id)
+                i.repo_tags.iter().chain(&i.repo_digests).any(is_requested)
+                    || *requested == i.id
+                    || *requested == short_id(&i.id)
             });
             for image in matches {
                 found = true;
-                cri.remove_image(&image.id).await.with_context(about(node))?;
-                println!("{}: removed {wanted}", node.name);
+                cri.remove_image(&image.id).await.with_context(error_context(node))?;
+                println!("{}: removed {requested}", node.name);
             }
         }
     }
@@ -162,12 +171,12 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
 async fn prune(nodes: &[Node]) -> Result<()> {
     for node in nodes {
         let cri = cri(node)?;
-        let unused = gc::unused_images(&cri).await.with_context(about(node))?;
+        let unused = gc::unused_images(&cri).await.with_context(error_context(node))?;
         let freed: u64 = unused.iter().map(|i| i.size).sum();
         for image in &unused {
-            cri.remove_image(&image.id).await.with_context(about(node))?;
+            cri.remove_image(&image.id).await.with_context(error_context(node))?;
         }
-        println!("{}: removed {} images, {}", node.name, unused.len(), size(freed));
+        println!("{}: removed {} images, {}", node.name, unused.len(), format_size(freed));
     }
     Ok(())
 }
@@ -178,7 +187,7 @@ mod tests {
 
     #[test]
     fn ids_and_sizes_are_short() {
-        assert_eq!(short("sha256:0123456789abcdef"), "0123456789ab");
+        assert_eq!(short_id("sha256:0123456789abcdef"), "0123456789ab");
         let sizes = [1234, 5_600_000, 1_250_000_000].map(size);
         assert_eq!(sizes, ["1.2 kB", "5.6 MB", "1.2 GB"]);
     }

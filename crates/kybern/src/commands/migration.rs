@@ -60,8 +60,8 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
     let report = match &args.from_snapshot {
         Some(file) => {
             let secret = read_secret(&args.secret)?;
-            let about = || format!("cannot export {}", file.display());
-            let open = || open_checked(file, secret.as_ref()).with_context(about);
+            let context = || format!("cannot export {}", file.display());
+            let open = || open_checked(file, secret.as_ref()).with_context(context);
             export(&open, &args.file, args.include_secrets)?
         }
         None => {
@@ -69,7 +69,7 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
             let file = create(snapshot.path())?;
             let secret = SnapshotSecret::Key(random_key()?.to_vec());
             let key = secret.new_file_key()?;
-            with_client(&args.kubeconfig, async |api| receive(api, &key, &file).await)?;
+            with_client(&args.kubeconfig, async |api| download_snapshot(api, &key, &file).await)?;
             let open = || SnapshotFile::open(snapshot.path())?.decrypt(&secret);
             export(&open, &args.file, args.include_secrets)?
         }
@@ -80,11 +80,11 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
 }
 
 /// Writes a new snapshot of the cluster to a file.
-async fn receive(api: &HttpTransport, key: &FileKey, mut file: &File) -> Result<()> {
+async fn download_snapshot(api: &HttpTransport, key: &FileKey, mut file: &File) -> Result<()> {
     let request = serde_json::to_vec(key)?;
-    let mut pieces = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
-    while let Some(piece) = pieces.next().await {
-        file.write_all(&piece?).context("cannot write a temporary file")?;
+    let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
+    while let Some(chunk) = chunks.next().await {
+        file.write_all(&chunk?).context("cannot write a temporary file")?;
     }
     Ok(())
 }

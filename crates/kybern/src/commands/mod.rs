@@ -35,7 +35,7 @@ use std::process::ExitCode;
 /// # Errors
 /// Returns an error with the cause and the remedy.
 pub fn run(cli: Cli) -> Result<ExitCode> {
-    let done = match cli.command {
+    let result = match cli.command {
         Command::Server(server) => match *server {
             ServerCommand { subcommand: Some(command), .. } => server::run(command),
             ServerCommand { subcommand: None, args } => roles::server::run(args),
@@ -75,7 +75,7 @@ pub fn run(cli: Cli) -> Result<ExitCode> {
         }
         Command::Bench(command) => bench::run(command),
     };
-    done.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 /// Asks on the terminal whether to continue.

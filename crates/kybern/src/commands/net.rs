@@ -35,24 +35,24 @@ pub fn run(command: NetCommand) -> Result<()> {
 /// Fails if the cluster cannot be reached.
 pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<String>> {
     let nodes = nodes(kubeconfig)?;
-    let places = with_client(kubeconfig, async |t| Ok(create_namespaces(t, &nodes).await))?;
-    let services = services(kubeconfig, outside)?;
-    let plans: Vec<Vec<Check>> = places.iter().map(|p| plan_checks(p, &places, &services)).collect();
-    let outcomes = with_client(kubeconfig, async |t| Ok(run_checks(t, &places, &plans).await));
+    let checked_nodes = with_client(kubeconfig, async |api| Ok(create_namespaces(api, &nodes).await))?;
+    let services = common_checks(kubeconfig, outside)?;
+    let plans: Vec<Vec<Check>> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &services)).collect();
+    let outcomes = with_client(kubeconfig, async |api| Ok(run_checks(api, &checked_nodes, &plans).await));
     // The agents also delete the namespaces automatically.
-    let ended = with_client(kubeconfig, async |t| {
-        delete_namespaces(t, &places).await;
+    let cleanup = with_client(kubeconfig, async |api| {
+        delete_namespaces(api, &checked_nodes).await;
         Ok(())
     });
-    let lines = report(&places, &plans, outcomes?);
-    ended?;
+    let lines = report(&checked_nodes, &plans, outcomes?);
+    cleanup?;
     Ok(lines)
 }
 
 /// The beginning of the lines of failed checks.
 pub(super) const FAIL: &str = "FAIL";
 /// Prefix of the descriptions of DNS checks.
-const DNS: &str = "DNS for ";
+const DNS_PREFIX: &str = "DNS for ";
 const DNS_PORT: u16 = 53;
 
 /// A node, with its namespace or the error that prevented its creation.
@@ -93,18 +93,18 @@ fn nodes(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
 }
 
 /// Returns the checks that every namespace makes in addition to those of the others and of DNS.
-fn services(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
+fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
     let all = list(kubeconfig, &Resource::new("", "v1", "services"))?;
     let api = all.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
     let api = api.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
     // Only needed for a better text: without permission to list them, the default port is used.
     let slices = list(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
-    let servers = format!("open {} for nodes and pods in the servers' firewalls", endpoints_of_api(&slices));
+    let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", endpoints_of_api(&slices));
     let check =
         |what: String, query: String, remedy: String| Check { description: what, target_node: None, query, remedy };
-    let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api}:443"), servers)];
-    let route = |to| format!("check whether the node itself can reach {to}");
-    checks.extend(outside.map(|to| check(format!("{to} outside"), format!("port,outside,{to}"), route(to))));
+    let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api}:443"), api_remedy)];
+    let outside_remedy = |to| format!("check whether the node itself can reach {to}");
+    checks.extend(outside.map(|to| check(format!("{to} outside"), format!("port,outside,{to}"), outside_remedy(to))));
     Ok(checks)
 }
 
@@ -123,21 +123,21 @@ fn path(node: &str, verb: &str) -> String {
     format!("/api/v1/nodes/{node}/proxy/netcheck/{verb}")
 }
 
-async fn create_namespaces(t: &HttpTransport, nodes: &[(String, String)]) -> Vec<CheckedNode> {
+async fn create_namespaces(api: &HttpTransport, nodes: &[(String, String)]) -> Vec<CheckedNode> {
     // The agents look for firewalls that block the other nodes.
     let peers: Vec<String> = nodes.iter().map(|(_, address)| format!("peer={address}")).collect();
     let begin = format!("begin?{}", peers.join("&"));
     join_all(nodes.iter().map(async |(node, address)| {
-        let begun = get(t, &path(node, &begin)).await;
+        let response = get(api, &path(node, &begin)).await;
         let text = |v: &Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
-        let port = begun.as_ref().ok().and_then(|v| v["port"].as_u64()?.try_into().ok()).unwrap_or_default();
-        let at = begun.as_ref().map(|v| sockets(&v["addresses"], port));
+        let port = response.as_ref().ok().and_then(|v| v["port"].as_u64()?.try_into().ok()).unwrap_or_default();
+        let addresses = response.as_ref().map(|v| sockets(&v["addresses"], port));
         let name = |v: &Value| format!("kubernetes.default.svc.{}.", text(v, "domain"));
-        let dns = begun.as_ref().map(|v| (name(v), sockets(&v["dns"], DNS_PORT)));
-        let wrong = begun.as_ref().ok().and_then(|v| v["wrong"].as_array()).into_iter().flatten();
-        let wrong = wrong.filter_map(|w| w.as_str().map(str::to_owned)).collect();
-        let (at, dns) = (at.map_err(Clone::clone), dns.unwrap_or_default());
-        CheckedNode { node: node.clone(), address: address.clone(), addresses: at, dns, problems: wrong }
+        let dns = response.as_ref().map(|v| (name(v), sockets(&v["dns"], DNS_PORT)));
+        let problems = response.as_ref().ok().and_then(|v| v["wrong"].as_array()).into_iter().flatten();
+        let problems = problems.filter_map(|w| w.as_str().map(str::to_owned)).collect();
+        let (addresses, dns) = (addresses.map_err(Clone::clone), dns.unwrap_or_default());
+        CheckedNode { node: node.clone(), address: address.clone(), addresses, dns, problems }
     }))
     .await
 }
@@ -147,70 +147,76 @@ fn sockets(addresses: &Value, port: u16) -> Vec<SocketAddr> {
     all.map(|address| (address, port).into()).collect()
 }
 
-async fn run_checks(t: &HttpTransport, places: &[CheckedNode], plans: &[Vec<Check>]) -> Vec<Outcome> {
-    join_all(places.iter().zip(plans).map(async |(place, plan)| {
+async fn run_checks(api: &HttpTransport, checked_nodes: &[CheckedNode], plans: &[Vec<Check>]) -> Vec<Outcome> {
+    join_all(checked_nodes.iter().zip(plans).map(async |(checked, plan)| {
         if plan.is_empty() {
             return Ok(Vec::new());
         }
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(plan.iter().map(|c| ("check", &c.query)));
-        let answer = get(t, &format!("{}?{}", path(&place.node, "call"), query.finish())).await?;
-        let wrong = answer.as_array().into_iter().flatten().map(|w| w.as_str().map(str::to_owned));
-        let wrong: Vec<_> = wrong.collect();
-        if wrong.len() == plan.len() { Ok(wrong) } else { Err("the agent's response is incomplete".into()) }
+        let response = get(api, &format!("{}?{}", path(&checked.node, "call"), query.finish())).await?;
+        let errors = response.as_array().into_iter().flatten().map(|w| w.as_str().map(str::to_owned));
+        let errors: Vec<_> = errors.collect();
+        if errors.len() == plan.len() { Ok(errors) } else { Err("the agent's response is incomplete".into()) }
     }))
     .await
 }
 
-async fn delete_namespaces(t: &HttpTransport, places: &[CheckedNode]) {
-    join_all(places.iter().filter(|p| p.addresses.is_ok()).map(async |p| get(t, &path(&p.node, "end")).await)).await;
+async fn delete_namespaces(api: &HttpTransport, checked_nodes: &[CheckedNode]) {
+    join_all(checked_nodes.iter().filter(|p| p.addresses.is_ok()).map(async |p| get(api, &path(&p.node, "end")).await))
+        .await;
 }
 
-async fn get(t: &HttpTransport, path: &str) -> Result<Value, String> {
-    let body = t.get_raw(path).await.map_err(|s: Status| s.message)?;
+async fn get(api: &HttpTransport, path: &str) -> Result<Value, String> {
+    let body = api.get_raw(path).await.map_err(|s: Status| s.message)?;
     serde_json::from_slice(&body).map_err(|e| e.to_string())
 }
 
 /// Returns the checks of one node: every node's namespace, its own first, then DNS and the Services.
-fn plan_checks(place: &CheckedNode, places: &[CheckedNode], services: &[Check]) -> Vec<Check> {
-    if place.addresses.is_err() {
+fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], services: &[Check]) -> Vec<Check> {
+    if source.addresses.is_err() {
         return Vec::new();
     }
-    let over = |at: &SocketAddr| if at.is_ipv6() { " over IPv6" } else { "" };
-    let pods = places.iter().flat_map(|p| {
-        p.addresses.iter().flatten().map(move |at| {
-            let (what, query) = (format!("pods of {}{}", p.node, over(at)), format!("pod,{},{at}", p.node));
-            Check { description: what, target_node: Some(p.node.clone()), query, remedy: remedy(place, p) }
+    let family_suffix = |address: &SocketAddr| if address.is_ipv6() { " over IPv6" } else { "" };
+    let pods = checked_nodes.iter().flat_map(|p| {
+        p.addresses.iter().flatten().map(move |address| {
+            let (description, query) =
+                (format!("pods of {}{}", p.node, family_suffix(address)), format!("pod,{},{address}", p.node));
+            Check { description, target_node: Some(p.node.clone()), query, remedy: remedy(source, p) }
         })
     });
-    let (own, others): (Vec<_>, Vec<_>) = pods.partition(|c| c.target_node.as_ref() == Some(&place.node));
-    let (name, dns) = &place.dns;
-    let ask = |at: &SocketAddr| {
-        let what = format!("{DNS}{name}{}", over(at));
+    let (own, others): (Vec<_>, Vec<_>) = pods.partition(|c| c.target_node.as_ref() == Some(&source.node));
+    let (name, dns) = &source.dns;
+    let dns_check = |address: &SocketAddr| {
+        let description = format!("{DNS_PREFIX}{name}{}", family_suffix(address));
         let remedy = "see the log of the node's agent, which answers DNS queries".into();
-        Check { description: what, target_node: None, query: format!("dns,{name},{at}"), remedy }
+        Check { description, target_node: None, query: format!("dns,{name},{address}"), remedy }
     };
-    own.into_iter().chain(others).chain(dns.iter().map(ask)).chain(services.iter().cloned()).collect()
+    own.into_iter().chain(others).chain(dns.iter().map(dns_check)).chain(services.iter().cloned()).collect()
 }
 
 /// Returns one line for each check. Lines of failed checks have the action, the cause and the remedy.
-fn report(places: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Outcome>) -> Vec<String> {
+fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Outcome>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for ((place, plan), outcome) in places.iter().zip(plans).zip(outcomes) {
-        let node = &place.node;
-        lines.extend(place.problems.iter().map(|wrong| format!("{FAIL}  {node}: {wrong}")));
-        let wrong = match place.addresses.as_ref().map_err(Clone::clone).and(outcome) {
-            Ok(wrong) => wrong,
+    for ((checked, plan), outcome) in checked_nodes.iter().zip(plans).zip(outcomes) {
+        let node = &checked.node;
+        lines.extend(checked.problems.iter().map(|errors| format!("{FAIL}  {node}: {errors}")));
+        let errors = match checked.addresses.as_ref().map_err(Clone::clone).and(outcome) {
+            Ok(errors) => errors,
             Err(e) => {
                 lines.push(format!("{FAIL}  {node}: cannot check the network: {e}; see the log of the node's agent"));
                 continue;
             }
         };
-        for (check, wrong) in plan.iter().zip(wrong) {
-            lines.push(match wrong {
+        for (check, errors) in plan.iter().zip(errors) {
+            lines.push(match errors {
                 None => format!("pass  {node}: {}", check.description),
-                Some(why) => {
-                    format!("{FAIL}  {node}: {}: {why}; {}", failure(check), choose_remedy(place, check, places))
+                Some(reason) => {
+                    format!(
+                        "{FAIL}  {node}: {}: {reason}; {}",
+                        failure(check),
+                        choose_remedy(checked, check, checked_nodes)
+                    )
                 }
             });
         }
@@ -220,17 +226,17 @@ fn report(places: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Outcome>) 
 }
 
 fn failure(check: &Check) -> String {
-    match check.description.strip_prefix(DNS) {
+    match check.description.strip_prefix(DNS_PREFIX) {
         Some(name) => format!("cannot resolve {name}"),
         None => format!("cannot reach {}", check.description),
     }
 }
 
 /// Returns the remedy of a failed check. Problems that an agent has found must be fixed first.
-fn choose_remedy(from: &CheckedNode, check: &Check, places: &[CheckedNode]) -> String {
-    let to = check.target_node.as_ref().and_then(|to| places.iter().find(|p| p.node == *to));
-    match [Some(from), to].into_iter().flatten().find(|place| !place.problems.is_empty()) {
-        Some(place) => format!("first fix the other failures on {}", place.node),
+fn choose_remedy(from: &CheckedNode, check: &Check, checked_nodes: &[CheckedNode]) -> String {
+    let to = check.target_node.as_ref().and_then(|to| checked_nodes.iter().find(|p| p.node == *to));
+    match [Some(from), to].into_iter().flatten().find(|checked| !checked.problems.is_empty()) {
+        Some(checked) => format!("first fix the other failures on {}", checked.node),
         None => check.remedy.clone(),
     }
 }
@@ -240,8 +246,8 @@ fn remedy(from: &CheckedNode, to: &CheckedNode) -> String {
     if to.node == from.node {
         return "check whether a firewall on this node blocks the bridge kybern0".into();
     }
-    let (here, there) = (&from.address, &to.address);
-    format!("open UDP port 8472 (VXLAN) between {here} and {there}, with host-gw the pods' own addresses")
+    let (from_address, to_address) = (&from.address, &to.address);
+    format!("open UDP port 8472 (VXLAN) between {from_address} and {to_address}, with host-gw the pods' own addresses")
 }
 
 #[cfg(test)]
@@ -249,20 +255,23 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn place(node: &str, at: Result<&[&str], &str>) -> CheckedNode {
-        let at = at.map(|all| all.iter().map(|a| a.parse().unwrap()).collect()).map_err(str::to_owned);
+    fn checked_node(node: &str, addresses: Result<&[&str], &str>) -> CheckedNode {
+        let addresses = addresses.map(|all| all.iter().map(|a| a.parse().unwrap()).collect()).map_err(str::to_owned);
         let dns = ("k.".into(), vec!["10.43.0.10:53".parse().unwrap()]);
-        CheckedNode { node: node.into(), address: format!("addr-{node}"), addresses: at, dns, problems: Vec::new() }
+        CheckedNode { node: node.into(), address: format!("addr-{node}"), addresses, dns, problems: Vec::new() }
     }
 
     #[test]
-    fn every_pair_is_called_and_each_failure_says_where_to_look() {
-        let mut places =
-            [place("a", Ok(&["10.0.0.2:1"])), place("b", Ok(&["10.0.1.2:1", "[fd42::2]:1"])), place("c", Err("gone"))];
-        places[1].problems.push("pods cannot reach x: ufw".into());
+    fn every_node_pair_is_checked_and_failures_have_a_remedy() {
+        let mut checked_nodes = [
+            checked_node("a", Ok(&["10.0.0.2:1"])),
+            checked_node("b", Ok(&["10.0.1.2:1", "[fd42::2]:1"])),
+            checked_node("c", Err("gone")),
+        ];
+        checked_nodes[1].problems.push("pods cannot reach x: ufw".into());
         let remedy = "open it".into();
         let services = [Check { description: "api".into(), target_node: None, query: "port,x,y".into(), remedy }];
-        let plans: Vec<_> = places.iter().map(|p| plan_checks(p, &places, &services)).collect();
+        let plans: Vec<_> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &services)).collect();
         let queries: Vec<_> = plans[1].iter().map(|c| c.query.as_str()).collect();
         assert_eq!(
             queries,
@@ -274,7 +283,7 @@ mod tests {
             vec![Ok(first), Err("cut off".into()), Ok(Vec::new())]
         };
         assert_eq!(
-            report(&places, &plans, outcomes()),
+            report(&checked_nodes, &plans, outcomes()),
             [
                 "pass  a: pods of a",
                 "FAIL  a: cannot reach pods of b: TCP: no answer; first fix the other failures on b",
@@ -286,14 +295,14 @@ mod tests {
                 "FAIL  c: cannot check the network: gone; see the log of the node's agent",
             ]
         );
-        places[1].problems.clear();
+        checked_nodes[1].problems.clear();
         let vxlan = "open UDP port 8472 (VXLAN) between addr-a and addr-b, with host-gw the pods' own addresses";
-        let lines = report(&places, &plans, outcomes());
+        let lines = report(&checked_nodes, &plans, outcomes());
         assert_eq!(lines[1], format!("FAIL  a: cannot reach pods of b: TCP: no answer; {vxlan}"));
     }
 
     #[test]
-    fn the_servers_are_named_by_the_apis_endpoints() {
+    fn api_endpoints_come_from_the_kubernetes_endpoint_slice() {
         let slice = |name: &str, endpoints: Value| {
             let metadata = json!({"namespace": "default", "name": name});
             json!({"metadata": metadata, "endpoints": endpoints, "ports": [{"port": 6444}]})
@@ -305,9 +314,9 @@ mod tests {
     }
 
     #[test]
-    fn nodes_cannot_control_the_terminal() {
-        let mut places = [place("a", Ok(&[]))];
-        places[0].problems.push("x\u{1b}[2J\npass".into());
-        assert_eq!(report(&places, &[Vec::new()], vec![Ok(Vec::new())]), ["FAIL  a: x [2J pass"]);
+    fn control_characters_from_nodes_are_removed() {
+        let mut checked_nodes = [checked_node("a", Ok(&[]))];
+        checked_nodes[0].problems.push("x\u{1b}[2J\npass".into());
+        assert_eq!(report(&checked_nodes, &[Vec::new()], vec![Ok(Vec::new())]), ["FAIL  a: x [2J pass"]);
     }
 }

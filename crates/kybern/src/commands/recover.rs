@@ -73,9 +73,9 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     if !args.yes && !ask_to_continue()? {
         bail!("nothing has been changed");
     }
-    let raise = revision_raise(renewed.unwrap_or(now), now);
+    let revision_increase = revision_raise(renewed.unwrap_or(now), now);
     // The old servers would count as live until their leases expire.
-    member.recover(&new_cluster_id(), raise, |kv| !kv.key.starts_with(SERVER_LEASES))?;
+    member.recover(&new_cluster_id(), revision_increase, |kv| !kv.key.starts_with(SERVER_LEASES))?;
     println!("start this server with its former configuration, then let new servers join it");
     Ok(())
 }
@@ -100,25 +100,25 @@ pub(super) fn is_running(address: &impl ToSocketAddrs) -> bool {
 }
 
 /// Fails if the data belongs to another cluster. Terms and indexes are only comparable within a cluster.
-fn check_cluster(own: &str, other: &Path, its: &str) -> Result<()> {
-    if its != own {
+fn check_cluster(own_cluster: &str, other: &Path, other_cluster: &str) -> Result<()> {
+    if other_cluster != own_cluster {
         bail!(
-            "{} holds the data of another cluster, {its} instead of {own}: compare with another server of this cluster",
+            "{} holds the data of another cluster, {other_cluster} instead of {own_cluster}: compare with another server of this cluster",
             other.display()
         );
     }
     Ok(())
 }
 
-fn check_newest(own: LogPosition, other: &Path, its: LogPosition) -> Result<()> {
-    if its > own {
+fn check_newest(own_position: LogPosition, other: &Path, other_position: LogPosition) -> Result<()> {
+    if other_position > own_position {
         bail!(
             "{} has newer data: its last log entry has term {} and index {}, not term {} and index {}; recover that server instead",
             other.display(),
-            its.term,
-            its.index,
-            own.term,
-            own.index
+            other_position.term,
+            other_position.index,
+            own_position.term,
+            own_position.index
         );
     }
     Ok(())
@@ -127,9 +127,9 @@ fn check_newest(own: LogPosition, other: &Path, its: LogPosition) -> Result<()> 
 /// Describes how new the data is.
 fn describe(last: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> String {
     let entry = format!("Last log entry: term {}, index {}", last.term, last.index);
-    let Some(at) = renewed else { return entry };
-    let age = human_duration(now.as_second() - at.as_second());
-    format!("{entry}\nLast Lease of a node or controller: {}, {age} ago", rfc3339(at))
+    let Some(renew_time) = renewed else { return entry };
+    let age = human_duration(now.as_second() - renew_time.as_second());
+    format!("{entry}\nLast Lease of a node or controller: {}, {age} ago", rfc3339(renew_time))
 }
 
 /// Returns the time of the last renewal of a Lease. Nodes renew theirs all the time, so this is the age of the data.
@@ -156,7 +156,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[tokio::test]
-    async fn the_newest_lease_tells_the_age_of_the_data() {
+    async fn newest_lease_renewal_gives_the_age_of_the_data() {
         let store = MemoryStore::with_retention(Retention::default());
         let now: Timestamp = "2026-01-02T03:00:00Z".parse().unwrap();
         assert_eq!(last_renewal(&*store.view(), now), None);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_still_run_are_found() {
+    fn running_server_is_detected() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = listener.local_addr().unwrap();
         assert!(is_running(&server) && is_running(&server.to_string()));
@@ -183,30 +183,30 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_data_of_a_lost_majority_is_recovered() {
+    fn recovery_is_rejected_for_stale_foreign_or_single_server_data() {
         let at = |term, index| LogPosition { term, index };
         assert!(check_newest(at(3, 9), Path::new("/b"), at(3, 9)).is_ok());
         assert!(check_newest(at(3, 9), Path::new("/b"), at(2, 99)).is_ok());
-        let refused = check_newest(at(3, 9), Path::new("/b"), at(4, 1)).unwrap_err().to_string();
-        assert!(refused.contains("/b has newer data"), "{refused}");
+        let error = check_newest(at(3, 9), Path::new("/b"), at(4, 1)).unwrap_err().to_string();
+        assert!(error.contains("/b has newer data"), "{error}");
 
         let home = tempfile::tempdir().unwrap();
-        let refused = |compare: &[&Path]| {
+        let error = |compare: &[&Path]| {
             let compare = compare.iter().map(|path| path.to_path_buf()).collect();
             let args = RecoverArgs { data_dir: home.path().to_owned(), compare, yes: true };
             run(&args).unwrap_err().to_string()
         };
-        assert!(refused(&[]).contains("holds no server's data"), "{}", refused(&[]));
+        assert!(error(&[]).contains("holds no server's data"), "{}", error(&[]));
         let create = |home: &Path, cluster: &str| {
             StoreBuilder::create(&home.join("server/store"), 0).unwrap().finish(cluster, 5).unwrap();
         };
         create(home.path(), "alone");
-        assert!(refused(&[]).contains("it needs no recovery"), "{}", refused(&[]));
+        assert!(error(&[]).contains("it needs no recovery"), "{}", error(&[]));
         let (copy, foreign) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         create(copy.path(), "alone");
         create(foreign.path(), "other");
-        assert!(refused(&[copy.path()]).contains("it needs no recovery"), "a copy that is no newer");
-        let refused = refused(&[copy.path(), foreign.path()]);
-        assert!(refused.contains("another cluster, other instead of alone"), "{refused}");
+        assert!(error(&[copy.path()]).contains("it needs no recovery"), "a copy that is no newer");
+        let error = error(&[copy.path(), foreign.path()]);
+        assert!(error.contains("another cluster, other instead of alone"), "{error}");
     }
 }

@@ -38,9 +38,9 @@ pub(super) fn run(args: &RotateArgs, kind: RotationKind, pause: Option<&str>) ->
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         send_request(connect(args)?, &request).await?;
-        let mut told = PrintedStatus::default();
+        let mut printed = PrintedStatus::default();
         // Renew the kubeconfig in every step, so that later connections trust the new CAs.
-        while !wait_for_step(args, &request, &mut told).await? {}
+        while !wait_for_step(args, &request, &mut printed).await? {}
         println!("done");
         Ok(())
     })
@@ -50,15 +50,15 @@ fn connect(args: &RotateArgs) -> Result<Arc<dyn Transport>> {
     Ok(Arc::new(HttpTransport::new(args.kubeconfig.connection()?)?))
 }
 
-fn maps() -> Resource {
+fn config_maps() -> Resource {
     Resource::new("", "v1", "configmaps")
 }
 
 async fn send_request(api: Arc<dyn Transport>, request: &str) -> Result<()> {
-    let at = ObjectPath { resource: &maps(), namespace: NAMESPACE, name: CONFIG_MAP, subresource: "" };
-    let asked =
-        Writer::new(api, "kybern", 0).patch(at, MERGE_PATCH, &json!({ "data": { REQUEST_KEY: request } })).await;
-    asked.map(drop).context("cannot request the rotation")
+    let path = ObjectPath { resource: &config_maps(), namespace: NAMESPACE, name: CONFIG_MAP, subresource: "" };
+    let result =
+        Writer::new(api, "kybern", 0).patch(path, MERGE_PATCH, &json!({ "data": { REQUEST_KEY: request } })).await;
+    result.map(drop).context("cannot request the rotation")
 }
 
 /// The last printed status.
@@ -69,30 +69,30 @@ struct PrintedStatus {
 }
 
 /// Waits until the next step is published (false) or the rotation is complete (true).
-async fn wait_for_step(args: &RotateArgs, request: &str, told: &mut PrintedStatus) -> Result<bool> {
+async fn wait_for_step(args: &RotateArgs, request: &str, printed: &mut PrintedStatus) -> Result<bool> {
     let cancel = CancellationToken::new();
-    let _following = cancel.clone().drop_guard();
+    let _stop_informer = cancel.clone().drop_guard();
     let selection = Selection {
         namespace: NAMESPACE.into(),
         fields: format!("metadata.name={CONFIG_MAP}"),
         ..Selection::default()
     };
-    let informer = Informer::start(connect(args)?, maps(), selection, None, cancel);
+    let informer = Informer::start(connect(args)?, config_maps(), selection, None, cancel);
     let mut changes = informer.subscribe();
     while let Some(change) = changes.recv().await {
-        let board = change.new.map(|item| RotationState::from_object(&item.object)).unwrap_or_default();
-        if board.done == request {
+        let state = change.new.map(|item| RotationState::from_object(&item.object)).unwrap_or_default();
+        if state.done == request {
             return Ok(true);
         }
-        if board.request != request {
+        if state.request != request {
             bail!("another rotation request has replaced this one");
         }
-        if told.status != board.status && !board.status.is_empty() {
-            println!("{}", board.status);
-            told.status = board.status;
+        if printed.status != state.status && !state.status.is_empty() {
+            println!("{}", state.status);
+            printed.status = state.status;
         }
-        if told.generation != board.generation {
-            told.generation = board.generation;
+        if printed.generation != state.generation {
+            printed.generation = state.generation;
             kubeconfig::renew(args.kubeconfig.current(), &load_keys(&args.data_dir)?, SystemClock::default().now())?;
             return Ok(false);
         }

@@ -34,21 +34,22 @@ pub fn run(command: ServerSubcommand) -> Result<()> {
 
 pub(super) async fn send_request(kubeconfig: &KubeconfigPaths, request: &ServersRequest) -> Result<Vec<ServerEntry>> {
     let transport = HttpTransport::new(kubeconfig.connection()?)?;
-    let answer = transport
+    let response = transport
         .post_raw(PATH, serde_json::to_vec(request)?.into())
         .await
         .context("the cluster rejected the request")?;
-    serde_json::from_slice(&answer).context("cannot read the server's response")
+    serde_json::from_slice(&response).context("cannot read the server's response")
 }
 
 /// Returns the id of the server with this name or id. A server that was reinstalled has the same name as its former
 /// member.
-fn find(servers: &[ServerEntry], wanted: &str) -> Result<u64> {
-    let found: Vec<&ServerEntry> = servers.iter().filter(|s| s.name == wanted || s.id.to_string() == wanted).collect();
+fn find(servers: &[ServerEntry], name_or_id: &str) -> Result<u64> {
+    let found: Vec<&ServerEntry> =
+        servers.iter().filter(|s| s.name == name_or_id || s.id.to_string() == name_or_id).collect();
     match found[..] {
-        [one] => Ok(one.id),
-        [] => bail!("no server is named {wanted}; see `kybern server list`"),
-        _ => bail!("several servers are named {wanted}; use an id from `kybern server list`"),
+        [server] => Ok(server.id),
+        [] => bail!("no server is named {name_or_id}; see `kybern server list`"),
+        _ => bail!("several servers are named {name_or_id}; use an id from `kybern server list`"),
     }
 }
 
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_found_by_its_name_unless_two_have_it() {
+    fn server_is_found_by_id_or_unique_name() {
         let entry = |id, name: &str| ServerEntry { id, name: name.into(), ..ServerEntry::default() };
         let servers = [entry(1, "a"), entry(2, "b"), entry(4, "b")];
         assert_eq!((find(&servers, "a").unwrap(), find(&servers, "4").unwrap()), (1, 4));

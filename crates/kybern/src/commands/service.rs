@@ -13,7 +13,7 @@ pub const ROLES: [&str; 2] = ["agent", "server"];
 /// Directory of the settings.
 pub const CONFIG_DIR: &str = "/etc/kybern";
 /// The variable with the flags of a service.
-const FLAGS: &str = "KYBERN_ARGS";
+const FLAGS_VARIABLE: &str = "KYBERN_ARGS";
 
 /// A role with its flags.
 pub enum RoleArgs {
@@ -100,7 +100,7 @@ fn command_line(role: &str, settings: &str) -> Vec<String> {
     let (mut variables, mut flags) = (vec![role.to_owned()], Vec::new());
     for (name, value) in settings.lines().filter_map(|line| line.trim().split_once('=')) {
         let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
-        if name == FLAGS {
+        if name == FLAGS_VARIABLE {
             flags = split_words(value);
         } else if let Some(flag) = flag(name) {
             variables.push(format!("--{flag}={value}"));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_variables() {
+    fn flags_take_precedence_over_variables() {
         let line = command_line("agent", "KYBERN_ARGS=\"--server https://flag:1\"\nKYBERN_URL=https://variable:1\n");
         let RoleArgs::Agent(args) = parse(line).unwrap() else { panic!("an agent") };
         assert_eq!(args.server.as_deref(), Some("https://flag:1"));

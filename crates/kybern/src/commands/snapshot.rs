@@ -42,13 +42,13 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
         }
         SnapshotCommand::Download { name, s3_config, dir } => download(&name, &s3_config, &dir.dir)?,
         SnapshotCommand::Verify { file, secret } => {
-            let about = || format!("cannot verify {}", file.display());
-            println!("{}", verify(&file, read_secret(&secret)?.as_ref()).with_context(about)?);
+            let context = || format!("cannot verify {}", file.display());
+            println!("{}", verify(&file, read_secret(&secret)?.as_ref()).with_context(context)?);
         }
         SnapshotCommand::Restore { file, secret, data_dir } => {
             let restored = restore(&file, read_secret(&secret)?.as_ref(), &data_dir, SystemClock::default().now())?;
-            let (about, remark) = (describe(&restored.header), remark(&restored.header));
-            println!("restored {} keys from the {about}{remark}", restored.keys);
+            let (context, remark) = (describe(&restored.header), quorum_note(&restored.header));
+            println!("restored {} keys from the {context}{remark}", restored.keys);
             if let Some(warning) = old_cluster_warning(&restored.old_servers) {
                 println!("{warning}");
             }
@@ -92,10 +92,10 @@ pub(super) fn find_secret(
     args: &SnapshotSecretArgs,
     kubeconfig: &KubeconfigPaths,
 ) -> Result<Option<SnapshotSecret>> {
-    let given = read_secret(args)?;
+    let secret = read_secret(args)?;
     let snapshot = SnapshotFile::open(file).with_context(|| format!("cannot read {}", file.display()))?;
-    if given.is_some() || matches!(snapshot.header().encryption, KeyDerivation::Passphrase { .. }) {
-        return Ok(given);
+    if secret.is_some() || matches!(snapshot.header().encryption, KeyDerivation::Passphrase { .. }) {
+        return Ok(secret);
     }
     Ok(with_client(kubeconfig, async |api| recovery_key::existing(api).await).ok().flatten())
 }
@@ -111,7 +111,7 @@ fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
 /// Saves a snapshot and returns its path.
 fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
     let secret = read_secret(&args.secret)?;
-    let (dir, name, space) = match &args.file {
+    let (dir, name, max_size) = match &args.file {
         Some(path) => {
             let name = path.file_name().with_context(|| format!("{}: must be a file", path.display()))?;
             if args.s3_config.is_some() && !s3::is_name(&name.to_string_lossy()) {
@@ -125,7 +125,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
         }
     };
     let snapshot = if args.local {
-        copy_local_data(&args.data_dir, secret, UnfinishedSnapshot::create(dir, space)?)?
+        copy_local_data(&args.data_dir, secret, UnfinishedSnapshot::create(dir, max_size)?)?
     } else {
         let copied = with_client(&args.kubeconfig, async |api| {
             let key = match &secret {
@@ -133,10 +133,10 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
                 None => recovery_key::secret(api).await?.new_file_key()?,
             };
             let request = serde_json::to_vec(&key)?;
-            let mut pieces = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
-            let mut snapshot = UnfinishedSnapshot::create(dir, space)?;
-            while let Some(piece) = pieces.next().await {
-                snapshot.write(&piece.context("cannot save a snapshot")?)?;
+            let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
+            let mut snapshot = UnfinishedSnapshot::create(dir, max_size)?;
+            while let Some(chunk) = chunks.next().await {
+                snapshot.write(&chunk.context("cannot save a snapshot")?)?;
             }
             Ok(snapshot)
         });
@@ -146,7 +146,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
         Some(name) => name.to_owned(),
         None => directory::new_name("manual-", header).into(),
     })?;
-    let (about, remark) = (describe(&header), remark(&header));
+    let (about, remark) = (describe(&header), quorum_note(&header));
     println!("{}: {about}, encrypted with the {}{remark}", path.display(), header.encryption);
     Ok(path)
 }
@@ -162,14 +162,14 @@ fn copy_local_data(
         eprintln!("the data of this server is damaged: prefer that of another server");
     }
     let secret = secret.map_or_else(|| server.recovery_key(), Ok)?;
-    for piece in server.snapshot(&secret.new_file_key()?, SystemClock::default().now())? {
-        snapshot.write(&piece?)?;
+    for chunk in server.snapshot(&secret.new_file_key()?, SystemClock::default().now())? {
+        snapshot.write(&chunk?)?;
     }
     Ok(snapshot)
 }
 
 /// Adds the remedy to the error of a cluster without a quorum.
-fn add_remedy(error: anyhow::Error) -> anyhow::Error {
+fn suggest_local(error: anyhow::Error) -> anyhow::Error {
     let reason = error.chain().find_map(|cause| cause.downcast_ref::<Status>()).map(|status| status.reason);
     if !matches!(reason, Some(Reason::ServiceUnavailable | Reason::ServerTimeout | Reason::Timeout)) {
         return error;
@@ -188,7 +188,7 @@ fn download(name: &str, config: &Path, dir: &Path) -> Result<()> {
     let mut file = UnfinishedSnapshot::create(dir, directory::spare_space(dir)?)?;
     block_on(bucket.download(name, &mut file))?;
     let (path, header) = file.finish(|_| name)?;
-    println!("{}: {}{}", path.display(), describe(&header), remark(&header));
+    println!("{}: {}{}", path.display(), describe(&header), quorum_note(&header));
     Ok(())
 }
 
@@ -197,8 +197,9 @@ fn print_list(entries: Vec<Entry>) {
     for Entry { name, size, header } in entries {
         let (created, cluster, revision, encryption) = match &header {
             Ok(header) => {
-                let remark = if header.without_quorum { ", without a quorum" } else { "" };
-                let (revision, encryption) = (header.revision.to_string(), format!("{}{remark}", header.encryption));
+                let quorum_note = if header.without_quorum { ", without a quorum" } else { "" };
+                let (revision, encryption) =
+                    (header.revision.to_string(), format!("{}{quorum_note}", header.encryption));
                 (rfc3339(header.created), header.cluster.chars().take(8).collect(), revision, encryption)
             }
             Err(error) => (String::new(), String::new(), String::new(), format!("unreadable: {error:#}")),
@@ -213,8 +214,8 @@ fn print_list(entries: Vec<Entry>) {
 fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
     let header = SnapshotFile::open(file)?.check()?;
     let Some(secret) = secret else {
-        let more = "pass its passphrase or key to check the content too";
-        return Ok(format!("{} is complete and undamaged; {more}{}", describe(&header), remark(&header)));
+        let hint = "pass its passphrase or key to check the content too";
+        return Ok(format!("{} is complete and undamaged; {hint}{}", describe(&header), quorum_note(&header)));
     };
     let mut reader = SnapshotFile::open(file)?.decrypt(secret)?;
     let mut keys = 0;
@@ -224,7 +225,7 @@ fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
             keys += 1;
         }
     }
-    Ok(format!("{} can be restored: {keys} keys{}", describe(&header), remark(&header)))
+    Ok(format!("{} can be restored: {keys} keys{}", describe(&header), quorum_note(&header)))
 }
 
 pub(super) fn describe(header: &Header) -> String {
@@ -232,7 +233,7 @@ pub(super) fn describe(header: &Header) -> String {
 }
 
 /// Returns a warning about a snapshot that may lack acknowledged writes.
-fn remark(header: &Header) -> &'static str {
+fn quorum_note(header: &Header) -> &'static str {
     let warning = "; it was saved without a quorum, so acknowledged writes of the last moments may be missing";
     if header.without_quorum { warning } else { "" }
 }
@@ -251,7 +252,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn a_restore_names_the_old_servers_that_still_run() {
+    fn restore_warns_about_running_old_servers() {
         let listeners = [0; 2].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
         let servers = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let [stopped, _running] = listeners;

@@ -21,9 +21,9 @@ use std::process::ExitCode;
 use tokio::sync::mpsc;
 
 /// The exit code if there are differences, as that of `diff`.
-const DIFFERENT: u8 = 1;
+const EXIT_DIFFERENCES: u8 = 1;
 /// Number of pieces of the running cluster's snapshot that may wait in memory.
-const QUEUED_PIECES: usize = 8;
+const MAX_QUEUED_CHUNKS: usize = 8;
 
 /// Runs `kybern snapshot diff`.
 ///
@@ -47,24 +47,24 @@ pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
         None => read_cluster(args.kubeconfig.clone()).context("cannot read the objects of the running cluster")?,
     };
     let since = rfc3339(old.header().created);
-    let mut count = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     compare(old, new, &options, |difference| {
-        *count.entry(difference.change()).or_insert(0) += 1;
+        *counts.entry(difference.change()).or_insert(0) += 1;
         print_difference(difference, kind.is_some())
     })?;
     if kind.is_none() {
-        let count: Vec<String> = count.iter().map(|(change, number)| format!("{number} {change}")).collect();
-        let summary = if count.is_empty() { "no differences".to_owned() } else { count.join(", ") };
+        let counts: Vec<String> = counts.iter().map(|(change, number)| format!("{number} {change}")).collect();
+        let summary = if counts.is_empty() { "no differences".to_owned() } else { counts.join(", ") };
         println!("{summary} since {since}");
     }
-    Ok(if count.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(DIFFERENT) })
+    Ok(if counts.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DIFFERENCES) })
 }
 
 /// Prints the object's name, and its changed lines if `with_lines` is set.
 fn print_difference(difference: Difference<'_>, with_lines: bool) -> Result<()> {
     let id = difference.id;
-    let place = if id.namespace.is_empty() { String::new() } else { format!(" in {}", id.namespace) };
-    println!("{}", printable(&format!("{} {id}{place}", difference.change())));
+    let in_namespace = if id.namespace.is_empty() { String::new() } else { format!(" in {}", id.namespace) };
+    println!("{}", printable(&format!("{} {id}{in_namespace}", difference.change())));
     if with_lines {
         difference.into_yaml()?.lines().for_each(|line| println!("{}", printable(line)));
     }
@@ -80,12 +80,12 @@ fn open(file: &Path, args: &SnapshotSecretArgs, kubeconfig: &KubeconfigPaths) ->
 fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
     let secret = SnapshotSecret::Key(random_key()?.to_vec());
     let request = Bytes::from(serde_json::to_vec(&secret.new_file_key()?)?);
-    let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
+    let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
     std::thread::spawn(move || {
         let sent = with_client(&kubeconfig, async |api| {
-            let mut pieces = api.post_stream(PATH, request.clone()).await?;
-            while let Some(piece) = pieces.next().await {
-                if sender.send(Ok(piece?)).await.is_err() {
+            let mut chunks = api.post_stream(PATH, request.clone()).await?;
+            while let Some(chunk) = chunks.next().await {
+                if sender.send(Ok(chunk?)).await.is_err() {
                     // The comparison has ended.
                     break;
                 }
@@ -96,20 +96,20 @@ fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
             let _ = sender.blocking_send(Err(error));
         }
     });
-    SnapshotFile::from_reader(PieceReader { pieces, current: Bytes::new() })?.decrypt(&secret)
+    SnapshotFile::from_reader(ChunkReader { chunks, current: Bytes::new() })?.decrypt(&secret)
 }
 
 /// Reads pieces that another thread receives.
-struct PieceReader {
-    pieces: mpsc::Receiver<Result<Bytes>>,
+struct ChunkReader {
+    chunks: mpsc::Receiver<Result<Bytes>>,
     current: Bytes,
 }
 
-impl Read for PieceReader {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.is_empty() {
-            match self.pieces.blocking_recv() {
-                Some(piece) => self.current = piece.map_err(io::Error::other)?,
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.current = chunk.map_err(io::Error::other)?,
                 None => return Ok(0),
             }
         }

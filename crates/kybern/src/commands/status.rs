@@ -27,16 +27,16 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 /// Fails if the cluster is not healthy, or does not become healthy in time.
 pub fn run(args: &StatusArgs) -> Result<()> {
     let connection = args.kubeconfig.connection()?;
-    let limit = Duration::try_from(parse_lifetime(&args.timeout)?)?;
+    let timeout = Duration::try_from(parse_lifetime(&args.timeout)?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let state = if args.wait { wait(&connection, limit).await? } else { ClusterState::load(&connection).await? };
+        let state = if args.wait { wait(&connection, timeout).await? } else { ClusterState::load(&connection).await? };
         let problems = find_problems(&state);
         summarize(&state, &problems).iter().for_each(|line| println!("{line}"));
         if !is_healthy(&state, &problems) {
             bail!("the cluster is not healthy");
         }
-        if args.wait && !has_started(&state) {
+        if args.wait && !all_pods_started(&state) {
             bail!("some pods are still starting");
         }
         Ok(())
@@ -44,14 +44,14 @@ pub fn run(args: &StatusArgs) -> Result<()> {
 }
 
 /// Waits until the cluster is healthy, and no pod is still starting. Returns its last state.
-async fn wait(connection: &HttpConfig, limit: Duration) -> Result<ClusterState> {
-    let deadline = Instant::now() + limit;
+async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState> {
+    let deadline = Instant::now() + timeout;
     let cancel = CancellationToken::new();
-    let _watching = cancel.clone().drop_guard();
+    let _stop_watches = cancel.clone().drop_guard();
     let changed = watch_changes(connection, &cancel)?;
     loop {
         match ClusterState::load(connection).await {
-            Ok(state) if is_healthy(&state, &find_problems(&state)) && has_started(&state) => return Ok(state),
+            Ok(state) if is_healthy(&state, &find_problems(&state)) && all_pods_started(&state) => return Ok(state),
             Ok(state) if Instant::now() > deadline => return Ok(state),
             // The cluster may still be starting.
             Err(error) if Instant::now() > deadline => return Err(error),
@@ -85,14 +85,14 @@ fn is_healthy(state: &ClusterState, problems: &[Problem]) -> bool {
     state.has_quorum && problems.is_empty()
 }
 
-fn has_started(state: &ClusterState) -> bool {
+fn all_pods_started(state: &ClusterState) -> bool {
     count_pods(state).starting == 0
 }
 
 /// Returns the lines of the summary.
 fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
     let servers: Vec<_> = state.servers.iter().filter(|server| !server.entry.api.is_empty()).collect();
-    let working = servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != "joins").count();
+    let ready = servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != "joins").count();
     let leader = servers.iter().find(|server| server.entry.role == "leads").map(|server| &server.entry.name);
     let leader = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
     let mut versions = BTreeMap::<&str, usize>::new();
@@ -104,7 +104,7 @@ fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
         _ => versions.iter().map(|(version, count)| format!("{version} ({count})")).collect::<Vec<_>>().join(", "),
     };
     let total = servers.len();
-    let servers = format!("servers    {working} of {total} ready{leader}");
+    let servers = format!("servers    {ready} of {total} ready{leader}");
     let mut lines = vec![format!("version    {versions}"), servers];
     if state.has_quorum {
         lines.extend(summarize_objects(state));
@@ -141,7 +141,7 @@ fn summarize_objects(state: &ClusterState) -> Vec<String> {
 /// Returns a text such as `3 ready, 1 starting`, without zeros except the first.
 fn join(counts: &[(usize, &str)]) -> String {
     let shown = counts.iter().enumerate().filter(|(index, (count, _))| *index == 0 || *count > 0);
-    shown.map(|(_, (count, what))| format!("{count} {what}")).collect::<Vec<_>>().join(", ")
+    shown.map(|(_, (count, label))| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_counts_what_works() {
+    fn summary_counts_servers_nodes_pods_and_volumes() {
         let node = |ready: &str| json!({"metadata": {"name": ready}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         let claim = |phase: &str| json!({"status": {"phase": phase}, "spec": {"storageClassName": ""}});
         let mut state = ClusterState {
@@ -183,9 +183,9 @@ mod tests {
                 "volumes    1 bound"
             ]
         );
-        assert!(is_healthy(&state, &find_problems(&state)) && has_started(&state));
+        assert!(is_healthy(&state, &find_problems(&state)) && all_pods_started(&state));
         state.objects.insert("pods", vec![json!({"metadata": {"name": "new"}})]);
-        assert!(is_healthy(&state, &find_problems(&state)) && !has_started(&state));
+        assert!(is_healthy(&state, &find_problems(&state)) && !all_pods_started(&state));
         state.objects.remove("pods");
         state.servers.push(server("c", "joins", "0.2.0"));
         state.objects.insert("nodes", vec![node("True"), node("False")]);

@@ -22,7 +22,7 @@ use tar::{Builder, Header};
 use tokio::process::Command;
 
 /// The commands of this program whose output is included.
-const OWN_COMMANDS: [(&str, &[&str]); 5] = [
+const KYBERN_COMMANDS: [(&str, &[&str]); 5] = [
     ("version", &["version"]),
     ("status", &["status"]),
     ("doctor", &["doctor"]),
@@ -30,7 +30,7 @@ const OWN_COMMANDS: [(&str, &[&str]); 5] = [
     ("check", &["check"]),
 ];
 /// The commands of this machine whose output is included.
-const COMMANDS: [(&str, &[&str]); 9] = [
+const SYSTEM_COMMANDS: [(&str, &[&str]); 9] = [
     ("kernel", &["uname", "-a"]),
     ("distribution", &["cat", "/etc/os-release"]),
     ("disks", &["df", "-h"]),
@@ -79,15 +79,15 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
     let now = SystemClock::default().now();
     let name = format!("kybern-support-{}", now.strftime("%Y%m%d-%H%M%S"));
     let path = args.output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
-    let about = || format!("cannot write {}", path.display());
+    let context = || format!("cannot write {}", path.display());
     // Even without secrets, the content is not for everybody.
-    let file = File::options().create_new(true).write(true).mode(0o600).open(&path).with_context(about)?;
+    let file = File::options().create_new(true).write(true).mode(0o600).open(&path).with_context(context)?;
     let archive = Builder::new(GzEncoder::new(file, Compression::default()));
     let mut bundle = Bundle { name, time: now.as_second(), archive };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         for (file, content) in collect_machine(args).await {
-            bundle.add(&file, &content).with_context(about)?;
+            bundle.add(&file, &content).with_context(context)?;
         }
         let collected = match args.kubeconfig.connection() {
             Ok(connection) => collect_cluster(&connection).await,
@@ -95,11 +95,11 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
         };
         let files = collected.unwrap_or_else(|error| vec![("cluster/error.txt".into(), format!("{error:#}\n"))]);
         for (file, content) in files {
-            bundle.add(&file, &content).with_context(about)?;
+            bundle.add(&file, &content).with_context(context)?;
         }
         anyhow::Ok(())
     })?;
-    bundle.finish().with_context(about)?;
+    bundle.finish().with_context(context)?;
     println!("{}", path.display());
     println!("It has no Secrets, and no values of ConfigMaps and environment variables. Check it before you share it.");
     Ok(())
@@ -136,12 +136,12 @@ impl<W: Write> Bundle<W> {
 async fn collect_machine(args: &SupportBundleArgs) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let program = std::env::current_exe().unwrap_or_else(|_| "kybern".into());
-    for (name, arguments) in OWN_COMMANDS {
+    for (name, arguments) in KYBERN_COMMANDS {
         let mut command = Command::new(&program);
         command.args(arguments).env("KUBECONFIG", args.kubeconfig.to_variable());
         files.push((format!("{name}.txt"), read_output(command).await));
     }
-    for (name, line) in COMMANDS {
+    for (name, line) in SYSTEM_COMMANDS {
         let mut command = Command::new(line[0]);
         command.args(&line[1..]);
         files.push((format!("machine/{name}.txt"), read_output(command).await));
@@ -206,7 +206,7 @@ mod tests {
     use std::io::Read;
 
     #[test]
-    fn no_secret_gets_into_the_archive() {
+    fn secrets_are_redacted_from_the_archive() {
         let archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         let mut bundle = Bundle { name: "b".into(), time: 1, archive };
         let map = json!({"metadata": {"name": "settings"}, "data": {"key": "xyzzy"}});
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_files_of_objects_stay_if_the_servers_cannot_be_listed() {
+    async fn objects_are_collected_even_if_the_servers_cannot_be_listed() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         // It closes every connection.

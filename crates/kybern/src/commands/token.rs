@@ -96,14 +96,16 @@ impl TokenInfo {
             return None;
         }
         let groups = text("auth-extra-groups").unwrap_or_default();
-        let is = |role: &Role| groups.split(',').any(|group| group == role.group());
-        let role = match [Role::Server, Role::Agent].into_iter().find(is) {
+        let has_role = |role: &Role| groups.split(',').any(|group| group == role.group());
+        let role = match [Role::Server, Role::Agent].into_iter().find(has_role) {
             Some(Role::Server) => "server",
             Some(Role::Agent) => "agent",
             None => "other",
         };
         let expires = match text("expiration") {
-            Some(at) => at.split_once('.').map_or(at.clone(), |(seconds, _)| format!("{seconds}Z")),
+            Some(expiration) => {
+                expiration.split_once('.').map_or(expiration.clone(), |(seconds, _)| format!("{seconds}Z"))
+            }
             None => "never".to_owned(),
         };
         Some(Self { id: text("token-id")?, role, expires, description: text("description").unwrap_or_default() })
@@ -120,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_listed_without_their_secrets_and_identified_by_any_spelling() {
+    fn tokens_are_listed_without_secrets_and_ids_are_parsed_from_every_format() {
         let token = JoinToken::generate(b"a CA").unwrap();
         for role in [Role::Server, Role::Agent] {
             let info = TokenInfo::from_secret(&token.to_secret(role, None, "for \u{1b}[2Jbob")).unwrap();
@@ -137,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_are_read_and_bounded() {
+    fn ttl_is_parsed_and_must_be_positive() {
         let now = Timestamp::from_second(1_000).unwrap();
         assert_eq!(expiry(now, "2h").unwrap().as_second(), 8_200);
         assert_eq!(expiry(now, "7d").unwrap().as_second(), 1_000 + 7 * 86_400);

@@ -50,9 +50,9 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     }
     let nodes = find_nodes(args)?;
     let directories: BTreeSet<&Path> = nodes.iter().flat_map(|node| [&*node.data_dir, &*node.run_dir]).collect();
-    let for_plugins = nodes.iter().map(|node| &*node.kubelet_root_dir);
-    let for_plugins: BTreeSet<&Path> = for_plugins.filter(|directory| plugins::directory::is_own(directory)).collect();
-    let all = directories.union(&for_plugins).copied().collect();
+    let plugin_dirs = nodes.iter().map(|node| &*node.kubelet_root_dir);
+    let plugin_dirs: BTreeSet<&Path> = plugin_dirs.filter(|directory| plugins::directory::is_own(directory)).collect();
+    let all = directories.union(&plugin_dirs).copied().collect();
     if !args.keep_files && !args.yes && !confirm(&all)? {
         bail!("nothing has been removed");
     }
@@ -67,8 +67,8 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
         println!("everything that Kybern ran on this machine has ended; its files are still there");
         return Ok(());
     }
-    for directory in for_plugins {
-        plugins::directory::remove(directory)?;
+    for directory in plugin_dirs {
+        plugins::directory::check_removal(directory)?;
     }
     for directory in directories {
         let is_run_dir = nodes.iter().any(|node| node.run_dir.as_path() == directory);
@@ -106,16 +106,16 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
 
 /// Asks whether to delete the data.
 fn confirm(directories: &BTreeSet<&Path>) -> Result<bool> {
-    let mut what: Vec<String> = directories.iter().map(|directory| directory.display().to_string()).collect();
-    what.push(service::CONFIG_DIR.into());
-    what.extend(dev::cluster_names().into_iter().map(|name| format!("the dev cluster {name}")));
-    let what = what.join(", ");
+    let mut locations: Vec<String> = directories.iter().map(|directory| directory.display().to_string()).collect();
+    locations.push(service::CONFIG_DIR.into());
+    locations.extend(dev::cluster_names().into_iter().map(|name| format!("the dev cluster {name}")));
+    let locations = locations.join(", ");
     if !std::io::stdin().is_terminal() {
         bail!(
-            "this deletes the cluster's data, snapshots, images and volumes on this machine ({what}); confirm it with --yes"
+            "this deletes the cluster's data, snapshots, images and volumes on this machine ({locations}); confirm it with --yes"
         );
     }
-    println!("This deletes the cluster's data, snapshots, images and volumes on this machine: {what}.");
+    println!("This deletes the cluster's data, snapshots, images and volumes on this machine: {locations}.");
     ask_to_continue()
 }
 
@@ -133,11 +133,11 @@ fn stop_services() {
 /// Fails if a server or an agent still runs. Processes in containers do not count.
 fn check_stopped() -> Result<()> {
     let namespace = |process: &Path| fs::read_link(process.join("ns/pid")).ok();
-    let own = namespace(Path::new("/proc/self"));
+    let own_namespace = namespace(Path::new("/proc/self"));
     for entry in fs::read_dir("/proc")?.flatten() {
         let Ok(command) = fs::read(entry.path().join("cmdline")) else { continue };
         if let Some(role) = find_role(&command)
-            && namespace(&entry.path()) == own
+            && namespace(&entry.path()) == own_namespace
         {
             let pid = entry.file_name();
             bail!("`kybern {role}` still runs as process {}; stop it, then run this again", pid.to_string_lossy());
@@ -170,7 +170,7 @@ fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
         target => remove_content(&target.with_context(|| format!("cannot read {}", directory.display()))?, is_run_dir)?,
     }
     let is_link = fs::symlink_metadata(directory).is_ok_and(|metadata| metadata.is_symlink());
-    if is_link { remove(directory, fs::remove_file(directory)) } else { Ok(()) }
+    if is_link { check_removal(directory, fs::remove_file(directory)) } else { Ok(()) }
 }
 
 /// Removes a directory, given without symbolic links. In one that may belong to others too, only Kybern's files are removed.
@@ -180,13 +180,14 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
     }
     let is_own = directory.file_name().is_some_and(|name| name == OWN_DIR);
-    let known: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
+    let role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
     let mut names = own_entries(directory);
     if is_run_dir {
         names.extend(RUN_ENTRIES.map(PathBuf::from));
     }
     if is_own {
-        let others: Vec<PathBuf> = known.iter().map(PathBuf::from).filter(|name| !names.contains(name)).collect();
+        let others: Vec<PathBuf> =
+            role_entries.iter().map(PathBuf::from).filter(|name| !names.contains(name)).collect();
         names.extend(others);
         names.push(PathBuf::from(DEV_DIR));
     }
@@ -195,14 +196,14 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
         println!("{} is still there: {} was a link to it", directory.join(target).display(), entry.display());
     }
     if is_own && mounted.is_empty() {
-        return remove(directory, fs::remove_dir_all(directory));
+        return check_removal(directory, fs::remove_dir_all(directory));
     }
     for entry in entries {
         let is_directory = fs::symlink_metadata(&entry).is_ok_and(|metadata| metadata.is_dir());
-        remove(&entry, if is_directory { fs::remove_dir_all(&entry) } else { fs::remove_file(&entry) })?;
+        check_removal(&entry, if is_directory { fs::remove_dir_all(&entry) } else { fs::remove_file(&entry) })?;
     }
-    for kept in known.iter().map(|name| directory.join(name)).filter(|entry| entry.exists()) {
-        println!("{} is still there: Kybern has not created it", kept.display());
+    for foreign in role_entries.iter().map(|name| directory.join(name)).filter(|entry| entry.exists()) {
+        println!("{} is still there: Kybern has not created it", foreign.display());
     }
     // They stay if they have other files, or are a disk of their own.
     let _ = fs::remove_dir(directory.join(DEV_DIR));
@@ -211,7 +212,7 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
 }
 
 /// Adds the path to the error of a removal. A file that does not exist is no error.
-fn remove(path: &Path, result: std::io::Result<()>) -> Result<()> {
+fn check_removal(path: &Path, result: std::io::Result<()>) -> Result<()> {
     match result {
         Err(e) if e.kind() != ErrorKind::NotFound => {
             Err(e).with_context(|| format!("cannot remove {}", path.display()))
@@ -229,7 +230,7 @@ fn remove_program() -> Result<()> {
         if !purged.success() {
             bail!("the data is removed, but not the package; run `apt-get purge kybern`");
         }
-        remove_prepared(&program)?;
+        remove_staged(&program)?;
     } else if let Some(list) = file_list(&program) {
         remove_listed(&list)?;
         let _ = Command::new("systemctl").arg("daemon-reload").output();
@@ -249,17 +250,17 @@ fn file_list(program: &Path) -> Option<PathBuf> {
 fn remove_listed(list: &Path) -> Result<()> {
     let files = fs::read_to_string(list).with_context(|| format!("cannot read {}", list.display()))?;
     for file in files.lines().map(Path::new).filter(|file| file.is_absolute()) {
-        remove(file, fs::remove_file(file))?;
-        remove_prepared(file)?;
+        check_removal(file, fs::remove_file(file))?;
+        remove_staged(file)?;
     }
-    remove(list, fs::remove_file(list))?;
-    list.parent().map_or(Ok(()), |directory| remove(directory, fs::remove_dir(directory)))
+    check_removal(list, fs::remove_file(list))?;
+    list.parent().map_or(Ok(()), |directory| check_removal(directory, fs::remove_dir(directory)))
 }
 
 /// Removes the file that was prepared to replace another one, if an upgrade ended with the machine's power.
-fn remove_prepared(file: &Path) -> Result<()> {
-    let prepared = PathBuf::from(format!("{}.new", file.display()));
-    remove(&prepared, fs::remove_file(&prepared))
+fn remove_staged(file: &Path) -> Result<()> {
+    let staged = PathBuf::from(format!("{}.new", file.display()));
+    check_removal(&staged, fs::remove_file(&staged))
 }
 
 #[cfg(test)]
@@ -278,13 +279,14 @@ mod tests {
     fn remove_and_list(directory: &Path) -> String {
         remove_directory(directory, false).unwrap();
         let entries = fs::read_dir(directory).into_iter().flatten();
-        let mut left: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-        left.sort();
-        left.join(" ")
+        let mut remaining: Vec<String> =
+            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        remaining.sort();
+        remaining.join(" ")
     }
 
     #[test]
-    fn entries_that_kybern_has_not_created_stay_despite_their_names() {
+    fn foreign_entries_with_kybern_names_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         create(&data, &["images/photo.jpg", "logs/web.log", "snapshots/monday"]);
@@ -303,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_an_older_release_is_removed_whole() {
+    fn data_of_an_older_release_is_removed_completely() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         for is_upgraded in [false, true] {
@@ -327,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_others_stay_in_a_shared_directory() {
+    fn foreign_files_in_a_shared_directory_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let (own, shared) = (home.path().join("kybern"), home.path().join("data"));
         for directory in [&own, &shared] {
@@ -341,8 +343,8 @@ mod tests {
             remove_directory(&shared, false).unwrap();
         }
         assert!(!own.exists());
-        let left: Vec<_> = fs::read_dir(&shared).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(left, ["photo.jpg"]);
+        let remaining: Vec<_> = fs::read_dir(&shared).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(remaining, ["photo.jpg"]);
     }
 
     #[test]

@@ -28,13 +28,13 @@ use tokio::process::Command;
 use tokio::time::Instant;
 
 /// Time in which a host must work after it has installed the new version. Shorter than its trial.
-const HEALTH_TIME: Duration = Duration::from_secs(300);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Delay before a host that restarts is asked again.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time within which a witness must accept a connection.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time to find out the version of a file.
-const FILE_TIMEOUT: Duration = Duration::from_secs(60);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of nodes that are asked at the same time.
 const MAX_CONCURRENT: usize = 16;
 
@@ -81,7 +81,7 @@ impl Release {
         } else {
             command.arg("version");
         }
-        let output = process::run(command, FILE_TIMEOUT).await.with_context(|| format!("--to {to}"))?;
+        let output = process::run(command, VERSION_TIMEOUT).await.with_context(|| format!("--to {to}"))?;
         let output = String::from_utf8_lossy(&output).into_owned();
         let mut words = output.split_whitespace();
         let (Some("kybern"), Some(version)) = (words.next(), words.next()) else { bail!("--to {to}: is not Kybern") };
@@ -206,10 +206,10 @@ impl Upgrade {
         if is_settled(&nodes) {
             self.raise_level().await?;
         }
-        let left = nodes.iter().filter(|node| !node.is_done);
-        let left: Vec<String> = left.map(|node| format!("{} ({})", node.describe(), node.problem)).collect();
-        if !left.is_empty() {
-            bail!("these nodes have their old version: {}; run the command again when they work", left.join(", "));
+        let remaining = nodes.iter().filter(|node| !node.is_done);
+        let remaining: Vec<String> = remaining.map(|node| format!("{} ({})", node.describe(), node.problem)).collect();
+        if !remaining.is_empty() {
+            bail!("these nodes have their old version: {}; run the command again when they work", remaining.join(", "));
         }
         println!("all servers and nodes have version {}", self.release.version);
         Ok(())
@@ -224,18 +224,18 @@ impl Upgrade {
                 continue;
             }
             let part = if member.role == "leads" { HostPart::Leader } else { HostPart::Follower };
-            let status = self.ask(&member.name, part, HostAction::Status, &[]).await;
+            let status = self.send(&member.name, part, HostAction::Status, &[]).await;
             hosts.push(self.release.describe(&member.name, part, status, server_problem(member)));
         }
         Ok(hosts)
     }
 
     async fn find_witness(&self, member: &ServerEntry) -> Host {
-        let status = self.ask(&member.name, HostPart::Witness, HostAction::Status, &[]).await;
+        let status = self.send(&member.name, HostPart::Witness, HostAction::Status, &[]).await;
         let problem = match &status {
             Ok(_) => String::new(),
             // An older server cannot pass the request on, and an older witness does not know it.
-            Err(error) if is_unknown(error) => return check_old_witness(member).await,
+            Err(error) if is_unsupported(error) => return check_old_witness(member).await,
             Err(error) => format!("{error:#}; start it first, because the servers need its vote"),
         };
         self.release.describe(&member.name, HostPart::Witness, status, &problem)
@@ -243,24 +243,25 @@ impl Upgrade {
 
     async fn members(&self) -> Result<Vec<ServerEntry>> {
         let request = serde_json::to_vec(&ServersRequest::default())?;
-        let answer = self.any.post_raw(members::PATH, request.into()).await.context("the cluster does not respond")?;
-        Ok(serde_json::from_slice(&answer)?)
+        let response =
+            self.any.post_raw(members::PATH, request.into()).await.context("the cluster does not respond")?;
+        Ok(serde_json::from_slice(&response)?)
     }
 
     async fn find_nodes(&self) -> Result<Vec<Host>> {
         let nodes = self.any.list(&nodes(), &Selection::default()).await?;
         let nodes = nodes.items.iter().map(|node| Ok(node.tree()?)).collect::<Result<Vec<Value>>>()?;
-        let asked = futures::stream::iter(&nodes).map(async |node| {
+        let statuses = futures::stream::iter(&nodes).map(async |node| {
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
-            let status = self.ask(name, HostPart::Node, HostAction::Status, &[]).await;
+            let status = self.send(name, HostPart::Node, HostAction::Status, &[]).await;
             let problem = if is_ready(node) { "" } else { "is not Ready" };
             self.release.describe(name, HostPart::Node, status, problem)
         });
-        Ok(asked.buffered(MAX_CONCURRENT).collect().await)
+        Ok(statuses.buffered(MAX_CONCURRENT).collect().await)
     }
 
     /// Sends a request to a host, and returns its status.
-    async fn ask(&self, name: &str, part: HostPart, action: HostAction, data: &[u8]) -> Result<HostStatus> {
+    async fn send(&self, name: &str, part: HostPart, action: HostAction, data: &[u8]) -> Result<HostStatus> {
         let (api, path) = match part {
             HostPart::Follower | HostPart::Leader => (self.servers.get(name), PATH),
             HostPart::Witness => (Some(&*self.any), WITNESS_PATH),
@@ -268,44 +269,44 @@ impl Upgrade {
         };
         let api = api.context("it has joined only now; run the command again")?;
         let request = HostRequest { node: (part == HostPart::Node).then(|| name.to_owned()), action };
-        let answer = api.post_raw(path, encode(&request, data)?).await.map_err(|mut status| {
+        let response = api.post_raw(path, encode(&request, data)?).await.map_err(|mut status| {
             status.message = printable(&status.message);
             status
         })?;
-        parse_status(&answer)
+        parse_status(&response)
     }
 
     async fn upgrade_host(&self, host: &Host) -> Result<()> {
-        let ask = async |action| self.ask(&host.name, host.part, action, &[]).await;
-        let status = ask(HostAction::Status).await?;
+        let send_action = async |action| self.send(&host.name, host.part, action, &[]).await;
+        let status = send_action(HostAction::Status).await?;
         if !status.is_installing && !self.release.is_running(&status) {
             self.upload(host).await?;
-            ask(HostAction::Install(self.release.source.clone())).await?;
+            send_action(HostAction::Install(self.release.source.clone())).await?;
         }
-        wait_until_working(|| self.find_progress(host)).await?;
-        ask(HostAction::Confirm).await.map(drop)
+        wait_until_healthy(|| self.find_progress(host)).await?;
+        send_action(HostAction::Confirm).await.map(drop)
     }
 
     /// Uploads those parts of the file that a host does not have yet.
     async fn upload(&self, host: &Host) -> Result<()> {
         let (NewVersion::Program(hash) | NewVersion::Package(hash)) = &self.release.source else { return Ok(()) };
         let content = &self.release.content;
-        let mut size = 0;
-        while size < content.len() {
-            let part = &content[size..content.len().min(size + PART_SIZE)];
-            let action = HostAction::Upload { sha256: hash.clone(), offset: size as u64 };
-            let uploaded = usize::try_from(self.ask(&host.name, host.part, action, part).await?.uploaded)?;
-            if uploaded == size {
+        let mut offset = 0;
+        while offset < content.len() {
+            let part = &content[offset..content.len().min(offset + PART_SIZE)];
+            let action = HostAction::Upload { sha256: hash.clone(), offset: offset as u64 };
+            let uploaded = usize::try_from(self.send(&host.name, host.part, action, part).await?.uploaded)?;
+            if uploaded == offset {
                 bail!("it does not store the file");
             }
-            size = uploaded;
+            offset = uploaded;
         }
         Ok(())
     }
 
     /// Asks a host how far its upgrade is.
     async fn find_progress(&self, host: &Host) -> HostProgress {
-        let status = match self.ask(&host.name, host.part, HostAction::Status, &[]).await {
+        let status = match self.send(&host.name, host.part, HostAction::Status, &[]).await {
             Ok(status) => status,
             Err(error) => return HostProgress::Waiting(format!("{error:#}")),
         };
@@ -351,25 +352,25 @@ impl Upgrade {
 }
 
 /// Waits until a host works with the new version.
-async fn wait_until_working<F: Future<Output = HostProgress>>(find_progress: impl Fn() -> F) -> Result<()> {
-    let begun = Instant::now();
-    let mut deadline = begun + HEALTH_TIME;
+async fn wait_until_healthy<F: Future<Output = HostProgress>>(find_progress: impl Fn() -> F) -> Result<()> {
+    let started = Instant::now();
+    let mut deadline = started + HEALTH_TIMEOUT;
     loop {
         match find_progress().await {
             HostProgress::Running => return Ok(()),
             HostProgress::Failed(reason) => bail!("{reason}; it has its old version"),
-            HostProgress::Installing if begun.elapsed() > INSTALL_TIME => {
+            HostProgress::Installing if started.elapsed() > INSTALL_TIME => {
                 let minutes = INSTALL_TIME.as_secs() / 60;
                 bail!("it still installs after {minutes} minutes; see its log, restart it, and run the command again");
             }
-            HostProgress::Installing => deadline = Instant::now() + HEALTH_TIME,
-            HostProgress::Waiting(obstacle) if Instant::now() > deadline => {
+            HostProgress::Installing => deadline = Instant::now() + HEALTH_TIMEOUT,
+            HostProgress::Waiting(reason) if Instant::now() > deadline => {
                 let minutes = TRIAL_TIME.as_secs() / 60;
-                bail!("the new version does not work: {obstacle}; it returns to its old one within {minutes} minutes");
+                bail!("the new version does not work: {reason}; it returns to its old one within {minutes} minutes");
             }
             HostProgress::Waiting(_) => {}
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -389,8 +390,8 @@ fn check_ready_since(node: &Value, started: i64) -> Result<()> {
 }
 
 /// Reads the response of a host. Its texts are printed, and a node must not control the administrator's terminal.
-fn parse_status(answer: &[u8]) -> Result<HostStatus> {
-    let mut status: HostStatus = serde_json::from_slice(answer).context("cannot read the response")?;
+fn parse_status(response: &[u8]) -> Result<HostStatus> {
+    let mut status: HostStatus = serde_json::from_slice(response).context("cannot read the response")?;
     for text in [&mut status.version, &mut status.package, &mut status.failure] {
         *text = printable(text);
     }
@@ -412,7 +413,7 @@ fn has_packaged_program(status: &HostStatus) -> bool {
 }
 
 /// Returns true if a server or the witness does not know a request.
-fn is_unknown(error: &anyhow::Error) -> bool {
+fn is_unsupported(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.reason == Reason::NotFound)
 }
 
@@ -469,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_with_its_old_program_is_upgraded_again() {
+    fn rolled_back_host_is_upgraded_again() {
         let package = release("0.2.0-1", NewVersion::PackageVersion("0.2.0-1".into()));
         // The package manager knows nothing about the program that was put back.
         for status in [
@@ -482,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_cannot_control_the_terminal() {
+    fn control_characters_from_hosts_are_removed() {
         let status = parse_status(br#"{"version": "1\u001b[2J", "package": "2\r", "failure": "a\nb"}"#).unwrap();
         assert_eq!([status.version, status.package, status.failure], ["1 [2J", "2 ", "a b"]);
     }
@@ -508,15 +509,17 @@ mod tests {
         drop(listener);
         assert!(check_old_witness(&member).await.problem.contains("start it first"));
 
-        let answered = |reason| anyhow::Error::from(Status::new(reason, "no"));
-        assert!(is_unknown(&answered(Reason::NotFound)));
-        assert!(!is_unknown(&answered(Reason::ServiceUnavailable)), "it may only be restarting");
+        let error = |reason| anyhow::Error::from(Status::new(reason, "no"));
+        assert!(is_unsupported(&error(Reason::NotFound)));
+        assert!(!is_unsupported(&error(Reason::ServiceUnavailable)), "it may only be restarting");
     }
 
     #[test]
-    fn the_problem_of_a_machine_explains_why_it_does_not_respond() {
+    fn known_problem_is_reported_instead_of_the_request_error() {
         let program = release("0.2.0", NewVersion::Program(FileHash::of(b"new")));
-        let problem = |known| program.describe("a", HostPart::Node, Err(anyhow::anyhow!("refused")), known).problem;
+        let problem = |known_problem| {
+            program.describe("a", HostPart::Node, Err(anyhow::anyhow!("refused")), known_problem).problem
+        };
         assert_eq!([problem(""), problem("is not Ready")], ["does not respond: refused", "is not Ready"]);
     }
 
@@ -535,16 +538,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_wait_for_a_host_ends() {
-        let error = wait_until_working(|| std::future::ready(HostProgress::Installing)).await.unwrap_err();
+    async fn wait_for_a_host_times_out() {
+        let error = wait_until_healthy(|| std::future::ready(HostProgress::Installing)).await.unwrap_err();
         assert!(error.to_string().starts_with("it still installs after "), "{error}");
         let waiting = || std::future::ready(HostProgress::Waiting("it is not Ready".into()));
-        let error = wait_until_working(waiting).await.unwrap_err();
+        let error = wait_until_healthy(waiting).await.unwrap_err();
         assert!(error.to_string().starts_with("the new version does not work: it is not Ready"), "{error}");
     }
 
     #[test]
-    fn a_failure_is_reported_when_the_old_program_is_back() {
+    fn failure_is_reported_only_after_the_rollback() {
         let program = release("0.2.0", NewVersion::Program(FileHash::of(b"new")));
         let failed = |is_installing| HostStatus { is_installing, failure: "no space".into(), ..status("") };
         assert_eq!(program.progress(&failed(true)), HostProgress::Installing);
@@ -552,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_report_of_the_new_agent_counts() {
+    fn ready_condition_must_be_newer_than_the_agent_start() {
         let node = |status: &str| {
             let time = "1970-01-01T00:01:00Z";
             let ready = serde_json::json!({"type": "Ready", "status": status, "lastHeartbeatTime": time});

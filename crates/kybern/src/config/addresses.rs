@@ -28,29 +28,29 @@ pub(super) const SERVICES: CidrFlag = CidrFlag {
     max_prefix_lens: (28, 124),
 };
 
-pub(super) fn parse_cidrs(flag: &CidrFlag, given: Option<String>) -> Result<ClusterCidrs> {
-    let text = given.unwrap_or_else(|| flag.default.to_owned());
+pub(super) fn parse_cidrs(flag: &CidrFlag, value: Option<String>) -> Result<ClusterCidrs> {
+    let text = value.unwrap_or_else(|| flag.default.to_owned());
     let CidrFlag { name, default, second, max_prefix_lens: longest } = flag;
-    let Ok(stack) = text.parse::<ClusterCidrs>() else {
+    let Ok(cidrs) = text.parse::<ClusterCidrs>() else {
         bail!(
             "--{name} {text}: must be an IPv4 network such as {default}, or for dual-stack an IPv4 and an IPv6 network: {default},{second}"
         );
     };
-    if stack.v4.prefix_len() > longest.0 || stack.v6.is_some_and(|v6| v6.prefix_len() > longest.1) {
+    if cidrs.v4.prefix_len() > longest.0 || cidrs.v6.is_some_and(|v6| v6.prefix_len() > longest.1) {
         bail!("--{name} {text}: is too small; the longest prefixes are /{} and /{}", longest.0, longest.1);
     }
-    Ok(stack)
+    Ok(cidrs)
 }
 
-/// Returns the given name or the host's name in lower case. The maximum length is `longest` bytes.
-pub(super) fn node_name(given: Option<String>, longest: usize) -> Result<String> {
-    let (name, origin) = match given {
+/// Returns the given name or the host's name in lower case. The maximum length is `max_len` bytes.
+pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String> {
+    let (name, origin) = match value {
         Some(name) => (name, "--node-name"),
         None => (nix::unistd::gethostname()?.to_string_lossy().into_owned(), "the host's name"),
     };
     let name = name.to_lowercase();
-    if name.len() > longest {
-        bail!("{origin} {name}: must have at most {longest} characters; choose another with --node-name");
+    if name.len() > max_len {
+        bail!("{origin} {name}: must have at most {max_len} characters; choose another with --node-name");
     }
     if !names::subdomain(&name).is_empty() {
         bail!(
@@ -62,8 +62,8 @@ pub(super) fn node_name(given: Option<String>, longest: usize) -> Result<String>
 
 /// Returns the given addresses (`IPv4` or `IPv4,IPv6`), or the address that this machine uses for its default route. No
 /// packet is sent.
-pub(super) fn own_addresses(given: Option<String>) -> Result<(Ipv4Addr, Option<Ipv6Addr>)> {
-    let Some(given) = given else {
+pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option<Ipv6Addr>)> {
+    let Some(node_ip) = node_ip else {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
         socket.connect("192.0.2.1:9").context("this machine has no default route; set its address with --node-ip")?;
         return match socket.local_addr()?.ip() {
@@ -71,30 +71,30 @@ pub(super) fn own_addresses(given: Option<String>) -> Result<(Ipv4Addr, Option<I
             IpAddr::V6(_) => bail!("this machine has no IPv4 address; set one with --node-ip"),
         };
     };
-    let (first, second) = given.split_once(',').map_or((given.as_str(), None), |(a, b)| (a, Some(b)));
-    let wrong = || format!("--node-ip {given}: must be an IPv4 address, or for dual-stack IPv4,IPv6");
-    let second = second.map(|a| a.trim().parse().with_context(wrong)).transpose()?;
-    Ok((first.trim().parse().with_context(wrong)?, second))
+    let (first, second) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(a, b)| (a, Some(b)));
+    let context = || format!("--node-ip {node_ip}: must be an IPv4 address, or for dual-stack IPv4,IPv6");
+    let second = second.map(|a| a.trim().parse().with_context(context)).transpose()?;
+    Ok((first.trim().parse().with_context(context)?, second))
 }
 
-pub(super) fn vip(given: Option<IpAddr>, own: Ipv4Addr) -> Result<Option<IpAddr>> {
-    match given {
-        Some(a) if a == IpAddr::V4(own) => {
+pub(super) fn vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAddr>> {
+    match vip {
+        Some(a) if a == IpAddr::V4(node_ip) => {
             bail!("--vip {a}: is this server's own address; choose an unused one")
         }
         Some(a) if a.is_loopback() || a.is_multicast() || a.is_unspecified() => {
             bail!("--vip {a}: other machines cannot reach this address; choose an unused one of the servers' network")
         }
-        given => Ok(given),
+        vip => Ok(vip),
     }
 }
 
 /// Returns None if no server is given.
-pub(super) fn upstream_dns(given: &[String]) -> Result<Option<Vec<IpAddr>>> {
-    if given.is_empty() {
+pub(super) fn upstream_dns(values: &[String]) -> Result<Option<Vec<IpAddr>>> {
+    if values.is_empty() {
         return Ok(None);
     }
-    let servers = given.iter().filter(|a| *a != "none");
+    let servers = values.iter().filter(|a| *a != "none");
     let parse = |a: &String| a.parse().with_context(|| format!("--upstream-dns {a}: must be an address or none"));
     servers.map(parse).collect::<Result<_>>().map(Some)
 }

@@ -26,18 +26,22 @@ struct AdmissionPluginConfiguration {
     configuration: Value,
 }
 
-pub(super) fn chain_options(enable: Vec<String>, disable: Vec<String>, control: Option<&Path>) -> Result<ChainOptions> {
-    let mut switches = ChainOptions { enable, disable, ..ChainOptions::default() };
-    if let Some(path) = control {
-        apply_file(&mut switches, path)
+pub(super) fn chain_options(
+    enable: Vec<String>,
+    disable: Vec<String>,
+    config_file: Option<&Path>,
+) -> Result<ChainOptions> {
+    let mut options = ChainOptions { enable, disable, ..ChainOptions::default() };
+    if let Some(path) = config_file {
+        apply_file(&mut options, path)
             .with_context(|| format!("--admission-control-config-file {}", path.display()))?;
     }
     // Build the chain once, so that errors are reported now.
-    Chain::new(&switches).context("--enable-admission-plugins, --disable-admission-plugins")?;
-    Ok(switches)
+    Chain::new(&options).context("--enable-admission-plugins, --disable-admission-plugins")?;
+    Ok(options)
 }
 
-fn apply_file(switches: &mut ChainOptions, path: &Path) -> Result<()> {
+fn apply_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
     let config: AdmissionConfiguration = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
     if config.api_version != "apiserver.config.k8s.io/v1" || config.kind != "AdmissionConfiguration" {
         bail!("must be AdmissionConfiguration of apiserver.config.k8s.io/v1");
@@ -46,26 +50,26 @@ fn apply_file(switches: &mut ChainOptions, path: &Path) -> Result<()> {
         let configuration = match plugin.path.as_str() {
             "" => plugin.configuration,
             // Paths are relative to the configuration file.
-            named => {
-                let named = path.parent().unwrap_or(Path::new(".")).join(named);
-                let text = std::fs::read_to_string(&named).with_context(|| named.display().to_string())?;
-                serde_saphyr::from_str(&text).with_context(|| named.display().to_string())?
+            plugin_path => {
+                let plugin_path = path.parent().unwrap_or(Path::new(".")).join(plugin_path);
+                let text = std::fs::read_to_string(&plugin_path).with_context(|| plugin_path.display().to_string())?;
+                serde_saphyr::from_str(&text).with_context(|| plugin_path.display().to_string())?
             }
         };
         match plugin.name.as_str() {
             "EventRateLimit" => {
-                switches.event_limits =
-                    event_limits(&configuration).map_err(|why| anyhow!("plugin EventRateLimit: {why}"))?;
+                options.event_limits =
+                    event_limits(&configuration).map_err(|reason| anyhow!("plugin EventRateLimit: {reason}"))?;
             }
             "ImagePolicyWebhook" => {
                 let settings =
-                    image_policy(&configuration).map_err(|why| anyhow!("plugin ImagePolicyWebhook: {why}"))?;
+                    image_policy(&configuration).map_err(|reason| anyhow!("plugin ImagePolicyWebhook: {reason}"))?;
                 let policy = crate::roles::external::image_policy(settings).context("plugin ImagePolicyWebhook")?;
-                switches.image_policy = Some(policy);
+                options.image_policy = Some(policy);
             }
             "PodSecurity" => {
-                switches.pod_security =
-                    pod_security(&configuration).map_err(|why| anyhow!("plugin PodSecurity: {why}"))?;
+                options.pod_security =
+                    pod_security(&configuration).map_err(|reason| anyhow!("plugin PodSecurity: {reason}"))?;
             }
             other => bail!("plugin {other}: takes no configuration"),
         }
@@ -78,29 +82,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plugins_are_switched_and_configured() {
+    fn plugins_are_enabled_disabled_and_configured() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, own) = (dir.path().join("control"), dir.path().join("events"));
+        let (file, referenced_file) = (dir.path().join("control"), dir.path().join("events"));
         let list = |name: &str| vec![name.to_owned()];
-        let said = |enable: &str, control: Option<&Path>| {
-            format!("{:#}", chain_options(list(enable), Vec::new(), control).unwrap_err())
+        let error_text = |enable: &str, config_file: Option<&Path>| {
+            format!("{:#}", chain_options(list(enable), Vec::new(), config_file).unwrap_err())
         };
-        assert!(said("Nonsense", None).contains("unknown admission plugin \"Nonsense\""));
-        assert!(said("EventRateLimit", None).contains("needs a configuration"));
+        assert!(error_text("Nonsense", None).contains("unknown admission plugin \"Nonsense\""));
+        assert!(error_text("EventRateLimit", None).contains("needs a configuration"));
         let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n";
         let limits = "{ apiVersion: eventratelimit.admission.k8s.io/v1alpha1, kind: Configuration, limits: [{ type: Server, qps: 5, burst: 9 }] }";
         std::fs::write(&file, format!("{head}- name: EventRateLimit\n  configuration: {limits}\n")).unwrap();
         let found = chain_options(list("EventRateLimit"), list("Priority"), Some(&file)).unwrap();
         assert_eq!((found.event_limits.len(), found.disable), (1, list("Priority")));
-        std::fs::write(&own, limits).unwrap();
+        std::fs::write(&referenced_file, limits).unwrap();
         std::fs::write(&file, format!("{head}- {{ name: EventRateLimit, path: events }}\n")).unwrap();
         assert_eq!(chain_options(list("EventRateLimit"), Vec::new(), Some(&file)).unwrap().event_limits.len(), 1);
-        let images = |kubeconfig: &Path| {
+        let write_image_policy = |kubeconfig: &Path| {
             let policy = format!("{{ imagePolicy: {{ kubeConfigFile: {} }} }}", kubeconfig.display());
             std::fs::write(&file, format!("{head}- name: ImagePolicyWebhook\n  configuration: {policy}\n")).unwrap();
         };
-        images(&dir.path().join("missing"));
-        assert!(said("ImagePolicyWebhook", Some(&file)).contains("plugin ImagePolicyWebhook"));
+        write_image_policy(&dir.path().join("missing"));
+        assert!(error_text("ImagePolicyWebhook", Some(&file)).contains("plugin ImagePolicyWebhook"));
         let keys =
             kybern_authn::pki::ClusterKeys::create(jiff::Timestamp::from_second(1_900_000_000).unwrap()).unwrap();
         let ca = dir.path().join("ca");
@@ -108,10 +112,10 @@ mod tests {
         let cluster = format!("{{ server: 'https://hook.example', certificate-authority: {} }}", ca.display());
         let rest = "users: [{ name: a, user: {} }], contexts: [{ name: a, context: { cluster: a, user: a } }]";
         let hook = format!("{{ clusters: [{{ name: a, cluster: {cluster} }}], {rest}, current-context: a }}");
-        std::fs::write(&own, hook).unwrap();
-        images(&own);
+        std::fs::write(&referenced_file, hook).unwrap();
+        write_image_policy(&referenced_file);
         assert!(chain_options(list("ImagePolicyWebhook"), Vec::new(), Some(&file)).unwrap().image_policy.is_some());
-        let levels = |enforce: &str| {
+        let with_pod_security = |enforce: &str| {
             let kind = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
             let text = format!(
                 "{{ {kind}, defaults: {{ enforce: {enforce} }}, exemptions: {{ namespaces: [kube-system] }} }}"
@@ -119,13 +123,14 @@ mod tests {
             std::fs::write(&file, format!("{head}- {{ name: PodSecurity, configuration: {text} }}\n")).unwrap();
             chain_options(Vec::new(), Vec::new(), Some(&file))
         };
-        levels("baseline").unwrap();
+        with_pod_security("baseline").unwrap();
         assert!(
-            format!("{:#}", levels("strict").unwrap_err()).contains("plugin PodSecurity: defaults.enforce: strict")
+            format!("{:#}", with_pod_security("strict").unwrap_err())
+                .contains("plugin PodSecurity: defaults.enforce: strict")
         );
         std::fs::write(&file, format!("{head}- {{ name: Priority }}\n")).unwrap();
-        assert!(said("EventRateLimit", Some(&file)).contains("plugin Priority: takes no configuration"));
+        assert!(error_text("EventRateLimit", Some(&file)).contains("plugin Priority: takes no configuration"));
         std::fs::write(&file, "kind: Pod\n").unwrap();
-        assert!(said("EventRateLimit", Some(&file)).contains("--admission-control-config-file"));
+        assert!(error_text("EventRateLimit", Some(&file)).contains("--admission-control-config-file"));
     }
 }

@@ -11,11 +11,11 @@ pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<(Poli
     let policy = match &args.audit_policy_file {
         None => Policy::standard()?,
         Some(path) => {
-            let about = || format!("--audit-policy-file {}", path.display());
-            Policy::parse(&std::fs::read_to_string(path).with_context(about)?).with_context(about)?
+            let context = || format!("--audit-policy-file {}", path.display());
+            Policy::parse(&std::fs::read_to_string(path).with_context(context)?).with_context(context)?
         }
     };
-    let at_least_one = |flag: &str, given: Option<u32>, default: u32| match given.unwrap_or(default) {
+    let at_least_one = |flag: &str, value: Option<u32>, default: u32| match value.unwrap_or(default) {
         0 => bail!("--{flag} 0: must be at least 1; --audit-log-path none turns the log off"),
         n => Ok(n),
     };

@@ -49,13 +49,13 @@ pub const SKIP_SUFFIX: &str = ".skip";
 /// Fails if a name is unknown.
 pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
     let mut found = Vec::new();
-    for name in names.iter().filter(|name| WITHOUT_EFFECT.iter().all(|(known, _)| known != name)) {
+    for name in names.iter().filter(|name| WITHOUT_EFFECT.iter().all(|(known_name, _)| known_name != name)) {
         match find(name) {
             Some(component) => found.push(component),
             None => {
-                let known = NAMES.map(|(known, _)| known);
-                let similar = suggestion::closest(name, known).map(|name| format!("; did you mean {name}?"));
-                bail!("--disable {name}: must be one of {}{}", known.join(", "), similar.unwrap_or_default());
+                let known_name = NAMES.map(|(known_name, _)| known_name);
+                let similar = suggestion::closest(name, known_name).map(|name| format!("; did you mean {name}?"));
+                bail!("--disable {name}: must be one of {}{}", known_name.join(", "), similar.unwrap_or_default());
             }
         }
     }
@@ -66,8 +66,9 @@ pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
 /// typo, unless such a manifest exists. Other names need none: the server must still start after the file is removed.
 pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> bool) -> (Vec<String>, Vec<String>) {
     names.into_iter().partition(|name: &String| {
-        let is_known = find(name).is_some() || WITHOUT_EFFECT.iter().any(|(known, _)| *known == name.as_str());
-        let is_similar = suggestion::closest(name, NAMES.map(|(known, _)| known)).is_some();
+        let is_known =
+            find(name).is_some() || WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
+        let is_similar = suggestion::closest(name, NAMES.map(|(known_name, _)| known_name)).is_some();
         is_known || (is_similar && !has_manifest(name))
     })
 }
@@ -75,7 +76,7 @@ pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> boo
 /// Returns a message for each name without effect.
 pub(super) fn component_warnings(names: &[String]) -> Vec<String> {
     let reason = |name: &String| {
-        let (_, reason) = WITHOUT_EFFECT.iter().find(|(known, _)| known == name)?;
+        let (_, reason) = WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;
         Some(format!("--disable {name} has no effect: {reason}"))
     };
     names.iter().filter_map(reason).collect()
@@ -93,7 +94,7 @@ pub(super) fn skipped_components(manifests: &Path) -> Vec<Component> {
 }
 
 fn find(name: &str) -> Option<Component> {
-    NAMES.iter().find(|(known, _)| *known == name).map(|(_, component)| *component)
+    NAMES.iter().find(|(known_name, _)| *known_name == name).map(|(_, component)| *component)
 }
 
 #[cfg(test)]
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn components_have_the_names_of_k3s() {
+    fn k3s_component_names_are_accepted() {
         let k3s = names(&["coredns", "servicelb", "traefik", "local-storage", "metrics-server", "runtimes"]);
         let expected = [
             Component::ClusterDns,
@@ -133,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_those_of_manifests() {
-        let given = names(&["traefik", "runtimes", "ingres", "traefik2", "shop"]);
-        let (components, manifests) = split_names(given, |name| name.starts_with("traefik"));
+    fn other_names_are_manifest_names() {
+        let values = names(&["traefik", "runtimes", "ingres", "traefik2", "shop"]);
+        let (components, manifests) = split_names(values, |name| name.starts_with("traefik"));
         assert_eq!(components, ["traefik", "runtimes", "ingres"]);
         assert_eq!(manifests, ["traefik2", "shop"]);
     }

@@ -27,7 +27,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_client_belongs_to_an_issuer() {
+    fn client_id_must_be_an_audience_of_an_issuer() {
         let issuer = json!({"url": "https://login.example", "audiences": ["kybern"]});
         let mappings = json!({"username": {"claim": "sub", "prefix": "oidc:"}});
         let issuers: AuthenticationConfiguration = serde_json::from_value(json!({
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn the_console_is_on_by_default() {
-        let given = |console| resolve(&ServerArgs { console, ..ServerArgs::default() }, None).unwrap().is_some();
-        assert_eq!([None, Some(true), Some(false)].map(given), [true, true, false]);
+        let is_enabled = |console| resolve(&ServerArgs { console, ..ServerArgs::default() }, None).unwrap().is_some();
+        assert_eq!([None, Some(true), Some(false)].map(is_enabled), [true, true, false]);
     }
 }

@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 pub struct RoleEntries {
     role: &'static str,
     /// A path that proves that the role has used a directory. Older releases have left no record.
-    proof: &'static str,
+    marker: &'static str,
     /// The names of the entries. The one with the proof comes last, so that an interrupted removal can be repeated.
     pub names: &'static [&'static str],
 }
 
 /// The entries of all roles.
 pub const ROLE_ENTRIES: [RoleEntries; 2] = [
-    RoleEntries { role: "server", proof: "server/store", names: &["snapshots", "server"] },
+    RoleEntries { role: "server", marker: "server/store", names: &["snapshots", "server"] },
     RoleEntries {
         role: "agent",
-        proof: "agent/server-ca.crt",
+        marker: "agent/server-ca.crt",
         names: &[
             "cni",
             "containerd",
@@ -49,17 +49,17 @@ pub const ROLE_ENTRIES: [RoleEntries; 2] = [
 
 impl RoleEntries {
     /// Returns the name of the file that lists the role's own entries.
-    fn record(&self) -> String {
+    fn record_name(&self) -> String {
         format!(".kybern-{}", self.role)
     }
 
     fn has_used(&self, data_dir: &Path) -> bool {
-        data_dir.join(self.proof).exists()
+        data_dir.join(self.marker).exists()
     }
 
     fn own_names(&self, data_dir: &Path) -> Vec<&'static str> {
         let names = self.names.iter().copied();
-        match fs::read_to_string(data_dir.join(self.record())) {
+        match fs::read_to_string(data_dir.join(self.record_name())) {
             Ok(record) => names.filter(|name| record.lines().any(|line| line == *name)).collect(),
             Err(_) if self.has_used(data_dir) => names.collect(),
             Err(_) => Vec::new(),
@@ -73,7 +73,7 @@ impl RoleEntries {
 /// Fails if the record cannot be written.
 pub fn record_own_entries(role: &str, data_dir: &Path) -> Result<()> {
     let Some(entries) = ROLE_ENTRIES.into_iter().find(|entries| entries.role == role) else { return Ok(()) };
-    let record = data_dir.join(entries.record());
+    let record = data_dir.join(entries.record_name());
     if record.exists() || entries.has_used(data_dir) {
         return Ok(());
     }
@@ -89,7 +89,7 @@ pub fn own_entries(data_dir: &Path) -> Vec<PathBuf> {
     let mut own = Vec::new();
     for entries in &ROLE_ENTRIES {
         own.extend(entries.own_names(data_dir).into_iter().map(PathBuf::from));
-        own.push(PathBuf::from(entries.record()));
+        own.push(PathBuf::from(entries.record_name()));
     }
     own
 }

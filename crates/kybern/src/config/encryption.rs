@@ -57,9 +57,9 @@ struct KmsConfiguration {
 /// # Errors
 /// Fails if the file is invalid or requests an unsupported provider.
 pub(super) fn read(path: &Path) -> Result<EncryptionProvider> {
-    let about = || format!("--encryption-provider-config {}", path.display());
-    let text = std::fs::read_to_string(path).with_context(about)?;
-    parse(&text).with_context(about)
+    let context = || format!("--encryption-provider-config {}", path.display());
+    let text = std::fs::read_to_string(path).with_context(context)?;
+    parse(&text).with_context(context)
 }
 
 fn parse(text: &str) -> Result<EncryptionProvider> {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_provider_writes() {
+    fn first_provider_is_used_for_encryption() {
         let kms = "  - kms: { apiVersion: v2, name: a, endpoint: 'unix:///k', timeout: 5s }\n";
         let service = EncryptionProvider::Kms("unix:///k".into(), Duration::from_secs(5));
         assert_eq!(providers(&format!("{kms}  - identity: {{}}\n")).unwrap(), service);
@@ -113,11 +113,14 @@ mod tests {
 
     #[test]
     fn other_providers_are_refused_with_the_reason() {
-        let said = |text: &str| format!("{:#}", providers(text).unwrap_err());
-        assert!(said("  - aescbc: { keys: [] }\n").contains("always encrypted"));
-        assert!(!said("  - aescbc: { keys: [{ name: a, secret: xyzzy }] }\n").contains("xyzzy"));
-        assert!(said("  - kms: { apiVersion: v1, name: a, endpoint: 'unix:///k' }\n").contains("must be v2"));
-        assert!(said("  - kms: { apiVersion: v2, name: a, endpoint: 'unix:///k', timeout: 0s }\n").contains("timeout"));
+        let error_text = |text: &str| format!("{:#}", providers(text).unwrap_err());
+        assert!(error_text("  - aescbc: { keys: [] }\n").contains("always encrypted"));
+        assert!(!error_text("  - aescbc: { keys: [{ name: a, secret: xyzzy }] }\n").contains("xyzzy"));
+        assert!(error_text("  - kms: { apiVersion: v1, name: a, endpoint: 'unix:///k' }\n").contains("must be v2"));
+        assert!(
+            error_text("  - kms: { apiVersion: v2, name: a, endpoint: 'unix:///k', timeout: 0s }\n")
+                .contains("timeout")
+        );
         assert!(parse("kind: Pod\n").is_err());
         let maps = format!("{HEAD}- {{ resources: [configmaps], providers: [{{ identity: {{}} }}] }}\n");
         assert!(format!("{:#}", parse(&maps).unwrap_err()).contains("must be [secrets]"));

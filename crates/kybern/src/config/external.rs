@@ -43,8 +43,8 @@ pub(super) fn resolve(args: &ServerArgs) -> Result<ExternalConfig> {
     })
 }
 
-fn duration(flag: &str, given: Option<&str>, default: Duration) -> Result<Duration> {
-    given.map_or(Ok(default), |text| parse_duration(flag, text))
+fn duration_or(flag: &str, value: Option<&str>, default: Duration) -> Result<Duration> {
+    value.map_or(Ok(default), |text| parse_duration(flag, text))
 }
 
 fn parse_duration(flag: &str, text: &str) -> Result<Duration> {
@@ -56,45 +56,45 @@ fn parse_duration(flag: &str, text: &str) -> Result<Duration> {
 /// Returns the authorizers. As in Kubernetes, a webhook that is configured by a flag comes last, and has no opinion if
 /// it does not respond.
 fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>> {
-    let mut steps = vec![AuthorizerKind::Node, AuthorizerKind::Rbac];
+    let mut chain = vec![AuthorizerKind::Node, AuthorizerKind::Rbac];
     match (args.authorization_config.clone(), args.authorization_webhook_config_file.clone()) {
         (None, None) => {}
         (Some(_), Some(_)) => {
             bail!("--authorization-config: cannot be combined with --authorization-webhook-config-file")
         }
         (Some(path), None) => {
-            let about = || format!("--authorization-config {}", path.display());
-            let text = std::fs::read_to_string(&path).with_context(about)?;
-            let config: AuthorizationConfiguration = serde_saphyr::from_str(&text).with_context(about)?;
-            steps = config.authorizers().map_err(|why| anyhow!("{}: {why}", about()))?;
+            let context = || format!("--authorization-config {}", path.display());
+            let text = std::fs::read_to_string(&path).with_context(context)?;
+            let config: AuthorizationConfiguration = serde_saphyr::from_str(&text).with_context(context)?;
+            chain = config.authorizers().map_err(|reason| anyhow!("{}: {reason}", context()))?;
         }
         (None, Some(path)) => {
-            let usual = WebhookSettings::new("webhook", path);
+            let default_settings = WebhookSettings::new("webhook", path);
             let flag = |kind: &str| format!("authorization-webhook-cache-{kind}-ttl");
-            steps.push(AuthorizerKind::Webhook(WebhookSettings {
-                authorized_ttl: duration(
+            chain.push(AuthorizerKind::Webhook(WebhookSettings {
+                authorized_ttl: duration_or(
                     &flag("authorized"),
                     args.authorization_webhook_cache_authorized_ttl.as_deref(),
-                    usual.authorized_ttl,
+                    default_settings.authorized_ttl,
                 )?,
-                unauthorized_ttl: duration(
+                unauthorized_ttl: duration_or(
                     &flag("unauthorized"),
                     args.authorization_webhook_cache_unauthorized_ttl.as_deref(),
-                    usual.unauthorized_ttl,
+                    default_settings.unauthorized_ttl,
                 )?,
-                ..usual
+                ..default_settings
             }));
         }
     }
-    Ok(steps)
+    Ok(chain)
 }
 
 fn issuers(path: &Path) -> Result<AuthenticationConfiguration> {
-    let about = || format!("--authentication-config {}", path.display());
-    let text = std::fs::read_to_string(path).with_context(about)?;
-    let config: AuthenticationConfiguration = serde_saphyr::from_str(&text).with_context(about)?;
-    let own = TokenConfig::for_domain(DOMAIN).issuer;
-    config.check(&own).map_err(|why| anyhow!("{}: {why}", about()))?;
+    let context = || format!("--authentication-config {}", path.display());
+    let text = std::fs::read_to_string(path).with_context(context)?;
+    let config: AuthenticationConfiguration = serde_saphyr::from_str(&text).with_context(context)?;
+    let cluster_issuer = TokenConfig::for_domain(DOMAIN).issuer;
+    config.check(&cluster_issuer).map_err(|reason| anyhow!("{}: {reason}", context()))?;
     Ok(config)
 }
 
@@ -106,27 +106,30 @@ mod tests {
     fn configured_files_must_exist_and_be_valid() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("f");
-        let said = |given: ServerArgs| format!("{:#}", resolve(&given).unwrap_err());
+        let error_text = |with_config: ServerArgs| format!("{:#}", resolve(&with_config).unwrap_err());
         assert!(resolve(&ServerArgs::default()).unwrap().issuers.is_none());
-        let given = |path: &Path| ServerArgs { authentication_config: Some(path.to_owned()), ..ServerArgs::default() };
-        assert!(said(given(&file)).contains("--authentication-config"));
+        let with_config =
+            |path: &Path| ServerArgs { authentication_config: Some(path.to_owned()), ..ServerArgs::default() };
+        assert!(error_text(with_config(&file)).contains("--authentication-config"));
         std::fs::write(&file, "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\njwt: []\n")
             .unwrap();
-        assert!(resolve(&given(&file)).unwrap().issuers.is_some());
+        assert!(resolve(&with_config(&file)).unwrap().issuers.is_some());
         std::fs::write(&file, "apiVersion: v1\nkind: Pod\n").unwrap();
-        assert!(said(given(&file)).contains("must be AuthenticationConfiguration"));
+        assert!(error_text(with_config(&file)).contains("must be AuthenticationConfiguration"));
         let hook = |ttl: &str| ServerArgs {
             authentication_token_webhook_config_file: Some(file.clone()),
             authentication_token_webhook_cache_ttl: Some(ttl.into()),
             ..ServerArgs::default()
         };
         assert_eq!(resolve(&hook("10s")).unwrap().webhook.unwrap().1, Duration::from_secs(10));
-        assert!(said(hook("-1s")).contains("negative") && said(hook("soon")).contains("must be a duration"));
+        assert!(
+            error_text(hook("-1s")).contains("negative") && error_text(hook("soon")).contains("must be a duration")
+        );
         let missing = ServerArgs {
             authentication_token_webhook_config_file: Some("/nonexistent".into()),
             ..ServerArgs::default()
         };
-        assert!(said(missing).contains("no such file"));
+        assert!(error_text(missing).contains("no such file"));
     }
 
     #[test]
@@ -149,11 +152,14 @@ mod tests {
             of(hook.clone()).unwrap().authorizers,
             [AuthorizerKind::Node, AuthorizerKind::Rbac, AuthorizerKind::Webhook(settings)]
         );
-        let said = |given: ServerArgs| format!("{:#}", of(given).unwrap_err());
-        assert!(said(ServerArgs { authorization_config: Some(file.clone()), ..hook }).contains("cannot be combined"));
+        let error_text = |given: ServerArgs| format!("{:#}", of(given).unwrap_err());
+        assert!(
+            error_text(ServerArgs { authorization_config: Some(file.clone()), ..hook }).contains("cannot be combined")
+        );
         std::fs::write(&file, "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthorizationConfiguration\n").unwrap();
         assert!(
-            said(ServerArgs { authorization_config: Some(file), ..ServerArgs::default() }).contains("Node and RBAC")
+            error_text(ServerArgs { authorization_config: Some(file), ..ServerArgs::default() })
+                .contains("Node and RBAC")
         );
     }
 }

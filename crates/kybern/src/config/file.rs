@@ -50,8 +50,8 @@ pub(super) fn merge<T: Serialize + DeserializeOwned + Default>(flags: &T, file: 
         let in_file = &file[key.as_str()];
         if *value == unset[key.as_str()] {
             *value = in_file.clone();
-        } else if let (Some(list), Some(more)) = (value.as_array_mut(), in_file.as_array()) {
-            list.extend_from_slice(more);
+        } else if let (Some(list), Some(file_items)) = (value.as_array_mut(), in_file.as_array()) {
+            list.extend_from_slice(file_items);
         }
     }
     Ok(serde_json::from_value(merged)?)
@@ -154,11 +154,11 @@ fn at_line(line: Option<usize>) -> String {
     line.map(|line| format!("line {line}: ")).unwrap_or_default()
 }
 
-fn describe_unknown_key(key: &str, known: &[&str]) -> String {
-    let shown: String = key.chars().filter(|c| !c.is_control()).take(60).collect();
-    match suggestion::closest(key, known.iter().copied()) {
-        Some(similar) => format!("unknown key `{shown}`; did you mean `{similar}`?"),
-        None => format!("unknown key `{shown}`; `kybern config show --all` lists the keys"),
+fn describe_unknown_key(key: &str, valid_keys: &[&str]) -> String {
+    let printable_key: String = key.chars().filter(|c| !c.is_control()).take(60).collect();
+    match suggestion::closest(key, valid_keys.iter().copied()) {
+        Some(similar) => format!("unknown key `{printable_key}`; did you mean `{similar}`?"),
+        None => format!("unknown key `{printable_key}`; `kybern config show --all` lists the keys"),
     }
 }
 
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn every_encoding_of_an_editor_is_read() {
+    fn utf8_and_utf16_are_decoded() {
         let text = "vip: 10.0.0.9\r\n# für alle\r\ntls-san: [a]\r\n";
         let with_mark = |mark: &[u8], bytes: Vec<u8>| [mark, &bytes].concat();
         for bytes in [
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_one_line_with_the_remedy() {
+    fn errors_are_one_line_with_the_remedy() {
         for (text, expected) in [
             ("debug: true\ncluster-cdir: 10.0.0.0/8\n", "unknown key `cluster-cdir`; did you mean `cluster-cidr`?"),
             ("flannel-backend: vxlan\n", "`kybern config show --all` lists the keys"),
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_those_of_a_valid_file() {
+    fn read_values_validates_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.yaml");
         assert!(read_values(&path).unwrap().is_empty(), "there is no file");

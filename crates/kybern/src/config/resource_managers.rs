@@ -7,7 +7,7 @@ use kybern_node_agent::resource_managers::settings::{ResourceManagerFlags, Resou
 
 /// Parses the flags of the managers.
 pub(super) fn resolve(args: &AgentArgs) -> Result<ResourceManagerSettings> {
-    let options = |flag: &str, given: &[String]| parse_pairs(flag, "option=value", given);
+    let options = |flag: &str, values: &[String]| parse_pairs(flag, "option=value", values);
     let flags = ResourceManagerFlags {
         cpu_manager_policy: args.cpu_manager_policy.clone(),
         cpu_manager_policy_options: options("cpu-manager-policy-options", &args.cpu_manager_policy_options)?,

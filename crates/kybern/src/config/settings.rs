@@ -23,7 +23,7 @@ const CONFIG: &str = "config";
 const RECORD: &str = "settings.json";
 
 /// The keys that take effect on a reload, by role. All others need a restart.
-const LIVE: [(&str, &[&str]); 2] = [
+const RELOADABLE_KEYS: [(&str, &[&str]); 2] = [
     (
         "server",
         &[
@@ -103,7 +103,7 @@ impl RoleSettings {
         let matches = program.clone().try_get_matches_from(line).map_err(|error| anyhow!(first_line(&error)))?;
         let (role, matches) = matches.subcommand().context("the command must be `server` or `agent`")?;
         let command = program.find_subcommand(role).context("the command must be `server` or `agent`")?;
-        if LIVE.iter().all(|(known, _)| *known != role) {
+        if RELOADABLE_KEYS.iter().all(|(name, _)| *name != role) {
             bail!("the command must be `server` or `agent`");
         }
         let config: &PathBuf = matches.get_one(CONFIG).context("--config is missing")?;
@@ -171,7 +171,7 @@ impl RoleSettings {
 
 /// Returns the settings that differ between two records of a role.
 pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> Vec<SettingChange> {
-    let live = LIVE.iter().find(|(known, _)| *known == role).map(|(_, keys)| *keys).unwrap_or_default();
+    let live = RELOADABLE_KEYS.iter().find(|(name, _)| *name == role).map(|(_, keys)| *keys).unwrap_or_default();
     let keys: BTreeSet<&String> = running.0.keys().chain(configured.0.keys()).collect();
     let changed = keys.into_iter().filter(|key| running.0.get(*key) != configured.0.get(*key));
     let change = |key: &String| SettingChange {
@@ -200,18 +200,18 @@ pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsR
 /// sets.
 fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> Option<Setting> {
     let (id, key) = (arg.get_id().as_str(), arg.get_long().filter(|key| *key != CONFIG)?);
-    let given = match matches.value_source(id) {
+    let flag_source = match matches.value_source(id) {
         Some(ValueSource::CommandLine) => Source::Flag,
         Some(ValueSource::EnvVariable) => Source::Variable,
         _ => Source::Default,
     };
-    let raw = matches.get_raw(id).into_iter().flatten().filter(|_| given != Source::Default);
+    let raw = matches.get_raw(id).into_iter().flatten().filter(|_| flag_source != Source::Default);
     let mut values: Vec<String> = raw.map(|value| value.to_string_lossy().into_owned()).collect();
     let is_list = matches!(arg.get_action(), ArgAction::Append);
-    let mut source = given;
-    if let Some(value) = file.get(key).filter(|_| is_list || given == Source::Default) {
+    let mut source = flag_source;
+    if let Some(value) = file.get(key).filter(|_| is_list || flag_source == Source::Default) {
         values.extend(to_texts(value));
-        source = if given == Source::Default { Source::File } else { given };
+        source = if flag_source == Source::Default { Source::File } else { flag_source };
     }
     if source == Source::Default {
         values.extend(default_value(arg));
@@ -239,8 +239,8 @@ fn default_value(arg: &Arg) -> Option<String> {
 
 /// Splits a help text such as `Port of the API [default: 6443]` into the description and the default.
 pub fn split_default(help: &str) -> (&str, Option<&str>) {
-    let named = help.rsplit_once(" [default: ").and_then(|(text, rest)| Some((text, rest.strip_suffix(']')?)));
-    named.map_or((help, None), |(text, default)| (text, Some(default)))
+    let parts = help.rsplit_once(" [default: ").and_then(|(text, rest)| Some((text, rest.strip_suffix(']')?)));
+    parts.map_or((help, None), |(text, default)| (text, Some(default)))
 }
 
 fn first_line(error: &clap::Error) -> String {
@@ -264,22 +264,22 @@ mod tests {
         let path = dir.path().join("config.yaml");
         std::fs::write(&path, "tls-san: [a]\ntoken: xyzzy\npeer-port: 1\nvip: 10.0.0.9\n").unwrap();
         let read = read(&path, &["--tls-san", "b", "--vip", "10.0.0.8", "--debug"]);
-        let shown = |key: &str| {
+        let value_and_source = |key: &str| {
             let setting = read.settings.iter().find(|setting| setting.key == key).unwrap();
             (setting.values.join(","), setting.source)
         };
-        assert_eq!(shown("tls-san"), ("b,a".into(), Source::Flag));
-        assert_eq!(shown("vip"), ("10.0.0.8".into(), Source::Flag));
-        assert_eq!(shown("debug"), ("true".into(), Source::Flag));
-        assert_eq!(shown("peer-port"), ("1".into(), Source::File));
-        assert_eq!(shown("https-listen-port"), ("6443".into(), Source::Default));
-        assert_eq!(shown("witness"), ("false".into(), Source::Default));
+        assert_eq!(value_and_source("tls-san"), ("b,a".into(), Source::Flag));
+        assert_eq!(value_and_source("vip"), ("10.0.0.8".into(), Source::Flag));
+        assert_eq!(value_and_source("debug"), ("true".into(), Source::Flag));
+        assert_eq!(value_and_source("peer-port"), ("1".into(), Source::File));
+        assert_eq!(value_and_source("https-listen-port"), ("6443".into(), Source::Default));
+        assert_eq!(value_and_source("witness"), ("false".into(), Source::Default));
         let record = serde_json::to_string(&read.to_record()).unwrap();
         assert!(record.contains("\"token\"") && !record.contains("xyzzy") && !record.contains("6443"), "{record}");
     }
 
     #[test]
-    fn changes_say_whether_a_reload_is_enough() {
+    fn changes_are_marked_as_reloadable_or_not() {
         let record = |pairs: &[(&str, &str)]| {
             SettingsRecord(pairs.iter().map(|(key, value)| ((*key).into(), vec![(*value).into()])).collect())
         };
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn live_keys_exist() {
-        for (role, keys) in LIVE {
+        for (role, keys) in RELOADABLE_KEYS {
             let command = Cli::command();
             let flags = command.find_subcommand(role).unwrap().get_arguments().filter_map(Arg::get_long);
             let flags: Vec<&str> = flags.collect();

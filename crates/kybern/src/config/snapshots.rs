@@ -47,36 +47,37 @@ mod tests {
 
     #[test]
     fn snapshots_are_saved_every_twelve_hours_by_default() {
-        let given = |schedule: Option<&str>, retention| {
+        let resolve_with = |schedule: Option<&str>, retention| {
             let schedule = schedule.map(str::to_owned);
             resolve(
                 &ServerArgs { snapshot_schedule: schedule, snapshot_retention: retention, ..ServerArgs::default() },
                 Path::new("/data"),
             )
         };
-        let default = given(None, None).unwrap().unwrap();
+        let default = resolve_with(None, None).unwrap().unwrap();
         let expected =
             SnapshotConfig { schedule: Schedule::Every(43_200), keep: 5, dir: "/data/snapshots".into(), s3: None };
         assert_eq!(default, expected);
-        assert!(given(Some("0 3 * * *"), Some(1)).unwrap().is_some());
-        assert_eq!(given(Some("none"), None).unwrap(), None);
-        assert!(given(Some("daily"), None).unwrap_err().to_string().starts_with("--snapshot-schedule daily: "));
-        assert!(given(None, Some(0)).unwrap_err().to_string().contains("at least 1"));
+        assert!(resolve_with(Some("0 3 * * *"), Some(1)).unwrap().is_some());
+        assert_eq!(resolve_with(Some("none"), None).unwrap(), None);
+        assert!(resolve_with(Some("daily"), None).unwrap_err().to_string().starts_with("--snapshot-schedule daily: "));
+        assert!(resolve_with(None, Some(0)).unwrap_err().to_string().contains("at least 1"));
     }
 
     #[test]
-    fn the_s3_configuration_of_snapshots_is_validated_at_the_start() {
+    fn s3_configuration_is_validated_at_startup() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s3.yaml");
-        let given = |endpoint: &str, more: &str| {
-            let text = format!("endpoint: {endpoint}\nbucket: b\naccess-key: a\nsecret-key: xyzzy\n{more}");
+        let resolve_with = |endpoint: &str, extra: &str| {
+            let text = format!("endpoint: {endpoint}\nbucket: b\naccess-key: a\nsecret-key: xyzzy\n{extra}");
             std::fs::write(&path, text).unwrap();
             resolve(&ServerArgs { snapshot_s3_config: Some(path.clone()), ..ServerArgs::default() }, dir.path())
         };
-        let config = given("http://127.0.0.1:9000", "region: eu-central-1\nfolder: kybern\n").unwrap().unwrap();
+        let config = resolve_with("http://127.0.0.1:9000", "region: eu-central-1\nfolder: kybern\n").unwrap().unwrap();
         assert!(config.s3.is_some() && !format!("{config:?}").contains("xyzzy"));
-        for (endpoint, more) in [("127.0.0.1", ""), ("ftp://a", ""), ("http://a/b", ""), ("http://a", "buckets: c\n")] {
-            let error = format!("{:#}", given(endpoint, more).unwrap_err());
+        for (endpoint, extra) in [("127.0.0.1", ""), ("ftp://a", ""), ("http://a/b", ""), ("http://a", "buckets: c\n")]
+        {
+            let error = format!("{:#}", resolve_with(endpoint, extra).unwrap_err());
             assert!(error.starts_with("--snapshot-s3-config") && !error.contains("xyzzy"), "{error}");
         }
     }

@@ -32,7 +32,7 @@ fn the_file_configures_logs_and_traces() {
 }
 
 #[test]
-fn the_ports_of_a_node_are_off_by_default() {
+fn kubelet_and_kube_proxy_ports_are_off_by_default() {
     let ports = |kubelet_port, kube_proxy_healthz_port| {
         let (config, server) = ("/nonexistent".into(), Some("https://a:6443".into()));
         let (node_ip, node_name) = (Some("10.0.0.1".into()), Some("n".into()));
@@ -45,10 +45,10 @@ fn the_ports_of_a_node_are_off_by_default() {
 }
 
 #[test]
-fn policies_of_a_node_come_from_flags_and_file() {
+fn resource_manager_policies_come_from_flags_and_file() {
     let path = std::env::temp_dir().join(format!("kybern-policies-{}.yaml", std::process::id()));
     std::fs::write(&path, "topology-manager-policy: restricted\nreserved-memory: [\"0:memory=1Gi\"]\n").unwrap();
-    let with = |policy: &str| {
+    let with_cpu_policy = |policy: &str| {
         let (server, node_ip) = (Some("https://a:6443".into()), Some("10.0.0.1".into()));
         let options = vec!["full-pcpus-only=true".into()];
         let cpu = AgentArgs {
@@ -58,13 +58,13 @@ fn policies_of_a_node_come_from_flags_and_file() {
         };
         AgentConfig::resolve(AgentArgs { config: path.clone(), server, node_ip, node_name: Some("n".into()), ..cpu })
     };
-    let (policies, wrong) = (with("static"), with("fast"));
+    let (policies, invalid) = (with_cpu_policy("static"), with_cpu_policy("fast"));
     std::fs::remove_file(&path).unwrap();
     let policies = policies.unwrap().resource_managers;
     assert!(policies.static_cpus && policies.full_cores && !policies.static_memory);
     assert_eq!(policies.topology, TopologyPolicy::Restricted);
     assert_eq!(policies.reserved_memory[&0]["memory"], 1 << 30);
-    assert_eq!(wrong.unwrap_err().to_string(), "--cpu-manager-policy fast: must be one of none, static");
+    assert_eq!(invalid.unwrap_err().to_string(), "--cpu-manager-policy fast: must be one of none, static");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn errors_have_the_flag_and_the_remedy() {
 }
 
 #[test]
-fn a_wrong_scheduler_configuration_is_refused_with_its_field() {
+fn invalid_scheduler_configuration_is_rejected_with_its_field_path() {
     let path = std::env::temp_dir().join(format!("kybern-scheduler-{}.yaml", std::process::id()));
     let text = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
     std::fs::write(&path, format!("{text}profiles: [{{schedulerName: packer}}]\n")).unwrap();
@@ -104,8 +104,8 @@ fn the_audit_log_is_enabled_and_limited_by_default() {
     let (policy, log) = server(ServerArgs::default()).unwrap().audit.unwrap();
     assert_eq!(log.path, Path::new("/var/lib/kybern/server/audit/audit.log"));
     assert_eq!((log.max_size, log.max_backups, log.max_age.as_hours()), (100 << 20, 10, 720));
-    let anybody = kybern_api::attributes::Attributes { verb: "create".into(), ..Default::default() };
-    assert_eq!(policy.evaluate(&anybody).level, kybern_apiserver::audit::Level::Metadata);
+    let request = kybern_api::attributes::Attributes { verb: "create".into(), ..Default::default() };
+    assert_eq!(policy.evaluate(&request).level, kybern_apiserver::audit::Level::Metadata);
     let none = ServerArgs { audit_log_path: Some("none".into()), ..ServerArgs::default() };
     assert!(server(none).unwrap().audit.is_none());
     let unbounded = ServerArgs { audit_log_maxbackup: Some(0), ..ServerArgs::default() };
@@ -115,11 +115,11 @@ fn the_audit_log_is_enabled_and_limited_by_default() {
 }
 
 #[test]
-fn the_virtual_ip_is_not_a_machines_own_address() {
-    let with = |vip: [u8; 4]| server(ServerArgs { vip: Some(vip.into()), ..ServerArgs::default() });
-    assert_eq!(with([10, 0, 0, 9]).unwrap().vip, Some([10, 0, 0, 9].into()));
-    assert!(with([10, 0, 0, 1]).unwrap_err().to_string().contains("--vip 10.0.0.1"));
-    assert!(with([127, 0, 0, 1]).is_err());
+fn virtual_ip_must_not_be_the_servers_own_address() {
+    let with_vip = |vip: [u8; 4]| server(ServerArgs { vip: Some(vip.into()), ..ServerArgs::default() });
+    assert_eq!(with_vip([10, 0, 0, 9]).unwrap().vip, Some([10, 0, 0, 9].into()));
+    assert!(with_vip([10, 0, 0, 1]).unwrap_err().to_string().contains("--vip 10.0.0.1"));
+    assert!(with_vip([127, 0, 0, 1]).is_err());
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn only_known_components_can_be_disabled() {
 }
 
 #[test]
-fn the_mode_of_the_kubeconfig_is_octal_and_lets_its_owner_read() {
+fn kubeconfig_mode_must_be_octal_and_readable_by_the_owner() {
     for (text, mode) in [("600", Some(0o600)), ("0644", Some(0o644)), ("44", None), ("888", None), ("1777", None)] {
         assert_eq!(file_mode(text.to_owned()).ok(), mode, "{text}");
     }
@@ -147,14 +147,17 @@ fn the_mode_of_the_kubeconfig_is_octal_and_lets_its_owner_read() {
 
 #[test]
 fn a_node_has_an_ipv4_address_and_may_have_an_ipv6_one() {
-    let given = |text: &str| own_addresses(Some(text.into())).ok().map(|(a, b)| (a.to_string(), b.is_some()));
-    assert_eq!(given("10.0.0.1"), Some(("10.0.0.1".into(), false)));
-    assert_eq!(given("10.0.0.1,fd00::1"), Some(("10.0.0.1".into(), true)));
-    assert_eq!((given("fd00::1"), given("10.0.0.1,10.0.0.2"), given("here")), (None, None, None));
+    let parse_node_ip = |text: &str| own_addresses(Some(text.into())).ok().map(|(a, b)| (a.to_string(), b.is_some()));
+    assert_eq!(parse_node_ip("10.0.0.1"), Some(("10.0.0.1".into(), false)));
+    assert_eq!(parse_node_ip("10.0.0.1,fd00::1"), Some(("10.0.0.1".into(), true)));
+    assert_eq!(
+        (parse_node_ip("fd00::1"), parse_node_ip("10.0.0.1,10.0.0.2"), parse_node_ip("here")),
+        (None, None, None)
+    );
 }
 
 #[test]
-fn thresholds_fit_each_other() {
+fn image_gc_low_threshold_must_not_exceed_the_high_threshold() {
     assert_eq!(image_gc(None, None).unwrap(), (85, 80));
     assert_eq!(image_gc(Some(60), None).unwrap(), (60, 55));
     assert_eq!(image_gc(Some(100), None).unwrap(), (100, 80));
@@ -162,16 +165,16 @@ fn thresholds_fit_each_other() {
 }
 
 #[test]
-fn no_upstream_dns_differs_from_the_default() {
-    let given = |texts: &[&str]| upstream_dns(&texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>());
-    assert_eq!(given(&[]).unwrap(), None);
-    assert_eq!(given(&["none"]).unwrap(), Some(vec![]));
-    assert_eq!(given(&["192.0.2.1"]).unwrap(), Some(vec![IpAddr::from([192, 0, 2, 1])]));
-    assert!(given(&["here"]).unwrap_err().to_string().contains("--upstream-dns here"));
+fn upstream_dns_none_differs_from_the_default() {
+    let parse_dns = |texts: &[&str]| upstream_dns(&texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>());
+    assert_eq!(parse_dns(&[]).unwrap(), None);
+    assert_eq!(parse_dns(&["none"]).unwrap(), Some(vec![]));
+    assert_eq!(parse_dns(&["192.0.2.1"]).unwrap(), Some(vec![IpAddr::from([192, 0, 2, 1])]));
+    assert!(parse_dns(&["here"]).unwrap_err().to_string().contains("--upstream-dns here"));
 }
 
 #[test]
-fn the_file_has_the_flags_names_and_refuses_others() {
+fn file_accepts_only_flag_names_as_keys() {
     let f = parse("cluster-cidr: 10.1.0.0/16\ntls-san: [a, b]\n").unwrap().server;
     assert_eq!((f.cluster_cidr.as_deref(), f.tls_san.len()), (Some("10.1.0.0/16"), 2));
     assert!(parse("cluster-cdir: x").is_err());
@@ -181,14 +184,14 @@ fn the_file_has_the_flags_names_and_refuses_others() {
 }
 
 #[test]
-fn node_names_are_those_that_the_api_takes() {
-    let named = |name: &str, longest| node_name(Some(name.to_owned()), longest);
+fn node_name_must_be_valid_for_the_api() {
+    let check_name = |name: &str, longest| node_name(Some(name.to_owned()), longest);
     let (longest, longer) = ("a".repeat(63), "a".repeat(64));
-    for (given, name) in [("node-1", "node-1"), ("PHost01.Example.com", "phost01.example.com"), (&*longest, &*longest)]
+    for (input, name) in [("node-1", "node-1"), ("PHost01.Example.com", "phost01.example.com"), (&*longest, &*longest)]
     {
-        assert_eq!(named(given, names::LABEL_MAX).unwrap(), name);
+        assert_eq!(check_name(input, names::LABEL_MAX).unwrap(), name);
     }
-    for (wrong, why) in [
+    for (invalid, expected) in [
         ("", "letters"),
         ("-x", "letters"),
         ("a..b", "letters"),
@@ -196,8 +199,8 @@ fn node_names_are_those_that_the_api_takes() {
         ("a.", "letters"),
         (&*longer, "at most 63"),
     ] {
-        let said = named(wrong, names::LABEL_MAX).unwrap_err().to_string();
-        assert!(said.starts_with("--node-name") && said.contains(why), "{said}");
+        let error = check_name(invalid, names::LABEL_MAX).unwrap_err().to_string();
+        assert!(error.starts_with("--node-name") && error.contains(expected), "{error}");
     }
-    assert_eq!(named(&longer, names::SUBDOMAIN_MAX).unwrap(), longer, "a server's name need not be a label");
+    assert_eq!(check_name(&longer, names::SUBDOMAIN_MAX).unwrap(), longer, "a server's name need not be a label");
 }

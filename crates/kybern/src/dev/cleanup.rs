@@ -41,7 +41,7 @@ pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
     let name = program.file_name().unwrap_or_default().to_os_string();
     for _ in 0..MAX_ATTEMPTS {
         // The link of a replaced program ends with " (deleted)".
-        let left: Vec<Pid> = find_processes(cluster)
+        let orphans: Vec<Pid> = find_processes(cluster)
             .into_iter()
             .filter(|pid| {
                 std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|e| {
@@ -49,10 +49,10 @@ pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
                 })
             })
             .collect();
-        if left.is_empty() {
+        if orphans.is_empty() {
             return Ok(());
         }
-        for pid in left {
+        for pid in orphans {
             let _ = kill(pid, Signal::SIGKILL);
         }
         std::thread::sleep(Duration::from_millis(20));
@@ -71,10 +71,10 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
         .collect();
     let directories = [format!("{}/", cluster.run_dir().display()), format!("{}/", cluster.dir().display())];
     let cgroup = format!("/kybern/{}/", cluster.name);
-    let own = std::process::id();
+    let own_pid = std::process::id();
     let Ok(dir) = std::fs::read_dir("/proc") else { return Vec::new() };
     dir.filter_map(|e| e.ok()?.file_name().to_str()?.parse::<u32>().ok())
-        .filter(|pid| *pid != own)
+        .filter(|pid| *pid != own_pid)
         .filter(|pid| {
             let proc = PathBuf::from(format!("/proc/{pid}"));
             let read = |f: &str| std::fs::read(proc.join(f)).map(|b| String::from_utf8_lossy(&b).into_owned());

@@ -59,11 +59,11 @@ impl Cluster {
     /// # Errors
     /// Fails if the name or the size is invalid, or if no subnet is free.
     pub fn plan(name: &str, servers: usize, nodes: usize, others: &[Cluster]) -> Result<Self> {
-        let label = !name.is_empty()
+        let is_valid_name = !name.is_empty()
             && name.len() <= 8
             && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
             && name.as_bytes()[0].is_ascii_lowercase();
-        if !label {
+        if !is_valid_name {
             bail!("cluster name {name:?}: use up to 8 lower-case letters and digits, beginning with a letter");
         }
         if !(1..=9).contains(&servers) || nodes > 100 {

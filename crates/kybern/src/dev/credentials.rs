@@ -12,13 +12,14 @@ use kybern_authn::join::JoinToken;
 /// # Errors
 /// Fails if a file cannot be written.
 pub fn create(cluster: &mut Cluster) -> Result<()> {
-    let moved = clock::cluster_clock()?;
+    let cluster_clock = clock::cluster_clock()?;
     let first = cluster.servers().next().context("a cluster has a server")?;
-    let keys = keys::load_or_create(&cluster.host_dir(first), clock::ca_creation_time(SystemClock::default(), moved))?;
+    let keys =
+        keys::load_or_create(&cluster.host_dir(first), clock::ca_creation_time(SystemClock::default(), cluster_clock))?;
     cluster.server_token = JoinToken::generate(keys.server_ca.der())?.to_string();
     cluster.agent_token = JoinToken::generate(keys.server_ca.der())?.to_string();
     let (name, server) = (format!("kybern-{}", cluster.name), format!("https://127.0.0.1:{}", cluster.api_port));
-    kubeconfig::create(&cluster.kubeconfig(), &name, &server, &keys, moved.now())
+    kubeconfig::create(&cluster.kubeconfig(), &name, &server, &keys, cluster_clock.now())
 }
 
 /// Renews the administrator's kubeconfig if its certificate expires soon.

@@ -75,8 +75,8 @@ impl Failures {
 
     fn current(&self) -> BTreeMap<String, u32> {
         let all = self.0.lock();
-        let lately = all.iter().filter(|(_, (_, at))| at.elapsed() < HEALTHY_AFTER);
-        lately.map(|(host, (times, _))| (host.clone(), *times)).collect()
+        let recent = all.iter().filter(|(_, (_, at))| at.elapsed() < HEALTHY_AFTER);
+        recent.map(|(host, (count, _))| (host.clone(), *count)).collect()
     }
 }
 
@@ -93,7 +93,7 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     let _ = std::fs::remove_file(cluster.daemon_socket());
     let listener = UnixListener::bind(cluster.daemon_socket()).context("cannot bind the daemon's socket")?;
     let cluster = Arc::new(cluster);
-    let gate = load_balancer::start(&cluster, cancel.clone()).await?;
+    let load_balancer_task = load_balancer::start(&cluster, cancel.clone()).await?;
     let mut hosts = BTreeMap::new();
     let failures = Arc::<Failures>::default();
     let mut tasks = tokio::task::JoinSet::new();
@@ -123,7 +123,7 @@ pub async fn run(cluster: Cluster) -> Result<()> {
         }
     }
     while tasks.join_next().await.is_some() {}
-    gate.await.ok();
+    load_balancer_task.await.ok();
     let _ = std::fs::remove_file(cluster.daemon_socket());
     Ok(())
 }
@@ -139,12 +139,12 @@ async fn serve(
     if BufReader::new(read).read_line(&mut line).await.is_err() {
         return;
     }
-    let mut answer = match serde_json::from_str::<Request>(&line) {
+    let mut response = match serde_json::from_str::<Request>(&line) {
         Ok(request) => handle_request(request, &hosts, &cancel).await,
         Err(e) => Response { error: e.to_string(), ..Response::default() },
     };
-    answer.failures = failures.current();
-    if let Ok(mut text) = serde_json::to_vec(&answer) {
+    response.failures = failures.current();
+    if let Ok(mut text) = serde_json::to_vec(&response) {
         text.push(b'\n');
         let _ = write.write_all(&text).await;
     }
@@ -155,21 +155,21 @@ async fn handle_request(
     hosts: &BTreeMap<String, mpsc::Sender<HostCommand>>,
     cancel: &CancellationToken,
 ) -> Response {
-    let mut answer = Response::default();
+    let mut response = Response::default();
     if request.op == Op::Stop && request.host.is_none() {
         cancel.cancel();
-        return answer;
+        return response;
     }
     for (name, tx) in hosts.iter().filter(|(n, _)| request.host.as_ref().is_none_or(|h| h == *n)) {
-        let (done, pid) = oneshot::channel();
-        if tx.send((request.op, request.clock_offset.clone(), done)).await.is_ok() {
-            answer.hosts.insert(name.clone(), pid.await.unwrap_or(0));
+        let (reply, pid) = oneshot::channel();
+        if tx.send((request.op, request.clock_offset.clone(), reply)).await.is_ok() {
+            response.hosts.insert(name.clone(), pid.await.unwrap_or(0));
         }
     }
-    if answer.hosts.is_empty() {
-        answer.error = format!("no host {:?}", request.host.unwrap_or_default());
+    if response.hosts.is_empty() {
+        response.error = format!("no host {:?}", request.host.unwrap_or_default());
     }
-    answer
+    response
 }
 
 /// Runs and restarts the program of one host until the daemon ends.
@@ -180,17 +180,17 @@ async fn keep_running(
     failures: Arc<Failures>,
     cancel: CancellationToken,
 ) {
-    let (mut wanted, mut clock_offset) = (true, None);
+    let (mut should_run, mut clock_offset) = (true, None);
     let mut delay = RESTART_DELAY;
     loop {
-        if !wanted {
+        if !should_run {
             tokio::select! {
                 () = cancel.cancelled() => return,
                 command = commands.recv() => match command {
-                    Some((op, clock, done)) => {
-                        wanted = op == Op::Start;
+                    Some((op, clock, reply)) => {
+                        should_run = op == Op::Start;
                         clock_offset = clock.or(clock_offset);
-                        let _ = done.send(0);
+                        let _ = reply.send(0);
                     }
                     None => return,
                 },
@@ -200,14 +200,14 @@ async fn keep_running(
         let started = Instant::now();
         match host::spawn(&cluster, &h, clock_offset.as_deref()) {
             Ok(mut child) => {
-                if !supervise(&mut child, &mut commands, &cancel, &mut wanted, || failures.record(&h.name)).await {
+                if !supervise(&mut child, &mut commands, &cancel, &mut should_run, || failures.record(&h.name)).await {
                     return;
                 }
             }
             Err(e) => tracing::error!(host = %h.name, "cannot start the program: {e:#}"),
         }
         delay = if started.elapsed() > HEALTHY_AFTER { RESTART_DELAY } else { (delay * 2).min(RESTART_DELAY_MAX) };
-        if wanted {
+        if should_run {
             tokio::select! {
                 () = cancel.cancelled() => return,
                 () = tokio::time::sleep(delay) => {}
@@ -216,26 +216,26 @@ async fn keep_running(
     }
 }
 
-/// Waits until a running program ends, and executes commands meanwhile. Calls `failed` if it ended by itself. Returns
+/// Waits until a running program ends, and executes commands meanwhile. Calls `on_failure` if it ended by itself. Returns
 /// false if the daemon is ending.
 async fn supervise(
     child: &mut tokio::process::Child,
     commands: &mut mpsc::Receiver<HostCommand>,
     cancel: &CancellationToken,
-    wanted: &mut bool,
-    failed: impl Fn(),
+    should_run: &mut bool,
+    on_failure: impl Fn(),
 ) -> bool {
     loop {
         let pid = child.id().unwrap_or(0);
         tokio::select! {
-            _ = child.wait() => { failed(); return true; }
+            _ = child.wait() => { on_failure(); return true; }
             () = cancel.cancelled() => { terminate_child(child).await; return false; }
             command = commands.recv() => {
-                let Some((op, _, done)) = command else { return false };
+                let Some((op, _, reply)) = command else { return false };
                 match op {
-                    Op::Start | Op::Status => { let _ = done.send(pid); }
-                    Op::Kill => { let _ = child.kill().await; let _ = done.send(pid); return true; }
-                    Op::Stop => { *wanted = false; terminate_child(child).await; let _ = done.send(pid); return true; }
+                    Op::Start | Op::Status => { let _ = reply.send(pid); }
+                    Op::Kill => { let _ = child.kill().await; let _ = reply.send(pid); return true; }
+                    Op::Stop => { *should_run = false; terminate_child(child).await; let _ = reply.send(pid); return true; }
                 }
             }
         }
@@ -267,6 +267,6 @@ pub async fn send_request(cluster: &Cluster, op: Op, host: Option<&str>) -> Resu
     write.write_all(&text).await?;
     let mut line = String::new();
     BufReader::new(read).read_line(&mut line).await?;
-    let answer: Response = serde_json::from_str(&line).context("the daemon ended before it responded")?;
-    if answer.error.is_empty() { Ok(answer) } else { Err(anyhow!(answer.error)) }
+    let response: Response = serde_json::from_str(&line).context("the daemon ended before it responded")?;
+    if response.error.is_empty() { Ok(response) } else { Err(anyhow!(response.error)) }
 }

@@ -16,8 +16,8 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     let mut flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
     flag("data-dir", cluster.host_dir(host).display().to_string());
     flag("node-name", host.name.clone());
-    let six = cluster.ipv6_address(host.address).map_or_else(String::new, |six| format!(",{six}"));
-    flag("node-ip", format!("{}{six}", host.address));
+    let ipv6 = cluster.ipv6_address(host.address).map_or_else(String::new, |ipv6| format!(",{ipv6}"));
+    flag("node-ip", format!("{}{ipv6}", host.address));
     if cluster.extra.dual_stack {
         flag("cluster-cidr", "10.42.0.0/16,fd42::/56".into());
         flag("service-cidr", "10.43.0.0/16,fd43::/112".into());
@@ -86,9 +86,9 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
 }
 
 /// Returns the program that was written last: one that is built after an upgrade replaces that of the upgrade.
-fn newer<'a>(installed: &'a Path, own: &'a Path) -> &'a Path {
+fn newer<'a>(installed: &'a Path, current: &'a Path) -> &'a Path {
     let modified = |program: &Path| std::fs::metadata(program).and_then(|metadata| metadata.modified()).ok();
-    if modified(installed) > modified(own) { installed } else { own }
+    if modified(installed) > modified(current) { installed } else { current }
 }
 
 #[cfg(test)]
@@ -99,17 +99,17 @@ mod tests {
     #[test]
     fn a_host_runs_the_newest_program() {
         let dir = tempfile::tempdir().unwrap();
-        let [installed, own] = ["installed", "own"].map(|name| dir.path().join(name));
+        let [installed, current] = ["installed", "own"].map(|name| dir.path().join(name));
         let write = |program: &Path, seconds| {
             let file = std::fs::File::create(program).unwrap();
             file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();
         };
-        write(&own, 10);
-        assert_eq!(newer(&installed, &own), own, "there was no upgrade");
+        write(&current, 10);
+        assert_eq!(newer(&installed, &current), current, "there was no upgrade");
         write(&installed, 20);
-        assert_eq!(newer(&installed, &own), installed);
-        write(&own, 30);
-        assert_eq!(newer(&installed, &own), own);
+        assert_eq!(newer(&installed, &current), installed);
+        write(&current, 30);
+        assert_eq!(newer(&installed, &current), current);
     }
 
     #[test]

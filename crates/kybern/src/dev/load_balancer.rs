@@ -45,10 +45,10 @@ impl Balancer {
 /// # Errors
 /// Fails if the port is in use.
 pub async fn start(cluster: &Cluster, cancel: CancellationToken) -> Result<JoinHandle<()>> {
-    let at = SocketAddr::from(([127, 0, 0, 1], cluster.api_port));
-    let listener = TcpListener::bind(at)
+    let address = SocketAddr::from(([127, 0, 0, 1], cluster.api_port));
+    let listener = TcpListener::bind(address)
         .await
-        .with_context(|| format!("cannot listen on {at}; another program uses it: find it with `ss -ltnp`"))?;
+        .with_context(|| format!("cannot listen on {address}; another program uses it: find it with `ss -ltnp`"))?;
     let targets = cluster.servers().map(|h| SocketAddr::from((h.address, 6443))).collect();
     Ok(tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), cancel)))
 }
@@ -90,13 +90,13 @@ mod tests {
                 let _ = s.write_all(b"hi").await;
             }
         });
-        let gate = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = gate.local_addr().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
         let cancel = CancellationToken::new();
-        tokio::spawn(forward(gate, Arc::new(Balancer::new(targets)), cancel.clone()));
+        tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), cancel.clone()));
         for _ in 0..4 {
             let mut text = String::new();
-            TcpStream::connect(at).await.unwrap().read_to_string(&mut text).await.unwrap();
+            TcpStream::connect(address).await.unwrap().read_to_string(&mut text).await.unwrap();
             assert_eq!(text, "hi");
         }
         cancel.cancel();

@@ -59,9 +59,9 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
 }
 
-fn with_host(h: &DevHostArgs, act: fn(&Cluster, &cluster::Host) -> Result<()>) -> Result<()> {
+fn with_host(h: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<()>) -> Result<()> {
     let c = Cluster::existing(&h.cluster.name)?;
-    act(&c, c.host(&h.host)?)
+    action(&c, c.host(&h.host)?)
 }
 
 /// Removes the containers, mounts and network of a stopped host, which a reboot would not preserve.
@@ -95,7 +95,7 @@ fn stop(name: &str) -> Result<()> {
 
 fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wait: bool) -> Result<()> {
     preflight(nodes)?;
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let cluster = match Cluster::load(name)? {
         Some(c) => {
             if (c.servers().count(), c.nodes().count()) != (servers, nodes) {
@@ -126,7 +126,7 @@ fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wai
     }
     println!("cluster {name}: {servers} servers and {nodes} nodes on 10.89.{}.0/24", cluster.subnet);
     if wait {
-        runtime.block_on(ready::wait(&cluster, begun))?;
+        runtime.block_on(ready::wait(&cluster, started))?;
     }
     println!("kubeconfig: {}", cluster.kubeconfig().display());
     Ok(())
@@ -137,8 +137,8 @@ fn preflight(nodes: usize) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("kybern dev needs root for network namespaces and containers; run it with sudo");
     }
-    let needed: &[(&str, &str)] = &[("nft", "nftables"), ("containerd", "containerd"), ("runc", "runc")];
-    for (program, package) in needed.iter().filter(|_| nodes > 0) {
+    let required: &[(&str, &str)] = &[("nft", "nftables"), ("containerd", "containerd"), ("runc", "runc")];
+    for (program, package) in required.iter().filter(|_| nodes > 0) {
         if !on_path(program) {
             bail!("{program} is missing; install it with `apt-get install {package}`");
         }

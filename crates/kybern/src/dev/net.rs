@@ -85,21 +85,21 @@ fn port_name(host: &str) -> String {
 fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let port = port_name(name);
     let bridge = cluster.bridge_netns();
-    let inner = host.map_or_else(|| cluster.machine_link(), |_| "eth0".to_owned());
-    let known = port.clone();
-    if in_ns(&bridge, move || async move { Links::open()?.find(&known).await })?.is_none() {
-        make_link(cluster, &port, host, &inner)?;
+    let host_link = host.map_or_else(|| cluster.machine_link(), |_| "eth0".to_owned());
+    let port_to_find = port.clone();
+    if in_ns(&bridge, move || async move { Links::open()?.find(&port_to_find).await })?.is_none() {
+        make_link(cluster, &port, host, &host_link)?;
     }
-    let up = port.clone();
+    let port_to_enable = port.clone();
     in_ns(&bridge, move || async move {
         let links = Links::open()?;
-        links.set_master(&up, BRIDGE).await?;
-        links.set_up(&up).await
+        links.set_master(&port_to_enable, BRIDGE).await?;
+        links.set_up(&port_to_enable).await
     })?;
     let address = host.map_or_else(|| cluster.machine_address(), |h| h.address);
     let gateway = host.map(|_| cluster.gateway());
-    let six = cluster.ipv6_address(address);
-    let configure = move || configure(inner, address, six, gateway);
+    let ipv6 = cluster.ipv6_address(address);
+    let configure = move || configure(host_link, address, ipv6, gateway);
     match host {
         Some(h) => in_ns(&cluster.netns(h), configure),
         None => {
@@ -110,34 +110,35 @@ fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
 }
 
 /// Creates a veth pair in the bridge's namespace, and moves one end to the host.
-fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, inner: &str) -> Result<()> {
+fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str) -> Result<()> {
     let target = match host {
         Some(h) => netns::path(&cluster.netns(h)),
         None => "/proc/self/ns/net".into(),
     };
-    let (port, temporary, inner) = (port.to_owned(), format!("t-{port}"), inner.to_owned());
+    let (port, temporary, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());
     // The machine's own namespace must be opened before the thread enters the bridge's.
-    let home = std::fs::canonicalize(&target).unwrap_or(target);
-    let pid_home = if host.is_none() { format!("/proc/{}/ns/net", std::process::id()).into() } else { home };
+    let resolved_target = std::fs::canonicalize(&target).unwrap_or(target);
+    let target_netns =
+        if host.is_none() { format!("/proc/{}/ns/net", std::process::id()).into() } else { resolved_target };
     in_ns(&cluster.bridge_netns(), move || async move {
         let links = Links::open()?;
         links.add_veth(&port, &temporary, MTU).await?;
-        links.rename(&temporary, &inner).await?;
-        links.move_to(&inner, &pid_home).await
+        links.rename(&temporary, &host_link).await?;
+        links.move_to(&host_link, &target_netns).await
     })
 }
 
 async fn configure(
     link: String,
     address: Ipv4Addr,
-    six: Option<Ipv6Addr>,
+    ipv6: Option<Ipv6Addr>,
     gateway: Option<Ipv4Addr>,
 ) -> io::Result<()> {
     let links = Links::open()?;
     links.set_up("lo").await?;
     links.add_address(&link, IpAddr::V4(address), 24).await?;
-    if let Some(six) = six {
-        links.add_address(&link, IpAddr::V6(six), 64).await?;
+    if let Some(ipv6) = ipv6 {
+        links.add_address(&link, IpAddr::V6(ipv6), 64).await?;
     }
     links.set_up(&link).await?;
     match gateway {
@@ -182,7 +183,7 @@ mod tests {
     use std::net::{SocketAddr, TcpListener, TcpStream};
     use std::time::Duration;
 
-    fn reach(from: &str, to: SocketAddr) -> bool {
+    fn can_connect(from: &str, to: SocketAddr) -> bool {
         netns::run_in(&netns::path(from), move || {
             TcpStream::connect_timeout(&to, Duration::from_millis(400)).map(|_| true).or(Ok(false))
         })
@@ -199,15 +200,16 @@ mod tests {
         up(&cluster).unwrap();
         up(&cluster).unwrap();
         let (server, node) = (cluster.hosts[0].clone(), cluster.hosts[1].clone());
-        let at = SocketAddr::from((server.address, 7000));
-        let listener = netns::run_in(&netns::path(&cluster.netns(&server)), move || TcpListener::bind(at)).unwrap();
+        let address = SocketAddr::from((server.address, 7000));
+        let listener =
+            netns::run_in(&netns::path(&cluster.netns(&server)), move || TcpListener::bind(address)).unwrap();
         let from = cluster.netns(&node);
-        let before = reach(&from, at);
-        let machine = TcpStream::connect_timeout(&at, Duration::from_millis(400)).is_ok();
+        let before = can_connect(&from, address);
+        let machine = TcpStream::connect_timeout(&address, Duration::from_millis(400)).is_ok();
         cut(&cluster, &node).unwrap();
-        let during = reach(&from, at);
+        let during = can_connect(&from, address);
         heal(&cluster, &node).unwrap();
-        let after = reach(&from, at);
+        let after = can_connect(&from, address);
         drop(listener);
         down(&cluster).unwrap();
         down(&cluster).unwrap();

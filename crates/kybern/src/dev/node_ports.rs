@@ -45,20 +45,20 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
         SharedInformerFactory::new(transport, HashMap::new(), cancel.clone()).all(&Resource::new("", "v1", "services"));
     let mut deltas = services.subscribe();
     let nodes: Vec<Ipv4Addr> = cluster.nodes().map(|h| h.address).collect();
-    let mut open: BTreeMap<u16, CancellationToken> = BTreeMap::new();
+    let mut listeners: BTreeMap<u16, CancellationToken> = BTreeMap::new();
     while let Some(Some(_)) = cancel.run_until_cancelled(deltas.recv()).await {
-        let wanted = tcp_ports(&services.store());
-        open.retain(|port, listener| {
-            wanted.contains(port) || {
+        let desired = tcp_ports(&services.store());
+        listeners.retain(|port, listener| {
+            desired.contains(port) || {
                 listener.cancel();
                 false
             }
         });
-        for port in wanted {
-            if !open.contains_key(&port)
+        for port in desired {
+            if !listeners.contains_key(&port)
                 && let Some(listener) = listen(port, &nodes, &cancel).await
             {
-                open.insert(port, listener);
+                listeners.insert(port, listener);
             }
         }
     }
@@ -75,9 +75,9 @@ async fn listen(port: u16, nodes: &[Ipv4Addr], cancel: &CancellationToken) -> Op
         }
     };
     let targets = nodes.iter().map(|n| SocketAddr::from((*n, port))).collect();
-    let end = cancel.child_token();
-    tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), end.clone()));
-    Some(end)
+    let stop = cancel.child_token();
+    tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), stop.clone()));
+    Some(stop)
 }
 
 fn tcp_ports(services: &Store) -> BTreeSet<u16> {

@@ -31,9 +31,9 @@ const LOG_TAIL_BYTES: u64 = 8 << 10;
 ///
 /// # Errors
 /// Fails after the time limit. The error has what is not ready, and the path of its log.
-pub async fn wait(cluster: &Cluster, begun: Instant) -> Result<()> {
+pub async fn wait(cluster: &Cluster, started: Instant) -> Result<()> {
     let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
-    let report = |what: &str| println!("  {what} after {:.2} s", begun.elapsed().as_secs_f64());
+    let report = |milestone: &str| println!("  {milestone} after {:.2} s", started.elapsed().as_secs_f64());
     let servers = futures::future::join_all(cluster.servers().map(|h| wait_for_server(h, &connection)));
     with_timeout(cluster, "the servers", servers).await?;
     report("all servers ready");
@@ -45,26 +45,26 @@ pub async fn wait(cluster: &Cluster, begun: Instant) -> Result<()> {
     let informers = SharedInformerFactory::new(transport, HashMap::new(), cancel.clone());
     let nodes = informers.all(&Resource::new("", "v1", "nodes"));
     let names: Vec<NamespacedName> = cluster.nodes().map(|h| NamespacedName::new("", h.name.as_str())).collect();
-    let waited = with_timeout(cluster, "the nodes", nodes.wait_until(|s| names.iter().all(|n| is_ready(s, n)))).await;
+    let result = with_timeout(cluster, "the nodes", nodes.wait_until(|s| names.iter().all(|n| is_ready(s, n)))).await;
     cancel.cancel();
-    waited?;
+    result?;
     report("all nodes ready");
     Ok(())
 }
 
-async fn with_timeout<T>(cluster: &Cluster, what: &str, work: impl Future<Output = T>) -> Result<T> {
-    let waited = tokio::select! {
-        done = tokio::time::timeout(READY_TIMEOUT, work) => done,
+async fn with_timeout<T>(cluster: &Cluster, hosts: &str, work: impl Future<Output = T>) -> Result<T> {
+    let result = tokio::select! {
+        output = tokio::time::timeout(READY_TIMEOUT, work) => output,
         host = wait_for_crash_loop(cluster) => {
-            let said = last_error(cluster, &host).unwrap_or_else(|| "its log has no error".to_owned());
-            bail!("the program of {host} keeps failing: {said}; see {}/{host}/kybern.log", cluster.dir().display())
+            let error = last_error(cluster, &host).unwrap_or_else(|| "its log has no error".to_owned());
+            bail!("the program of {host} keeps failing: {error}; see {}/{host}/kybern.log", cluster.dir().display())
         }
     };
-    match waited {
-        Ok(done) => Ok(done),
+    match result {
+        Ok(output) => Ok(output),
         Err(_) => {
             bail!(
-                "{what} are not ready after {} s; see {}/*/kybern.log",
+                "{hosts} are not ready after {} s; see {}/*/kybern.log",
                 READY_TIMEOUT.as_secs(),
                 cluster.dir().display()
             )
@@ -75,8 +75,8 @@ async fn with_timeout<T>(cluster: &Cluster, what: &str, work: impl Future<Output
 /// Waits until a host's program has failed several times in a row. Returns the host.
 async fn wait_for_crash_loop(cluster: &Cluster) -> String {
     loop {
-        let answer = daemon::send_request(cluster, Op::Status, None).await.unwrap_or_default();
-        if let Some((host, _)) = answer.failures.into_iter().find(|(_, times)| *times >= MAX_FAILED_STARTS) {
+        let response = daemon::send_request(cluster, Op::Status, None).await.unwrap_or_default();
+        if let Some((host, _)) = response.failures.into_iter().find(|(_, count)| *count >= MAX_FAILED_STARTS) {
             return host;
         }
         tokio::time::sleep(STATUS_INTERVAL).await;
@@ -85,17 +85,17 @@ async fn wait_for_crash_loop(cluster: &Cluster) -> String {
 
 /// Returns the last error in the log of a host's program.
 pub(crate) fn last_error(cluster: &Cluster, host: &str) -> Option<String> {
-    let end = tail(&cluster.dir().join(host).join("kybern.log"), LOG_TAIL_BYTES);
-    end.lines().rev().find_map(|line| line.strip_prefix("error: ")).map(str::to_owned)
+    let log_tail = tail(&cluster.dir().join(host).join("kybern.log"), LOG_TAIL_BYTES);
+    log_tail.lines().rev().find_map(|line| line.strip_prefix("error: ")).map(str::to_owned)
 }
 
 /// Requests /readyz directly from one server until it succeeds.
 async fn wait_for_server(host: &Host, connection: &HttpConfig) {
     let config = HttpConfig { servers: vec![format!("https://{}:6443", host.address)], ..connection.clone() };
     loop {
-        let answer =
+        let response =
             async { HttpTransport::new(config.clone()).context("address")?.get_raw("/readyz").await.context("readyz") };
-        if answer.await.is_ok() {
+        if response.await.is_ok() {
             return;
         }
         tokio::time::sleep(READYZ_INTERVAL).await;

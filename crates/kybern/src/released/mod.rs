@@ -15,10 +15,10 @@ const RELEASED: &str = include_str!("names.txt");
 fn collect(command: &Command, path: &str, names: &mut BTreeSet<String>) {
     names.insert(path.to_owned());
     command.get_arguments().for_each(|arg| names.extend(names_of(arg).map(|name| format!("{path} {name}"))));
-    names.extend((1..=command.get_positionals().count()).map(|place| format!("{path} [{place}]")));
-    for below in command.get_subcommands() {
-        for name in std::iter::once(below.get_name()).chain(below.get_all_aliases()) {
-            collect(below, &format!("{path} {name}"), names);
+    names.extend((1..=command.get_positionals().count()).map(|position| format!("{path} [{position}]")));
+    for subcommand in command.get_subcommands() {
+        for name in std::iter::once(subcommand.get_name()).chain(subcommand.get_all_aliases()) {
+            collect(subcommand, &format!("{path} {name}"), names);
         }
     }
 }
@@ -32,17 +32,17 @@ fn names_of(arg: &Arg) -> impl Iterator<Item = String> {
     flags.chain(variable).collect::<Vec<_>>().into_iter()
 }
 
-/// Calls `see` for a command and all its subcommands.
-fn each(command: &Command, see: &mut impl FnMut(&Command)) {
-    see(command);
-    command.get_subcommands().for_each(|below| each(below, see));
+/// Calls `visit` for a command and all its subcommands.
+fn for_each_command(command: &Command, visit: &mut impl FnMut(&Command)) {
+    visit(command);
+    command.get_subcommands().for_each(|subcommand| for_each_command(subcommand, visit));
 }
 
 #[test]
 fn help_fits_into_a_terminal() {
     let mut all = cli::Cli::command().term_width(100);
     all.build();
-    each(&all, &mut |command| {
+    for_each_command(&all, &mut |command| {
         let help = command.clone().render_help().to_string();
         let long = help.lines().find(|line| line.chars().count() > 100);
         assert_eq!(long, None, "kybern {}", command.get_name());
@@ -55,10 +55,10 @@ fn released_names_continue_to_work_and_new_ones_are_listed() {
     names.extend(config::file_keys().iter().map(|key| format!("config.yaml {key}")));
     collect(&cli::Cli::command(), "kybern", &mut names);
     let released: BTreeSet<String> = RELEASED.lines().map(str::to_owned).collect();
-    let list = |these: &BTreeSet<String>, without: &BTreeSet<String>| {
-        these.difference(without).map(|name| format!("\n{name}")).collect::<String>()
+    let difference = |left: &BTreeSet<String>, right: &BTreeSet<String>| {
+        left.difference(right).map(|name| format!("\n{name}")).collect::<String>()
     };
-    let (gone, new) = (list(&released, &names), list(&names, &released));
-    assert!(gone.is_empty(), "scripts use these names, so keep them as hidden aliases:{gone}");
-    assert!(new.is_empty(), "these names can never be taken back; if they are right, add them to names.txt:{new}");
+    let (removed, added) = (difference(&released, &names), difference(&names, &released));
+    assert!(removed.is_empty(), "scripts use these names, so keep them as hidden aliases:{removed}");
+    assert!(added.is_empty(), "these names can never be taken back; if they are right, add them to names.txt:{added}");
 }

@@ -22,8 +22,8 @@ fn append_code(directory: &Path, code: &mut String) {
 /// Returns the code of these crates, without tests.
 fn code_of(crates: &[&str]) -> String {
     let mut code = String::new();
-    for name in crates {
-        append_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), &mut code);
+    for crate_name in crates {
+        append_code(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(crate_name).join("src"), &mut code);
     }
     code
 }
@@ -40,22 +40,22 @@ fn entries(list: &str) -> impl Iterator<Item = (&str, &str)> {
 
 #[test]
 fn released_routes_are_in_the_source() {
-    for (path, name) in entries(include_str!("routes.txt")) {
-        assert!(has_literal(&code_of(&[name]), path), "the crate {name} no longer serves {path}");
+    for (path, crate_name) in entries(include_str!("routes.txt")) {
+        assert!(has_literal(&code_of(&[crate_name]), path), "the crate {crate_name} no longer serves {path}");
     }
 }
 
 #[test]
 fn released_metrics_are_in_the_source() {
-    for (metric, name) in entries(include_str!("metrics.txt")) {
-        let code = code_of(&[name]);
+    for (metric, crate_name) in entries(include_str!("metrics.txt")) {
+        let code = code_of(&[crate_name]);
         // The registry adds the suffix of counters and the store's prefix.
         let registered = metric.trim_end_matches("_total");
         let is_registered = match registered.strip_prefix("kybern_store_") {
             Some(rest) => has_literal(&code, "kybern_store") && has_literal(&code, rest),
             None => has_literal(&code, registered),
         };
-        assert!(is_registered, "the crate {name} no longer registers {metric}");
+        assert!(is_registered, "the crate {crate_name} no longer registers {metric}");
     }
 }
 
@@ -63,6 +63,6 @@ fn released_metrics_are_in_the_source() {
 fn released_event_reasons_are_in_the_source() {
     let code = code_of(&["apiserver", "controller-manager", "node-agent", "reconcile", "scheduler"]);
     let reasons = include_str!("event_reasons.txt").lines().filter(|line| !line.starts_with('#'));
-    let lost: Vec<&str> = reasons.filter(|reason| !has_literal(&code, reason)).collect();
-    assert!(lost.is_empty(), "alerts select events by these reasons: {lost:?}");
+    let missing: Vec<&str> = reasons.filter(|reason| !has_literal(&code, reason)).collect();
+    assert!(missing.is_empty(), "alerts select events by these reasons: {missing:?}");
 }

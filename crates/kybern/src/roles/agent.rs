@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 /// Maximum time that an agent waits for the server that it joins.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time that an agent waits for its threads when it ends. They may wait for a file server that does not answer.
-const BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts while the server does not respond.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -57,7 +57,7 @@ pub fn run(args: AgentArgs) -> Result<()> {
         program.record_end(&result);
         result
     });
-    runtime.shutdown_timeout(BLOCKED_TIMEOUT);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
 }
 
@@ -116,18 +116,18 @@ fn config(settings: &Settings) -> Result<Config> {
     config.share_images = !settings.disabled.contains(&Component::ImageSharing);
     config.eviction_thresholds = match settings.eviction_hard.as_slice() {
         [] => Thresholds::default(),
-        written => Thresholds::parse(written).map_err(|e| anyhow::anyhow!("--eviction-hard {e}"))?,
+        thresholds => Thresholds::parse(thresholds).map_err(|e| anyhow::anyhow!("--eviction-hard {e}"))?,
     };
     // An IPv6 socket accepts IPv4 connections too.
     let any = settings.address6.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |_| Ipv6Addr::UNSPECIFIED.into());
-    let at = |port| SocketAddr::new(any, port);
-    config.kubelet_address = settings.kubelet_port.map(at);
-    config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(at);
+    let listen_address = |port| SocketAddr::new(any, port);
+    config.kubelet_address = settings.kubelet_port.map(listen_address);
+    config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(listen_address);
     if settings.disabled.contains(&Component::Ingress) {
         config.labels.insert(kybern_api::ingress::NODE_LABEL.into(), "false".into());
     } else {
         let (http, https) = settings.ingress_ports;
-        config.ingress = Some(kybern_ingress::Config { http: at(http), https: at(https) });
+        config.ingress = Some(kybern_ingress::Config { http: listen_address(http), https: listen_address(https) });
     }
     config.cluster_dns = settings.service_cidr.addresses_at(kybern_api::dns::SERVICE_IP_INDEX).collect();
     Ok(config)
@@ -148,8 +148,8 @@ fn reserved(resource: &str, quantity: &str) -> Result<(String, Quantity)> {
 }
 
 fn taint(text: &str) -> Result<Taint> {
-    let wrong = || format!("--node-taint {text}: must be key=value:effect");
-    let (pair, effect) = text.rsplit_once(':').with_context(wrong)?;
+    let context = || format!("--node-taint {text}: must be key=value:effect");
+    let (pair, effect) = text.rsplit_once(':').with_context(context)?;
     if !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
         bail!("--node-taint {text}: the effect must be NoSchedule, PreferNoSchedule or NoExecute");
     }
@@ -165,11 +165,11 @@ fn ca_path(data_dir: &Path) -> PathBuf {
 /// Returns the servers' CAs: those from a previous start, or the one whose hash is in the token.
 async fn load_or_fetch_ca(data_dir: &Path, address: &str, token: Option<&JoinToken>) -> Result<String> {
     let path = ca_path(data_dir);
-    if let Some(kept) = load_ca(&path, token)? {
+    if let Some(stored_ca) = load_ca(&path, token)? {
         if let Some(token) = token {
-            check_same_cluster(data_dir, &kept, address, token).await?;
+            check_same_cluster(data_dir, &stored_ca, address, token).await?;
         }
-        return Ok(kept);
+        return Ok(stored_ca);
     }
     let token = token.context("--token is missing; create one on a server with `kybern token create`")?;
     let deadline = tokio::time::Instant::now() + SERVER_TIMEOUT;
@@ -207,10 +207,10 @@ fn load_ca(path: &Path, token: Option<&JoinToken>) -> Result<Option<String>> {
 
 /// Rejects the data directory of one cluster with the server and token of another. A different hash in the token alone
 /// is no proof: the token may be older than the cluster's current CA.
-async fn check_same_cluster(data_dir: &Path, kept: &str, address: &str, token: &JoinToken) -> Result<()> {
-    let known = pki::certificates(kept)?;
+async fn check_same_cluster(data_dir: &Path, stored_ca: &str, address: &str, token: &JoinToken) -> Result<()> {
+    let certificates = pki::certificates(stored_ca)?;
     let hash = hex::encode(token.ca_hash);
-    if known.iter().any(|c| pki::fingerprint(c) == hash) || fetch_ca(address, token).await.is_err() {
+    if certificates.iter().any(|c| pki::fingerprint(c) == hash) || fetch_ca(address, token).await.is_err() {
         return Ok(());
     }
     bail!(
@@ -245,15 +245,17 @@ pub(crate) async fn connect_pinned(address: &str, token: &JoinToken) -> Result<T
         Err(error) => error,
     };
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(why)) if is_about_time(why) => bail!(ClockMismatch(address.to_owned())),
+        Some(rustls::Error::InvalidCertificate(reason)) if is_validity_period_error(reason) => {
+            bail!(ClockMismatch(address.to_owned()))
+        }
         Some(_) => bail!(CaHashMismatch(address.to_owned())),
         None => Err(error).context("TLS"),
     }
 }
 
-fn is_about_time(why: &CertificateError) -> bool {
+fn is_validity_period_error(reason: &CertificateError) -> bool {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-    matches!(why, Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. })
+    matches!(reason, Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. })
 }
 
 /// Connects once, verified by the hash in the token, and returns the CA in the server's certificate chain.
@@ -285,13 +287,13 @@ mod tests {
         for bytes in damaged {
             std::fs::write(&path, bytes).unwrap();
             assert!(load_ca(&path, Some(&token)).unwrap().is_none());
-            let said = load_ca(&path, None).unwrap_err().to_string();
-            assert!(said.contains("server-ca.crt is damaged") && said.contains("--token"), "{said}");
+            let error = load_ca(&path, None).unwrap_err().to_string();
+            assert!(error.contains("server-ca.crt is damaged") && error.contains("--token"), "{error}");
         }
     }
 
     #[test]
-    fn taints_are_read_as_kubectl_writes_them() {
+    fn taints_are_parsed_in_kubectl_syntax() {
         let t = taint("dedicated=gpu:NoSchedule").unwrap();
         assert_eq!((t.key.as_str(), t.value.as_str(), t.effect.as_str()), ("dedicated", "gpu", "NoSchedule"));
         assert_eq!(taint("dedicated:NoExecute").unwrap().value, "");

@@ -67,24 +67,24 @@ async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> 
     let namespaces = Resource::new("", "v1", "namespaces");
     let system = api.get(&namespaces, "", ingress::NAMESPACE).await?;
     let system = system.tree().map_err(|e| Status::internal(e.to_string()))?;
-    let given = system["metadata"]["annotations"][DEFAULT_CLASSES].as_str().unwrap_or_default();
-    let mut given: Vec<String> = given.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    let before = given.len();
-    for (part, mut class) in [(Component::LocalStorage, storage_class()), (Component::Ingress, ingress_class())] {
+    let created = system["metadata"]["annotations"][DEFAULT_CLASSES].as_str().unwrap_or_default();
+    let mut created: Vec<String> = created.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    let before = created.len();
+    for (component, mut class) in [(Component::LocalStorage, storage_class()), (Component::Ingress, ingress_class())] {
         let name = class["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        if disabled.contains(&part) || given.contains(&name) {
+        if disabled.contains(&component) || created.contains(&name) {
             continue;
         }
         let resource = resource_of(&class)?;
-        let known = api.list(&resource, &Selection::default()).await?;
-        if known.items.iter().any(|known| known.tree().is_ok_and(|class| is_default(&class))) {
+        let existing = api.list(&resource, &Selection::default()).await?;
+        if existing.items.iter().any(|existing| existing.tree().is_ok_and(|class| is_default(&class))) {
             class["metadata"]["annotations"] = Value::Null;
         }
         write(api, resource, String::new(), String::new(), Write::Create(class.to_string().into())).await?;
-        given.push(name);
+        created.push(name);
     }
-    if given.len() > before {
-        let patch = json!({"metadata": {"annotations": {DEFAULT_CLASSES: given.join(",")}}}).to_string();
+    if created.len() > before {
+        let patch = json!({"metadata": {"annotations": {DEFAULT_CLASSES: created.join(",")}}}).to_string();
         let name = ingress::NAMESPACE.to_owned();
         write(api, namespaces, String::new(), name, Write::Patch(MERGE_PATCH, patch.into())).await?;
     }
@@ -108,12 +108,12 @@ pub(super) async fn run(
     tokens: &[(Role, JoinToken)],
     disabled: &[Component],
 ) -> Result<(), Status> {
-    let mut wanted: Vec<Value> = Vec::new();
+    let mut desired: Vec<Value> = Vec::new();
     for (role, token) in tokens {
-        wanted.push(token.to_secret(*role, None, "set by the flags of the first server"));
+        desired.push(token.to_secret(*role, None, "set by the flags of the first server"));
     }
-    wanted.append(&mut objects(&controller_roles()));
-    let writes: Vec<BoxFuture<'_, Result<(), Status>>> = wanted.into_iter().map(|o| ensure(api, o).boxed()).collect();
+    desired.append(&mut objects(&controller_roles()));
+    let writes: Vec<BoxFuture<'_, Result<(), Status>>> = desired.into_iter().map(|o| ensure(api, o).boxed()).collect();
     let writes = futures::stream::iter(writes).buffer_unordered(MAX_CONCURRENT).try_collect::<()>();
     tokio::try_join!(writes, create_default_classes(api, disabled)).map(drop)
 }
@@ -142,20 +142,20 @@ async fn write(
     }
 }
 
-async fn ensure(api: &dyn Transport, wanted: Value) -> Result<(), Status> {
-    let text = |path: &str| wanted.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&wanted)?);
+async fn ensure(api: &dyn Transport, desired: Value) -> Result<(), Status> {
+    let text = |path: &str| desired.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&desired)?);
     let stored = match api.get(&resource, &namespace, &name).await {
         Ok(found) => found.tree().map_err(|e| Status::internal(e.to_string()))?,
         Err(s) if s.reason == Reason::NotFound => {
-            return write(api, resource, namespace, String::new(), Write::Create(wanted.to_string().into())).await;
+            return write(api, resource, namespace, String::new(), Write::Create(desired.to_string().into())).await;
         }
         Err(s) => return Err(s),
     };
-    let Some(mut better) = reconciled(&stored, &wanted) else { return Ok(()) };
-    better["apiVersion"] = wanted["apiVersion"].clone();
-    better["kind"] = wanted["kind"].clone();
-    write(api, resource, namespace, name, Write::Update(better.to_string().into())).await
+    let Some(mut updated) = reconciled(&stored, &desired) else { return Ok(()) };
+    updated["apiVersion"] = desired["apiVersion"].clone();
+    updated["kind"] = desired["kind"].clone();
+    write(api, resource, namespace, name, Write::Update(updated.to_string().into())).await
 }
 
 #[cfg(test)]
@@ -165,45 +165,45 @@ mod tests {
 
     const STORAGE: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
-    async fn storage_classes(world: &TestServer) -> Vec<(String, bool)> {
-        let list = world.call("GET", STORAGE, &Value::Null).await.json();
+    async fn storage_classes(server: &TestServer) -> Vec<(String, bool)> {
+        let list = server.call("GET", STORAGE, &Value::Null).await.json();
         let classes = list["items"].as_array().into_iter().flatten();
         classes.map(|c| (c["metadata"]["name"].as_str().unwrap_or_default().to_owned(), is_default(c))).collect()
     }
 
     #[tokio::test]
     async fn default_classes_are_created_once_and_can_be_deleted() {
-        let world = TestServer::start().await;
-        let api = world.admin();
+        let server = TestServer::start().await;
+        let api = server.admin();
         create_default_classes(api.as_ref(), &[Component::LocalStorage]).await.unwrap();
-        assert!(storage_classes(&world).await.is_empty(), "--disable local-storage");
+        assert!(storage_classes(&server).await.is_empty(), "--disable local-storage");
         create_default_classes(api.as_ref(), &[]).await.unwrap();
-        assert_eq!(storage_classes(&world).await, [("local-path".to_owned(), true)]);
+        assert_eq!(storage_classes(&server).await, [("local-path".to_owned(), true)]);
         let class = format!("{STORAGE}/local-path");
-        assert_eq!(world.call("DELETE", &class, &Value::Null).await.code, 200);
+        assert_eq!(server.call("DELETE", &class, &Value::Null).await.code, 200);
         create_default_classes(api.as_ref(), &[]).await.unwrap();
-        assert!(storage_classes(&world).await.is_empty(), "it was deleted");
-        let classes = world.call("GET", "/apis/networking.k8s.io/v1/ingressclasses", &Value::Null).await.json();
+        assert!(storage_classes(&server).await.is_empty(), "it was deleted");
+        let classes = server.call("GET", "/apis/networking.k8s.io/v1/ingressclasses", &Value::Null).await.json();
         assert_eq!(classes["items"][0]["metadata"]["name"], ingress::DEFAULT_CLASS);
     }
 
     #[tokio::test]
     async fn existing_classes_are_unchanged_and_stay_the_default() {
-        let world = TestServer::start().await;
-        let own = |name: &str| {
+        let server = TestServer::start().await;
+        let user_class = |name: &str| {
             let mut class = storage_class();
             class["metadata"]["name"] = name.into();
             class["provisioner"] = "example.org/disks".into();
             class
         };
-        assert_eq!(world.call("POST", STORAGE, &own("fast")).await.code, 201);
-        create_default_classes(world.admin().as_ref(), &[]).await.unwrap();
+        assert_eq!(server.call("POST", STORAGE, &user_class("fast")).await.code, 201);
+        create_default_classes(server.admin().as_ref(), &[]).await.unwrap();
         let expected = [("fast".to_owned(), true), ("local-path".to_owned(), false)];
-        assert_eq!(storage_classes(&world).await, expected);
-        let world = TestServer::start().await;
-        assert_eq!(world.call("POST", STORAGE, &own("local-path")).await.code, 201);
-        create_default_classes(world.admin().as_ref(), &[]).await.unwrap();
-        let class = world.call("GET", &format!("{STORAGE}/local-path"), &Value::Null).await.json();
+        assert_eq!(storage_classes(&server).await, expected);
+        let server = TestServer::start().await;
+        assert_eq!(server.call("POST", STORAGE, &user_class("local-path")).await.code, 201);
+        create_default_classes(server.admin().as_ref(), &[]).await.unwrap();
+        let class = server.call("GET", &format!("{STORAGE}/local-path"), &Value::Null).await.json();
         assert_eq!(class["provisioner"], "example.org/disks");
     }
 }

@@ -21,35 +21,39 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Fails if a CA or a kubeconfig is invalid.
-pub(super) fn authenticators(outside: &ExternalConfig, own: &TokenConfig) -> Result<Vec<Box<dyn Authenticator>>> {
-    let mut members: Vec<Box<dyn Authenticator>> = Vec::new();
-    if let Some(issuers) = outside.issuers.clone() {
-        members.push(Box::new(OidcAuthenticator::new(issuers, issuer_client).context("--authentication-config")?));
+pub(super) fn authenticators(
+    config: &ExternalConfig,
+    token_config: &TokenConfig,
+) -> Result<Vec<Box<dyn Authenticator>>> {
+    let mut authenticators: Vec<Box<dyn Authenticator>> = Vec::new();
+    if let Some(issuers) = config.issuers.clone() {
+        authenticators
+            .push(Box::new(OidcAuthenticator::new(issuers, issuer_client).context("--authentication-config")?));
     }
-    if let Some((path, ttl)) = &outside.webhook {
-        let (url, way) = webhook_client(path).context("--authentication-token-webhook-config-file")?;
-        members.push(Box::new(WebhookAuthenticator::new(&url, &own.audiences, *ttl, Arc::new(way))));
+    if let Some((path, ttl)) = &config.webhook {
+        let (url, client) = webhook_client(path).context("--authentication-token-webhook-config-file")?;
+        authenticators.push(Box::new(WebhookAuthenticator::new(&url, &token_config.audiences, *ttl, Arc::new(client))));
     }
-    Ok(members)
+    Ok(authenticators)
 }
 
 /// Returns the authorizers in their order.
 ///
 /// # Errors
 /// Fails if a kubeconfig is invalid.
-pub(super) fn authorizer(outside: &ExternalConfig, clock: Arc<dyn Clock>) -> Result<UnionAuthorizer> {
+pub(super) fn authorizer(config: &ExternalConfig, clock: Arc<dyn Clock>) -> Result<UnionAuthorizer> {
     let webhook = |settings: &WebhookSettings| -> Result<kybern_rbac::WebhookAuthorizer> {
-        let about = || format!("authorizer {}", settings.name);
-        let (url, way) = webhook_client(&settings.kubeconfig).with_context(about)?;
-        let way = Arc::new(way.with_timeout(settings.timeout));
-        Ok(kybern_rbac::WebhookAuthorizer::new(settings.clone(), &url, way, clock.clone()))
+        let context = || format!("authorizer {}", settings.name);
+        let (url, client) = webhook_client(&settings.kubeconfig).with_context(context)?;
+        let client = Arc::new(client.with_timeout(settings.timeout));
+        Ok(kybern_rbac::WebhookAuthorizer::new(settings.clone(), &url, client, clock.clone()))
     };
     let step = |step: &AuthorizerKind<WebhookSettings>| match step {
         AuthorizerKind::Node => Ok(AuthorizerKind::Node),
         AuthorizerKind::Rbac => Ok(AuthorizerKind::Rbac),
         AuthorizerKind::Webhook(settings) => webhook(settings).map(AuthorizerKind::Webhook),
     };
-    Ok(UnionAuthorizer::with(outside.authorizers.iter().map(step).collect::<Result<_>>()?))
+    Ok(UnionAuthorizer::with(config.authorizers.iter().map(step).collect::<Result<_>>()?))
 }
 
 /// Returns the image policy webhook.
@@ -57,26 +61,26 @@ pub(super) fn authorizer(outside: &ExternalConfig, clock: Arc<dyn Clock>) -> Res
 /// # Errors
 /// Fails if its kubeconfig is invalid.
 pub(crate) fn image_policy(settings: ImagePolicySettings) -> Result<ImagePolicy> {
-    let (url, way) = webhook_client(&settings.kubeconfig)?;
-    let way = Arc::new(way.with_retry(settings.retry));
-    Ok(ImagePolicy::new(settings, &url, way))
+    let (url, client) = webhook_client(&settings.kubeconfig)?;
+    let client = Arc::new(client.with_retry(settings.retry));
+    Ok(ImagePolicy::new(settings, &url, client))
 }
 
 /// Returns the audit webhook, if one is configured.
 ///
 /// # Errors
 /// Fails if its kubeconfig is invalid.
-pub(super) fn audit_webhook(outside: &ExternalConfig, metrics: &mut Registry) -> Result<Option<Arc<Webhook>>> {
-    let Some(path) = &outside.audit else { return Ok(None) };
-    let (url, way) = webhook_client(path).context("--audit-webhook-config-file")?;
-    Ok(Some(Webhook::new(&url, Arc::new(way), metrics)))
+pub(super) fn audit_webhook(config: &ExternalConfig, metrics: &mut Registry) -> Result<Option<Arc<Webhook>>> {
+    let Some(path) = &config.audit else { return Ok(None) };
+    let (url, client) = webhook_client(path).context("--audit-webhook-config-file")?;
+    Ok(Some(Webhook::new(&url, Arc::new(client), metrics)))
 }
 
 /// Returns the URL of the kubeconfig's current context, and a client for it.
 fn webhook_client(path: &Path) -> Result<(String, Fetcher)> {
-    let about = || path.display().to_string();
-    let connection = Kubeconfig::load(path).and_then(|k| k.http_config()).with_context(about)?;
-    let url = connection.servers.first().with_context(about)?.clone();
+    let context = || path.display().to_string();
+    let connection = Kubeconfig::load(path).and_then(|k| k.http_config()).with_context(context)?;
+    let url = connection.servers.first().with_context(context)?.clone();
     let token = connection.token.and_then(|token| token());
     Ok((url, Fetcher::new(connection.tls, token)))
 }
@@ -87,7 +91,7 @@ fn issuer_client(authorities: &str) -> Result<Arc<dyn HttpClient>> {
             TrustSource::System,
             "this machine has no CAs; install ca-certificates, or set the issuer's certificateAuthority",
         ),
-        own => (TrustSource::Pem(own.as_bytes()), "certificateAuthority is invalid"),
+        pem => (TrustSource::Pem(pem.as_bytes()), "certificateAuthority is invalid"),
     };
     let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
     let tls = tls_config_with_trust(trust, &protocols).context(problem)?;

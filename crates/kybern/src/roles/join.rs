@@ -31,7 +31,7 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts while the server does not respond.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum size of the response in bytes.
-const MAX_BUNDLE: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The response to a joining server.
 #[derive(Serialize, Deserialize)]
@@ -73,8 +73,8 @@ pub(super) fn save_peers(data_dir: &Path, peers: &[String]) -> Result<()> {
 
 /// Returns the saved addresses. Missing ones are not an error: a member knows the others from its store.
 pub(super) fn load_peers(data_dir: &Path) -> Vec<String> {
-    let kept = std::fs::read(peers_file(data_dir)).ok();
-    kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    let content = std::fs::read(peers_file(data_dir)).ok();
+    content.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Requests to join at the server with this `url`. Waits until that server is up; a rejection is final.
@@ -87,20 +87,25 @@ pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<Joi
     let tls = Arc::new(kybern_authn::tls::pinned_client(token.ca_hash)?);
     let client: Client<Connector, Full<Bytes>> = Client::builder(TokioExecutor::new()).build(Connector::new(tls));
     let deadline = tokio::time::Instant::now() + JOIN_TIMEOUT;
-    let unknown_until = tokio::time::Instant::now() + TOKEN_TIMEOUT;
+    let token_deadline = tokio::time::Instant::now() + TOKEN_TIMEOUT;
     loop {
         let request = http::Request::post(format!("{}{SERVER_BUNDLE_PATH}", url.trim_end_matches('/')))
             .header("authorization", format!("Bearer {}", token.bearer()))
             .body(Full::default())?;
-        let answer = match client.request(request).await {
+        let last_error = match client.request(request).await {
             Ok(response) => {
                 let code = response.status();
-                let body =
-                    Limited::new(response.into_body(), MAX_BUNDLE).collect().await.map_err(|e| anyhow!(e))?.to_bytes();
+                let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+                    .collect()
+                    .await
+                    .map_err(|e| anyhow!(e))?
+                    .to_bytes();
                 match code.as_u16() {
                     200 => return serde_json::from_slice(&body).context("cannot read the server's response"),
                     // The first server may not have written the token and the roles yet.
-                    401 | 403 if tokio::time::Instant::now() < unknown_until => "the token is not known yet".to_owned(),
+                    401 | 403 if tokio::time::Instant::now() < token_deadline => {
+                        "the token is not known yet".to_owned()
+                    }
                     401 => bail!(
                         "{url} does not know this token: it is wrong or has expired; create a new one with `kybern token create --role server`"
                     ),
@@ -119,7 +124,7 @@ pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<Joi
             }
         };
         if tokio::time::Instant::now() > deadline {
-            bail!("cannot join the cluster at {url} within {} s: {answer}", JOIN_TIMEOUT.as_secs());
+            bail!("cannot join the cluster at {url} within {} s: {last_error}", JOIN_TIMEOUT.as_secs());
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
@@ -151,7 +156,7 @@ impl PathHandler for JoinHandler {
         let member = store.allocate_id().await.map_err(unavailable)?;
         let api = self.api.get().and_then(Weak::upgrade).ok_or_else(|| unavailable(StoreError::Stopped))?;
         let level = level::load(&*api).await.map_err(|error| Status::internal(format!("{error:#}")))?;
-        let admission = JoinResponse {
+        let response = JoinResponse {
             bundle: self.cert_manager.keys().to_bundle().map_err(|e| Status::internal(e.to_string()))?,
             cluster: store.cluster().to_owned(),
             member,
@@ -159,7 +164,7 @@ impl PathHandler for JoinHandler {
             level,
         };
         tracing::info!(user = %user.name, member, "a server is joining the cluster");
-        serde_json::to_vec(&admission).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
+        serde_json::to_vec(&response).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
     }
 }
 
@@ -168,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_is_stopped_while_it_joins_still_knows_the_members() {
+    fn saved_peers_are_loaded() {
         let home = tempfile::tempdir().unwrap();
         assert!(load_peers(home.path()).is_empty());
         let peers = ["10.0.0.1:2380".to_owned(), "10.0.0.2:2380".to_owned()];

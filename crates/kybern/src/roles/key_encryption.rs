@@ -19,7 +19,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Watches a key management service.
 #[derive(Clone)]
 pub(super) struct KeyEncryptor {
-    vault: Arc<KeyStore>,
+    key_store: Arc<KeyStore>,
     kms: Kms,
     health: watch::Sender<Result<(), String>>,
 }
@@ -29,10 +29,13 @@ impl KeyEncryptor {
     /// no service is used.
     ///
     /// Fails if the service or the file system returns an error.
-    pub(super) async fn start(vault: &Arc<KeyStore>, wanted: Option<&EncryptionProvider>) -> Result<Option<Self>> {
-        let kms = match (wanted, vault.endpoint()) {
+    pub(super) async fn start(
+        key_store: &Arc<KeyStore>,
+        provider: Option<&EncryptionProvider>,
+    ) -> Result<Option<Self>> {
+        let kms = match (provider, key_store.endpoint()) {
             (Some(EncryptionProvider::Identity), _) => {
-                vault.decrypt()?;
+                key_store.decrypt()?;
                 return Ok(None);
             }
             (Some(EncryptionProvider::Kms(endpoint, timeout)), _) => Kms::new(endpoint, *timeout)?,
@@ -40,8 +43,8 @@ impl KeyEncryptor {
             (None, Some(endpoint)) => Kms::new(&endpoint, TIMEOUT)?,
             (None, None) => return Ok(None),
         };
-        vault.encrypt(&kms).await?;
-        Ok(Some(Self { vault: vault.clone(), kms, health: watch::Sender::new(Ok(())) }))
+        key_store.encrypt(&kms).await?;
+        Ok(Some(Self { key_store: key_store.clone(), kms, health: watch::Sender::new(Ok(())) }))
     }
 
     /// Returns the health of the service.
@@ -53,12 +56,12 @@ impl KeyEncryptor {
     pub(super) async fn run(self, cancel: CancellationToken) {
         let mut wait = CHECK_INTERVAL;
         while cancel.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {
-            let done = self.vault.encrypt(&self.kms).await.map_err(|e| format!("{e:#}"));
-            if let Err(error) = &done {
+            let result = self.key_store.encrypt(&self.kms).await.map_err(|e| format!("{e:#}"));
+            if let Err(error) = &result {
                 tracing::warn!(error, "the key management service is unavailable; this server cannot be restarted");
             }
-            wait = if done.is_ok() { CHECK_INTERVAL } else { RETRY_INTERVAL };
-            drop(self.health.send_replace(done));
+            wait = if result.is_ok() { CHECK_INTERVAL } else { RETRY_INTERVAL };
+            drop(self.health.send_replace(result));
         }
     }
 }

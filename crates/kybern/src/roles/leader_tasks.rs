@@ -71,11 +71,11 @@ impl LeaderTasks {
     pub(super) async fn run(self, store: Arc<dyn Store>, cancel: CancellationToken) {
         let mut leadership = store.leadership();
         while let Some(Ok(term)) = cancel.run_until_cancelled(wait_for_leadership(&mut leadership)).await {
-            let ended = cancel.child_token();
-            let work = tokio::spawn(self.clone().run_term(term, ended.clone()));
+            let term_cancel = cancel.child_token();
+            let work = tokio::spawn(self.clone().run_term(term, term_cancel.clone()));
             let is_same_leadership = |l: &Leadership| l.leading && l.term == term;
             cancel.run_until_cancelled(leadership.wait_for(|l| !is_same_leadership(l))).await;
-            ended.cancel();
+            term_cancel.cancel();
             if let Err(e) = work.await {
                 tracing::error!("a component of the leader failed: {e}");
             }
@@ -161,13 +161,13 @@ impl LeaderTasks {
                 settings: settings.borrow_and_update().clone(),
                 metrics: self.metrics.scheduler.clone(),
             };
-            let ended = cancel.child_token();
-            let mut running = std::pin::pin!(kybern_scheduler::run(config, ended.clone()));
+            let scheduler_cancel = cancel.child_token();
+            let mut running = std::pin::pin!(kybern_scheduler::run(config, scheduler_cancel.clone()));
             tokio::select! {
                 () = &mut running => {}
                 () = wait_for_change(&mut settings) => {
                     tracing::info!("restarting the scheduler with new settings");
-                    ended.cancel();
+                    scheduler_cancel.cancel();
                     running.await;
                 }
             }

@@ -94,29 +94,30 @@ fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
 pub(super) async fn run_snapshots(
     source: Arc<SnapshotSource>,
     api: Arc<dyn Transport>,
-    last: Gauge,
+    last_snapshot_time: Gauge,
     mut settings: watch::Receiver<Option<SnapshotConfig>>,
     stop: CancellationToken,
 ) {
     while !stop.is_cancelled() {
         let config = settings.borrow_and_update().clone();
-        let ended = stop.child_token();
-        let saving = config.map(|config| {
-            let (source, api, last) = (source.clone(), api.clone(), last.clone());
-            super::supervise::spawn("snapshots", &ended, move |ended| {
-                let scheduler = SnapshotScheduler::new(source.clone(), api.clone(), config.clone(), last.clone());
+        let cancel = stop.child_token();
+        let task = config.map(|config| {
+            let (source, api, last_snapshot_time) = (source.clone(), api.clone(), last_snapshot_time.clone());
+            super::supervise::spawn("snapshots", &cancel, move |cancel| {
+                let scheduler =
+                    SnapshotScheduler::new(source.clone(), api.clone(), config.clone(), last_snapshot_time.clone());
                 async move {
                     match scheduler {
-                        Ok(scheduler) => scheduler.run(ended).await,
+                        Ok(scheduler) => scheduler.run(cancel).await,
                         Err(error) => tracing::error!("cannot schedule snapshots: {error:#}"),
                     }
                 }
             })
         });
         stop.run_until_cancelled(wait_for_change(&mut settings)).await;
-        ended.cancel();
-        if let Some(saving) = saving {
-            saving.await.ok();
+        cancel.cancel();
+        if let Some(task) = task {
+            task.await.ok();
         }
     }
 }

@@ -60,9 +60,9 @@ struct MemberStates {
 }
 
 impl ServerEntry {
-    fn of(member: MemberInfo, states: &MemberStates) -> Self {
+    fn from_member(member: MemberInfo, states: &MemberStates) -> Self {
         let is_witness = member.member.is_witness();
-        let part = match member.voter {
+        let role = match member.voter {
             true if states.leader == Some(member.id) => "leads",
             true if is_witness => "witness",
             true => "votes",
@@ -77,15 +77,15 @@ impl ServerEntry {
         } else {
             ""
         };
-        let about = |key: &str| member.member.meta.get(key).cloned().unwrap_or_default();
+        let metadata = |key: &str| member.member.meta.get(key).cloned().unwrap_or_default();
         Self {
             id: member.id,
             name: name_of(&member),
-            api: about(API),
-            version: about(VERSION),
-            level: about(LEVEL).parse().unwrap_or(1),
+            api: metadata(API),
+            version: metadata(VERSION),
+            level: metadata(LEVEL).parse().unwrap_or(1),
             address: member.member.peer,
-            role: part.to_owned(),
+            role: role.to_owned(),
             disk: disk.to_owned(),
             log: states.reports.witness_log.filter(|_| is_witness).map(describe_log).unwrap_or_default(),
         }
@@ -122,7 +122,7 @@ impl PathHandler for ServersHandler {
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
         let request: ServersRequest = serde_json::from_slice(&body).map_err(|e| Status::bad_request(e.to_string()))?;
         let unavailable = |e: StoreError| match e {
-            StoreError::NoLeader(why) => Status::new(Reason::ServiceUnavailable, why),
+            StoreError::NoLeader(reason) => Status::new(Reason::ServiceUnavailable, reason),
             other => Status::new(Reason::ServiceUnavailable, other.to_string()),
         };
         let store = self.0.upgrade().ok_or_else(|| unavailable(StoreError::Stopped))?;
@@ -136,7 +136,8 @@ impl PathHandler for ServersHandler {
         let leader = store.leadership().borrow().leader;
         let full = store.full_disks().borrow().members.clone();
         let states = MemberStates { leader, full, reports: store.reports() };
-        let list: Vec<ServerEntry> = store.members().into_iter().map(|m| ServerEntry::of(m, &states)).collect();
+        let list: Vec<ServerEntry> =
+            store.members().into_iter().map(|m| ServerEntry::from_member(m, &states)).collect();
         serde_json::to_vec(&list).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
     }
 }
@@ -150,18 +151,18 @@ mod tests {
     fn the_list_shows_the_states_of_servers_and_of_the_witness() {
         let log = WitnessLog { bytes: (3 << 20) + 1, limit: 1 << 30, is_incomplete: false };
         let mut reports = MemberReports { damaged: vec![2], undecided: vec![5], witness_log: Some(log) };
-        let shown = |member: Member, id: u64, reports: &MemberReports| {
+        let summary = |member: Member, id: u64, reports: &MemberReports| {
             let states = MemberStates { leader: Some(1), full: vec![1, 2], reports: reports.clone() };
-            let entry = ServerEntry::of(MemberInfo { id, member, voter: id != 4 }, &states);
+            let entry = ServerEntry::from_member(MemberInfo { id, member, voter: id != 4 }, &states);
             [entry.role, entry.disk, entry.log].join("/")
         };
-        assert_eq!(shown(Member::default(), 1, &reports), "leads/full/");
-        assert_eq!(shown(Member::default(), 2, &reports), "votes/damaged/");
-        assert_eq!(shown(Member::default(), 5, &reports), "votes/differs/");
-        assert_eq!(shown(Member::default(), 4, &reports), "joins//");
+        assert_eq!(summary(Member::default(), 1, &reports), "leads/full/");
+        assert_eq!(summary(Member::default(), 2, &reports), "votes/damaged/");
+        assert_eq!(summary(Member::default(), 5, &reports), "votes/differs/");
+        assert_eq!(summary(Member::default(), 4, &reports), "joins//");
         let witness = Member::default().into_witness();
-        assert_eq!(shown(witness.clone(), 3, &reports), "witness//4 of 1024 MiB");
+        assert_eq!(summary(witness.clone(), 3, &reports), "witness//4 of 1024 MiB");
         reports.witness_log = Some(WitnessLog { is_incomplete: true, ..log });
-        assert_eq!(shown(witness, 3, &reports), "witness//4 of 1024 MiB, incomplete");
+        assert_eq!(summary(witness, 3, &reports), "witness//4 of 1024 MiB, incomplete");
     }
 }

@@ -69,17 +69,17 @@ mod tests {
     use prometheus_client::encoding::text;
 
     #[test]
-    fn the_usage_of_this_process_is_shown() {
+    fn process_metrics_are_exported() {
         let mut registry = Registry::default();
         register(&mut registry);
-        let mut shown = String::new();
-        text::encode(&mut shown, &registry).unwrap();
+        let mut exposition = String::new();
+        text::encode(&mut exposition, &registry).unwrap();
         let value = |name: &str| {
-            let line = shown.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-            line.trim().parse::<f64>().unwrap_or_else(|_| panic!("{name} is missing in {shown}"))
+            let line = exposition.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+            line.trim().parse::<f64>().unwrap_or_else(|_| panic!("{name} is missing in {exposition}"))
         };
         assert!(value("process_resident_memory_bytes ") > 1e5 && value("process_open_fds ") > 1.0);
         assert!(value("process_cpu_seconds_total ") >= 0.0 && value("process_start_time_seconds ") > 1e9);
-        assert!(shown.contains("kubernetes_build_info{git_version=\"v1."), "{shown}");
+        assert!(exposition.contains("kubernetes_build_info{git_version=\"v1."), "{exposition}");
     }
 }

@@ -51,9 +51,9 @@ impl Reloader {
             keys.collect::<Vec<_>>().join(", ")
         };
         tracing::info!(changed = keys(true), "reloaded the configuration");
-        let others = keys(false);
-        if !others.is_empty() {
-            tracing::warn!("restart the service to change these settings: {others}");
+        let needs_restart = keys(false);
+        if !needs_restart.is_empty() {
+            tracing::warn!("restart the service to change these settings: {needs_restart}");
         }
         self.in_use = after_reload(role, &self.in_use, &record);
         configured.save_record(&self.in_use);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Bounds in seconds, as in Kubernetes.
-const BOUNDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
+const BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
 /// The metrics of all requests.
 #[derive(Debug, Clone)]
@@ -36,7 +36,7 @@ struct VerbLabel {
 
 impl Default for RequestMetrics {
     fn default() -> Self {
-        let histogram = || Histogram::new(BOUNDS);
+        let histogram = || Histogram::new(BUCKETS);
         Self { requests: Family::default(), durations: Family::new_with_constructor(histogram as fn() -> Histogram) }
     }
 }
@@ -67,11 +67,11 @@ impl MeasuredTransport {
         method: &'static str,
         request: impl Future<Output = Result<T, Status>> + Send,
     ) -> Result<T, Status> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let result = request.await;
         let code = result.as_ref().err().map_or(200, |status| status.code);
         self.metrics.requests.get_or_create(&ResultLabels { code, method }).inc();
-        let duration = begun.elapsed().as_secs_f64();
+        let duration = started.elapsed().as_secs_f64();
         self.metrics.durations.get_or_create(&VerbLabel { verb: method }).observe(duration);
         result
     }
@@ -115,22 +115,22 @@ mod tests {
 
     #[tokio::test]
     async fn requests_are_counted_by_status() {
-        let world = TestServer::start().await;
+        let server = TestServer::start().await;
         let metrics = RequestMetrics::default();
         let mut registry = Registry::default();
         metrics.register(&mut registry);
-        let api = metrics.measure(world.admin());
+        let api = metrics.measure(server.admin());
         let namespaces = Resource::new("", "v1", "namespaces");
         api.get(&namespaces, "", "default").await.unwrap();
         api.get(&namespaces, "", "none").await.unwrap_err();
-        let mut shown = String::new();
-        text::encode(&mut shown, &registry).unwrap();
+        let mut exposition = String::new();
+        text::encode(&mut exposition, &registry).unwrap();
         for line in [
             "rest_client_requests_total{code=\"200\",method=\"GET\"} 1",
             "rest_client_requests_total{code=\"404\",method=\"GET\"} 1",
             "rest_client_request_duration_seconds_count{verb=\"GET\"} 2",
         ] {
-            assert!(shown.contains(line), "{line} is missing in {shown}");
+            assert!(exposition.contains(line), "{line} is missing in {exposition}");
         }
     }
 }

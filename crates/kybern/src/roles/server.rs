@@ -94,24 +94,27 @@ async fn serve(
     let peers = member.peers.clone();
     let upgrades = Arc::new(UpgradeHandler::new(program));
     let server = Server::new(config, member, updater.settings(), upgrades, metrics)?;
-    let reloading = tokio::spawn(updater.run(server.cert_manager.clone(), stop.clone()));
+    let reload_task = tokio::spawn(updater.run(server.cert_manager.clone(), stop.clone()));
     // Without valid certificates, the servers would never have a quorum.
     let manager = server.cert_manager.clone();
-    let renewing = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
-    let serving = server.serve_api(listener, clients, &stop)?;
+    let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
+    let api_task = server.serve_api(listener, clients, &stop)?;
     // A server that was recovered has created its cluster too, but its token is the one with which it had joined.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
-    let leading = server.run_leader_tasks(creates_cluster, &stop)?;
+    let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
     match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {
-        Some(entered) => entered.context("cannot become a member of the cluster")?,
+        Some(result) => result.context("cannot become a member of the cluster")?,
         None => return Ok(()),
     }
     level::check(&*server.transport).await?;
     let controller = server.manifest_controller(&stop);
-    let applying = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
-    let exposing = server.serve_kube_state(kube_state, clients, &stop)?;
+    let manifests_task = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
+    let kube_state_task = server.serve_kube_state(kube_state, clients, &stop)?;
     let etcd = etcd.map(|listener| server.serve_etcd(listener, clients, &stop)).transpose()?;
-    let started = [serving, leading, reloading, renewing, applying].into_iter().chain(exposing).chain(etcd);
+    let started = [api_task, leader_task, reload_task, renewal_task, manifests_task]
+        .into_iter()
+        .chain(kube_state_task)
+        .chain(etcd);
     server.run(started, stop).await
 }
 
@@ -157,21 +160,21 @@ impl Server {
             clock,
             server: config.name.clone(),
         });
-        let watched = Observability { metrics, audit: audit.to_audit(), checks };
-        let joining = Arc::new(JoinHandler::new(cert_manager.clone(), &store));
+        let observability = Observability { metrics, audit: audit.to_audit(), checks };
+        let join_handler = Arc::new(JoinHandler::new(cert_manager.clone(), &store));
         let handlers: Vec<(&str, Arc<dyn PathHandler>)> = vec![
-            (SERVER_BUNDLE_PATH, joining.clone()),
+            (SERVER_BUNDLE_PATH, join_handler.clone()),
             (members::PATH, Arc::new(ServersHandler::new(&store))),
             (snapshots::PATH, Arc::new(SnapshotHandler(source.clone()))),
             (upgrade::PATH, upgrades.clone()),
             (upgrade::WITNESS_PATH, Arc::new(WitnessUpgradeHandler::new(&store))),
         ];
-        let api = api_server(&config, &cert_manager, &store, clock, handlers, watched)?;
+        let api = api_server(&config, &cert_manager, &store, clock, handlers, observability)?;
         let peers = Arc::new(grpc_peers(&cert_manager, &api, store.id())?);
         api.nodes().set_peers(peers.clone());
         upgrades.set_nodes(api.nodes().clone());
         let transport: Arc<dyn Transport> = Arc::new(api.own_transport());
-        joining.set_api(&transport);
+        join_handler.set_api(&transport);
         Ok(Self {
             config,
             cert_manager,
@@ -266,26 +269,34 @@ impl Server {
     /// After a restart, its store refuses all requests.
     async fn run(self, started: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
-        let (api, last) = (self.transport, self.last_snapshot);
-        let saving = tokio::spawn(run_snapshots(self.snapshots, api, last, self.live.snapshots, stop.clone()));
+        let (api, last_snapshot_time) = (self.transport, self.last_snapshot);
+        let snapshot_task =
+            tokio::spawn(run_snapshots(self.snapshots, api, last_snapshot_time, self.live.snapshots, stop.clone()));
         let (manager, server, peers) = (self.cert_manager, self.api, self.peers);
-        let keeping = supervise::spawn("key-receiver", &stop, move |stop| {
+        let key_receiver_task = supervise::spawn("key-receiver", &stop, move |stop| {
             follow_keys(manager.clone(), server.clone(), peers.clone(), stop)
         });
-        let protecting =
+        let key_encryption_task =
             self.key_encryptor.map(|p| supervise::spawn("key-encryption", &stop, move |stop| p.clone().run(stop)));
-        let over = CancellationToken::new();
-        let answering = self.config.vip.map(|vip| {
-            let own = IpAddr::from(self.config.address);
+        let stop_vip = CancellationToken::new();
+        let vip_task = self.config.vip.map(|vip| {
+            let node_ip = IpAddr::from(self.config.address);
             let leadership = self.store.leadership();
-            supervise::spawn("vip", &over, move |over| vip::announce_vip(vip, own, leadership.clone(), over))
+            supervise::spawn("vip", &stop_vip, move |stop_vip| {
+                vip::announce_vip(vip, node_ip, leadership.clone(), stop_vip)
+            })
         });
-        let telling = self.audit.webhook.map(|webhook| tokio::spawn(webhook.run(stop.clone())));
+        let audit_webhook_task = self.audit.webhook.map(|webhook| tokio::spawn(webhook.run(stop.clone())));
         reclaim::start_reclaim(stop.clone());
         tracing::info!(address = %self.config.address, port = self.config.api_port, "the server is up");
         let damage = stop.run_until_cancelled(self.store.wait_for_damage()).await;
         stop.cancel();
-        for task in started.into_iter().chain([keeping, saving]).chain(protecting).chain(telling) {
+        for task in started
+            .into_iter()
+            .chain([key_receiver_task, snapshot_task])
+            .chain(key_encryption_task)
+            .chain(audit_webhook_task)
+        {
             task.await.ok();
         }
         if let Some((_, log)) = self.audit.log {
@@ -293,9 +304,9 @@ impl Server {
         }
         self.store.shutdown().await;
         // The next leader now answers for the virtual IP.
-        over.cancel();
-        if let Some(answering) = answering {
-            answering.await.ok();
+        stop_vip.cancel();
+        if let Some(vip_task) = vip_task {
+            vip_task.await.ok();
         }
         damage.map_or(Ok(()), |reason| Err(anyhow!(reason)))
     }
@@ -308,22 +319,22 @@ async fn follow_keys(
     peers: Arc<GrpcPeers>,
     stop: CancellationToken,
 ) {
-    let mut taken = cert_manager.watch_generation();
-    let follower = KeyReceiver { manager: cert_manager, api: Arc::new(api.own_transport()) };
+    let mut generation = cert_manager.watch_generation();
+    let receiver = KeyReceiver { manager: cert_manager, api: Arc::new(api.own_transport()) };
     // A certificate is only presented at the start of a connection.
     let reconnect = async {
-        while taken.changed().await.is_ok() {
+        while generation.changed().await.is_ok() {
             peers.reconnect();
         }
     };
-    tokio::join!(follower.run(stop.clone()), stop.run_until_cancelled(reconnect));
+    tokio::join!(receiver.run(stop.clone()), stop.run_until_cancelled(reconnect));
 }
 
 /// Binds a port, which `flag` can change.
 async fn listen(port: u16, flag: &str) -> Result<TcpListener> {
     let bound = TcpListener::bind(("0.0.0.0", port)).await;
-    let about = "find the program that uses it with `ss -ltnp`, or choose another port";
-    bound.with_context(|| format!("cannot listen on port {port}; {about} with --{flag}"))
+    let remedy = "find the program that uses it with `ss -ltnp`, or choose another port";
+    bound.with_context(|| format!("cannot listen on port {port}; {remedy} with --{flag}"))
 }
 
 /// Opens the audit log.
@@ -371,12 +382,13 @@ fn api_server(
     store: &Arc<RaftStore>,
     clock: SystemClock,
     handlers: Vec<(&str, Arc<dyn PathHandler>)>,
-    watched: Observability,
+    observability: Observability,
 ) -> Result<ApiServer> {
     let keys = cert_manager.keys();
     let tokens = TokenConfig::for_domain(DOMAIN);
-    let assembly = Authentication::with_external(&keys, &tokens, external::authenticators(&config.external, &tokens)?)?;
-    cert_manager.set_authenticator(assembly.x509);
+    let authentication =
+        Authentication::with_external(&keys, &tokens, external::authenticators(&config.external, &tokens)?)?;
+    cert_manager.set_authenticator(authentication.x509);
     let mut settings = kybern_apiserver::Config::new((config.address, config.api_port).into());
     settings.member_id = store.id();
     if !config.disabled.contains(&Component::Ingress) {
@@ -392,10 +404,10 @@ fn api_server(
         store: store.clone(),
         clock: Arc::new(clock),
         ids: Arc::new(SystemIdGenerator),
-        authenticator: assembly.authenticator,
+        authenticator: authentication.authenticator,
         authorizer: Arc::new(external::authorizer(&config.external, Arc::new(clock))?),
         admission: Arc::new(kybern_admission::Chain::new(&config.admission)?),
-        issuer: Some(assembly.issuer),
+        issuer: Some(authentication.issuer),
         encryptor: cert_manager.clone(),
         kinds: kybern_api::kinds::table()
             .iter()
@@ -404,9 +416,9 @@ fn api_server(
             .map(Arc::new)
             .collect(),
         path_handlers: handlers.into_iter().map(|(path, handler)| (path.to_owned(), handler)).collect(),
-        audit: watched.audit,
-        health_checks: watched.checks,
-        metrics: watched.metrics,
+        audit: observability.audit,
+        health_checks: observability.checks,
+        metrics: observability.metrics,
     }))
 }
 
@@ -427,14 +439,14 @@ fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64)
 /// added later.
 pub(super) fn certificate_config(config: &ServerConfig) -> certificates::CertificateConfig {
     let service = config.service_cidr.addresses_at(1).map(|a| a.to_string());
-    let own = [config.name.clone(), config.address.to_string()];
+    let own_names = [config.name.clone(), config.address.to_string()];
     let vip = config.vip.map(|a| a.to_string());
-    let names = own.into_iter().chain(service).chain(vip).chain(config.sans.iter().cloned());
-    let shown = SocketAddr::new(config.vip.unwrap_or(config.address.into()), config.api_port);
+    let names = own_names.into_iter().chain(service).chain(vip).chain(config.sans.iter().cloned());
+    let api_address = SocketAddr::new(config.vip.unwrap_or(config.address.into()), config.api_port);
     certificates::CertificateConfig {
         name: config.name.clone(),
         address: config.address.to_string(),
-        url: format!("https://{shown}"),
+        url: format!("https://{api_address}"),
         sans: names.map(|n| San::host(&n)).collect(),
         domain: DOMAIN,
         // A witness has no API of its own to read the cluster's keys from.
@@ -446,8 +458,8 @@ pub(super) fn certificate_config(config: &ServerConfig) -> certificates::Certifi
 
 /// Returns the tokens in the flags of the first server.
 fn configured_tokens(config: &ServerConfig, keys: &ClusterKeys) -> Result<Vec<(Role, JoinToken)>> {
-    let given = [(Role::Server, &config.token, "--token"), (Role::Agent, &config.agent_token, "--agent-token")];
-    given
+    let flags = [(Role::Server, &config.token, "--token"), (Role::Agent, &config.agent_token, "--agent-token")];
+    flags
         .into_iter()
         .filter_map(|(role, text, flag)| text.as_ref().map(|t| (role, t, flag)))
         .map(|(role, t, flag)| {

@@ -41,12 +41,16 @@ impl CertificateSigner for ClusterSigner {
         request.sign(&self.cert_manager.keys().client_ca, &usages, now, lifetime).map_err(text)
     }
 
-    fn service_account_token(&self, asked: &ServiceAccountTokenRequest<'_>, now: Timestamp) -> Result<String, String> {
+    fn service_account_token(
+        &self,
+        request: &ServiceAccountTokenRequest<'_>,
+        now: Timestamp,
+    ) -> Result<String, String> {
         let bound = |(name, uid): (&str, &str)| BoundRef { name: name.to_owned(), uid: uid.to_owned() };
         let claim = KubernetesClaim {
-            namespace: asked.namespace.to_owned(),
-            serviceaccount: bound(asked.service_account),
-            secret: Some(bound(asked.secret)),
+            namespace: request.namespace.to_owned(),
+            serviceaccount: bound(request.service_account),
+            secret: Some(bound(request.secret)),
             ..KubernetesClaim::default()
         };
         let issuer = self.issuer.as_ref().ok_or("this server issues no tokens")?;
@@ -86,7 +90,7 @@ mod tests {
     use kybern_raftstore::Member;
 
     #[test]
-    fn only_nodes_on_the_machines_of_servers_have_their_addresses() {
+    fn node_may_use_a_server_address_only_on_that_machine() {
         let member = |(id, name): (u64, &str)| {
             let meta = [("name", name.to_owned()), (API, format!("10.0.1.{id}:6443"))];
             let meta = meta.map(|(key, value)| (key.to_owned(), value)).into();

@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missed_snapshots_are_due_at_once() {
+    fn missed_snapshot_is_due_immediately() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let now = at("2026-03-01T10:00:00Z");
         let hours = |hours: u64| Some(Duration::from_secs(hours * 3_600));

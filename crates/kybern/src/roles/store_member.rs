@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Delay before a server retries to become a member of its cluster.
-const ENTER_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The key of a member's metadata for the address of its API.
 pub(super) const API: &str = "api";
@@ -50,14 +50,19 @@ pub(super) struct StoreMember {
 
 impl StoreMember {
     pub(super) async fn start(config: &ServerConfig, metrics: &mut Registry) -> Result<Self> {
-        let (machine, moved) = (SystemClock::default(), clock::cluster_clock()?);
-        let vault = Arc::new(KeyStore::load(&config.data_dir)?);
-        let key_encryptor = KeyEncryptor::start(&vault, config.encryption_provider.as_ref()).await?;
-        let place = resolve_membership(config, &vault, clock::ca_creation_time(machine, moved)).await?;
-        let cert_manager =
-            CertificateManager::new(vault, certificate_config(config), Arc::new(machine), Arc::new(moved))?;
-        let store = start_store(config, &cert_manager, &place, metrics).await?;
-        Ok(Self { cert_manager, key_encryptor, store, peers: place.peers, clock: moved })
+        let (machine_clock, cluster_clock) = (SystemClock::default(), clock::cluster_clock()?);
+        let key_store = Arc::new(KeyStore::load(&config.data_dir)?);
+        let key_encryptor = KeyEncryptor::start(&key_store, config.encryption_provider.as_ref()).await?;
+        let membership =
+            resolve_membership(config, &key_store, clock::ca_creation_time(machine_clock, cluster_clock)).await?;
+        let cert_manager = CertificateManager::new(
+            key_store,
+            certificate_config(config),
+            Arc::new(machine_clock),
+            Arc::new(cluster_clock),
+        )?;
+        let store = start_store(config, &cert_manager, &membership, metrics).await?;
+        Ok(Self { cert_manager, key_encryptor, store, peers: membership.peers, clock: cluster_clock })
     }
 }
 
@@ -65,12 +70,12 @@ impl StoreMember {
 async fn start_store(
     config: &ServerConfig,
     cert_manager: &CertificateManager,
-    place: &Membership,
+    membership: &Membership,
     metrics: &mut Registry,
 ) -> Result<Arc<RaftStore>> {
-    let mut parts = store_config(config, cert_manager, place)?;
-    parts.advertise.meta.extend(etcd::metadata(config));
-    let started = RaftStore::start(parts, metrics).await;
+    let mut raft_config = store_config(config, cert_manager, membership)?;
+    raft_config.advertise.meta.extend(etcd::metadata(config));
+    let started = RaftStore::start(raft_config, metrics).await;
     let store = started.map_err(|error| with_remedy(config, error))?;
     // The parent directory is private too, but its mode may be changed, and the store may be copied.
     std::fs::set_permissions(store_dir(config), std::fs::Permissions::from_mode(0o700))?;
@@ -87,10 +92,14 @@ struct Membership {
 }
 
 /// Decides whether to restart, to join or to create a cluster. The data directory takes precedence over the flags.
-async fn resolve_membership(config: &ServerConfig, vault: &KeyStore, founded: Timestamp) -> Result<Membership> {
+async fn resolve_membership(
+    config: &ServerConfig,
+    key_store: &KeyStore,
+    ca_creation_time: Timestamp,
+) -> Result<Membership> {
     let dir = store_dir(config);
-    let known = RaftStore::identity(&dir).map_err(|error| with_remedy(config, error))?;
-    match (vault.keys(), known, &config.join_url) {
+    let stored_identity = RaftStore::identity(&dir).map_err(|error| with_remedy(config, error))?;
+    match (key_store.keys(), stored_identity, &config.join_url) {
         (Some(keys), Some((cluster, member)), join) => {
             if join.is_some() {
                 check_same_cluster(config, &keys, &cluster)?;
@@ -103,13 +112,13 @@ async fn resolve_membership(config: &ServerConfig, vault: &KeyStore, founded: Ti
             config.data_dir.display()
         ),
         (_, None, Some(url)) => {
-            let admission = join::request_join(config, url).await?;
+            let response = join::request_join(config, url).await?;
             // As a member that ends at once, this server would only count for the majority.
-            level::check_known(admission.level)?;
-            join::save_peers(&config.data_dir, &admission.peers)?;
-            vault.save(Arc::new(admission.keys()?))?;
-            let (cluster, member) = (Some(admission.cluster), Some(admission.member));
-            Ok(Membership { cluster, member, peers: Some(admission.peers) })
+            level::check_known(response.level)?;
+            join::save_peers(&config.data_dir, &response.peers)?;
+            key_store.save(Arc::new(response.keys()?))?;
+            let (cluster, member) = (Some(response.cluster), Some(response.member));
+            Ok(Membership { cluster, member, peers: Some(response.peers) })
         }
         (_, None, None) if config.is_witness => {
             bail!("a witness joins a cluster of two servers; start it with --server and --token")
@@ -121,7 +130,7 @@ async fn resolve_membership(config: &ServerConfig, vault: &KeyStore, founded: Ti
         ),
         (keys, None, None) => {
             if keys.is_none() {
-                vault.save(Arc::new(ClusterKeys::create(founded)?))?;
+                key_store.save(Arc::new(ClusterKeys::create(ca_creation_time)?))?;
             }
             // The id does not follow from the keys. If the first server lost its store, the others would otherwise take
             // the new, empty one for that of their member, whose log they count on.
@@ -139,16 +148,16 @@ async fn resolve_membership(config: &ServerConfig, vault: &KeyStore, founded: Ti
 pub(super) async fn ensure_member(config: &ServerConfig, store: &RaftStore, peers: Option<&[String]>) -> Result<()> {
     loop {
         match store.ensure_member(peers).await {
-            Err(StoreError::NoLeader(why)) if store.is_removed() => bail!(
-                "{why}; to join again, remove {} and start with --server and --token",
+            Err(StoreError::NoLeader(reason)) if store.is_removed() => bail!(
+                "{reason}; to join again, remove {} and start with --server and --token",
                 config.data_dir.join("server").display()
             ),
-            Err(StoreError::NoLeader(why)) => {
-                tracing::warn!("waiting for a quorum of the servers: {why}");
-                tokio::time::sleep(ENTER_RETRY_DELAY).await;
+            Err(StoreError::NoLeader(reason)) => {
+                tracing::warn!("waiting for a quorum of the servers: {reason}");
+                tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
             }
-            done => {
-                done?;
+            result => {
+                result?;
                 let members: Vec<String> = store.members().into_iter().map(|m| m.member.peer).collect();
                 if let Err(error) = join::save_peers(&config.data_dir, &members) {
                     tracing::warn!("cannot save the addresses of the servers: {error:#}");
@@ -189,7 +198,11 @@ fn store_dir(config: &ServerConfig) -> std::path::PathBuf {
     config.data_dir.join("server/store")
 }
 
-fn store_config(config: &ServerConfig, cert_manager: &CertificateManager, place: &Membership) -> Result<node::Config> {
+fn store_config(
+    config: &ServerConfig,
+    cert_manager: &CertificateManager,
+    membership: &Membership,
+) -> Result<node::Config> {
     let (identity, trust) = cert_manager.peer.clone();
     let mut advertise = Member { peer: format!("{}:{}", config.address, config.peer_port), meta: BTreeMap::new() };
     advertise.meta.insert("name".to_owned(), config.name.clone());
@@ -204,8 +217,8 @@ fn store_config(config: &ServerConfig, cert_manager: &CertificateManager, place:
     };
     Ok(node::Config {
         data_dir: store_dir(config),
-        cluster: place.cluster.clone(),
-        id: place.member,
+        cluster: membership.cluster.clone(),
+        id: membership.member,
         listen: format!("0.0.0.0:{}", config.peer_port),
         advertise,
         tls_server: Arc::new(tls::peer_server(identity.clone(), trust.clone())?),

@@ -46,11 +46,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_task_that_panics_is_counted_and_restarted() {
-        let mut earlier: Vec<CancellationToken> = Vec::new();
+        let mut previous_tokens: Vec<CancellationToken> = Vec::new();
         let task = spawn("test-restart", &CancellationToken::new(), move |token| {
-            assert!(earlier.iter().all(CancellationToken::is_cancelled) && !token.is_cancelled());
-            earlier.push(token);
-            let runs = earlier.len();
+            assert!(previous_tokens.iter().all(CancellationToken::is_cancelled) && !token.is_cancelled());
+            previous_tokens.push(token);
+            let runs = previous_tokens.len();
             async move { assert!(runs > 2, "an injected panic") }
         });
         task.await.unwrap();

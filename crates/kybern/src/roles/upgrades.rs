@@ -15,7 +15,7 @@ use kybern_wire::node::open::What;
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Maximum size of a node's answer in bytes. It is only a status.
-const MAX_ANSWER: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Handles the requests.
 pub(super) struct UpgradeHandler {
@@ -33,16 +33,16 @@ impl UpgradeHandler {
         self.nodes.set(nodes).ok();
     }
 
-    async fn ask_node(&self, node: &str, body: Bytes) -> Result<Bytes, Status> {
-        let unavailable = |why: String| Status::new(Reason::ServiceUnavailable, why);
+    async fn forward_to_node(&self, node: &str, body: Bytes) -> Result<Bytes, Status> {
+        let unavailable = |message: String| Status::new(Reason::ServiceUnavailable, message);
         let nodes = self.nodes.get().ok_or_else(|| unavailable("the server is still starting".into()))?;
         let http = Http { method: "POST".into(), path: HOST_PATH.into(), body };
         let mut channel = nodes.open(node, What::Http(http)).await?.channel;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         while let Some(data) = channel.receiver.recv().await.map_err(|error| unavailable(error.to_string()))? {
-            append_limited(&mut answer, &data.bytes)?;
+            append_limited(&mut response, &data.bytes)?;
         }
-        Ok(answer.into())
+        Ok(response.into())
     }
 }
 
@@ -50,18 +50,18 @@ impl UpgradeHandler {
 impl PathHandler for UpgradeHandler {
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
         match check_request(user, &body, "server")?.node {
-            Some(node) => self.ask_node(&node, body).await,
+            Some(node) => self.forward_to_node(&node, body).await,
             None => self.program.handle(body).await,
         }
         .map(PathResponse::Json)
     }
 }
 
-fn append_limited(answer: &mut Vec<u8>, part: &[u8]) -> Result<(), Status> {
-    if answer.len() + part.len() > MAX_ANSWER {
-        return Err(Status::internal(format!("the node's answer is larger than {MAX_ANSWER} bytes")));
+fn append_limited(response: &mut Vec<u8>, part: &[u8]) -> Result<(), Status> {
+    if response.len() + part.len() > MAX_RESPONSE_BYTES {
+        return Err(Status::internal(format!("the node's answer is larger than {MAX_RESPONSE_BYTES} bytes")));
     }
-    answer.extend_from_slice(part);
+    response.extend_from_slice(part);
     Ok(())
 }
 
@@ -123,10 +123,10 @@ mod tests {
     use crate::upgrade::encode;
 
     #[test]
-    fn the_answer_of_a_node_is_limited() {
-        let mut answer = vec![0; MAX_ANSWER - 1];
-        assert!(append_limited(&mut answer, b"a").is_ok());
-        assert!(append_limited(&mut answer, b"b").is_err());
+    fn node_response_size_is_limited() {
+        let mut response = vec![0; MAX_RESPONSE_BYTES - 1];
+        assert!(append_limited(&mut response, b"a").is_ok());
+        assert!(append_limited(&mut response, b"b").is_err());
     }
 
     #[test]

@@ -13,37 +13,41 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed interface is retried.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Announces `vip` on the interface with this server's `own` address while the server is the leader, until `over` is
+/// Announces `vip` on the interface with this server's `node_ip` address while the server is the leader, until `stop` is
 /// cancelled and another server has become the leader.
 pub(super) async fn announce_vip(
     vip: IpAddr,
-    own: IpAddr,
+    node_ip: IpAddr,
     mut leadership: watch::Receiver<Leadership>,
-    over: CancellationToken,
+    stop: CancellationToken,
 ) {
-    while let Some(Ok(_)) = over.run_until_cancelled(wait_for_leadership(&mut leadership)).await {
-        if let Err(e) = announce_for_term(vip, own, &mut leadership).await {
+    while let Some(Ok(_)) = stop.run_until_cancelled(wait_for_leadership(&mut leadership)).await {
+        if let Err(e) = announce_for_term(vip, node_ip, &mut leadership).await {
             tracing::error!("cannot announce --vip {vip}: {e}; retrying");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// Announces the address until this server loses leadership.
-async fn announce_for_term(vip: IpAddr, own: IpAddr, leadership: &mut watch::Receiver<Leadership>) -> io::Result<()> {
-    let mut holder = VirtualIps::open(own).await?;
-    let wanted = BTreeSet::from([vip]);
+async fn announce_for_term(
+    vip: IpAddr,
+    node_ip: IpAddr,
+    leadership: &mut watch::Receiver<Leadership>,
+) -> io::Result<()> {
+    let mut virtual_ips = VirtualIps::open(node_ip).await?;
+    let addresses = BTreeSet::from([vip]);
     let mut refreshes = tokio::time::interval(REFRESH_INTERVAL);
     refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // `wait_for` returns a lock, which must be released before the address is removed.
-    let ended = async { drop(leadership.wait_for(|l| !l.leading).await) };
-    tokio::pin!(ended);
+    let leadership_lost = async { drop(leadership.wait_for(|l| !l.leading).await) };
+    tokio::pin!(leadership_lost);
     loop {
         tokio::select! {
-            () = &mut ended => return holder.set_addresses(&BTreeSet::new()).await,
-            _ = refreshes.tick() => holder.set_addresses(&wanted).await?,
+            () = &mut leadership_lost => return virtual_ips.set_addresses(&BTreeSet::new()).await,
+            _ = refreshes.tick() => virtual_ips.set_addresses(&addresses).await?,
         }
     }
 }

@@ -33,21 +33,22 @@ pub(super) async fn serve(
     let member = StoreMember::start(&config, &mut Registry::default()).await?;
     let StoreMember { cert_manager, key_encryptor, store, peers, .. } = member;
     let manager = cert_manager.clone();
-    let renewing = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
+    let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
     match stop.run_until_cancelled(ensure_member(&config, &store, peers.as_deref())).await {
-        Some(entered) => entered.context("cannot become a member of the cluster")?,
+        Some(result) => result.context("cannot become a member of the cluster")?,
         None => return Ok(()),
     }
     store.set_message_handler(Arc::new(WitnessProgram(program)));
-    let reloading = tokio::spawn(updater.run(cert_manager.clone(), stop.clone()));
+    let reload_task = tokio::spawn(updater.run(cert_manager.clone(), stop.clone()));
     let members = store.watch_members();
-    let receiving =
+    let key_receiver_task =
         supervise::spawn("key-receiver", &stop, move |stop| receive_keys(cert_manager.clone(), members.clone(), stop));
-    let protecting = key_encryptor.map(|p| supervise::spawn("key-encryption", &stop, move |stop| p.clone().run(stop)));
+    let key_encryption_task =
+        key_encryptor.map(|p| supervise::spawn("key-encryption", &stop, move |stop| p.clone().run(stop)));
     reclaim::start_reclaim(stop.clone());
     tracing::info!(address = %config.address, port = config.peer_port, "the witness is up");
     stop.cancelled().await;
-    for task in [reloading, renewing, receiving].into_iter().chain(protecting) {
+    for task in [reload_task, renewal_task, key_receiver_task].into_iter().chain(key_encryption_task) {
         task.await.ok();
     }
     store.shutdown().await;
@@ -65,7 +66,7 @@ async fn receive_keys(
         let cancel = stop.child_token();
         let _guard = cancel.clone().drop_guard();
         let receiving = async {
-            match api_of(&manager, servers.clone()) {
+            match connect_to_servers(&manager, servers.clone()) {
                 Ok(api) => KeyReceiver { manager: manager.clone(), api: Arc::new(api) }.run(cancel).await,
                 Err(error) => {
                     tracing::debug!(error = format!("{error:#}"), "no server's API is known yet");
@@ -73,16 +74,16 @@ async fn receive_keys(
                 }
             }
         };
-        let moved = async { members.wait_for(|now| api_urls(now) != servers).await.is_ok() };
+        let servers_changed = async { members.wait_for(|current| api_urls(current) != servers).await.is_ok() };
         tokio::select! {
             () = receiving => return,
-            moved = moved => if !moved { return },
+            servers_changed = servers_changed => if !servers_changed { return },
         }
     }
 }
 
 /// Returns a connection to the servers' APIs. It always presents the current certificate.
-fn api_of(manager: &CertificateManager, servers: Vec<String>) -> Result<HttpTransport> {
+fn connect_to_servers(manager: &CertificateManager, servers: Vec<String>) -> Result<HttpTransport> {
     let (identity, trust) = manager.relay.clone();
     let mut tls = tls::client(trust, Some(identity))?;
     tls.alpn_protocols = vec![b"h2".to_vec()];

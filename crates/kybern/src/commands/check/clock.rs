@@ -12,16 +12,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Certificates are valid from five minutes before they are issued.
-const MAX_DIFFERENCE: SignedDuration = SignedDuration::from_mins(5);
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The server's answer is much smaller.
-const MAX_ANSWER: u64 = 64 << 10;
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// Checks whether systemd or an NTP client keeps the clock right.
 pub(super) fn check_synchronization() -> Finding {
     let output = Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output();
-    let answer = output.ok().filter(|output| output.status.success()).map(|output| output.stdout);
-    match answer.as_deref() {
+    let stdout = output.ok().filter(|output| output.status.success()).map(|output| output.stdout);
+    match stdout.as_deref() {
         Some(b"yes\n") => Finding::new("clock", Outcome::Passed, "synchronized"),
         Some(b"no\n") => {
             let text = "not synchronized; run `timedatectl set-ntp true`, or install an NTP client such as chrony";
@@ -58,14 +58,14 @@ fn evaluate(address: &str, response: &str, has_joined: bool, now: Timestamp) -> 
         return Finding::new("server", Outcome::Failed, text);
     }
     match parse_date(response) {
-        Some(theirs) => compare(address, now, theirs),
+        Some(server_time) => compare_clocks(address, now, server_time),
         None => Finding::new("server", Outcome::Passed, format!("{address} can be reached")),
     }
 }
 
-fn compare(address: &str, ours: Timestamp, theirs: Timestamp) -> Finding {
-    let difference = ours.duration_since(theirs).abs();
-    if difference <= MAX_DIFFERENCE {
+fn compare_clocks(address: &str, local_time: Timestamp, server_time: Timestamp) -> Finding {
+    let difference = local_time.duration_since(server_time).abs();
+    if difference <= MAX_CLOCK_SKEW {
         return Finding::new("server", Outcome::Passed, format!("{address} can be reached and has the same time"));
     }
     let seconds = difference.as_secs();
@@ -90,7 +90,7 @@ async fn send_request(address: &str, token: Option<&str>) -> Result<String> {
     stream.write_all(request.as_bytes()).await?;
     let mut response = Vec::new();
     // A server may end the connection without a notice. The response is complete all the same.
-    let _ = stream.take(MAX_ANSWER).read_to_end(&mut response).await;
+    let _ = stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await;
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
@@ -106,22 +106,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_a_response_is_found() {
+    fn date_header_is_parsed() {
         let response = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ndate: Tue, 22 Dec 2026 07:56:41 GMT\r\n\r\nok";
         assert_eq!(parse_date(response), Some("2026-12-22T07:56:41Z".parse().unwrap()));
-        for without in
+        for no_date in
             ["", "HTTP/1.1 200 OK\r\n\r\ndate: Tue, 22 Dec 2026 07:56:41 GMT", "HTTP/1.1 200 OK\r\ndate: now"]
         {
-            assert_eq!(parse_date(without), None, "{without}");
+            assert_eq!(parse_date(no_date), None, "{no_date}");
         }
     }
 
     #[test]
-    fn only_large_differences_are_failures() {
-        let ours: Timestamp = "2026-12-22T07:56:41Z".parse().unwrap();
+    fn only_large_clock_skew_fails() {
+        let local_time: Timestamp = "2026-12-22T07:56:41Z".parse().unwrap();
         for (seconds, outcome) in [(0, Outcome::Passed), (-240, Outcome::Passed), (3600, Outcome::Failed)] {
-            let theirs = ours + SignedDuration::from_secs(seconds);
-            assert_eq!(compare("10.0.0.1:6443", ours, theirs).outcome, outcome, "{seconds}");
+            let server_time = local_time + SignedDuration::from_secs(seconds);
+            assert_eq!(compare_clocks("10.0.0.1:6443", local_time, server_time).outcome, outcome, "{seconds}");
         }
     }
 

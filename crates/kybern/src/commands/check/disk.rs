@@ -52,10 +52,10 @@ fn measure(directory: &Path) -> io::Result<Duration> {
 
 fn write_synced(mut file: File) -> io::Result<Vec<Duration>> {
     let mut write = || -> io::Result<Duration> {
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all(&[0; WRITE_SIZE])?;
         file.sync_data()?;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     };
     (0..WRITES).map(|_| write()).collect()
 }
@@ -85,7 +85,7 @@ pub(super) fn check_server_space(data_dir: &Path) -> Finding {
 pub(super) fn check_node_space(data_dir: &Path, thresholds: &[String]) -> Finding {
     let thresholds = match thresholds {
         [] => Thresholds::default(),
-        given => match Thresholds::parse(given) {
+        flags => match Thresholds::parse(flags) {
             Ok(thresholds) => thresholds,
             Err(e) => return Finding::new("settings", Outcome::Failed, format!("--eviction-hard {e}")),
         },
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_needs_the_space_below_which_it_evicts_pods() {
+    fn free_space_below_the_eviction_threshold_fails() {
         let thresholds = Thresholds::default();
         assert_eq!(evaluate_node_space(20 << 30, 100 << 30, &thresholds).outcome, Outcome::Passed);
         let full = evaluate_node_space(12 << 30, 100 << 30, &thresholds);

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_is_found() {
+    fn enabled_swap_is_a_warning() {
         let heading = "Filename\t\t\t\tType\t\tSize\t\tUsed\t\tPriority\n";
         assert_eq!(check_swap(heading).outcome, Outcome::Passed);
         assert_eq!(check_swap("").outcome, Outcome::Passed);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn only_urls_with_addresses_have_one() {
+    fn host_address_requires_an_ip_address() {
         assert_eq!(host_address("https://10.0.0.1:6443/"), Some([10, 0, 0, 1].into()));
         assert_eq!(host_address("https://[fd00::1]:6443"), "fd00::1".parse().ok());
         assert_eq!(host_address("https://kube.example.com:6443"), None);

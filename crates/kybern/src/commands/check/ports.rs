@@ -41,7 +41,7 @@ impl fmt::Display for Port {
 pub(super) fn check(port: &Port) -> Finding {
     match listen(port) {
         Ok(()) => Finding::new(SUBJECT, Outcome::Passed, format!("{port}: free")),
-        Err(Errno::EADDRINUSE) => match find_user(port) {
+        Err(Errno::EADDRINUSE) => match find_owner(port) {
             Some((name, _)) if name == OWN_NAME => {
                 Finding::new(SUBJECT, Outcome::Passed, format!("{port}: used by Kybern itself"))
             }
@@ -65,13 +65,13 @@ fn listen(port: &Port) -> nix::Result<()> {
 }
 
 /// Returns the name and id of the process that listens on a port. None if it is the kernel or in another container.
-fn find_user(port: &Port) -> Option<(String, u32)> {
+fn find_owner(port: &Port) -> Option<(String, u32)> {
     let tables = if port.protocol == Protocol::Tcp { ["tcp", "tcp6"] } else { ["udp", "udp6"] };
     let tables = tables.map(|name| std::fs::read_to_string(Path::new("/proc/self/net").join(name)).unwrap_or_default());
     let sockets: Vec<String> = tables.iter().flat_map(|table| find_listeners(table, port.address.port())).collect();
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
-    let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let pid = ids.find(|pid| has_socket(*pid, &sockets))?;
+    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let pid = pids.find(|pid| has_socket(*pid, &sockets))?;
     let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
     Some((name.trim().to_owned(), pid))
 }
@@ -83,8 +83,8 @@ fn find_listeners(table: &str, port: u16) -> Vec<String> {
     };
     let socket = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (own, peer, inode) = (fields.get(1)?, fields.get(2)?, fields.get(9)?);
-        (has_port(own, port) && has_port(peer, 0)).then(|| format!("socket:[{inode}]"))
+        let (local, peer, inode) = (fields.get(1)?, fields.get(2)?, fields.get(9)?);
+        (has_port(local, port) && has_port(peer, 0)).then(|| format!("socket:[{inode}]"))
     };
     table.lines().skip(1).filter_map(socket).collect()
 }
@@ -109,26 +109,26 @@ mod tests {
     fn the_program_that_uses_a_port_is_named() {
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let own = std::process::id();
+        let own_pid = std::process::id();
         for port in [port(Protocol::Tcp, tcp.local_addr().unwrap()), port(Protocol::Udp, udp.local_addr().unwrap())] {
-            let (name, pid) = find_user(&port).expect("this process");
-            assert_eq!(pid, own);
+            let (name, pid) = find_owner(&port).expect("this process");
+            assert_eq!(pid, own_pid);
             let finding = check(&port);
             // The name of a test program also begins with that of the program.
-            let expected = format!("{port}: used by {name} (process {own}); stop it");
+            let expected = format!("{port}: used by {name} (process {own_pid}); stop it");
             assert_eq!((finding.outcome, finding.text), (Outcome::Failed, expected));
         }
     }
 
     #[test]
-    fn an_address_need_not_exist_to_be_free() {
+    fn port_on_an_unassigned_address_is_free() {
         let address = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 50_053);
         let port = Port { protocol: Protocol::Udp, address, purpose: "DNS", remedy: String::new() };
         assert_eq!(check(&port), Finding::new(SUBJECT, Outcome::Passed, "UDP 50053 for DNS: free"));
     }
 
     #[test]
-    fn connections_are_no_listeners() {
+    fn established_connections_are_not_listeners() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
             0: 00000000:192B 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 41 1 0 100 0 0 10 0\n\
             1: 0100007F:192B 0100007F:C350 01 00000000:00000000 00:00000000 00000000 0 0 42 1 0 100 0 0 10 0\n\

@@ -40,7 +40,7 @@ pub(in crate::roles) struct RotationController {
 struct NodeWatch {
     informer: Arc<Informer>,
     changes: mpsc::UnboundedReceiver<Delta>,
-    _following: DropGuard,
+    _stop_informer: DropGuard,
 }
 
 impl NodeWatch {
@@ -49,33 +49,35 @@ impl NodeWatch {
         let informer = Informer::start(api.clone(), nodes, Selection::default(), None, cancel.clone());
         let changes = informer.subscribe();
         informer.wait_for_sync().await;
-        Self { informer, changes, _following: cancel.drop_guard() }
+        Self { informer, changes, _stop_informer: cancel.drop_guard() }
     }
 
     /// Returns the names of the nodes, and the generation that each has installed. Nodes that cannot be read have
     /// generation 0.
     fn generations(&self) -> Vec<(String, u64)> {
-        let taken =
+        let annotated_generation =
             |node: Node| node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
-        let of = |o: &kybern_api::object::Object| o.deserialize::<Node>().ok().and_then(taken).unwrap_or_default();
-        self.informer.list().iter().map(|i| (i.object.metadata.name.to_string(), of(&i.object))).collect()
+        let generation_of = |o: &kybern_api::object::Object| {
+            o.deserialize::<Node>().ok().and_then(annotated_generation).unwrap_or_default()
+        };
+        self.informer.list().iter().map(|i| (i.object.metadata.name.to_string(), generation_of(&i.object))).collect()
     }
 }
 
 impl RotationController {
     /// Runs until `cancel` is cancelled.
     pub(in crate::roles) async fn run(mut self, cancel: CancellationToken) {
-        let sight = RotationInformers::start(&self.api, &cancel);
-        let (mut map, mut secret) = (sight.map.subscribe(), sight.secret.subscribe());
-        if cancel.run_until_cancelled(sight.synced()).await.is_none() {
+        let informers = RotationInformers::start(&self.api, &cancel);
+        let (mut config_map_changes, mut secret_changes) = (informers.map.subscribe(), informers.secret.subscribe());
+        if cancel.run_until_cancelled(informers.synced()).await.is_none() {
             return;
         }
-        let (mut taken, mut nodes) = (self.manager.watch_generation(), None);
+        let (mut generation, mut nodes) = (self.manager.watch_generation(), None);
         loop {
             // Later changes are processed in the next iteration.
-            taken.mark_unchanged();
-            let turn = cancel.run_until_cancelled(self.reconcile(&sight, &mut nodes)).await;
-            let wait = match turn {
+            generation.mark_unchanged();
+            let result = cancel.run_until_cancelled(self.reconcile(&informers, &mut nodes)).await;
+            let wait = match result {
                 None => return,
                 Some(Ok(wait)) => wait,
                 Some(Err(error)) => {
@@ -85,10 +87,10 @@ impl RotationController {
             };
             tokio::select! {
                 () = cancel.cancelled() => return,
-                Some(_) = map.recv() => {}
-                Some(_) = secret.recv() => {}
+                Some(_) = config_map_changes.recv() => {}
+                Some(_) = secret_changes.recv() => {}
                 Some(()) = next_node_change(&mut nodes) => {}
-                Ok(()) = taken.changed() => {}
+                Ok(()) = generation.changed() => {}
                 Ok(()) = self.members.changed() => {}
                 () = tokio::time::sleep(wait) => {}
             }
@@ -96,20 +98,21 @@ impl RotationController {
     }
 
     /// Executes the next step. Returns how long to wait if nothing changes.
-    async fn reconcile(&mut self, sight: &RotationInformers, nodes: &mut Option<NodeWatch>) -> Result<Duration> {
+    async fn reconcile(&mut self, informers: &RotationInformers, nodes: &mut Option<NodeWatch>) -> Result<Duration> {
         let (keys, now) = (self.manager.keys(), self.clock.now());
-        let written = sight.keys();
-        if let Some(written) = &written
-            && keys_from_secret(&written.object, &keys.sealing)?.rotation.generation > keys.rotation.generation
+        let stored_keys = informers.keys();
+        if let Some(stored_keys) = &stored_keys
+            && keys_from_secret(&stored_keys.object, &keys.sealing)?.rotation.generation > keys.rotation.generation
         {
             // The keys were written by this leader or the previous one, and this server has not installed them yet.
             return Ok(RETRY_DELAY);
         }
-        let board = sight.state();
+        let board = informers.state();
         let servers = self.servers();
-        let looked = nodes.as_ref().map(NodeWatch::generations);
-        let seen = PlanInput { now, keys: &keys, board: &board, servers: &servers, nodes: looked.as_deref() };
-        let step = next_step(&seen);
+        let node_generations = nodes.as_ref().map(NodeWatch::generations);
+        let input =
+            PlanInput { now, keys: &keys, board: &board, servers: &servers, nodes: node_generations.as_deref() };
+        let step = next_step(&input);
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default().min(MAX_WAIT);
         let status = |text: String| (text != board.status).then(|| rotation_state::status_data(&text));
         // Re-encrypt early, before the old key is removed: a server that starts may load data that is some minutes old.
@@ -118,7 +121,7 @@ impl RotationController {
         {
             self.reencrypt_secrets().await?;
         }
-        let (told, wait) = match &step {
+        let (state_patch, wait) = match &step {
             RotationStep::Idle(due) => {
                 *nodes = None;
                 return Ok(until(*due));
@@ -127,19 +130,19 @@ impl RotationController {
                 *nodes = Some(NodeWatch::start(&self.api).await);
                 return Ok(Duration::ZERO);
             }
-            RotationStep::Wait(why) => (status(why.clone()), MAX_WAIT),
+            RotationStep::Wait(reason) => (status(reason.clone()), MAX_WAIT),
             RotationStep::Pause(due) => (status(format!("the next step starts at {due}")), until(*due)),
             RotationStep::RequestRenewal => (Some(rotation_state::request_data(&renewal_request(&keys))), RETRY_DELAY),
             RotationStep::Publish => (Some(rotation_state::published_data(&keys, now)), RETRY_DELAY),
             RotationStep::Finish => (Some(rotation_state::done_data(&board.request)), RETRY_DELAY),
             RotationStep::Start(_) | RotationStep::Switch | RotationStep::DropOld => {
-                let Some(set) = next_keys(&step, &keys, now)? else { return Ok(RETRY_DELAY) };
-                tracing::info!(?step, generation = set.rotation.generation, "created a new set of keys");
-                self.write_keys(&set, written.map(|w| w.object.revision)).await?;
+                let Some(new_keys) = next_keys(&step, &keys, now)? else { return Ok(RETRY_DELAY) };
+                tracing::info!(?step, generation = new_keys.rotation.generation, "created a new set of keys");
+                self.write_keys(&new_keys, stored_keys.map(|w| w.object.revision)).await?;
                 return Ok(RETRY_DELAY);
             }
         };
-        if let Some(data) = told {
+        if let Some(data) = state_patch {
             patch_state(&*self.api, data, self.term).await?;
         }
         Ok(wait)
@@ -155,10 +158,11 @@ impl RotationController {
             for object in &listed.items {
                 let (namespace, name) = (object.metadata.namespace.to_string(), object.metadata.name.to_string());
                 let (subresource, query) = (String::new(), Vec::new());
-                let at = Target { resource: resource.clone(), namespace, name, subresource, query, term: self.term };
-                match self.api.write(&at, Write::Patch(MERGE_PATCH, "{}".into())).await {
+                let target =
+                    Target { resource: resource.clone(), namespace, name, subresource, query, term: self.term };
+                match self.api.write(&target, Write::Patch(MERGE_PATCH, "{}".into())).await {
                     Err(status) if status.reason == Reason::NotFound => {}
-                    written => drop(written?),
+                    result => drop(result?),
                 }
             }
         }
@@ -166,8 +170,8 @@ impl RotationController {
     }
 
     /// Writes a set of keys, unless another server has written in the meantime.
-    async fn write_keys(&self, set: &ClusterKeys, revision: Option<u64>) -> Result<()> {
-        let body = rotation_state::keys_to_secret(set, revision)?.to_string().into();
+    async fn write_keys(&self, keys: &ClusterKeys, revision: Option<u64>) -> Result<()> {
+        let body = rotation_state::keys_to_secret(keys, revision)?.to_string().into();
         let secret = Target { term: self.term, ..secret_target() };
         match revision {
             Some(_) => self.api.write(&secret, Write::Update(body)).await?,

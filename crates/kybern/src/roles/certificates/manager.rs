@@ -23,7 +23,7 @@ const LIFETIME: jiff::SignedDuration = jiff::SignedDuration::from_hours(365 * 24
 const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
 /// Certificates are replaced if the clock is set back by more than this. They are valid from five minutes before they
 /// are issued, but other machines may have slow clocks.
-const MAX_SET_BACK: jiff::SignedDuration = jiff::SignedDuration::from_mins(1);
+const MAX_CLOCK_ROLLBACK: jiff::SignedDuration = jiff::SignedDuration::from_mins(1);
 
 /// The names in a server's certificates, and the paths of its files.
 #[derive(Debug, Clone)]
@@ -84,13 +84,13 @@ struct LeafCertificates {
 }
 
 impl LeafCertificates {
-    fn issue(keys: &ClusterKeys, place: &CertificateConfig, now: Timestamp, cluster_now: Timestamp) -> Result<Self> {
-        let user = format!("kybern:server:{}", place.name);
+    fn issue(keys: &ClusterKeys, config: &CertificateConfig, now: Timestamp, api_now: Timestamp) -> Result<Self> {
+        let user = format!("kybern:server:{}", config.name);
         Ok(Self {
             issued: now,
-            serving: keys.serving_certificate(&place.name, &place.sans, place.domain, now)?,
-            peer: keys.peer_certificate(&place.name, &[San::host(&place.address)], now)?,
-            relay: keys.client_certificate(&user, place.groups, cluster_now, LIFETIME)?,
+            serving: keys.serving_certificate(&config.name, &config.sans, config.domain, now)?,
+            peer: keys.peer_certificate(&config.name, &[San::host(&config.address)], now)?,
+            relay: keys.client_certificate(&user, config.groups, api_now, LIFETIME)?,
             front_proxy: keys.front_proxy_certificate(now)?,
             client_authorities: ClientAuthorities {
                 client: keys.client_ca.certificate_pem(),
@@ -102,19 +102,19 @@ impl LeafCertificates {
 }
 
 impl CertificateManager {
-    /// Issues the server's certificates with the keys in `vault`. `clock` is the machine's clock, and `cluster_clock`
+    /// Issues the server's certificates with the keys in `key_store`. `clock` is the machine's clock, and `api_clock`
     /// that of the API.
     ///
     /// # Errors
     /// Fails if the keys cannot be used.
     pub(in crate::roles) fn new(
-        vault: Arc<KeyStore>,
-        place: CertificateConfig,
+        key_store: Arc<KeyStore>,
+        config: CertificateConfig,
         clock: Arc<dyn Clock>,
-        cluster_clock: Arc<dyn Clock>,
+        api_clock: Arc<dyn Clock>,
     ) -> Result<Arc<Self>> {
-        let keys = vault.keys().context("this server has no keys")?;
-        let leaves = LeafCertificates::issue(&keys, &place, clock.now(), cluster_clock.now())?;
+        let keys = key_store.keys().context("this server has no keys")?;
+        let leaves = LeafCertificates::issue(&keys, &config, clock.now(), api_clock.now())?;
         Ok(Arc::new(Self {
             serving: Identity::new(&leaves.serving)?,
             peer: (Identity::new(&leaves.peer)?, TrustStore::new(keys.peer_ca.trusted())?),
@@ -124,11 +124,11 @@ impl CertificateManager {
             generation: watch::Sender::new(keys.rotation.generation),
             issued: Mutex::new(leaves.issued),
             current: ArcSwap::new(keys),
-            key_store: vault,
-            sans: Mutex::new(place.sans.clone()),
-            config: place,
+            key_store,
+            sans: Mutex::new(config.sans.clone()),
+            config,
             clock,
-            api_clock: cluster_clock,
+            api_clock,
         }))
     }
 
@@ -144,10 +144,10 @@ impl CertificateManager {
 
     /// Returns true if this server's API has this name or address.
     pub(in crate::roles) fn serves(&self, host: &str) -> bool {
-        let asked = San::host(host);
-        self.config.sans.iter().any(|san| match (san, &asked) {
-            (San::Dns(name), San::Dns(asked)) => name.eq_ignore_ascii_case(asked),
-            (san, asked) => san == asked,
+        let requested = San::host(host);
+        self.config.sans.iter().any(|san| match (san, &requested) {
+            (San::Dns(name), San::Dns(requested)) => name.eq_ignore_ascii_case(requested),
+            (san, requested) => san == requested,
         })
     }
 
@@ -193,10 +193,10 @@ impl CertificateManager {
     /// # Errors
     /// Fails if a name is invalid. The old certificate stays in use then.
     pub(in crate::roles) fn set_api_names(&self, names: Vec<San>) -> Result<()> {
-        let former = std::mem::replace(&mut *self.sans.lock(), names);
+        let previous = std::mem::replace(&mut *self.sans.lock(), names);
         let replaced = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
         if replaced.is_err() {
-            *self.sans.lock() = former;
+            *self.sans.lock() = previous;
         }
         self.generation.send_modify(|_| {});
         replaced
@@ -263,7 +263,7 @@ impl CertificateManager {
 /// the clock was set back, so that they are not valid yet.
 fn is_due(issued: Timestamp, now: Timestamp) -> bool {
     let expiry = issued.saturating_add(LIFETIME).unwrap_or(issued);
-    now >= renew_at(issued, expiry) || issued.duration_since(now) > MAX_SET_BACK
+    now >= renew_at(issued, expiry) || issued.duration_since(now) > MAX_CLOCK_ROLLBACK
 }
 
 /// Encrypts Secrets with the current keys.
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn certificates_of_the_future_are_replaced_when_the_clock_is_corrected() {
+    async fn certificates_are_reissued_when_the_clock_is_set_back() {
         let home = tempfile::tempdir().unwrap();
         keys::load_or_create(home.path(), at(0)).unwrap();
         let config = CertificateConfig {
@@ -323,8 +323,8 @@ mod tests {
             kubeconfig_mode: None,
         };
         let clock = Arc::new(AdjustableClock(Mutex::new(at(10))));
-        let vault = Arc::new(KeyStore::load(home.path()).unwrap());
-        let manager = CertificateManager::new(vault, config, clock.clone(), clock.clone()).unwrap();
+        let key_store = Arc::new(KeyStore::load(home.path()).unwrap());
+        let manager = CertificateManager::new(key_store, config, clock.clone(), clock.clone()).unwrap();
         let (mut renewed, cancel) = (manager.watch_generation(), CancellationToken::new());
         let renewing = tokio::spawn(manager.clone().run_renewal(cancel.clone()));
         let unchanged = tokio::time::timeout(10 * CHECK_INTERVAL, renewed.changed()).await;

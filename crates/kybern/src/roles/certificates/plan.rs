@@ -46,37 +46,37 @@ pub(super) enum RotationStep {
 }
 
 /// Returns the next step.
-pub(super) fn next_step(seen: &PlanInput<'_>) -> RotationStep {
-    let rotation = &seen.keys.rotation;
-    let late = seen.servers.iter().filter(|s| seen.board.servers.get(*s).is_none_or(|g| *g < rotation.generation));
-    if let Some(names) = join_names(late) {
+pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
+    let rotation = &input.keys.rotation;
+    let lagging = input.servers.iter().filter(|s| input.board.servers.get(*s).is_none_or(|g| *g < rotation.generation));
+    if let Some(names) = join_names(lagging) {
         return RotationStep::Wait(format!("waiting for the servers: {names}"));
     }
-    if seen.board.generation != Some(rotation.generation) {
+    if input.board.generation != Some(rotation.generation) {
         return RotationStep::Publish;
     }
-    let (phase, wanted) = (seen.keys.phase(), &seen.board.request);
-    if phase == RotationPhase::Idle && (wanted.is_empty() || *wanted == seen.board.done) {
-        let due = seen.keys.renew_at();
-        return if due <= seen.now { RotationStep::RequestRenewal } else { RotationStep::Idle(due) };
+    let (phase, requested) = (input.keys.phase(), &input.board.request);
+    if phase == RotationPhase::Idle && (requested.is_empty() || *requested == input.board.done) {
+        let due = input.keys.renew_at();
+        return if due <= input.now { RotationStep::RequestRenewal } else { RotationStep::Idle(due) };
     }
-    if phase == RotationPhase::Idle && *wanted != rotation.request {
-        return wanted.parse().map_or(RotationStep::Finish, RotationStep::Start);
+    if phase == RotationPhase::Idle && *requested != rotation.request {
+        return requested.parse().map_or(RotationStep::Finish, RotationStep::Start);
     }
     let request = rotation.request.parse::<RotationRequest>();
     // Nodes do not need the key that encrypts Secrets.
     let nodes =
-        if request.as_ref().is_ok_and(|r| r.kind == RotationKind::Sealing) { Some(&[][..]) } else { seen.nodes };
+        if request.as_ref().is_ok_and(|r| r.kind == RotationKind::Sealing) { Some(&[][..]) } else { input.nodes };
     let Some(nodes) = nodes else { return RotationStep::WatchNodes };
-    let late = nodes.iter().filter(|(_, taken)| *taken < rotation.generation).map(|(name, _)| name);
-    if let Some(names) = join_names(late) {
+    let lagging = nodes.iter().filter(|(_, installed)| *installed < rotation.generation).map(|(name, _)| name);
+    if let Some(names) = join_names(lagging) {
         return RotationStep::Wait(format!("waiting for the nodes (start or delete them): {names}"));
     }
     // The pause is part of the request, so that it survives a change of the leader.
     let pause = request.map(|r| r.pause).unwrap_or_default();
-    let due = seen.board.since.map_or(seen.now, |since| since.saturating_add(pause).unwrap_or(seen.now));
+    let due = input.board.since.map_or(input.now, |since| since.saturating_add(pause).unwrap_or(input.now));
     match phase {
-        RotationPhase::Announced | RotationPhase::Switched if seen.now < due => RotationStep::Pause(due),
+        RotationPhase::Announced | RotationPhase::Switched if input.now < due => RotationStep::Pause(due),
         RotationPhase::Announced => RotationStep::Switch,
         RotationPhase::Switched => RotationStep::DropOld,
         RotationPhase::Idle => RotationStep::Finish,
@@ -102,8 +102,8 @@ pub(super) fn next_keys(
     .map(Some)
 }
 
-fn join_names<'a>(of: impl Iterator<Item = &'a String>) -> Option<String> {
-    let all: Vec<&str> = of.map(String::as_str).collect();
+fn join_names<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
+    let all: Vec<&str> = names.map(String::as_str).collect();
     let mut text = all.iter().take(MAX_NAMES).copied().collect::<Vec<_>>().join(", ");
     if all.len() > MAX_NAMES {
         write!(text, " and {} more", all.len() - MAX_NAMES).ok()?;
@@ -140,18 +140,18 @@ mod tests {
         }
         fn step(&self) -> RotationStep {
             let servers = ["s1".to_owned(), "s2".to_owned()];
-            let seen = PlanInput {
+            let input = PlanInput {
                 now: self.now,
                 keys: &self.keys,
                 board: &self.board,
                 servers: &servers,
                 nodes: Some(&self.nodes),
             };
-            next_step(&seen)
+            next_step(&input)
         }
-        fn expect_step(&mut self, wanted: &RotationStep) {
+        fn expect_step(&mut self, expected: &RotationStep) {
             let step = self.step();
-            assert_eq!(step, *wanted);
+            assert_eq!(step, *expected);
             match &step {
                 RotationStep::Publish => {
                     self.board.generation = Some(self.keys.rotation.generation);
@@ -161,7 +161,7 @@ mod tests {
                 other => self.keys = next_keys(other, &self.keys, self.now).unwrap().expect("a new set"),
             }
         }
-        fn servers_take(&mut self) {
+        fn install_on_servers(&mut self) {
             for server in ["s1", "s2"] {
                 assert!(
                     matches!(self.step(), RotationStep::Wait(text) if text.contains("servers") && text.contains(server))
@@ -171,9 +171,9 @@ mod tests {
             self.expect_step(&RotationStep::Publish);
         }
         /// Completes the step on all servers and nodes. Checks that the rotation waits for the last one.
-        fn all_take(&mut self) {
+        fn install_everywhere(&mut self) {
             let generation = self.keys.rotation.generation;
-            self.servers_take();
+            self.install_on_servers();
             for i in [1, 0] {
                 let name = self.nodes[i].0.clone();
                 assert!(
@@ -186,113 +186,123 @@ mod tests {
 
     #[test]
     fn cas_are_replaced_in_three_steps_on_all_servers_and_nodes() {
-        let mut w = FakeCluster::new();
-        w.expect_step(&RotationStep::Publish);
-        assert_eq!(w.step(), RotationStep::Idle(w.keys.renew_at()));
-        w.board.request = "authorities/a/60".into();
-        let founded = w.keys.server_ca.fingerprint();
-        w.expect_step(&RotationStep::Start("authorities/a/60".parse().unwrap()));
-        assert_eq!((w.keys.phase(), w.keys.server_ca.fingerprint()), (RotationPhase::Announced, founded.clone()));
-        w.all_take();
-        assert_eq!(w.step(), RotationStep::Pause(at(60)));
-        w.now = at(60);
-        w.expect_step(&RotationStep::Switch);
-        assert_ne!(w.keys.server_ca.fingerprint(), founded);
-        w.all_take();
-        assert_eq!(w.step(), RotationStep::Pause(at(120)));
-        w.now = at(121);
-        w.expect_step(&RotationStep::DropOld);
-        w.all_take();
-        w.expect_step(&RotationStep::Finish);
-        assert_eq!(w.keys.phase(), RotationPhase::Idle);
-        assert!(matches!(w.step(), RotationStep::Idle(_)));
+        let mut cluster = FakeCluster::new();
+        cluster.expect_step(&RotationStep::Publish);
+        assert_eq!(cluster.step(), RotationStep::Idle(cluster.keys.renew_at()));
+        cluster.board.request = "authorities/a/60".into();
+        let original_ca = cluster.keys.server_ca.fingerprint();
+        cluster.expect_step(&RotationStep::Start("authorities/a/60".parse().unwrap()));
+        assert_eq!(
+            (cluster.keys.phase(), cluster.keys.server_ca.fingerprint()),
+            (RotationPhase::Announced, original_ca.clone())
+        );
+        cluster.install_everywhere();
+        assert_eq!(cluster.step(), RotationStep::Pause(at(60)));
+        cluster.now = at(60);
+        cluster.expect_step(&RotationStep::Switch);
+        assert_ne!(cluster.keys.server_ca.fingerprint(), original_ca);
+        cluster.install_everywhere();
+        assert_eq!(cluster.step(), RotationStep::Pause(at(120)));
+        cluster.now = at(121);
+        cluster.expect_step(&RotationStep::DropOld);
+        cluster.install_everywhere();
+        cluster.expect_step(&RotationStep::Finish);
+        assert_eq!(cluster.keys.phase(), RotationPhase::Idle);
+        assert!(matches!(cluster.step(), RotationStep::Idle(_)));
     }
 
     #[test]
     fn leaves_are_renewed_in_one_step() {
-        let mut w = FakeCluster::new();
-        w.expect_step(&RotationStep::Publish);
-        w.board.request = "leaves/a".into();
-        w.expect_step(&RotationStep::Start("leaves/a".parse().unwrap()));
-        assert_eq!((w.keys.rotation.generation, w.keys.rotation.leaves), (1, 1));
-        w.all_take();
-        w.expect_step(&RotationStep::Finish);
-        assert!(matches!(w.step(), RotationStep::Idle(_)));
+        let mut cluster = FakeCluster::new();
+        cluster.expect_step(&RotationStep::Publish);
+        cluster.board.request = "leaves/a".into();
+        cluster.expect_step(&RotationStep::Start("leaves/a".parse().unwrap()));
+        assert_eq!((cluster.keys.rotation.generation, cluster.keys.rotation.leaves), (1, 1));
+        cluster.install_everywhere();
+        cluster.expect_step(&RotationStep::Finish);
+        assert!(matches!(cluster.step(), RotationStep::Idle(_)));
     }
 
     #[test]
-    fn the_key_of_secrets_is_replaced_without_the_nodes() {
-        let mut w = FakeCluster::new();
-        w.expect_step(&RotationStep::Publish);
-        w.board.request = "sealing/a/60".into();
-        w.expect_step(&RotationStep::Start("sealing/a/60".parse().unwrap()));
-        w.servers_take();
-        w.now = at(60);
-        w.expect_step(&RotationStep::Switch);
-        w.servers_take();
-        assert_eq!(w.step(), RotationStep::Pause(at(120)));
-        w.now = at(120);
-        w.expect_step(&RotationStep::DropOld);
-        w.servers_take();
-        w.expect_step(&RotationStep::Finish);
-        assert!(matches!(w.step(), RotationStep::Idle(_)));
+    fn secrets_key_is_rotated_without_waiting_for_nodes() {
+        let mut cluster = FakeCluster::new();
+        cluster.expect_step(&RotationStep::Publish);
+        cluster.board.request = "sealing/a/60".into();
+        cluster.expect_step(&RotationStep::Start("sealing/a/60".parse().unwrap()));
+        cluster.install_on_servers();
+        cluster.now = at(60);
+        cluster.expect_step(&RotationStep::Switch);
+        cluster.install_on_servers();
+        assert_eq!(cluster.step(), RotationStep::Pause(at(120)));
+        cluster.now = at(120);
+        cluster.expect_step(&RotationStep::DropOld);
+        cluster.install_on_servers();
+        cluster.expect_step(&RotationStep::Finish);
+        assert!(matches!(cluster.step(), RotationStep::Idle(_)));
     }
 
     #[test]
     fn a_stopped_server_blocks_the_rotation_and_a_removed_one_does_not() {
-        let mut w = FakeCluster::new();
-        w.board.servers.remove("s2");
-        assert!(matches!(w.step(), RotationStep::Wait(text) if text.ends_with("s2")));
+        let mut cluster = FakeCluster::new();
+        cluster.board.servers.remove("s2");
+        assert!(matches!(cluster.step(), RotationStep::Wait(text) if text.ends_with("s2")));
         let servers = ["s1".to_owned()];
-        let seen = PlanInput { now: w.now, keys: &w.keys, board: &w.board, servers: &servers, nodes: None };
-        assert_eq!(next_step(&seen), RotationStep::Publish);
+        let input =
+            PlanInput { now: cluster.now, keys: &cluster.keys, board: &cluster.board, servers: &servers, nodes: None };
+        assert_eq!(next_step(&input), RotationStep::Publish);
     }
 
     #[test]
     fn expiring_cas_are_replaced_automatically() {
-        let mut w = FakeCluster::new();
-        w.expect_step(&RotationStep::Publish);
-        w.now = w.keys.renew_at() - SignedDuration::from_secs(1);
-        assert_eq!(w.step(), RotationStep::Idle(w.keys.renew_at()));
-        w.now = w.keys.renew_at();
-        assert_eq!(w.step(), RotationStep::RequestRenewal);
+        let mut cluster = FakeCluster::new();
+        cluster.expect_step(&RotationStep::Publish);
+        cluster.now = cluster.keys.renew_at() - SignedDuration::from_secs(1);
+        assert_eq!(cluster.step(), RotationStep::Idle(cluster.keys.renew_at()));
+        cluster.now = cluster.keys.renew_at();
+        assert_eq!(cluster.step(), RotationStep::RequestRenewal);
     }
 
     #[test]
     fn invalid_requests_are_finished_and_nodes_are_watched_only_when_needed() {
-        let mut w = FakeCluster::new();
-        w.expect_step(&RotationStep::Publish);
-        w.board.request = "everything".into();
-        assert_eq!(w.step(), RotationStep::Finish);
-        w.board.request = "leaves/b".into();
-        let unseen = |w: &FakeCluster| {
+        let mut cluster = FakeCluster::new();
+        cluster.expect_step(&RotationStep::Publish);
+        cluster.board.request = "everything".into();
+        assert_eq!(cluster.step(), RotationStep::Finish);
+        cluster.board.request = "leaves/b".into();
+        let step_without_node_watch = |cluster: &FakeCluster| {
             let servers = ["s1".to_owned(), "s2".to_owned()];
-            next_step(&PlanInput { now: w.now, keys: &w.keys, board: &w.board, servers: &servers, nodes: None })
+            next_step(&PlanInput {
+                now: cluster.now,
+                keys: &cluster.keys,
+                board: &cluster.board,
+                servers: &servers,
+                nodes: None,
+            })
         };
-        assert!(matches!(unseen(&w), RotationStep::Start(_)));
-        w.expect_step(&RotationStep::Start("leaves/b".parse().unwrap()));
-        w.board.servers.values_mut().for_each(|g| *g = 1);
-        w.expect_step(&RotationStep::Publish);
-        assert_eq!(unseen(&w), RotationStep::WatchNodes);
+        assert!(matches!(step_without_node_watch(&cluster), RotationStep::Start(_)));
+        cluster.expect_step(&RotationStep::Start("leaves/b".parse().unwrap()));
+        cluster.board.servers.values_mut().for_each(|g| *g = 1);
+        cluster.expect_step(&RotationStep::Publish);
+        assert_eq!(step_without_node_watch(&cluster), RotationStep::WatchNodes);
     }
 
     #[test]
     fn a_request_during_a_rotation_is_executed_after_it() {
-        let mut w = FakeCluster::new();
-        w.expect_step(&RotationStep::Publish);
-        w.board.request = "authorities/a/0".into();
-        w.expect_step(&RotationStep::Start("authorities/a/0".parse().unwrap()));
-        w.all_take();
-        w.board.request = "leaves/b".into();
-        w.expect_step(&RotationStep::Switch);
-        w.all_take();
-        w.expect_step(&RotationStep::DropOld);
-        w.servers_take();
-        w.expect_step(&RotationStep::Start("leaves/b".parse().unwrap()));
+        let mut cluster = FakeCluster::new();
+        cluster.expect_step(&RotationStep::Publish);
+        cluster.board.request = "authorities/a/0".into();
+        cluster.expect_step(&RotationStep::Start("authorities/a/0".parse().unwrap()));
+        cluster.install_everywhere();
+        cluster.board.request = "leaves/b".into();
+        cluster.expect_step(&RotationStep::Switch);
+        cluster.install_everywhere();
+        cluster.expect_step(&RotationStep::DropOld);
+        cluster.install_on_servers();
+        cluster.expect_step(&RotationStep::Start("leaves/b".parse().unwrap()));
     }
 
     #[test]
-    fn many_late_nodes_are_counted() {
+    fn long_name_list_is_truncated() {
         let many: Vec<String> = (1..=7).map(|i| format!("n{i}")).collect();
         assert_eq!(join_names(many.iter()).as_deref(), Some("n1, n2, n3, n4, n5 and 2 more"));
         assert_eq!(join_names(std::iter::empty()), None);

@@ -24,9 +24,10 @@ pub(super) struct RotationInformers {
 impl RotationInformers {
     /// Watches both until `cancel` is cancelled.
     pub(super) fn start(api: &Arc<dyn Transport>, cancel: &CancellationToken) -> Self {
-        let follow =
-            |of: Target| Informer::start(api.clone(), of.resource.clone(), selection(&of), None, cancel.clone());
-        Self { map: follow(map_target()), secret: follow(secret_target()) }
+        let watch = |target: Target| {
+            Informer::start(api.clone(), target.resource.clone(), selection(&target), None, cancel.clone())
+        };
+        Self { map: watch(map_target()), secret: watch(secret_target()) }
     }
 
     /// Waits until both have synced.
@@ -43,8 +44,8 @@ impl RotationInformers {
     }
 }
 
-fn name(of: &Target) -> NamespacedName {
-    NamespacedName::new(of.namespace.as_str(), of.name.as_str())
+fn name(target: &Target) -> NamespacedName {
+    NamespacedName::new(target.namespace.as_str(), target.name.as_str())
 }
 
 /// Patches the ConfigMap, and creates it if it does not exist.
@@ -52,29 +53,30 @@ fn name(of: &Target) -> NamespacedName {
 /// # Errors
 /// Returns the server's Status.
 pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> Result<(), Status> {
-    let map = Target { term, ..map_target() };
+    let target = Target { term, ..map_target() };
     let patch = json!({ "data": data }).to_string();
-    let patch = || api.write(&map, Write::Patch(MERGE_PATCH, patch.clone().into()));
+    let patch = || api.write(&target, Write::Patch(MERGE_PATCH, patch.clone().into()));
     match patch().await {
         Err(s) if s.reason == Reason::NotFound => {}
-        said => return said.map(drop),
+        result => return result.map(drop),
     }
-    let made = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": map.name }, "data": data });
-    let all = Target { name: String::new(), ..map.clone() };
-    match api.write(&all, Write::Create(made.to_string().into())).await {
+    let config_map =
+        json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": target.name }, "data": data });
+    let collection = Target { name: String::new(), ..target.clone() };
+    match api.write(&collection, Write::Create(config_map.to_string().into())).await {
         // Another server has created it in the meantime.
         Err(s) if s.reason == Reason::AlreadyExists => patch().await.map(drop),
-        said => said.map(drop),
+        result => result.map(drop),
     }
 }
 
 /// Logs a failed step. The namespace does not exist yet during the first moments of a cluster, so that error is only
 /// logged for debugging.
-pub(super) fn log_failure(what: &str, error: &anyhow::Error) {
+pub(super) fn log_failure(message: &str, error: &anyhow::Error) {
     if error.downcast_ref::<Status>().is_some_and(|s| s.reason == Reason::NotFound) {
-        tracing::debug!(error = format!("{error:#}"), "{what}");
+        tracing::debug!(error = format!("{error:#}"), "{message}");
     } else {
-        tracing::warn!(error = format!("{error:#}"), "{what}");
+        tracing::warn!(error = format!("{error:#}"), "{message}");
     }
 }
 
@@ -89,14 +91,14 @@ pub(in crate::roles) struct KeyReceiver {
 impl KeyReceiver {
     /// Runs until `cancel` is cancelled.
     pub(in crate::roles) async fn run(self, cancel: CancellationToken) {
-        let sight = RotationInformers::start(&self.api, &cancel);
-        let (mut map, mut secret) = (sight.map.subscribe(), sight.secret.subscribe());
-        if cancel.run_until_cancelled(sight.synced()).await.is_none() {
+        let informers = RotationInformers::start(&self.api, &cancel);
+        let (mut config_map_changes, mut secret_changes) = (informers.map.subscribe(), informers.secret.subscribe());
+        if cancel.run_until_cancelled(informers.synced()).await.is_none() {
             return;
         }
         loop {
-            let stepped = cancel.run_until_cancelled(self.sync_keys(&sight)).await;
-            let again = match stepped {
+            let result = cancel.run_until_cancelled(self.sync_keys(&informers)).await;
+            let should_retry = match result {
                 None => return,
                 Some(Ok(())) => false,
                 Some(Err(error)) => {
@@ -106,24 +108,25 @@ impl KeyReceiver {
             };
             tokio::select! {
                 () = cancel.cancelled() => return,
-                Some(_) = map.recv() => {}
-                Some(_) = secret.recv() => {}
-                () = tokio::time::sleep(RETRY_DELAY), if again => {}
+                Some(_) = config_map_changes.recv() => {}
+                Some(_) = secret_changes.recv() => {}
+                () = tokio::time::sleep(RETRY_DELAY), if should_retry => {}
             }
         }
     }
 
-    async fn sync_keys(&self, sight: &RotationInformers) -> Result<()> {
-        if let Some(written) = sight.keys() {
-            let present = self.manager.keys();
-            let keys = keys_from_secret(&written.object, &present.sealing).context("cannot decrypt the set of keys")?;
+    async fn sync_keys(&self, informers: &RotationInformers) -> Result<()> {
+        if let Some(stored_keys) = informers.keys() {
+            let current = self.manager.keys();
+            let keys =
+                keys_from_secret(&stored_keys.object, &current.sealing).context("cannot decrypt the set of keys")?;
             // An older set is a replay, or the server has already loaded a newer one from its disk.
-            if keys.rotation.generation > present.rotation.generation {
+            if keys.rotation.generation > current.rotation.generation {
                 self.manager.install_keys(keys)?;
             }
         }
         let (name, generation) = (self.manager.name(), self.manager.keys().rotation.generation);
-        if sight.state().servers.get(name) != Some(&generation) {
+        if informers.state().servers.get(name) != Some(&generation) {
             patch_state(&*self.api, rotation_state::server_data(name, generation), 0).await?;
         }
         Ok(())

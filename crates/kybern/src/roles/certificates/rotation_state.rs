@@ -18,17 +18,17 @@ use std::str::FromStr;
 /// Key of the ConfigMap: the last request ([`RotationRequest`]).
 pub(crate) const REQUEST_KEY: &str = "request";
 /// Key: the last completed request.
-const DONE: &str = "done";
+const DONE_KEY: &str = "done";
 /// Key: a text for users that tells what the current step waits for.
-const STATUS: &str = "status";
+const STATUS_KEY: &str = "status";
 /// Key: the time at which the current step was published.
-const SINCE: &str = "since";
+const SINCE_KEY: &str = "since";
 /// Prefix of keys with the name of a server: the generation that it has installed.
-const SERVER: &str = "server.";
+const SERVER_KEY_PREFIX: &str = "server.";
 /// Name of the Secret with the keys.
-const SECRET: &str = "kybern-cluster-keys";
+const SECRET_NAME: &str = "kybern-cluster-keys";
 /// Key of the Secret.
-const BUNDLE: &str = "bundle";
+const BUNDLE_KEY: &str = "bundle";
 
 /// The certificates or keys to replace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,17 +95,18 @@ impl RotationState {
     /// Reads the ConfigMap. Values that cannot be parsed count as missing.
     pub(crate) fn from_object(object: &Object) -> Self {
         let mut data = object.deserialize::<ConfigMap>().ok().and_then(|map| map.data).unwrap_or_default();
-        let servers = data.iter().filter_map(|(k, v)| Some((k.strip_prefix(SERVER)?.to_owned(), v.parse().ok()?)));
+        let servers =
+            data.iter().filter_map(|(k, v)| Some((k.strip_prefix(SERVER_KEY_PREFIX)?.to_owned(), v.parse().ok()?)));
         let servers = servers.collect();
         let mut take = |key: &str| data.remove(key).unwrap_or_default();
         Self {
             generation: take(GENERATION_KEY).parse().ok(),
             leaves: take(MIN_GENERATION_KEY).parse().unwrap_or_default(),
             ca: take(CA_KEY),
-            since: take(SINCE).parse().ok(),
+            since: take(SINCE_KEY).parse().ok(),
             request: take(REQUEST_KEY),
-            done: take(DONE),
-            status: take(STATUS),
+            done: take(DONE_KEY),
+            status: take(STATUS_KEY),
             servers,
         }
     }
@@ -117,7 +118,7 @@ pub(super) fn published_data(keys: &ClusterKeys, now: Timestamp) -> Value {
         CA_KEY: keys.server_ca.certificate_pem(),
         GENERATION_KEY: keys.rotation.generation.to_string(),
         MIN_GENERATION_KEY: keys.rotation.leaves.to_string(),
-        SINCE: now.to_string(),
+        SINCE_KEY: now.to_string(),
     })
 }
 
@@ -126,25 +127,25 @@ pub(super) fn request_data(request: &RotationRequest) -> Value {
 }
 
 pub(super) fn done_data(request: &str) -> Value {
-    json!({ DONE: request, STATUS: "done" })
+    json!({ DONE_KEY: request, STATUS_KEY: "done" })
 }
 
 pub(super) fn status_data(text: &str) -> Value {
-    json!({ STATUS: text })
+    json!({ STATUS_KEY: text })
 }
 
 /// Returns the data with which a server reports its generation.
 pub(super) fn server_data(server: &str, generation: u64) -> Value {
-    json!({ format!("{SERVER}{server}"): generation.to_string() })
+    json!({ format!("{SERVER_KEY_PREFIX}{server}"): generation.to_string() })
 }
 
 /// Returns a Secret with this set of keys.
 pub(super) fn keys_to_secret(keys: &ClusterKeys, revision: Option<u64>) -> Result<Value> {
-    let sealed = keys.sealing.seal(keys.to_bundle()?.as_bytes(), SECRET.as_bytes())?;
+    let sealed = keys.sealing.seal(keys.to_bundle()?.as_bytes(), SECRET_NAME.as_bytes())?;
     let mut secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kybern.io/cluster-keys",
-        "metadata": { "name": SECRET, "namespace": NAMESPACE },
-        "data": { BUNDLE: STANDARD.encode(STANDARD.encode(sealed)) },
+        "metadata": { "name": SECRET_NAME, "namespace": NAMESPACE },
+        "data": { BUNDLE_KEY: STANDARD.encode(STANDARD.encode(sealed)) },
     });
     if let Some(revision) = revision {
         secret["metadata"]["resourceVersion"] = revision.to_string().into();
@@ -156,8 +157,8 @@ pub(super) fn keys_to_secret(keys: &ClusterKeys, revision: Option<u64>) -> Resul
 pub(super) fn keys_from_secret(object: &Object, ring: &KeyRing) -> Result<ClusterKeys> {
     let secret: Secret = object.deserialize()?;
     let text =
-        secret.data.as_ref().and_then(|d| d.get(BUNDLE)).context("the Secret with the cluster's keys is empty")?;
-    let plain = ring.open(&STANDARD.decode(&text.0)?, SECRET.as_bytes())?;
+        secret.data.as_ref().and_then(|d| d.get(BUNDLE_KEY)).context("the Secret with the cluster's keys is empty")?;
+    let plain = ring.open(&STANDARD.decode(&text.0)?, SECRET_NAME.as_bytes())?;
     Ok(ClusterKeys::from_bundle(std::str::from_utf8(&plain)?)?)
 }
 
@@ -178,12 +179,16 @@ pub(super) fn map_target() -> Target {
 }
 
 pub(super) fn secret_target() -> Target {
-    target("secrets", SECRET)
+    target("secrets", SECRET_NAME)
 }
 
 /// Returns the selection for an informer of one of them.
-pub(super) fn selection(of: &Target) -> Selection {
-    Selection { namespace: of.namespace.clone(), fields: format!("metadata.name={}", of.name), ..Selection::default() }
+pub(super) fn selection(target: &Target) -> Selection {
+    Selection {
+        namespace: target.namespace.clone(),
+        fields: format!("metadata.name={}", target.name),
+        ..Selection::default()
+    }
 }
 
 #[cfg(test)]
@@ -197,12 +202,12 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_written_and_read() {
+    fn requests_round_trip() {
         for text in ["leaves/a-b", "authorities/a-b/300", "sealing/a-b/0"] {
             assert_eq!(text.parse::<RotationRequest>().unwrap().to_string(), text);
         }
-        for wrong in ["", "leaves", "leaves/a/1", "authorities/a", "authorities/a/-1", "authorities/a/soon", "x/a"] {
-            assert!(wrong.parse::<RotationRequest>().is_err(), "{wrong}");
+        for invalid in ["", "leaves", "leaves/a/1", "authorities/a", "authorities/a/-1", "authorities/a/soon", "x/a"] {
+            assert!(invalid.parse::<RotationRequest>().is_err(), "{invalid}");
         }
     }
 

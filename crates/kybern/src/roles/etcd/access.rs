@@ -46,14 +46,15 @@ impl ClusterAccess {
 
     fn cached(&self, key: &(String, Permission), user: &UserInfo) -> Option<bool> {
         let decisions = self.decisions.lock();
-        let known = decisions.get(key).filter(|known| known.expiry > Instant::now() && known.user == *user)?;
-        Some(known.is_allowed)
+        let decision =
+            decisions.get(key).filter(|decision| decision.expiry > Instant::now() && decision.user == *user)?;
+        Some(decision.is_allowed)
     }
 
     fn cache(&self, key: (String, Permission), user: &UserInfo, is_allowed: bool) {
         let (mut decisions, now) = (self.decisions.lock(), Instant::now());
         if decisions.len() >= CACHE_LIMIT {
-            decisions.retain(|_, known| known.expiry > now);
+            decisions.retain(|_, decision| decision.expiry > now);
         }
         if decisions.len() >= CACHE_LIMIT {
             decisions.clear();
@@ -73,9 +74,9 @@ impl ClusterAccess {
             },
         });
         let target = collection("authorization.k8s.io", "subjectaccessreviews");
-        let answer = self.api.write(&target, Write::Create(review.to_string().into())).await?;
-        let answer: Value = serde_json::from_slice(&answer).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(answer["status"]["allowed"] == true)
+        let response = self.api.write(&target, Write::Create(review.to_string().into())).await?;
+        let response: Value = serde_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(response["status"]["allowed"] == true)
     }
 }
 
@@ -108,8 +109,8 @@ impl Access for ClusterAccess {
 
     async fn is_allowed(&self, user: &UserInfo, permission: Permission) -> Result<bool, String> {
         let key = (user.name.clone(), permission);
-        if let Some(known) = self.cached(&key, user) {
-            return Ok(known);
+        if let Some(decision) = self.cached(&key, user) {
+            return Ok(decision);
         }
         let is_allowed = self.review(user, permission).await.map_err(|status| status.message)?;
         self.cache(key, user, is_allowed);
@@ -125,9 +126,9 @@ mod tests {
     #[tokio::test]
     async fn roles_of_the_cluster_grant_permissions() {
         let authorizer = Arc::new(rbac::UnionAuthorizer::new());
-        let world = Builder::default().authorizer(authorizer).start().await;
+        let cluster = Builder::default().authorizer(authorizer).start().await;
         let certificates = Arc::new(X509Authenticator::new(&[]).unwrap());
-        let access = ClusterAccess::new(certificates, &world.server, SystemClock::default());
+        let access = ClusterAccess::new(certificates, &cluster.server, SystemClock::default());
         let user = |name: &str, groups: &[&str]| UserInfo {
             name: name.into(),
             groups: groups.iter().map(|group| (*group).to_owned()).collect(),
@@ -144,7 +145,7 @@ mod tests {
         });
         for (plural, body) in [("clusterroles", reader), ("clusterrolebindings", binding)] {
             let target = collection("rbac.authorization.k8s.io", plural);
-            world.admin().write(&target, Write::Create(body.to_string().into())).await.unwrap();
+            cluster.admin().write(&target, Write::Create(body.to_string().into())).await.unwrap();
         }
         let cases = [
             ("anna", &[][..], Permission::ReadObjects, true),
@@ -161,6 +162,6 @@ mod tests {
             }
         }
         assert!(access.authenticate(&ClientCertificates::default()).is_err());
-        world.server.stop().await;
+        cluster.server.stop().await;
     }
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The store is compressed. A file with the same data has at most this multiple of its size, in any usual case.
-const EXPANSION: u64 = 8;
+const MAX_EXPANSION_FACTOR: u64 = 8;
 
 /// The members of the store.
 pub(super) struct StoreCluster {
@@ -83,7 +83,7 @@ impl Cluster for StoreCluster {
 
     fn temporary_file(&self) -> io::Result<File> {
         let spare = spare_space(&self.dir).map_err(|error| io::Error::other(format!("{error:#}")))?;
-        if spare < self.disk_bytes().saturating_mul(EXPANSION) {
+        if spare < self.disk_bytes().saturating_mul(MAX_EXPANSION_FACTOR) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "it could fill the disk; free some space"));
         }
         // The space is free again when the file is closed.
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_has_the_size_of_its_files() {
+    fn directory_size_is_the_sum_of_its_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("a"), [0; 10]).unwrap();
         fs::write(dir.path().join("b"), [0; 32]).unwrap();

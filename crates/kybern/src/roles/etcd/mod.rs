@@ -69,7 +69,7 @@ impl EtcdServer {
         let Self { cert_manager, store, api, clock, dir } = self;
         let authorities = ClientCa::new(cert_manager.clone())?;
         let tls = Arc::new(tls::peer_server(cert_manager.serving.clone(), authorities.trust.clone())?);
-        let parts = Dependencies {
+        let dependencies = Dependencies {
             store: store.clone(),
             cluster: Arc::new(StoreCluster { store, dir }),
             objects: Arc::new(StoredObjects::new(cert_manager, api.lister())),
@@ -80,10 +80,10 @@ impl EtcdServer {
         Ok(clients.spawn(async move {
             let connections = kybern_etcd::accept(listener, tls);
             tokio::select! {
-                served = kybern_etcd::serve(parts, connections, stop) => if let Err(error) = served {
+                served = kybern_etcd::serve(dependencies, connections, stop) => if let Err(error) = served {
                     tracing::error!(%error, "the etcd API has failed");
                 },
-                () = authorities.follow() => {}
+                () = authorities.follow_rotations() => {}
             }
         }))
     }
@@ -108,7 +108,7 @@ impl ClientCa {
     }
 
     /// Uses the current CA after every rotation. Does not return.
-    async fn follow(mut self) {
+    async fn follow_rotations(mut self) {
         while self.generation.changed().await.is_ok() {
             let keys = self.cert_manager.keys();
             let current = keys.client_ca.trusted();

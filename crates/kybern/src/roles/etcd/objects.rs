@@ -41,11 +41,11 @@ impl StoredObjects {
     /// Returns the names of a custom resource, or `None` if it has never had a definition.
     fn custom_names(&self, group: &str, plural: &str) -> Option<CustomNames> {
         let name = format!("{plural}.{group}");
-        let known = || self.custom.lock().get(&name).cloned();
+        let cached = || self.custom.lock().get(&name).cloned();
         let Some(definition) = self.lister.get(custom_resources::GROUP, custom_resources::PLURAL, "", &name) else {
-            return known().map(|(_, names)| names);
+            return cached().map(|(_, names)| names);
         };
-        if let Some((_, names)) = known().filter(|(revision, _)| *revision == definition.revision) {
+        if let Some((_, names)) = cached().filter(|(revision, _)| *revision == definition.revision) {
             return Some(names);
         }
         let format = custom_kind(&definition.bytes).ok()??.storage;
@@ -102,8 +102,8 @@ mod tests {
     use serde_json::{Value, json};
 
     async fn call(cluster: &TestServer, method: &str, path: &str, body: Value) {
-        let answer = cluster.call(method, path, &body).await;
-        assert!(answer.code < 300, "{path}: {}", answer.text());
+        let response = cluster.call(method, path, &body).await;
+        assert!(response.code < 300, "{path}: {}", response.text());
     }
 
     /// Creates a custom resource and accepts its names, as the leader's controller does.
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn values_have_the_form_of_kube_apiserver() {
+    async fn values_are_in_the_format_of_kube_apiserver() {
         let ring = Arc::new(KeyRing::create().unwrap());
         let cluster = Builder::default().encryptor(ring.clone()).start().await;
         define_widgets(&cluster).await;

@@ -14,11 +14,11 @@ async fn resolve(data_dir: &Path) -> Result<Membership> {
 }
 
 #[tokio::test]
-async fn a_server_that_has_lost_its_store_is_not_taken_for_its_former_self() {
+async fn server_that_lost_its_store_does_not_reuse_its_identity() {
     let home = tempfile::tempdir().unwrap();
-    let (first, again) = (resolve(home.path()).await.unwrap(), resolve(home.path()).await.unwrap());
-    assert_eq!((first.member, again.member), (Some(RaftStore::FIRST_MEMBER), Some(RaftStore::FIRST_MEMBER)));
-    assert_ne!(first.cluster, again.cluster, "other members refuse the new store in spite of the same keys");
+    let (first, second) = (resolve(home.path()).await.unwrap(), resolve(home.path()).await.unwrap());
+    assert_eq!((first.member, second.member), (Some(RaftStore::FIRST_MEMBER), Some(RaftStore::FIRST_MEMBER)));
+    assert_ne!(first.cluster, second.cluster, "other members refuse the new store in spite of the same keys");
     join::save_peers(home.path(), &["10.0.0.1:2380".to_owned()]).unwrap();
     let error = resolve(home.path()).await.err().unwrap().to_string();
     assert!(error.contains("is missing") && error.contains("--server"), "{error}");
