@@ -63,7 +63,7 @@ pub fn cookie_value(endpoint: &SocketAddr) -> String {
     hex::encode(&Sha256::digest(endpoint.to_string())[..8])
 }
 
-/// Namespace, service and port.
+/// The namespace, and the Service's name and port.
 type Key = (SmolStr, ServiceRef);
 
 /// The backends in use. A routing table keeps its backends alive; the others are dropped.
@@ -73,7 +73,7 @@ pub struct Backends {
 }
 
 impl Backends {
-    /// Returns the backend of a Service's port, and whether it is new and needs its endpoints.
+    /// Returns the backend of a Service's port, and true if it is new, so that the caller must load its endpoints.
     pub fn get(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
         let key = (namespace.clone(), service_ref.clone());
         if let Some(existing) = self.entries.get(&key).and_then(Weak::upgrade) {

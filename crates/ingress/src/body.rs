@@ -29,7 +29,7 @@ struct Shared {
     progress: bool,
 }
 
-/// A body that several consecutive attempts share.
+/// A request body that is shared between the attempts to send the request.
 #[derive(Clone)]
 pub(crate) struct SharedBody(Arc<Mutex<Shared>>);
 

@@ -26,9 +26,10 @@ const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The API clients and informers of the proxy.
 pub struct Sources {
-    /// For Ingresses and IngressClasses, with the proxy's service account.
+    /// The client for Ingresses and IngressClasses. It uses the proxy's service account.
     pub own: Arc<dyn Transport>,
-    /// For Secrets, with the node's identity: it may read those that an Ingress on this node refers to.
+    /// The client for Secrets. It uses the node's identity, which may read the Secrets that the Ingresses on this node
+    /// refer to.
     pub node: Arc<dyn Transport>,
     /// All nodes.
     pub nodes: Arc<Informer>,
@@ -146,7 +147,7 @@ impl Controller {
         loop {
             match update {
                 PendingUpdate::Routes => {
-                    // These changes are already in the stores that are read now.
+                    // The stores already contain the queued changes, so discard the notifications.
                     while ingresses.try_recv().is_ok() || classes.try_recv().is_ok() {}
                     self.update_routes();
                     self.update_certificates();
@@ -199,7 +200,7 @@ impl Controller {
     fn update_routes(&mut self) {
         let served = self.served_ingresses();
         if served.is_empty() {
-            // Open connections now receive the response that nothing is served.
+            // Requests on connections that are still open get a 404 from now on.
             self.active = None;
         } else if self.active.is_none() {
             self.active = Some(self.start_listening());
@@ -242,7 +243,7 @@ impl Controller {
     }
 
     fn update_endpoints(&self, service: &NamespacedName) {
-        for (service_ref, backend) in self.backends.of(&service.namespace, &service.name) {
+        for (service_ref, backend) in self.backends.for_service(&service.namespace, &service.name) {
             self.load_endpoints(&service.namespace, service_ref, &backend);
         }
     }
@@ -258,7 +259,7 @@ impl Controller {
         };
         match found {
             Ok(endpoints) => backend.set(endpoints),
-            // The previous endpoints may still respond.
+            // Keep the previous endpoints, which may still work.
             Err(e) => {
                 tracing::warn!(service = %format!("{namespace}/{}", name.name), "cannot decode the Service or its endpoints: {e}")
             }
@@ -287,7 +288,7 @@ async fn listen(config: Config, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cance
         loop {
             match Listeners::bind(&config).await {
                 Ok(listeners) => return listeners,
-                Err(e) => tracing::error!("cannot serve Ingresses: {e}; trying again"),
+                Err(e) => tracing::error!("cannot serve Ingresses: {e}; retrying"),
             }
             tokio::time::sleep(BIND_RETRY_DELAY).await;
         }

@@ -21,9 +21,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Timeout of a connection attempt to an endpoint. Pods are near.
+/// Timeout for connecting to an endpoint. It is short because pods are on the cluster network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which an idle connection to an endpoint is kept.
+/// How long an idle connection to an endpoint stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of idle connections for each endpoint.
 const MAX_IDLE_CONNECTIONS: usize = 32;
@@ -146,7 +146,7 @@ impl Upstream {
         }
     }
 
-    /// Returns the response for the client. After an upgrade, connects the two connections.
+    /// Returns the response for the client. After an upgrade, starts a tunnel between the client and the backend.
     fn finish(
         &self,
         mut response: Response<Incoming>,
@@ -158,8 +158,7 @@ impl Upstream {
             return response.map(streamed);
         }
         let Some((_, client)) = upgrade else {
-            return ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend switched protocols without a request")
-                .into();
+            return ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend switched protocols unexpectedly").into();
         };
         let backend = hyper::upgrade::on(&mut response);
         let tunnel = async move {
@@ -216,7 +215,7 @@ impl Failure {
     }
 }
 
-/// Runs `sending` until nothing has happened for `idle_timeout`. Progress in sending the body resets the time.
+/// Awaits `sending`, or returns `None` if no part of the body was sent for `idle_timeout`.
 async fn with_idle_timeout<T>(
     sending: impl Future<Output = T>,
     idle_timeout: Duration,
@@ -233,7 +232,7 @@ async fn with_idle_timeout<T>(
     }
 }
 
-/// Returns the name of a target's session cookie. It differs between the Services of a host.
+/// Returns the name of a target's session cookie. Each Service behind a host gets a different name.
 fn cookie_name(target: &Target) -> String {
     let key = format!("{} {:?}", target.route.ingress, target.service);
     format!("kybern-{}", hex::encode(&Sha256::digest(key)[..4]))

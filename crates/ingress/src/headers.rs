@@ -35,7 +35,7 @@ pub struct ClientConnection {
     pub tls: bool,
 }
 
-/// Returns the protocol to which a request asks to upgrade, if that is possible.
+/// Returns the protocol that a request wants to upgrade to, if it is a valid HTTP/1.1 upgrade request.
 pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
     let has_upgrade_token = tokens(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
     headers.get(UPGRADE).filter(|_| has_upgrade_token && version == Version::HTTP_11).cloned()
@@ -53,8 +53,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Turns the headers of a client's request into those of the request to a backend. Forwarding headers from the
-/// client are replaced, because they are not trusted.
+/// Prepares the headers of a client's request for the backend. Forwarding headers from the client are replaced, because
+/// they are not trusted.
 pub(crate) fn prepare_request(
     head: &mut request::Parts,
     host: &str,

@@ -24,7 +24,7 @@ use tokio_util::task::TaskTracker;
 /// Interval and timeout of HTTP/2 pings. An unresponsive endpoint is detected after about twice this time.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Errors of a request.
+/// Reasons why a request to an endpoint fails.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The connection failed, so nothing was sent.
@@ -50,7 +50,7 @@ impl Error {
 
 /// The HTTP/2 connections, by endpoint.
 pub(crate) struct Http2Pool {
-    connect: Duration,
+    connect_timeout: Duration,
     tls: TlsConnector,
     connections: Mutex<HashMap<(SocketAddr, bool), SendRequest<SharedBody>>>,
     tracker: TaskTracker,
@@ -59,16 +59,15 @@ pub(crate) struct Http2Pool {
 
 impl std::fmt::Debug for Http2Pool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Http2Pool").field("known", &self.connections.lock().len()).finish_non_exhaustive()
+        f.debug_struct("Http2Pool").field("connections", &self.connections.lock().len()).finish_non_exhaustive()
     }
 }
 
 impl Http2Pool {
-    /// Creates an empty pool. `connect_timeout` is the timeout of a connection attempt. All connections end when
-    /// `cancel` is cancelled.
+    /// Creates an empty pool. All connections are closed when `cancel` is cancelled.
     pub(crate) fn new(connect_timeout: Duration, cancel: CancellationToken) -> Self {
         let tls = TlsConnector::from(insecure_tls_config(&[b"h2"]));
-        Self { connect: connect_timeout, tls, connections: Mutex::default(), tracker: TaskTracker::new(), cancel }
+        Self { connect_timeout, tls, connections: Mutex::default(), tracker: TaskTracker::new(), cancel }
     }
 
     /// Sends a request to an endpoint, optionally over TLS, and returns the response.
@@ -99,7 +98,7 @@ impl Http2Pool {
             }
             self.handshake(endpoint, stream).await
         };
-        let sender = tokio::time::timeout(self.connect, connecting).await.map_err(std::io::Error::from)??;
+        let sender = tokio::time::timeout(self.connect_timeout, connecting).await.map_err(std::io::Error::from)??;
         let mut connections = self.connections.lock();
         connections.retain(|_, s| !s.is_closed());
         connections.insert((endpoint, tls), sender.clone());

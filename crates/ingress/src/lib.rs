@@ -1,13 +1,13 @@
 //! The Ingress proxy of a node: forwards HTTP and TLS requests from outside to the endpoints of Services.
 //!
-//! This crate knows neither the store nor containers, nor the origin of the node's credentials.
+//! This crate does not depend on the store, the container runtime, or how the node gets its credentials.
 //!
 //! Entry points: [`Ingress`] (serves the cluster's Ingresses), [`proxy::Proxy`] (handles one request),
 //! [`routes::Table`] (maps host and path to a target, without I/O).
 //!
 //! Invariants:
 //! - Only [`kybern_api::ingress::HostOwnership`] decides which Ingress owns a host.
-//! - An invalid Ingress, Secret or Service only affects its own requests.
+//! - An invalid Ingress, Secret or Service only affects the requests that depend on it.
 //! - Without an Ingress to serve, no port is open and no endpoints are watched.
 //! - At most one frame of a request's body is in memory.
 

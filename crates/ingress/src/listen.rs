@@ -20,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Maximum number of connections. Further ones wait in the kernel.
+/// Maximum number of open connections. Additional connections wait in the listen backlog.
 const MAX_CONNECTIONS: usize = 8192;
 /// Timeout of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,9 +32,9 @@ const MAX_HEADER_BYTES: usize = 64 << 10;
 const MAX_STREAMS: u32 = 128;
 /// Interval and timeout of HTTP/2 pings. An unresponsive client is detected after about twice this time.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-/// Time that requests have to complete when the proxy stops.
+/// How long requests in progress may take to complete when the proxy stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed accept, which usually means that there are no file descriptors.
+/// Delay after a failed accept, which usually means that the process has run out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The addresses on which the proxy listens.

@@ -1,5 +1,5 @@
-//! Metrics of requests and their duration, by route. The number of routes is limited; requests without a route
-//! are counted with empty labels.
+//! Request counts and durations, by route. To bound the cardinality, all requests that match no route are counted with
+//! empty labels.
 
 use prometheus_client::encoding::{EncodeLabelSet, text::encode};
 use prometheus_client::metrics::counter::Counter;
@@ -39,7 +39,7 @@ impl RequestLabels {
     }
 }
 
-/// In seconds.
+/// Upper bounds of the duration histogram's buckets, in seconds.
 const BUCKETS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 
 fn histogram() -> Histogram {
@@ -59,10 +59,10 @@ impl Default for Metrics {
         let mut registry = Registry::default();
         let requests = Family::<RequestLabels, Counter>::default();
         let durations = Family::<Route, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
-        registry.register("kybern_ingress_requests", "Requests answered, by route and status", requests.clone());
+        registry.register("kybern_ingress_requests", "Requests handled, by route and status", requests.clone());
         registry.register(
             "kybern_ingress_request_duration_seconds",
-            "Time from a request's head to its answer's head",
+            "Time from the request headers to the response headers",
             durations.clone(),
         );
         Self { registry, requests, durations }

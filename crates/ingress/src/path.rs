@@ -30,8 +30,8 @@ fn decode_hex_byte(text: &[u8]) -> Option<u8> {
     Some(byte[0])
 }
 
-/// Returns true if a backend may interpret a decoded path differently. This applies to dot segments, also
-/// between backslashes and before parameters (`..;x`), and to a zero byte, at which some programs stop reading.
+/// Returns true if backends may disagree about the meaning of a decoded path. This applies to dot segments, including
+/// those between backslashes or followed by parameters (`..;x`), and to NUL bytes, at which some programs stop reading.
 pub(crate) fn is_ambiguous(decoded: &str) -> bool {
     let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
     decoded.contains('\0') || decoded.split(['/', '\\']).any(is_dots)

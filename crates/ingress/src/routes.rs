@@ -18,11 +18,11 @@ use std::sync::Arc;
 /// The destination of a route and its settings.
 #[derive(Debug)]
 pub struct Target {
-    /// The labels of its metrics.
+    /// The route's metric labels.
     pub route: metrics::Route,
     /// The Service and port.
     pub service: ServiceRef,
-    /// Its endpoints.
+    /// The Service's endpoints.
     pub backend: Arc<Backend>,
     /// The settings from the Ingress' annotations.
     pub settings: Arc<Settings>,
@@ -140,7 +140,7 @@ pub(crate) fn wildcard(host: &str) -> Option<String> {
 }
 
 impl Route {
-    /// Returns `None` if the path's regular expression is invalid: the path is ignored.
+    /// Creates a route. Returns `None` if the path's regular expression is invalid, so that the path is ignored.
     fn new(
         path: &Path,
         ingress: &Ingress,

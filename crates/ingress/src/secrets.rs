@@ -1,4 +1,5 @@
-//! The Secrets with certificates. Each Secret that an Ingress on this node refers to has its own watch.
+//! Watches the Secrets that contain TLS certificates. Each Secret that an Ingress on this node refers to has its own
+//! watch.
 
 use crate::tls;
 use kybern_api::object::Object;

@@ -30,11 +30,11 @@ pub enum Error {
     /// A key's value is not PEM.
     #[error("its {0} is not PEM")]
     Pem(&'static str, #[source] std::io::Error),
-    /// The PEM data lacks the expected item.
+    /// The PEM data contains no certificate or private key.
     #[error("its {0} is empty")]
     Empty(&'static str),
-    /// The private key does not belong to the certificate.
-    #[error("the private key does not belong to the certificate")]
+    /// The private key does not match the certificate.
+    #[error("the private key does not match the certificate")]
     KeyMismatch(#[source] rustls::Error),
 }
 

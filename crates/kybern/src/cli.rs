@@ -45,7 +45,7 @@ pub enum Command {
     Server(Box<ServerCommand>),
     /// Run a node: the containers, network, Services and DNS of one machine
     Agent(Box<AgentArgs>),
-    /// Create and manage clusters on this machine, whose hosts are network namespaces
+    /// Create and manage development clusters on this machine, with network namespaces as hosts
     #[command(subcommand)]
     Dev(DevCommand),
     /// Import, list and remove container images on nodes
@@ -57,11 +57,11 @@ pub enum Command {
     /// Back up the cluster, and restore it
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Show who has changed an object, when, and which fields
+    /// Show who changed an object, when, and which fields
     History(HistoryArgs),
     /// Create a cluster with the objects of a Kubernetes cluster (kubeadm, k3s). Start the server afterwards
     Import(Box<ImportArgs>),
-    /// Write the cluster's objects to a snapshot of etcd, for a Kubernetes cluster
+    /// Write the cluster's objects to an etcd snapshot that a Kubernetes cluster can restore
     Export(ExportArgs),
     /// Create kubeconfigs for users
     #[command(subcommand)]
@@ -75,24 +75,24 @@ pub enum Command {
     /// Check the permissions of users
     #[command(subcommand)]
     Auth(AuthCommand),
-    /// Check whether this machine can run a server or an agent. Each problem has its remedy
+    /// Check whether this machine can run a server or an agent, and suggest a fix for each problem
     Check(CheckArgs),
     /// Show and check the settings of this machine's services
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Show the state of the cluster. The exit code is 1 if it is not healthy
     Status(StatusArgs),
-    /// Explain the problems of the cluster and of its network, and check this server's security
+    /// Diagnose problems with the cluster and its network, and check this server's security
     Doctor(DoctorArgs),
     /// Write an archive with the state of the cluster and of this machine, without secrets
     SupportBundle(SupportBundleArgs),
-    /// Find problems of the cluster's network
+    /// Diagnose the cluster's network
     #[command(subcommand)]
     Net(NetCommand),
     /// Run this machine's kubectl with the administrator's kubeconfig
     #[command(disable_help_flag = true)]
     Kubectl {
-        /// Arguments of kubectl
+        /// Arguments to pass to kubectl
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
@@ -106,7 +106,7 @@ pub enum Command {
         /// Existing directory
         directory: PathBuf,
     },
-    /// Install a new version on all servers and nodes, one after the other. Containers keep running
+    /// Install a new version on all servers and nodes, one at a time. Containers keep running
     Upgrade(UpgradeArgs),
     /// Remove Kybern from this machine: services, containers, pod network, data and program
     Uninstall(UninstallArgs),
@@ -120,7 +120,7 @@ pub enum Command {
 impl Command {
     /// Returns the exit code after an error.
     pub fn failure_code(&self) -> u8 {
-        // As that of `diff`: 1 stands for differences.
+        // Like `diff`, which uses 1 to report differences and 2 for errors.
         if matches!(self, Self::Snapshot(SnapshotCommand::Diff(_))) { 2 } else { 1 }
     }
 }
@@ -129,7 +129,7 @@ impl Command {
 #[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct AgentArgs {
-    /// Configuration file; flags win over it
+    /// Configuration file; flags take precedence
     #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = "/etc/kybern/config.yaml")]
     #[serde(skip)]
     pub config: PathBuf,
@@ -140,19 +140,19 @@ pub struct AgentArgs {
     #[arg(long, short = 't', env = "KYBERN_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     #[arg(long, short = 'd')]
-    #[arg(help = defaults::help("Directory of all data", defaults::DATA_DIR))]
+    #[arg(help = defaults::help("Directory for all data", defaults::DATA_DIR))]
     pub data_dir: Option<PathBuf>,
     #[arg(long)]
-    #[arg(help = defaults::help("Directory of sockets and mounts", defaults::RUN_DIR))]
+    #[arg(help = defaults::help("Directory for sockets and mounts", defaults::RUN_DIR))]
     pub run_dir: Option<PathBuf>,
     /// Directory that pods see as /var/lib/kubelet, with the sockets of plugins and the volumes of CSI drivers
     /// [default: /var/lib/kubelet]
     #[arg(long)]
     pub kubelet_root_dir: Option<PathBuf>,
-    /// Name of this node [default: the host's name]
+    /// Name of this node [default: the hostname]
     #[arg(long, env = "KYBERN_NODE_NAME")]
     pub node_name: Option<String>,
-    /// Address of this node; for dual-stack IPv4,IPv6 [default: that of the default route]
+    /// Address of this node; IPv4,IPv6 for dual-stack [default: the source address of the default route]
     #[arg(long, short = 'i')]
     pub node_ip: Option<String>,
     /// Label to register the node with, key=value; may be given several times
@@ -173,7 +173,7 @@ pub struct AgentArgs {
     /// Socket of a container runtime (CRI) to use instead of starting containerd
     #[arg(long)]
     pub runtime_endpoint: Option<PathBuf>,
-    /// DNS server for names outside the cluster; `none` rejects these names [default: those of /etc/resolv.conf]
+    /// DNS server for names outside the cluster; `none` rejects these names [default: the servers in /etc/resolv.conf]
     #[arg(long)]
     pub upstream_dns: Vec<String>,
     #[arg(long)]
@@ -188,29 +188,29 @@ pub struct AgentArgs {
     /// Resources reserved for the system, such as cpu=500m,memory=1Gi
     #[arg(long, value_delimiter = ',')]
     pub system_reserved: Vec<String>,
-    /// CPUs that no container has for itself, such as 0-1; replace cpu in --system-reserved
+    /// CPUs that are never assigned exclusively to a container, such as 0-1; overrides cpu in --system-reserved
     #[arg(long)]
     pub reserved_cpus: Option<String>,
-    /// `static` gives containers of guaranteed pods that request whole CPUs these for themselves [default: none]
+    /// `static` assigns exclusive CPUs to containers of Guaranteed pods that request whole CPUs [default: none]
     #[arg(long)]
     pub cpu_manager_policy: Option<String>,
-    /// Options of this policy: full-pcpus-only=true, strict-cpu-reservation=true
+    /// Options for the CPU manager policy: full-pcpus-only=true, strict-cpu-reservation=true
     #[arg(long, value_delimiter = ',')]
     pub cpu_manager_policy_options: Vec<String>,
-    /// `Static` gives guaranteed pods memory of as few NUMA nodes as possible [default: None]
+    /// `Static` allocates the memory of Guaranteed pods from as few NUMA nodes as possible [default: None]
     #[arg(long)]
     pub memory_manager_policy: Option<String>,
-    /// Memory of NUMA nodes that is reserved for the system, such as 0:memory=1Gi,hugepages-2Mi=4Mi
+    /// Memory reserved for the system on each NUMA node, such as 0:memory=1Gi,hugepages-2Mi=4Mi
     #[arg(long, value_delimiter = ',')]
     pub reserved_memory: Vec<String>,
-    /// Whether pods get CPUs, memory and devices of the same NUMA node: none, best-effort, restricted or
+    /// Whether pods get CPUs, memory and devices from the same NUMA node: none, best-effort, restricted or
     /// single-numa-node [default: none]
     #[arg(long)]
     pub topology_manager_policy: Option<String>,
     /// Scope of the topology manager policy: container or pod [default: container]
     #[arg(long)]
     pub topology_manager_scope: Option<String>,
-    /// Options of this policy: prefer-closest-numa-nodes=true, max-allowable-numa-nodes=16
+    /// Options for the topology manager policy: prefer-closest-numa-nodes=true, max-allowable-numa-nodes=16
     #[arg(long, value_delimiter = ',')]
     pub topology_manager_policy_options: Vec<String>,
     /// Thresholds at which pods are evicted, such as memory.available<100Mi,nodefs.available<10%
@@ -230,22 +230,22 @@ pub struct AgentArgs {
     /// [default: NeverVerifyPreloadedImages]
     #[arg(long, value_name = "POLICY")]
     pub image_pull_credentials_verification_policy: Option<String>,
-    /// Images for NeverVerifyAllowlistedImages that were not pulled by the node and need no credentials, without tags; may
-    /// end with /*
+    /// Preloaded images that need no credentials under NeverVerifyAllowlistedImages. Names have no tag and may end with
+    /// /*
     #[arg(long, value_delimiter = ',', value_name = "IMAGES")]
     pub preloaded_images_verification_allowlist: Vec<String>,
-    /// After a reboot, start pods even if no server can be reached, except those of StatefulSets or with volumes of one
-    /// node. Stores pods, their ConfigMaps and Secrets on this machine's disk
+    /// After a reboot, start pods even if no server is reachable, except StatefulSet pods and pods with volumes that
+    /// only one node may use. Stores pods and their ConfigMaps and Secrets on this machine's disk
     #[arg(long)]
     pub offline_restart: bool,
     /// Built-in components to disable on this node: ingress, image-sharing (layers from other nodes)
     #[arg(long, value_delimiter = ',')]
     pub disable: Vec<String>,
     #[arg(long)]
-    #[arg(help = defaults::help("Port of the Ingress proxy for HTTP", defaults::INGRESS_HTTP_PORT))]
+    #[arg(help = defaults::help("HTTP port of the Ingress proxy", defaults::INGRESS_HTTP_PORT))]
     pub ingress_http_port: Option<u16>,
     #[arg(long)]
-    #[arg(help = defaults::help("Port of the Ingress proxy for HTTPS", defaults::INGRESS_HTTPS_PORT))]
+    #[arg(help = defaults::help("HTTPS port of the Ingress proxy", defaults::INGRESS_HTTPS_PORT))]
     pub ingress_https_port: Option<u16>,
     /// Port of the kubelet's HTTPS API for metrics and logs, usually 10250; without it, the API is off
     #[arg(long)]
@@ -256,7 +256,7 @@ pub struct AgentArgs {
     /// Send traces to this OTLP endpoint, http://HOST:4317
     #[arg(long, env = "KYBERN_OTLP_ENDPOINT")]
     pub otlp_endpoint: Option<String>,
-    /// Log at level debug
+    /// Log at debug level
     #[arg(long)]
     pub debug: bool,
 }
@@ -296,7 +296,7 @@ pub enum DevCommand {
         /// Don't wait until everything is ready
         #[arg(long)]
         no_wait: bool,
-        /// Additional arguments of the hosts' programs.
+        /// Additional arguments for the servers and agents.
         #[command(flatten)]
         extra: DevExtraArgs,
     },
@@ -306,7 +306,7 @@ pub enum DevCommand {
     List,
     /// Print the path of the kubeconfig
     Kubeconfig(DevClusterArgs),
-    /// Stop a host's program; without a host, the whole cluster until the next `create`
+    /// Stop a host's server or agent. Without a host, stop the whole cluster until the next `create`
     Stop {
         /// Host, for example server-1
         host: Option<String>,
@@ -314,9 +314,9 @@ pub enum DevCommand {
         #[command(flatten)]
         cluster: DevClusterArgs,
     },
-    /// Start a stopped host's program
+    /// Start a host's stopped server or agent
     Start(DevHostArgs),
-    /// Kill a host's program with SIGKILL; it is restarted automatically
+    /// Kill a host's server or agent with SIGKILL; it is restarted automatically
     Kill(DevHostArgs),
     /// Simulate a power failure: remove a host's containers, mounts and network, but keep its disk. Use `start` to turn
     /// it on
@@ -330,7 +330,7 @@ pub enum DevCommand {
     Daemon(DevClusterArgs),
 }
 
-/// Additional arguments for the programs of a dev cluster.
+/// Additional arguments for the servers and agents of a dev cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, serde::Serialize, serde::Deserialize)]
 pub struct DevExtraArgs {
     /// Additional argument for every server; may be given several times
@@ -351,34 +351,33 @@ pub enum ImageCommand {
     /// Import an image on every node of a dev cluster, or into one containerd. Nodes of other clusters also import
     /// archives from the directory `images` in their data directory
     Import {
-        /// Archive (docker save, OCI layout) or directory (OCI layout), or the name of an image of this machine's
-        /// docker
+        /// Archive (docker save, OCI layout), directory (OCI layout), or the name of an image in this machine's Docker
         file: PathBuf,
         /// The nodes that get the image.
         #[command(flatten)]
-        onto: ImageNodeArgs,
+        node_args: ImageNodeArgs,
     },
     /// List the nodes' images
     #[command(visible_alias = "ls")]
     List {
         /// The nodes whose images are listed.
         #[command(flatten)]
-        onto: ImageNodeArgs,
+        node_args: ImageNodeArgs,
     },
-    /// Remove images by name or id
+    /// Remove images by name or ID
     Rm {
-        /// Names or ids
+        /// Names or IDs
         #[arg(required = true)]
         images: Vec<String>,
         /// The nodes from which images are removed.
         #[command(flatten)]
-        onto: ImageNodeArgs,
+        node_args: ImageNodeArgs,
     },
     /// Remove all images that no container uses
     Prune {
         /// The nodes from which images are removed.
         #[command(flatten)]
-        onto: ImageNodeArgs,
+        node_args: ImageNodeArgs,
     },
 }
 
@@ -388,7 +387,7 @@ pub struct ImageNodeArgs {
     /// The dev cluster.
     #[command(flatten)]
     pub cluster: DevClusterArgs,
-    /// Socket of the only containerd to use, on a machine that is a node itself
+    /// Use only the containerd at this socket, on a machine that is itself a node
     #[arg(long)]
     pub containerd: Option<PathBuf>,
 }
@@ -418,10 +417,11 @@ pub enum TokenCommand {
         #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
-    /// Delete join tokens. Nothing can join with them any more; servers and nodes that have joined stay
+    /// Delete join tokens so that they can no longer be used. Servers and nodes that have already joined are not
+    /// affected
     #[command(visible_alias = "rm")]
     Delete {
-        /// Ids as in `kybern token list`, or whole tokens
+        /// IDs as shown by `kybern token list`, or complete tokens
         #[arg(required = true)]
         tokens: Vec<String>,
         /// Kubeconfig of an administrator
@@ -447,7 +447,7 @@ pub struct DoctorArgs {
 /// `kybern net`
 #[derive(Debug, Subcommand)]
 pub enum NetCommand {
-    /// Check from every node whether pods can reach pods, Services and DNS. Each failure has its cause and remedy
+    /// Check from every node whether pods can reach pods, Services and DNS. Shows the cause and a fix for each failure
     Check {
         /// Also connect to this address outside the cluster, ADDRESS:PORT
         #[arg(long)]
@@ -504,10 +504,10 @@ pub enum CertificateCommand {
         #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
         data_dir: PathBuf,
     },
-    /// Renew the certificates of all servers and nodes, while the cluster runs
+    /// Renew the certificates of all servers and nodes while the cluster is running
     Rotate(RotateArgs),
-    /// Replace all CAs and certificates, while the cluster runs. In three steps, the new CAs become trusted, sign all
-    /// certificates, and replace the old CAs. Give users new kubeconfigs before the last step
+    /// Replace all CAs and certificates while the cluster is running. There are three steps: trust the new CAs, reissue
+    /// all certificates, and remove the old CAs. Give users new kubeconfigs before the last step
     RotateCa {
         /// Minimum duration of each of the three steps, for clients that read the CAs only occasionally
         #[arg(long, default_value = "10m")]
@@ -532,9 +532,9 @@ pub enum CertificateCommand {
 /// `kybern secrets-encrypt`
 #[derive(Debug, Subcommand)]
 pub enum SecretsEncryptCommand {
-    /// Replace the key that encrypts Secrets and re-encrypt them, while the cluster runs
+    /// Replace the key that encrypts Secrets and re-encrypt them while the cluster is running
     RotateKeys {
-        /// Minimum duration of each of the three steps; data that a server loads when it starts can be five minutes old
+        /// Minimum duration of each of the three steps; the data that a server loads at startup can be five minutes old
         #[arg(long, default_value = "10m")]
         pause: String,
         /// The cluster.

@@ -41,9 +41,9 @@ pub struct ServerConfig {
     pub join_url: Option<String>,
     /// True for a witness.
     pub is_witness: bool,
-    /// Join token: of this server, or on the first server one for other servers.
+    /// The token that this server joins with. On the first server, the token that other servers may join with.
     pub token: Option<String>,
-    /// Token for nodes, on the first server.
+    /// On the first server, the token that nodes may join with.
     pub agent_token: Option<String>,
     /// Data directory.
     pub data_dir: PathBuf,
@@ -53,13 +53,13 @@ pub struct ServerConfig {
     pub address: Ipv4Addr,
     /// Port of the API.
     pub api_port: u16,
-    /// Port of the replication traffic.
+    /// Port for replication traffic.
     pub peer_port: u16,
     /// Address of the etcd API. None turns it off.
     pub etcd_listen: Option<SocketAddr>,
-    /// Further names for the server's certificate.
+    /// Additional names for the server's certificate.
     pub sans: Vec<String>,
-    /// The virtual IP of the API, for which the leader answers.
+    /// The virtual IP of the API, which the leader holds.
     pub vip: Option<IpAddr>,
     /// Range of pod addresses.
     pub cluster_cidr: ClusterCidrs,
@@ -75,7 +75,7 @@ pub struct ServerConfig {
     pub admission: kybern_admission::ChainOptions,
     /// External authentication, authorization and audit webhooks.
     pub external: ExternalConfig,
-    /// Encryption of the keys on the disk. None leaves it unchanged.
+    /// How the cluster's keys are encrypted on disk. None keeps the current encryption.
     pub encryption_provider: Option<EncryptionProvider>,
     /// Audit policy and log settings. None if auditing is disabled.
     pub audit: Option<(Policy, LogSettings)>,
@@ -87,9 +87,9 @@ pub struct ServerConfig {
     pub disabled_manifests: Vec<String>,
     /// The console. None if it is turned off.
     pub console: Option<kybern_console::Console>,
-    /// Settings without effect, to be logged.
+    /// Warnings to log about settings that have no effect.
     pub warnings: Vec<String>,
-    /// Port of the metrics about the state of objects. None turns it off.
+    /// Port for object state metrics. None turns them off.
     pub kube_state_metrics_port: Option<u16>,
     /// Settings of logs and traces.
     pub telemetry: TelemetryConfig,
@@ -131,7 +131,7 @@ pub struct AgentConfig {
     pub cgroup_root: String,
     /// Socket of an external container runtime.
     pub runtime_endpoint: Option<PathBuf>,
-    /// DNS servers for names outside the cluster. None uses the machine's own; an empty list disables these names.
+    /// DNS servers for names outside the cluster. None uses the machine's resolvers; an empty list rejects these names.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// File with registry settings.
     pub registries: PathBuf,
@@ -145,10 +145,10 @@ pub struct AgentConfig {
     pub resource_managers: ResourceManagerSettings,
     /// Eviction thresholds, as given. An empty list uses the defaults.
     pub eviction_hard: Vec<String>,
-    /// Disk usage in percent above which unused images are removed, and at which the removal stops.
+    /// The high and low thresholds of image garbage collection, as disk usage in percent.
     pub image_gc: (u8, u8),
-    /// The kubelet's policy for the credentials of present images, and the images that it exempts. None uses the
-    /// default policy.
+    /// The policy for verifying pull credentials of images that are already on the node, and its allowlist. None uses
+    /// the default policy.
     pub image_verification: (Option<String>, Vec<String>),
     /// True if pods are restarted after a reboot even if no server can be reached.
     pub offline_restart: bool,
@@ -164,7 +164,7 @@ pub struct AgentConfig {
     pub kube_proxy_healthz_port: Option<u16>,
     /// Disabled components.
     pub disabled: Vec<Component>,
-    /// Settings without effect, to be logged.
+    /// Warnings to log about settings that have no effect.
     pub warnings: Vec<String>,
     /// Settings of logs and traces.
     pub telemetry: TelemetryConfig,
@@ -242,7 +242,7 @@ impl AgentConfig {
         Self::from_args(args, true)
     }
 
-    /// Merges them for a machine that may not have joined a cluster yet. `server` is then empty.
+    /// Like `resolve`, for a machine that may not have joined a cluster yet. In that case, `server` is empty.
     ///
     /// # Errors
     /// Returns an error with the key and the problem.
@@ -277,7 +277,7 @@ impl AgentConfig {
             data_dir,
             run_dir: args.run_dir.unwrap_or_else(|| defaults::RUN_DIR.into()),
             kubelet_root_dir: args.kubelet_root_dir.unwrap_or_else(|| KUBELET_DIR.into()),
-            // The name is also the value of a label.
+            // The name is also used as a label value, which limits its length.
             name: node_name(args.node_name, names::LABEL_MAX)?,
             address,
             address6,
@@ -318,7 +318,7 @@ fn check_join_flags(args: &ServerArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns the URL of the server to join, or an empty text if there is none and none is needed.
+/// Returns the URL of the server to join, or an empty string if none is set and none is required.
 fn server_url(flag: Option<String>, is_required: bool) -> Result<String> {
     let server = flag.unwrap_or_default();
     if server.is_empty() && is_required {
@@ -330,7 +330,7 @@ fn server_url(flag: Option<String>, is_required: bool) -> Result<String> {
     Ok(server)
 }
 
-/// Splits each value of a flag at its first `=`. `form` describes the values in errors.
+/// Splits each value of a flag at its first `=`. `form` is the expected format, for error messages.
 fn parse_pairs(flag: &str, form: &str, values: &[String]) -> Result<Vec<(String, String)>> {
     let parse = |text: &String| {
         let pair = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -347,8 +347,8 @@ fn file_mode(text: String) -> Result<u32> {
     }
 }
 
-/// Returns the disabled components of a server: those in the flags and the file, and those with a file such as
-/// `traefik.yaml.skip` in its manifests directory.
+/// Returns a server's disabled components: those named by `--disable` or in the configuration file, and those for which
+/// the manifests directory has a file such as `traefik.yaml.skip`.
 fn disabled_server_components(names: &[String], data_dir: &Path) -> Result<Vec<Component>> {
     let mut disabled = parse_components(names)?;
     disabled.extend(skipped_components(&manifests::directory(data_dir)));
@@ -364,7 +364,7 @@ fn image_gc(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
     Ok((high, low))
 }
 
-/// Reads the scheduler's settings. A given file must exist.
+/// Reads the scheduler's settings. If a path is given, the file must exist.
 fn scheduler(path: Option<PathBuf>) -> Result<kybern_scheduler::Settings> {
     let Some(path) = path else { return Ok(kybern_scheduler::Settings::default()) };
     let context = || format!("--kube-scheduler-config {}", path.display());

@@ -1,5 +1,4 @@
-//! Generates the tables of docs/configuration.md from the definitions of the command line, and checks that the page has
-//! them.
+//! Generates the tables in docs/configuration.md from the clap definitions, and checks that the page is up to date.
 
 use crate::cli::{AgentArgs, Cli};
 use crate::config::settings::split_default;
@@ -26,7 +25,7 @@ const EVICTION: [&str; 4] =
 
 type Defaults = BTreeMap<&'static str, String>;
 
-/// Returns the defaults of `kybern agent` that its help does not name.
+/// Returns the defaults of `kybern agent` that its help text does not state.
 fn agent_defaults() -> Defaults {
     let agent = AgentConfig::resolve(AgentArgs {
         config: "/nonexistent".into(),
@@ -76,7 +75,8 @@ fn type_of(arg: &Arg) -> String {
     if matches!(arg.get_action(), ArgAction::Append) { format!("list of {name}s") } else { (*name).to_owned() }
 }
 
-/// Returns an argument's description and default. Where clap does not know the default, the help names it at its end.
+/// Returns an argument's description and default. A default that is not declared to clap is taken from the end of the
+/// help text.
 fn describe(arg: &Arg, defaults: &Defaults) -> (String, String) {
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default().replace('|', "\\|");
     let (text, help_default) = split_default(&help);
@@ -87,7 +87,7 @@ fn describe(arg: &Arg, defaults: &Defaults) -> (String, String) {
         .or(clap_default)
         .or_else(|| defaults.get(arg.get_id().as_str().replace('_', "-").as_str()).cloned());
     let default = default.filter(|value| !value.is_empty());
-    // A default of several words is a description of it.
+    // A default of several words is a description, not a literal value.
     let default = default.map(|value| if value.contains(' ') { value } else { format!("`{value}`") });
     let variable = arg.get_env().map(|name| format!(" Environment variable: `{}`.", name.to_string_lossy()));
     (format!("{text}.{}", variable.unwrap_or_default()), default.unwrap_or_default())
@@ -147,7 +147,7 @@ fn append(command: &mut Command, text: &mut String) {
     }
 }
 
-/// Collects the environment variables of a command and everything below it, with their flags.
+/// Collects the environment variables of a command and its subcommands, with their flags.
 fn collect_variables(command: &Command, found: &mut BTreeMap<String, String>) {
     for arg in arguments(command) {
         found.extend(arg.get_env().map(|name| (name.to_string_lossy().into_owned(), syntax(arg))));
@@ -164,7 +164,7 @@ fn generate() -> String {
     for name in ROLES {
         text += &role_table(program.find_subcommand(name).expect("a command"), &all_keys, &mut remaining_keys);
     }
-    assert!(remaining_keys.is_empty(), "keys of the configuration file that are no flags: {remaining_keys:?}");
+    assert!(remaining_keys.is_empty(), "keys of the configuration file without a flag: {remaining_keys:?}");
     text += "\n## Variables that set flags\n\n| Variable | Flag |\n|---|---|\n";
     let mut found = BTreeMap::new();
     collect_variables(&program, &mut found);

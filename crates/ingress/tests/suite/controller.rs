@@ -77,7 +77,7 @@ impl Cluster {
     }
     /// Waits for a response with this status.
     async fn wait_for_status(&self, status: u16) {
-        eventually(&format!("an answer of {status}"), async || {
+        eventually(&format!("a response with status {status}"), async || {
             self.is_listening().await && ask(self.http, get("/")).await.status.as_u16() == status
         })
         .await;
@@ -91,10 +91,10 @@ async fn eventually(description: &str, check: impl AsyncFn() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("{description}: never");
+    panic!("timed out: {description}");
 }
 
-/// Returns the Ingress of the other tests, with the existing class.
+/// Returns the standard test Ingress with TLS and the class that the proxy serves.
 fn served_ingress() -> Value {
     let mut tree = ingress(Value::Null, &[("/", "web")]);
     tree["spec"]["ingressClassName"] = "kybern".into();
@@ -118,7 +118,7 @@ async fn proxy_listens_only_while_there_is_an_ingress_to_serve() {
     cluster.patch("ingresses", "n", "a", json!({ "spec": { "rules": [{ "host": "b.example.com" }] } })).await;
     cluster.wait_for_status(404).await;
     cluster.patch("nodes", "", "n1", json!({ "metadata": { "labels": { "kybern.io/ingress": "false" } } })).await;
-    eventually("the node is switched off", async || !cluster.is_listening().await).await;
+    eventually("the node's label disables the proxy", async || !cluster.is_listening().await).await;
     cluster.patch("nodes", "", "n1", json!({ "metadata": { "labels": { "kybern.io/ingress": null } } })).await;
     cluster.wait_for_status(404).await;
     cluster.delete("ingresses", "n", "a").await;
@@ -145,12 +145,12 @@ async fn endpoint_and_certificate_changes_are_applied() {
     let ((old, old_der), (new, new_der)) = (certificate("a.example.com"), certificate("a.example.com"));
     cluster.create("secrets", old).await;
     let is_presented = async |der| connect_tls(cluster.https, "a.example.com", der, b"h2").await.is_ok();
-    eventually("the certificate is shown", async || is_presented(&old_der).await).await;
+    eventually("the certificate is presented", async || is_presented(&old_der).await).await;
     cluster.patch("secrets", "n", "cert", json!({ "data": new["data"] })).await;
-    eventually("the new certificate is shown", async || is_presented(&new_der).await).await;
+    eventually("the new certificate is presented", async || is_presented(&new_der).await).await;
     cluster.patch("secrets", "n", "cert", json!({ "data": { "tls.crt": "eA==" } })).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(is_presented(&new_der).await, "an invalid certificate does not replace the last valid one");
     cluster.delete("secrets", "n", "cert").await;
-    eventually("it is gone with its Secret", async || !is_presented(&new_der).await).await;
+    eventually("the certificate is removed with its Secret", async || !is_presented(&new_der).await).await;
 }

@@ -70,7 +70,7 @@ async fn encoded_paths_cannot_bypass_their_route() {
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "open"), ("/admin", "guard")]), &services).await;
     for path in ["/admin/x", "/%61dmin/x", "//admin/x", "/%2Fadmin/x", "/admin%2Fx"] {
         let echoed = ask(proxy.http, get(path)).await.said();
-        assert_eq!((&echoed["name"], &echoed["uri"]), (&json!("guard"), &json!(path)), "as it was written");
+        assert_eq!((&echoed["name"], &echoed["uri"]), (&json!("guard"), &json!(path)), "the path is unchanged");
     }
     for path in ["/a%2F..%2Fadmin", "/a\\..\\admin", "/a/..;/admin"] {
         assert_eq!(ask(proxy.http, get(path)).await.status, 400, "{path}");
@@ -130,7 +130,7 @@ async fn unreachable_endpoint_is_skipped() {
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &endpoints, Http1)]).await;
     for _ in 0..6 {
         assert_eq!(ask(proxy.http, get("/")).await.status, 200);
-        assert_eq!(ask(proxy.http, post("/", "body")).await.said()["body"], "body", "nothing was sent before");
+        assert_eq!(ask(proxy.http, post("/", "body")).await.said()["body"], "body", "an unsent POST is retried");
     }
     let unreachable =
         TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[unused_address().await], Http1)]).await;
@@ -154,7 +154,7 @@ async fn only_idempotent_requests_are_retried_after_sending() {
         // The extra request shifts the round robin, so that reads do not always use the same endpoint.
         ask(proxy.http, get("/")).await;
     }
-    assert!(failures > 0, "a POST that may have arrived is not repeated");
+    assert!(failures > 0, "a POST that may have arrived is not retried");
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn bodies_are_limited() {
     let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
     assert_eq!(ask(proxy.http, post("/", "0123456789")).await.status, 200);
     assert_eq!(ask(proxy.http, post("/", "0123456789a")).await.status, 413);
-    assert_eq!(echo.count(), 1, "a request with a too large Content-Length is not forwarded");
+    assert_eq!(echo.count(), 1, "a request with an excessive Content-Length is not forwarded");
     let chunks = || chunked_body(["01234", "56789", "a"]);
     let request = Request::post("/").header("host", "a.example.com").body(StreamBody::new(chunks())).unwrap();
     assert_eq!(ask(proxy.http, request).await.status, 413);
@@ -217,7 +217,7 @@ async fn sticky_session_keeps_its_endpoint() {
     let plain = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
     let names: Vec<Value> =
         [ask(plain.http, get("/")).await, ask(plain.http, get("/")).await].map(|g| g.said()["name"].clone()).to_vec();
-    assert_ne!(names[0], names[1], "without it they take turns");
+    assert_ne!(names[0], names[1], "without sticky sessions, the endpoints alternate");
 }
 
 /// Accepts an upgrade, then echoes all data.

@@ -109,7 +109,7 @@ impl Echo {
         });
         Self { address, request_count }
     }
-    /// Starts it with TLS and a self-signed certificate, and with HTTP/2 if `alpn` says so.
+    /// Starts the backend with TLS and a self-signed certificate. It offers only the ALPN protocol `alpn`.
     pub async fn over_tls(name: &'static str, alpn: &[u8]) -> Self {
         let resolver = rustls::sign::SingleCertAndKey::from(certified(&certificate("somebody").0));
         let builder = rustls::ServerConfig::builder_with_provider(provider());
@@ -173,7 +173,7 @@ pub async fn raw<F: Future<Output = ()> + Send + 'static>(serve: fn(TcpStream) -
     address
 }
 
-/// A response.
+/// A response whose body has been read.
 pub struct TestResponse {
     pub status: StatusCode,
     pub headers: http::HeaderMap,
@@ -187,7 +187,7 @@ impl TestResponse {
     }
 }
 
-/// Sends one request on its own connection.
+/// Sends one request on a new connection.
 pub async fn ask<B>(address: SocketAddr, request: Request<B>) -> TestResponse
 where
     B: http_body::Body + Send + 'static,
@@ -197,7 +197,7 @@ where
     let stream = TcpStream::connect(address).await.expect("connect");
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.expect("handshake");
     tokio::spawn(connection);
-    got(sender.send_request(request).await.expect("an answer")).await
+    got(sender.send_request(request).await.expect("a response")).await
 }
 
 pub async fn got(response: Response<Incoming>) -> TestResponse {

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 /// `kybern bench`
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Simulate nodes without containers: their pods become Ready at once. Runs until it is stopped
+    /// Simulate nodes without containers: their pods become Ready immediately. Runs until stopped
     Hollow(HollowArgs),
-    /// Measure how fast a container runtime starts pods, as a baseline for an agent. No agent may use the runtime
-    /// meanwhile
+    /// Measure how fast a container runtime starts pods, as a baseline for an agent. The runtime must not be in use by
+    /// an agent
     Runtime(RuntimeArgs),
     /// Run a client or a server in a network namespace. Prints a JSON object for each measurement
     #[command(subcommand)]
@@ -34,7 +34,7 @@ pub enum TrafficCommand {
         /// Address of the receiver
         address: std::net::IpAddr,
     },
-    /// Measure a DNS server with queries for the address of a name
+    /// Benchmark a DNS server with address queries for one name
     Names {
         /// Path of the client's network namespace
         netns: PathBuf,
@@ -46,14 +46,14 @@ pub enum TrafficCommand {
         #[arg(long)]
         rate: Option<u32>,
     },
-    /// Serve a small page over HTTP until it is stopped
+    /// Serve a small page over HTTP until stopped
     Page {
         /// Path of the server's network namespace
         netns: PathBuf,
         /// Address to listen on
         address: std::net::SocketAddr,
     },
-    /// Measure requests for that page over persistent connections
+    /// Benchmark requests to a `page` server over persistent connections
     Get {
         /// Path of the client's network namespace
         netns: PathBuf,
@@ -76,7 +76,7 @@ pub struct RuntimeArgs {
     /// Existing image that contains a shell
     #[arg(long)]
     pub image: String,
-    /// Number of pods that are started one after the other
+    /// Number of pods that are started sequentially
     #[arg(long, default_value_t = 20)]
     pub alone: usize,
     /// Number of pods that are started concurrently
@@ -90,10 +90,10 @@ pub struct HollowArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 100)]
     pub nodes: u32,
-    /// Maximum number of pods of each node
+    /// Maximum number of pods per node
     #[arg(long, default_value_t = 110)]
     pub max_pods: u32,
-    /// Range of pod addresses, of which each node gets a /24. Must not overlap that of real nodes
+    /// Range of pod addresses; each node gets a /24 from it. Must not overlap the range of real nodes
     #[arg(long, default_value = "10.128.0.0/10")]
     pub pod_cidr: ipnet::Ipv4Net,
     /// Kubeconfig of a user with the permissions of nodes

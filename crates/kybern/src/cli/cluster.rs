@@ -32,11 +32,11 @@ pub struct SupportBundleArgs {
 /// Flags of `kybern upgrade`.
 #[derive(Debug, Args)]
 pub struct UpgradeArgs {
-    /// The new version: a program, a .deb file, or a version of the Debian package that the machines' package managers
-    /// find
+    /// The new version: a binary, a .deb file, or a version of the Debian package that the machines' package managers
+    /// can install
     #[arg(long)]
     pub to: String,
-    /// Only show what would be upgraded, and what prevents it
+    /// Only show what would be upgraded, and what blocks the upgrade
     #[arg(long)]
     pub dry_run: bool,
     /// Kubeconfig of an administrator, from a server

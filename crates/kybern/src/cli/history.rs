@@ -19,13 +19,13 @@ pub struct HistoryArgs {
     /// Output format [default: text; for --revision: yaml]
     #[arg(long, short = 'o')]
     pub output: Option<OutputFormat>,
-    /// Also use the snapshots in this directory, which go back further than the servers' memory
+    /// Also use the snapshots in this directory, which go back further than the servers' in-memory history
     #[arg(long, value_name = "DIRECTORY")]
     pub from_snapshots: Option<PathBuf>,
-    /// The encryption of the snapshots.
+    /// The passphrase or key of the snapshots.
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
-    /// Audit log of this server, which has the users and the ids of requests
+    /// Audit log of this server, used to find the user and request ID of each change
     #[arg(long, value_name = "FILE", default_value = "/var/lib/kybern/server/audit/audit.log")]
     pub audit_log: PathBuf,
     /// Kubeconfig of a user who may read the object

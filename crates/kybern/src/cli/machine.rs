@@ -7,8 +7,8 @@ use std::path::PathBuf;
 /// Flags of `kybern check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// The command that this machine will run: `server` or `agent`, with its flags. Without it, the services of this
-    /// machine are checked, or both commands if it has none
+    /// The command that this machine will run: `server` or `agent`, with its flags. By default, this machine's services
+    /// are checked, or both roles if no service is installed
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<OsString>,
 }
@@ -22,10 +22,10 @@ pub struct UninstallArgs {
     /// Keep all files: only stop the services, containers and dev clusters, and remove the pod network
     #[arg(long)]
     pub keep_files: bool,
-    /// Data directory of a server or agent that no service runs [default: that of the services]
+    /// Data directory of a server or agent that is not run as a service [default: the services' directory]
     #[arg(long, short = 'd')]
     pub data_dir: Option<PathBuf>,
-    /// Directory of its sockets and mounts [default: that of the services]
+    /// Directory of its sockets and mounts [default: the services' directory]
     #[arg(long)]
     pub run_dir: Option<PathBuf>,
 }
@@ -35,12 +35,12 @@ pub struct UninstallArgs {
 pub enum ConfigCommand {
     /// Show the settings of this machine's services, and where each one is set
     Show {
-        /// Also show the settings that have their defaults
+        /// Also show the settings that are at their default values
         #[arg(long)]
         all: bool,
-        /// The services.
+        /// Selects the role whose settings are shown.
         #[command(flatten)]
-        of: RoleCommandArgs,
+        role: RoleCommandArgs,
     },
     /// Check the settings of this machine's services
     Validate(RoleCommandArgs),
@@ -48,10 +48,10 @@ pub enum ConfigCommand {
     Diff(RoleCommandArgs),
 }
 
-/// Selects the settings of one command instead of those of this machine's services.
+/// A command line whose settings are used instead of the settings of this machine's services.
 #[derive(Debug, Args)]
 pub struct RoleCommandArgs {
-    /// A command instead of the services of this machine: `server` or `agent`, with its flags
+    /// Use this command instead of this machine's services: `server` or `agent`, with its flags
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<OsString>,
 }

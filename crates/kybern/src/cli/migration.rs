@@ -1,4 +1,4 @@
-//! `kybern import` and `kybern export`: clusters of Kubernetes.
+//! `kybern import` and `kybern export`: migration from and to Kubernetes clusters.
 
 use super::SnapshotSecretArgs;
 use crate::kubeconfig;
@@ -23,10 +23,10 @@ pub struct ImportArgs {
     /// EncryptionConfiguration file of the old cluster, if it encrypts Secrets
     #[arg(long, value_name = "FILE")]
     pub encryption_provider_config: Option<PathBuf>,
-    /// Private key of the old cluster's service account tokens, which stay valid then
+    /// Private key that signed the old cluster's service account tokens, to keep them valid
     #[arg(long, value_name = "FILE")]
     pub service_account_key: Option<PathBuf>,
-    /// CA of the old cluster's client certificates, which stay valid then
+    /// CA that signed the old cluster's client certificates, to keep them valid
     #[arg(long, value_name = "FILE")]
     pub certificate_authority: Option<PathBuf>,
     /// Data directory of this server, which must not hold a cluster
@@ -45,10 +45,10 @@ pub struct ExportArgs {
     /// Also export Secrets, in plain text
     #[arg(long)]
     pub include_secrets: bool,
-    /// Export this snapshot of Kybern instead of the running cluster
+    /// Export this Kybern snapshot instead of the running cluster
     #[arg(long, value_name = "FILE")]
     pub from_snapshot: Option<PathBuf>,
-    /// The encryption of that snapshot.
+    /// The passphrase or key of that snapshot.
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
     /// Kubeconfig of an administrator

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// `kybern server`
 #[derive(Debug, Args)]
 pub struct ServerCommand {
-    /// None runs a server.
+    /// Without a subcommand, a server is run.
     #[command(subcommand)]
     pub subcommand: Option<ServerSubcommand>,
     /// The server's flags.
@@ -27,13 +27,13 @@ pub enum ServerSubcommand {
     },
     /// Remove a server from the cluster permanently
     Remove {
-        /// Name or id of the server
+        /// Name or ID of the server
         server: String,
         /// Kubeconfig of an administrator
         #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
         kubeconfig: kubeconfig::KubeconfigPaths,
     },
-    /// After the loss of most servers for good, make this stopped server the first one of a new cluster with its data
+    /// After the permanent loss of quorum, create a new cluster from the data of this stopped server
     Recover(RecoverArgs),
 }
 
@@ -43,7 +43,8 @@ pub struct RecoverArgs {
     /// Data directory of this server
     #[arg(long, short = 'd', value_name = "DIRECTORY", default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
-    /// Data directory of another server, such as a copy: refuse if its data is newer; may be given several times
+    /// Data directory of another server, or a copy of it. Recovery fails if its data is newer; may be given several
+    /// times
     #[arg(long, value_name = "DIRECTORY")]
     pub compare: Vec<PathBuf>,
     /// Do not ask for confirmation
@@ -55,7 +56,7 @@ pub struct RecoverArgs {
 #[derive(Debug, Args, Clone, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct ServerArgs {
-    /// Configuration file; flags win over it
+    /// Configuration file; flags take precedence
     #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = "/etc/kybern/config.yaml", value_name = "FILE")]
     #[serde(skip)]
     pub config: PathBuf,
@@ -65,8 +66,8 @@ pub struct ServerArgs {
     /// Server of the cluster to join, https://HOST:6443
     #[arg(long, short = 's', env = "KYBERN_URL", value_name = "URL")]
     pub server: Option<String>,
-    /// Be a witness: vote and keep the log, but no data, so that two other servers survive the loss of either one. Needs
-    /// --server
+    /// Run as a witness, which votes and stores the Raft log but no objects, so that a cluster with two other servers
+    /// survives the loss of either one. Requires --server
     #[arg(long)]
     pub witness: bool,
     /// Join token for servers; on the first server: a token that servers can join with, or only its ID.SECRET
@@ -76,28 +77,29 @@ pub struct ServerArgs {
     #[arg(long, env = "KYBERN_AGENT_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     pub agent_token: Option<String>,
     #[arg(long, short = 'd', value_name = "DIRECTORY")]
-    #[arg(help = defaults::help("Directory of all data", defaults::DATA_DIR))]
+    #[arg(help = defaults::help("Directory for all data", defaults::DATA_DIR))]
     pub data_dir: Option<PathBuf>,
-    /// Name of this server [default: the host's name]
+    /// Name of this server [default: the hostname]
     #[arg(long, env = "KYBERN_NODE_NAME", value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address at which the other servers and the nodes reach this server [default: that of the default route]
+    /// Address at which the other servers and the nodes reach this server [default: the source address of the default
+    /// route]
     #[arg(long, short = 'i', value_name = "ADDRESS")]
     pub node_ip: Option<String>,
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Port of the API", defaults::API_PORT))]
     pub https_listen_port: Option<u16>,
     #[arg(long, value_name = "NUMBER")]
-    #[arg(help = defaults::help("Port of the replication traffic between servers", defaults::PEER_PORT))]
+    #[arg(help = defaults::help("Port for replication traffic between servers", defaults::PEER_PORT))]
     pub peer_port: Option<u16>,
-    /// Address and port of the etcd API, for example 0.0.0.0:2379. Without it, the server has none
+    /// Address and port of the etcd API, for example 0.0.0.0:2379. Without it, the etcd API is off
     #[arg(long, value_name = "ADDRESS")]
     pub etcd_listen: Option<SocketAddr>,
-    /// Further name or address for the server's certificate; may be given several times
+    /// Additional name or address for the server's certificate; may be given several times
     #[arg(long, value_name = "NAME")]
     pub tls_san: Vec<String>,
-    /// Virtual IP for the API: an unused address of the servers' network, for which the leader answers. Use the same on
-    /// every server
+    /// Virtual IP for the API: an unused address in the servers' network, which the leader takes over. Use the same
+    /// address on every server
     #[arg(long, value_name = "ADDRESS")]
     pub vip: Option<IpAddr>,
     #[arg(long, value_name = "NETWORK")]
@@ -118,11 +120,11 @@ pub struct ServerArgs {
     /// AuthenticationConfiguration file: OpenID Connect issuers, and how their users are named
     #[arg(long, value_name = "FILE")]
     pub authentication_config: Option<PathBuf>,
-    /// Kubeconfig of a webhook that authenticates tokens that the cluster does not know
+    /// Kubeconfig of a webhook that authenticates tokens that the cluster does not recognize
     #[arg(long, value_name = "FILE")]
     pub authentication_token_webhook_config_file: Option<PathBuf>,
     #[arg(long, value_name = "DURATION")]
-    #[arg(help = defaults::help("Cache duration of the token webhook's answers", defaults::TOKEN_CACHE_TTL))]
+    #[arg(help = defaults::help("How long responses of the token webhook are cached", defaults::TOKEN_CACHE_TTL))]
     pub authentication_token_webhook_cache_ttl: Option<String>,
     /// AuthorizationConfiguration file: the authorizers and their order
     #[arg(long, value_name = "FILE")]
@@ -130,10 +132,10 @@ pub struct ServerArgs {
     /// Kubeconfig of a webhook that authorizes requests that no role allows
     #[arg(long, value_name = "FILE")]
     pub authorization_webhook_config_file: Option<PathBuf>,
-    /// Cache duration of the authorization webhook's permissions [default: 5m]
+    /// How long "allowed" responses of the authorization webhook are cached [default: 5m]
     #[arg(long, value_name = "DURATION")]
     pub authorization_webhook_cache_authorized_ttl: Option<String>,
-    /// Cache duration of the authorization webhook's denials [default: 30s]
+    /// How long denials of the authorization webhook are cached [default: 30s]
     #[arg(long, value_name = "DURATION")]
     pub authorization_webhook_cache_unauthorized_ttl: Option<String>,
     /// EncryptionConfiguration file: the key management service (KMS v2) that encrypts the cluster's keys on this
@@ -144,11 +146,11 @@ pub struct ServerArgs {
     /// for all but health checks, discovery and routine requests]
     #[arg(long, value_name = "FILE")]
     pub audit_policy_file: Option<PathBuf>,
-    /// Audit log; none turns it off [default: server/audit/audit.log in the data directory]
+    /// Path of the audit log; none turns it off [default: server/audit/audit.log in the data directory]
     #[arg(long, value_name = "FILE")]
     pub audit_log_path: Option<PathBuf>,
     #[arg(long, value_name = "NUMBER")]
-    #[arg(help = defaults::help("Days for which rotated audit logs are kept", defaults::AUDIT_LOG_DAYS))]
+    #[arg(help = defaults::help("Number of days to keep rotated audit logs", defaults::AUDIT_LOG_DAYS))]
     pub audit_log_maxage: Option<u32>,
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Number of rotated audit logs to keep", defaults::AUDIT_LOG_BACKUPS))]
@@ -156,8 +158,8 @@ pub struct ServerArgs {
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Size at which the audit log is rotated, in megabytes", defaults::AUDIT_LOG_MEGABYTES))]
     pub audit_log_maxsize: Option<u32>,
-    /// Times at which this server saves a snapshot of the cluster, in UTC and in the syntax of CronJobs; none turns
-    /// scheduled snapshots off [default: every 12 hours]
+    /// Cron schedule, in UTC, on which this server saves a snapshot of the cluster; none turns scheduled snapshots off
+    /// [default: every 12 hours]
     #[arg(long, value_name = "SCHEDULE")]
     pub snapshot_schedule: Option<String>,
     #[arg(long, value_name = "NUMBER")]
@@ -166,7 +168,7 @@ pub struct ServerArgs {
     /// Directory of scheduled snapshots [default: snapshots in the data directory]
     #[arg(long, value_name = "DIRECTORY")]
     pub snapshot_dir: Option<PathBuf>,
-    /// S3 configuration file: scheduled snapshots are copied to this bucket, which keeps as many of this server
+    /// S3 configuration file: scheduled snapshots are copied to this bucket, with the same retention per server
     #[arg(long, value_name = "FILE")]
     pub snapshot_s3_config: Option<PathBuf>,
     /// Admission plugins to enable in addition to the default ones
@@ -178,13 +180,13 @@ pub struct ServerArgs {
     /// AdmissionConfiguration file: settings of admission plugins
     #[arg(long, value_name = "FILE")]
     pub admission_control_config_file: Option<PathBuf>,
-    /// Kubeconfig of a webhook that also gets every audit event
+    /// Kubeconfig of a webhook that also receives every audit event
     #[arg(long, value_name = "FILE")]
     pub audit_webhook_config_file: Option<PathBuf>,
-    /// Built-in components to leave out: ingress (the IngressClass), servicelb (addresses of load balancers),
+    /// Built-in components to disable: ingress (the IngressClass), servicelb (addresses of load balancers),
     /// local-storage (the StorageClass), coredns (the Service kube-dns), metrics-server (the resource metrics API).
-    /// Classes that the cluster already has stay. k3s' names are accepted too. Any other name disables the file with
-    /// this name in the manifests directory
+    /// Existing classes are not deleted. The names that k3s uses are accepted too. Any other name disables the file
+    /// with this name in the manifests directory
     #[arg(long, value_delimiter = ',', value_name = "PART")]
     pub disable: Vec<String>,
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOLEAN")]
@@ -193,13 +195,13 @@ pub struct ServerArgs {
     /// Client ID with which the console logs users in. An issuer in --authentication-config must accept it as audience
     #[arg(long, value_name = "ID")]
     pub console_oidc_client_id: Option<String>,
-    /// Port of metrics about the state of objects, with the names of kube-state-metrics; without it, they are off
+    /// Port for object state metrics that are compatible with kube-state-metrics; without it, they are off
     #[arg(long, value_name = "NUMBER")]
     pub kube_state_metrics_port: Option<u16>,
     /// Send traces to this OTLP endpoint, http://HOST:4317
     #[arg(long, env = "KYBERN_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,
-    /// Log at level debug
+    /// Log at debug level
     #[arg(long)]
     pub debug: bool,
 }

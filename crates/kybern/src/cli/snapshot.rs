@@ -8,8 +8,8 @@ use std::path::PathBuf;
 /// `kybern snapshot`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save a snapshot of the running cluster: all objects, its CAs and keys. Without a passphrase or key it is encrypted
-    /// with the cluster's recovery key
+    /// Save a snapshot of the running cluster: all objects, CAs and keys. Without a passphrase or key, the snapshot is
+    /// encrypted with the cluster's recovery key
     Save(SnapshotSaveArgs),
     /// List the snapshots in a directory or bucket, newest first
     #[command(visible_alias = "ls")]
@@ -21,23 +21,23 @@ pub enum SnapshotCommand {
         /// S3 configuration file of the bucket
         #[arg(long, value_name = "FILE")]
         s3_config: PathBuf,
-        /// The directory that gets the file.
+        /// The directory to download to.
         #[command(flatten)]
         dir: SnapshotDirArgs,
     },
     /// Check whether a snapshot is complete and undamaged. With its passphrase or key, also check its content
     Verify {
-        /// File of the snapshot
+        /// Snapshot file
         file: PathBuf,
-        /// The encryption.
+        /// The snapshot's passphrase or key.
         #[command(flatten)]
         secret: SnapshotSecretArgs,
     },
     /// Set up this machine as the first server of a new cluster with the content of a snapshot. Start the server afterwards
     Restore {
-        /// File of the snapshot
+        /// Snapshot file
         file: PathBuf,
-        /// The encryption.
+        /// The snapshot's passphrase or key.
         #[command(flatten)]
         secret: SnapshotSecretArgs,
         /// Data directory of this server, which must not hold a cluster
@@ -51,25 +51,25 @@ pub enum SnapshotCommand {
         keep: usize,
         /// The directory or bucket.
         #[command(flatten)]
-        place: SnapshotPlaceArgs,
+        location: SnapshotPlaceArgs,
     },
     /// Print one object of a snapshot as YAML
     Extract {
-        /// File of the snapshot
+        /// Snapshot file
         file: PathBuf,
         /// The object, KIND/NAME, for example deployment/web or widgets.example.org/w
         object: String,
         /// Namespace of the object
         #[arg(long, short = 'n', default_value = "default")]
         namespace: String,
-        /// The encryption.
+        /// The snapshot's passphrase or key.
         #[command(flatten)]
         secret: SnapshotSecretArgs,
     },
-    /// Show what has changed since a snapshot. The exit code is 0 without differences, 1 with differences, and 2 after an
+    /// Show what has changed since a snapshot. The exit code is 0 without differences, 1 with differences, and 2 on
     /// error
     Diff(SnapshotDiffArgs),
-    /// Print the cluster's recovery key, which opens its scheduled snapshots. Keep it outside the cluster
+    /// Print the cluster's recovery key, which decrypts its scheduled snapshots. Store it outside the cluster
     Key {
         /// Kubeconfig of an administrator
         #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
@@ -85,14 +85,14 @@ pub struct SnapshotSaveArgs {
     /// The directory of new snapshots.
     #[command(flatten)]
     pub dir: SnapshotDirArgs,
-    /// The encryption.
+    /// The snapshot's passphrase or key.
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
     /// S3 configuration file: also copy the snapshot to this bucket
     #[arg(long, value_name = "FILE")]
     pub s3_config: Option<PathBuf>,
-    /// Save the data of this server alone, running or stopped, if the cluster has lost its majority. The last writes may be
-    /// missing
+    /// Save only this server's copy of the data, for when the cluster has lost quorum. The server may be running or
+    /// stopped. The latest writes may be missing
     #[arg(long)]
     pub local: bool,
     /// Data directory of this server, for --local
@@ -106,20 +106,20 @@ pub struct SnapshotSaveArgs {
 /// Flags of `kybern snapshot diff`.
 #[derive(Debug, Args)]
 pub struct SnapshotDiffArgs {
-    /// File of the snapshot
+    /// Snapshot file
     pub file: PathBuf,
     /// Show the changed lines of these objects, KIND or KIND/NAME, for example deployment/web or widgets.example.org
     pub object: Option<String>,
     /// Only compare objects in this namespace [default: all; for KIND/NAME: default]
     #[arg(long, short = 'n')]
     pub namespace: Option<String>,
-    /// File of a later snapshot, to compare with it instead of the running cluster
+    /// Compare with this later snapshot instead of the running cluster
     #[arg(long, value_name = "FILE")]
     pub to: Option<PathBuf>,
     /// Also compare the status of objects
     #[arg(long)]
     pub status: bool,
-    /// The encryption.
+    /// The snapshot's passphrase or key.
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
     /// Kubeconfig of an administrator

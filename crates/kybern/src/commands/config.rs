@@ -10,15 +10,15 @@ use std::ffi::OsString;
 /// Runs a `kybern config` command.
 ///
 /// # Errors
-/// Fails if a setting is invalid. The error has the key, the cause and the remedy.
+/// Fails if a setting is invalid. The error includes the key, the cause and the remedy.
 pub fn run(command: ConfigCommand) -> Result<()> {
     match command {
-        ConfigCommand::Show { all, of: role } => {
+        ConfigCommand::Show { all, role } => {
             let is_service = role.command.is_empty();
             for line in command_lines(role)? {
                 let settings = RoleSettings::read(&line)?;
                 println!("# kybern {}", settings.role);
-                // A service has its flags and variables in a file.
+                // A service's flags and environment variables are set in a file.
                 let flags_origin = is_service.then(|| service::settings_path(&settings.role).display().to_string());
                 let flags_origin = flags_origin.as_deref().unwrap_or("flag");
                 let lines = settings.settings.iter().filter_map(|setting| describe(setting, flags_origin, all));
@@ -49,7 +49,7 @@ fn command_lines(role: RoleCommandArgs) -> Result<Vec<Vec<OsString>>> {
     Ok(lines)
 }
 
-/// Checks all settings of a command, as it does when it starts. Returns the result.
+/// Validates a command's settings in the same way as at startup. Returns the message to print.
 fn validate(line: &[OsString]) -> Result<String> {
     let (role, warnings) = match service::parse(line.iter().skip(1))? {
         RoleArgs::Server(args) => ("server", ServerConfig::resolve(*args)?.warnings),
@@ -59,8 +59,8 @@ fn validate(line: &[OsString]) -> Result<String> {
     Ok(format!("the settings of `kybern {role}` are valid{warnings}"))
 }
 
-/// Returns a setting as a line of the configuration file. None for a default, unless `all` is set. `flags_origin` is the place
-/// where flags are set.
+/// Formats a setting as a line of the configuration file. Returns `None` for a default value, unless `all` is set.
+/// `flags_origin` is shown as the origin of settings that come from flags.
 fn describe(setting: &Setting, flags_origin: &str, all: bool) -> Option<String> {
     let Setting { key, values, source, is_list, is_secret } = setting;
     let value = match values.as_slice() {

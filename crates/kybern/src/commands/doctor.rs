@@ -1,4 +1,4 @@
-//! `kybern doctor`: explains the problems of the cluster and of its network, and checks the security of this server.
+//! `kybern doctor`: diagnoses problems with the cluster and its network, and checks the security of this server.
 
 use super::hardening;
 use super::net::{FAIL, check_network};
@@ -24,7 +24,7 @@ pub fn run(args: DoctorArgs) -> Result<()> {
     if failed > 0 { bail!("{failed} checks failed") } else { Ok(()) }
 }
 
-/// Prints the problems of the cluster and of its network. Returns their number.
+/// Prints the problems with the cluster and its network, and returns how many there are.
 fn diagnose_cluster(args: &DoctorArgs) -> Result<usize> {
     let connection = args.kubeconfig.connection()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -1,6 +1,6 @@
-//! Checks the security of this server as in the CIS benchmark, for `kybern doctor`.
+//! Checks this server's security against the CIS Kubernetes Benchmark, for `kybern doctor`.
 //!
-//! The facts are gathered first. The checks are then pure functions of them.
+//! The facts are gathered first, so that the checks are pure functions.
 
 use super::identity::{anonymous_status, is_allowed, list, load_keys, parse_lifetime};
 use crate::cli::DoctorArgs;
@@ -22,10 +22,10 @@ pub fn check_server(args: &DoctorArgs) -> Result<usize> {
 /// Prints the findings. Returns the number of failed checks.
 fn print_findings(findings: Vec<Finding>) -> usize {
     let failed = findings.iter().filter(|f| f.failure.is_some()).count();
-    for Finding { id, description: what, failure: wrong } in findings {
-        match wrong {
-            None => println!("pass  {id:<12} {what}"),
-            Some(wrong) => println!("FAIL  {id:<12} {what}: {wrong}"),
+    for Finding { id, description, failure } in findings {
+        match failure {
+            None => println!("pass  {id:<12} {description}"),
+            Some(failure) => println!("FAIL  {id:<12} {description}: {failure}"),
         }
     }
     failed
@@ -48,7 +48,7 @@ struct HardeningFacts {
 
 /// The result of one check.
 struct Finding {
-    /// The subject of the check, or its numbers in the CIS benchmark.
+    /// The check's section numbers in the CIS benchmark, or `-` if it has none.
     id: &'static str,
     description: &'static str,
     /// None if the check passed, otherwise the problem and its remedy.
@@ -89,8 +89,7 @@ fn gather(args: &DoctorArgs) -> Result<HardeningFacts> {
     })
 }
 
-/// Returns the mode and owner of everything with keys: the files in the servers' directory, the store and the
-/// kubeconfig.
+/// Returns the mode and owner of every path that holds keys: `server/tls` and its files, the store and the kubeconfig.
 fn modes(data_dir: &Path, kubeconfig: &Path) -> Result<Vec<(PathBuf, u32, u32)>> {
     let mut paths = vec![data_dir.join("server/tls"), data_dir.join("server/store"), kubeconfig.to_owned()];
     for entry in std::fs::read_dir(data_dir.join("server/tls"))? {
@@ -105,7 +104,7 @@ fn modes(data_dir: &Path, kubeconfig: &Path) -> Result<Vec<(PathBuf, u32, u32)>>
         .collect()
 }
 
-/// Returns the subjects that this binding gives the role cluster-admin.
+/// Returns the binding's name and the name of each subject, if it binds the cluster-admin role.
 fn admins(binding: &Value) -> Vec<(String, String)> {
     if binding["roleRef"]["name"] != "cluster-admin" {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! `kybern history`: shows who has changed an object, when, and which fields.
+//! `kybern history`: shows who changed an object, when, and which fields.
 
 use super::identity::{find_resource, with_client};
 use super::snapshot::read_secret;
@@ -39,7 +39,7 @@ pub fn run(args: HistoryArgs) -> Result<()> {
             let cluster = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
             let cluster = cluster.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
             let older = read_snapshots(dir, secret.as_ref().or(recovery.as_ref()), id, &cluster)?;
-            // An object that the API no longer knows may still be in a snapshot.
+            // An object that the API server has no record of may still be in a snapshot.
             let is_in_snapshot = older.iter().any(|state| state.object.is_some());
             if is_in_snapshot && matches!(&states, Err(status) if status.reason == Reason::NotFound) {
                 states = Ok(Vec::new());
@@ -64,8 +64,7 @@ pub fn run(args: HistoryArgs) -> Result<()> {
     }
 }
 
-/// Returns the version in which a resource is stored, or for a custom resource the preferred one, and whether its objects
-/// have namespaces.
+/// Returns a resource's storage version (the preferred version for a custom resource), and whether it is namespaced.
 async fn find_version(api: &HttpTransport, group: &str, plural: &str) -> Result<(String, bool)> {
     if let Some(def) = kinds::find(group, plural) {
         return Ok((def.stored_version().version.to_string(), def.namespaced()));
@@ -80,14 +79,14 @@ async fn find_version(api: &HttpTransport, group: &str, plural: &str) -> Result<
     Ok((version.to_owned(), tree::flag(resource.with_context(context)?, "namespaced")))
 }
 
-/// Returns the states that the API knows, newest first.
+/// Returns the past states that the API server still has, newest first.
 async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>) -> Result<Vec<PastState>, Status> {
     let (mut states, mut continue_token) = (Vec::new(), String::new());
     loop {
         let mut path = object_path(resource, id.namespace, id.name, "");
         push_query(&mut path, [("history", "true"), ("continue", continue_token.as_str())].into_iter());
         let response = match api.get_raw(&path).await {
-            // The rest has become too old meanwhile.
+            // The remaining history expired between two pages.
             Err(status) if status.reason == Reason::Expired && !continue_token.is_empty() => return Ok(states),
             response => response?,
         };
@@ -106,7 +105,7 @@ async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>)
     }
 }
 
-/// Appends an item of the API's response, which is older than the states.
+/// Appends an item of the history response. The item must be older than all of `states`.
 fn add_state(states: &mut Vec<PastState>, item: &Value) {
     let revision = tree::text(item, "object.metadata.resourceVersion").parse().unwrap_or_default();
     let until = states.last().map_or(u64::MAX, |newer| newer.revision.saturating_sub(1));
@@ -119,8 +118,8 @@ fn add_state(states: &mut Vec<PastState>, item: &Value) {
     }
 }
 
-/// Returns the states in the snapshots of a directory. Snapshots that the secret does not open, and those of other
-/// clusters, are left out.
+/// Returns the object's states from the snapshots in a directory. Skips snapshots that the secret cannot decrypt and
+/// snapshots of other clusters.
 fn read_snapshots(
     dir: &Path,
     secret: Option<&SnapshotSecret>,
@@ -135,7 +134,7 @@ fn read_snapshots(
         let found = match found.and_then(|mut reader| find_object(&mut reader, id)) {
             Ok(found) => found,
             Err(error) => {
-                eprintln!("{}", printable(&format!("cannot read {}, it is left out: {error:#}", entry.name)));
+                eprintln!("{}", printable(&format!("cannot read {}, skipping it: {error:#}", entry.name)));
                 continue;
             }
         };
@@ -149,7 +148,7 @@ fn read_snapshots(
     Ok(states)
 }
 
-/// Appends the states that are older than those of the API, newest first.
+/// Appends the states from snapshots that predate the `recent` states from the API server, newest first.
 fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
     let oldest_recent = recent.last().map_or(u64::MAX, |state| state.revision);
     older.retain(|state| state.revision < oldest_recent);

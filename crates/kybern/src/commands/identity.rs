@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Prefix of the users and groups with all permissions or those of cluster components. The permissions of such a
-/// certificate can only be removed by revoking it.
+/// Prefix of the users and groups that have all permissions or the permissions of a cluster component. A certificate
+/// for such a name keeps its permissions until it is revoked.
 const RESERVED_PREFIX: &str = "system:";
 
 /// Runs a `kybern kubeconfig` command.
@@ -100,7 +100,7 @@ pub fn auth(command: AuthCommand) -> Result<()> {
     Ok(())
 }
 
-/// Returns the status of a SubjectAccessReview with the attributes `attributes`.
+/// Creates a SubjectAccessReview with these attributes and returns its status.
 fn review(kubeconfig: &KubeconfigPaths, user: &str, groups: &[String], attributes: &Value) -> Result<Value> {
     let attributes_field =
         if attributes.get("path").is_some() { "nonResourceAttributes" } else { "resourceAttributes" };
@@ -113,7 +113,7 @@ fn review(kubeconfig: &KubeconfigPaths, user: &str, groups: &[String], attribute
 
 fn format_review(status: &Value) -> String {
     let allowed = if status["allowed"] == true { "yes" } else { "no" };
-    // Names of roles and the answers of webhooks may contain control characters, which a terminal would interpret.
+    // Role names and webhook responses may contain control characters, which a terminal would interpret.
     let reason = status["reason"].as_str().unwrap_or_default().replace(char::is_control, "");
     match reason.as_str() {
         "" if allowed == "no" => "no: no role that is bound to the user or its groups allows it".to_owned(),
@@ -135,7 +135,7 @@ fn access_attributes(verb: &str, resource: &str, namespace: &str, name: &str) ->
     }))
 }
 
-/// Returns the group and the plural of a resource that is named as in kubectl: `deployments`, `deployments.apps`, `deploy`
+/// Returns the group and plural of a resource name as kubectl accepts it: `deployments`, `deployments.apps`, `deploy`
 /// or `Deployment`, or `widgets.example.org` for a custom resource.
 pub(super) fn find_resource(name: &str) -> Result<(&str, &str)> {
     let (word, group) = name.split_once('.').map_or((name, None), |(w, g)| (w, Some(g)));
@@ -160,8 +160,8 @@ fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Resu
         name: revocation::CONFIG_MAP.into(),
         ..empty_target()
     };
-    // Server-side apply of one key would own the others too, and could remove them. So patch the ConfigMap, and create
-    // it if it does not exist.
+    // With server-side apply, this field manager would own the earlier keys too, and applying one key would remove
+    // them. So patch the ConfigMap, and create it if it does not exist.
     let patched = send(kubeconfig, &target, Write::Patch(MERGE_PATCH, entry.to_string().into()));
     if let Err(error) = patched {
         if error.downcast_ref::<kybern_api::error::Status>().is_none_or(|s| s.code != 404) {
@@ -176,7 +176,8 @@ fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Resu
     Ok(())
 }
 
-/// Returns a fingerprint as it is (also in the form of the audit log), or that of the first certificate in a PEM file.
+/// Returns the fingerprint for a command-line argument: either a fingerprint (the audit log's format is accepted too),
+/// or the path of a PEM file, whose first certificate is used.
 fn fingerprint(argument: &str) -> Result<String> {
     let hex = argument.trim_start_matches("X509SHA256=").replace(':', "").to_lowercase();
     if hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -220,7 +221,7 @@ fn empty_target() -> Target {
     }
 }
 
-/// Returns true if a user in one group is allowed to do this in all namespaces.
+/// Returns true if a user in `group` may perform `verb` on `resource` in all namespaces.
 pub(super) fn is_allowed(
     kubeconfig: &KubeconfigPaths,
     user: &str,

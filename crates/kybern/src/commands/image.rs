@@ -31,10 +31,10 @@ pub fn run(command: ImageCommand) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         match command {
-            ImageCommand::Import { file, onto } => import(&file, &nodes(onto)?).await,
-            ImageCommand::List { onto } => list(&nodes(onto)?).await,
-            ImageCommand::Rm { images, onto } => remove(&images, &nodes(onto)?).await,
-            ImageCommand::Prune { onto } => prune(&nodes(onto)?).await,
+            ImageCommand::Import { file, node_args } => import(&file, &nodes(node_args)?).await,
+            ImageCommand::List { node_args } => list(&nodes(node_args)?).await,
+            ImageCommand::Rm { images, node_args } => remove(&images, &nodes(node_args)?).await,
+            ImageCommand::Prune { node_args } => prune(&nodes(node_args)?).await,
         }
     })
 }
@@ -57,14 +57,14 @@ fn nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
 
 /// Returns the context for errors on a node: its name, and whether its containerd is running.
 fn error_context(node: &Node) -> impl Fn() -> String {
-    let Node { name, socket, last_error: complaint } = node;
-    move || match (UnixStream::connect(socket), complaint) {
+    let Node { name, socket, last_error } = node;
+    move || match (UnixStream::connect(socket), last_error) {
         (Ok(_), _) => name.clone(),
         (Err(_), None) => {
             format!("{name}: cannot connect to containerd at {}; check that the agent is running", socket.display())
         }
-        (Err(_), Some(complaint)) => {
-            format!("{name}: cannot connect to containerd at {}; the agent's last error: {complaint}", socket.display())
+        (Err(_), Some(error)) => {
+            format!("{name}: cannot connect to containerd at {}; the agent's last error: {error}", socket.display())
         }
     }
 }
@@ -95,7 +95,7 @@ async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> 
     Ok(())
 }
 
-/// Saves an image of this machine's docker, for an argument that is not a file.
+/// Exports an image from this machine's Docker with `docker image save`. Used if the argument is not a file.
 fn save<'a>(image: &Path, archive_path: &'a Path) -> Result<&'a Path> {
     let missing =
         || format!("there is no file {}, and this machine has no docker to save such an image from", image.display());
@@ -128,7 +128,7 @@ async fn list(nodes: &[Node]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the first 12 digits of an id, as in `docker images`.
+/// Returns the first 12 digits of an image ID, like `docker images`.
 fn short_id(id: &str) -> String {
     id.trim_start_matches("sha256:").chars().take(12).collect()
 }
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn ids_and_sizes_are_short() {
         assert_eq!(short_id("sha256:0123456789abcdef"), "0123456789ab");
-        let sizes = [1234, 5_600_000, 1_250_000_000].map(size);
+        let sizes = [1234, 5_600_000, 1_250_000_000].map(format_size);
         assert_eq!(sizes, ["1.2 kB", "5.6 MB", "1.2 GB"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `kybern import` and `kybern export`: moves clusters from Kubernetes and back.
+//! `kybern import` and `kybern export`: migrates clusters from and to Kubernetes.
 
 use super::identity::with_client;
 use super::snapshot::read_secret;
@@ -33,7 +33,7 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
         client_ca: args.certificate_authority.as_deref().map(read).transpose()?,
     };
     let credentials = Credentials { cert: args.cert, key: args.key, cacert: args.cacert };
-    // The data directory may not exist yet. Its file system has the space.
+    // Temporary files go on the data directory's file system, which has the space. The directory may not exist yet.
     let scratch = args.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let mut snapshot = source::open(&args.from_etcd, &credentials, scratch)?;
     let data_dir = (!args.dry_run).then_some(args.data_dir.as_path());

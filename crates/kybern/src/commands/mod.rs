@@ -1,4 +1,4 @@
-//! The commands.
+//! The implementations of the command-line subcommands.
 
 mod check;
 pub mod cni;

@@ -1,6 +1,6 @@
-//! `kybern net check`: checks the pod network of every node. The agents connect to each other, to Services, DNS and
-//! outside addresses, from namespaces that are wired like those of pods. This module plans the checks and reports the
-//! results.
+//! `kybern net check`: checks the pod network of every node. Each agent creates a network namespace that is set up like
+//! a pod's, and connects from it to the other nodes' namespaces, Services, DNS and external addresses. This module
+//! plans the checks and reports the results.
 
 use super::identity::{list, with_client};
 use crate::cli::NetCommand;
@@ -29,7 +29,7 @@ pub fn run(command: NetCommand) -> Result<()> {
     }
 }
 
-/// Checks the network. Returns one line for each check; those of failed ones begin with [`FAIL`].
+/// Checks the network and returns one line per check. The lines of failed checks start with [`FAIL`].
 ///
 /// # Errors
 /// Fails if the cluster cannot be reached.
@@ -39,7 +39,7 @@ pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<Socket
     let services = common_checks(kubeconfig, outside)?;
     let plans: Vec<Vec<Check>> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &services)).collect();
     let outcomes = with_client(kubeconfig, async |api| Ok(run_checks(api, &checked_nodes, &plans).await));
-    // The agents also delete the namespaces automatically.
+    // If this fails, the agents eventually delete the namespaces themselves.
     let cleanup = with_client(kubeconfig, async |api| {
         delete_namespaces(api, &checked_nodes).await;
         Ok(())
@@ -49,22 +49,22 @@ pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<Socket
     Ok(lines)
 }
 
-/// The beginning of the lines of failed checks.
+/// Prefix of the line of a failed check.
 pub(super) const FAIL: &str = "FAIL";
 /// Prefix of the descriptions of DNS checks.
 const DNS_PREFIX: &str = "DNS for ";
 const DNS_PORT: u16 = 53;
 
-/// A node, with its namespace or the error that prevented its creation.
+/// A node, with its test network namespace or the error that prevented its creation.
 struct CheckedNode {
     node: String,
     /// The node's own address.
     address: String,
-    /// Addresses with the port that the namespace listens on, one for each address family.
+    /// The addresses on which the namespace listens, one per address family.
     addresses: Result<Vec<SocketAddr>, String>,
     /// A name that the cluster's DNS can resolve, and the addresses of the DNS servers.
     dns: (String, Vec<SocketAddr>),
-    /// Problems that the agent has found, each with its action, cause and remedy.
+    /// Problems that the agent found. Each states what failed, the cause and the remedy.
     problems: Vec<String>,
 }
 
@@ -72,10 +72,10 @@ struct CheckedNode {
 #[derive(Clone)]
 struct Check {
     description: String,
-    /// The node that is called, if it is one.
+    /// The node that the check connects to, if the target is a node's namespace.
     target_node: Option<String>,
     query: String,
-    /// The remedy if the check fails and the agent knows no cause.
+    /// The remedy to show if the check fails and the agent found no cause.
     remedy: String,
 }
 
@@ -92,23 +92,23 @@ fn nodes(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
     Ok(nodes.iter().map(|n| (text(&n["metadata"]["name"]), address(n))).collect())
 }
 
-/// Returns the checks that every namespace makes in addition to those of the others and of DNS.
+/// Returns the checks of the `kubernetes` Service and the external address, which are the same for every node.
 fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
     let all = list(kubeconfig, &Resource::new("", "v1", "services"))?;
     let api = all.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
     let api = api.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
-    // Only needed for a better text: without permission to list them, the default port is used.
+    // Only used in the remedy's text. If they cannot be listed, the text shows the default port.
     let slices = list(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
     let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", endpoints_of_api(&slices));
     let check =
-        |what: String, query: String, remedy: String| Check { description: what, target_node: None, query, remedy };
+        |description: String, query: String, remedy: String| Check { description, target_node: None, query, remedy };
     let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api}:443"), api_remedy)];
     let outside_remedy = |to| format!("check whether the node itself can reach {to}");
     checks.extend(outside.map(|to| check(format!("{to} outside"), format!("port,outside,{to}"), outside_remedy(to))));
     Ok(checks)
 }
 
-/// Returns a text such as `TCP 10.0.0.1:6443, TCP 10.0.0.2:6443`.
+/// Formats the API servers' endpoints, for example `TCP 10.0.0.1:6443, TCP 10.0.0.2:6443`.
 fn endpoints_of_api(slices: &[Value]) -> String {
     let is_api = |s: &&Value| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes";
     let slice = slices.iter().find(is_api);
@@ -172,7 +172,7 @@ async fn get(api: &HttpTransport, path: &str) -> Result<Value, String> {
     serde_json::from_slice(&body).map_err(|e| e.to_string())
 }
 
-/// Returns the checks of one node: every node's namespace, its own first, then DNS and the Services.
+/// Returns one node's checks, in order: its own namespace, the other nodes' namespaces, DNS, and the Services.
 fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], services: &[Check]) -> Vec<Check> {
     if source.addresses.is_err() {
         return Vec::new();
@@ -195,12 +195,12 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], services: &[
     own.into_iter().chain(others).chain(dns.iter().map(dns_check)).chain(services.iter().cloned()).collect()
 }
 
-/// Returns one line for each check. Lines of failed checks have the action, the cause and the remedy.
+/// Returns one line per check. The line of a failed check states what failed, the cause and the remedy.
 fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Outcome>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for ((checked, plan), outcome) in checked_nodes.iter().zip(plans).zip(outcomes) {
         let node = &checked.node;
-        lines.extend(checked.problems.iter().map(|errors| format!("{FAIL}  {node}: {errors}")));
+        lines.extend(checked.problems.iter().map(|problem| format!("{FAIL}  {node}: {problem}")));
         let errors = match checked.addresses.as_ref().map_err(Clone::clone).and(outcome) {
             Ok(errors) => errors,
             Err(e) => {
@@ -208,8 +208,8 @@ fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Out
                 continue;
             }
         };
-        for (check, errors) in plan.iter().zip(errors) {
-            lines.push(match errors {
+        for (check, error) in plan.iter().zip(errors) {
+            lines.push(match error {
                 None => format!("pass  {node}: {}", check.description),
                 Some(reason) => {
                     format!(
@@ -221,7 +221,7 @@ fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Out
             });
         }
     }
-    // The lines quote the nodes, which must not control the terminal.
+    // The lines contain text from the nodes, which must not be able to inject terminal escape sequences.
     lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
 }
 
@@ -241,13 +241,13 @@ fn choose_remedy(from: &CheckedNode, check: &Check, checked_nodes: &[CheckedNode
     }
 }
 
-/// Returns the remedy if the pods of one node cannot reach those of another.
+/// Returns the remedy for pods on one node that cannot reach pods on another.
 fn remedy(from: &CheckedNode, to: &CheckedNode) -> String {
     if to.node == from.node {
         return "check whether a firewall on this node blocks the bridge kybern0".into();
     }
     let (from_address, to_address) = (&from.address, &to.address);
-    format!("open UDP port 8472 (VXLAN) between {from_address} and {to_address}, with host-gw the pods' own addresses")
+    format!("open UDP port 8472 (VXLAN) between {from_address} and {to_address}; with host-gw, allow the pod addresses")
 }
 
 #[cfg(test)]
@@ -296,7 +296,7 @@ mod tests {
             ]
         );
         checked_nodes[1].problems.clear();
-        let vxlan = "open UDP port 8472 (VXLAN) between addr-a and addr-b, with host-gw the pods' own addresses";
+        let vxlan = "open UDP port 8472 (VXLAN) between addr-a and addr-b; with host-gw, allow the pod addresses";
         let lines = report(&checked_nodes, &plans, outcomes());
         assert_eq!(lines[1], format!("FAIL  a: cannot reach pods of b: TCP: no answer; {vxlan}"));
     }

@@ -1,4 +1,4 @@
-//! `kybern server recover`: makes a new cluster from the data of one server, after the loss of most servers for good.
+//! `kybern server recover`: creates a new cluster from the data of one server after the permanent loss of quorum.
 
 use super::ask_to_continue;
 use crate::cli::RecoverArgs;
@@ -23,18 +23,18 @@ use std::time::Duration;
 
 /// The consequences of a recovery.
 const WARNING: &str = "
-This makes a new cluster from the data of this server. Do it only if most servers are lost for good.
+This creates a new cluster from the data of this server. Do it only if most servers are permanently lost.
 - Writes that only the other servers have are lost.
 - If another server still has its data, run this command there first, without confirming it. Recover the server whose
   last log entry has the highest term and, within that term, the highest index.
 - The other servers cannot return with their old data. They join again with empty data directories.
 ";
 
-/// The consequence of a recovery while other servers run.
+/// The warning for a recovery while other servers are still running.
 const STILL_RUNNING: &str = "Stop them first. Otherwise two clusters use the same nodes, and writes to one of them are \
                              lost.\nIf one of them was recovered, let this server join it instead.";
 
-/// Time in which a server accepts a connection.
+/// Timeout for checking whether a server accepts connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `kybern server recover`.
@@ -57,7 +57,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     println!("{}", describe(member.last_entry(), renewed, now));
     println!("Other servers: {}", join_names(&others));
     if member.damage().is_some() {
-        println!("The data of this server is damaged: prefer that of another server, or a snapshot.");
+        println!("The data of this server is damaged: recover another server or restore a snapshot if you can.");
     }
     println!("{WARNING}");
     let running: Vec<MemberInfo> = others.into_iter().filter(|m| is_running(&m.member.peer)).collect();
@@ -74,7 +74,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
         bail!("nothing has been changed");
     }
     let revision_increase = revision_raise(renewed.unwrap_or(now), now);
-    // The old servers would count as live until their leases expire.
+    // Drop the old servers' leases, or they would count as live until the leases expire.
     member.recover(&new_cluster_id(), revision_increase, |kv| !kv.key.starts_with(SERVER_LEASES))?;
     println!("start this server with its former configuration, then let new servers join it");
     Ok(())
@@ -124,7 +124,7 @@ fn check_newest(own_position: LogPosition, other: &Path, other_position: LogPosi
     Ok(())
 }
 
-/// Describes how new the data is.
+/// Describes how recent the data is.
 fn describe(last: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> String {
     let entry = format!("Last log entry: term {}, index {}", last.term, last.index);
     let Some(renew_time) = renewed else { return entry };
@@ -132,7 +132,7 @@ fn describe(last: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> St
     format!("{entry}\nLast Lease of a node or controller: {}, {age} ago", rfc3339(renew_time))
 }
 
-/// Returns the time of the last renewal of a Lease. Nodes renew theirs all the time, so this is the age of the data.
+/// Returns the time of the latest Lease renewal. Nodes renew their Leases constantly, so it shows how old the data is.
 fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
     let keys = Keys::new("coordination.k8s.io", "leases", true);
     let (leases, _) = view.range(keys.prefix(), &prefix_range_end(keys.prefix()), 0);
@@ -140,7 +140,7 @@ fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
         let lease: Value = serde_json::from_slice(&row.value).ok()?;
         time::parse(lease["spec"]["renewTime"].as_str()?)
     });
-    // The clock of a node may be wrong.
+    // Ignore times in the future, which come from a node with a wrong clock.
     renewed.filter(|at| *at <= now).max()
 }
 
@@ -205,7 +205,7 @@ mod tests {
         let (copy, foreign) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         create(copy.path(), "alone");
         create(foreign.path(), "other");
-        assert!(error(&[copy.path()]).contains("it needs no recovery"), "a copy that is no newer");
+        assert!(error(&[copy.path()]).contains("it needs no recovery"), "an identical copy passes the comparison");
         let error = error(&[copy.path(), foreign.path()]);
         assert!(error.contains("another cluster, other instead of alone"), "{error}");
     }

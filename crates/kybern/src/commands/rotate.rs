@@ -68,7 +68,7 @@ struct PrintedStatus {
     status: String,
 }
 
-/// Waits until the next step is published (false) or the rotation is complete (true).
+/// Waits until the next step is published or the rotation is complete. Returns true if it is complete.
 async fn wait_for_step(args: &RotateArgs, request: &str, printed: &mut PrintedStatus) -> Result<bool> {
     let cancel = CancellationToken::new();
     let _stop_informer = cancel.clone().drop_guard();

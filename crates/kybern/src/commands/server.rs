@@ -17,8 +17,8 @@ pub fn run(command: ServerSubcommand) -> Result<()> {
         ServerSubcommand::List { kubeconfig } => {
             let servers = runtime.block_on(send_request(&kubeconfig, &ServersRequest::default()))?;
             println!("{:<24} {:<6} {:<24} {:<8} {:<8} LOG", "NAME", "ID", "ADDRESS", "PART", "DISK");
-            for ServerEntry { id, name, address, role: part, disk, log, .. } in servers {
-                let line = format!("{name:<24} {id:<6} {address:<24} {part:<8} {disk:<8} {log}");
+            for ServerEntry { id, name, address, role, disk, log, .. } in servers {
+                let line = format!("{name:<24} {id:<6} {address:<24} {role:<8} {disk:<8} {log}");
                 println!("{}", line.trim_end());
             }
         }
@@ -41,8 +41,8 @@ pub(super) async fn send_request(kubeconfig: &KubeconfigPaths, request: &Servers
     serde_json::from_slice(&response).context("cannot read the server's response")
 }
 
-/// Returns the id of the server with this name or id. A server that was reinstalled has the same name as its former
-/// member.
+/// Returns the ID of the server with this name or ID. Names can be ambiguous, because a reinstalled server has the same
+/// name as the member that it replaces.
 fn find(servers: &[ServerEntry], name_or_id: &str) -> Result<u64> {
     let found: Vec<&ServerEntry> =
         servers.iter().filter(|s| s.name == name_or_id || s.id.to_string() == name_or_id).collect();

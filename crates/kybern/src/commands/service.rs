@@ -1,5 +1,5 @@
-//! The systemd services `kybern-server` and `kybern-agent`. `install.sh` stores their flags and variables in environment
-//! files, so that other commands know how this machine runs Kybern.
+//! The systemd services `kybern-server` and `kybern-agent`. `install.sh` stores their flags and variables in
+//! environment files, where other commands can read how this machine runs Kybern.
 
 use crate::cli::{AgentArgs, Cli, Command, ServerArgs, ServerCommand};
 use anyhow::{Context, Result, anyhow, bail};
@@ -10,9 +10,9 @@ use std::process::Stdio;
 
 /// The commands that run as services. An agent is stopped before a server on the same machine.
 pub const ROLES: [&str; 2] = ["agent", "server"];
-/// Directory of the settings.
+/// Directory of the configuration file and the services' environment files.
 pub const CONFIG_DIR: &str = "/etc/kybern";
-/// The variable with the flags of a service.
+/// The environment variable that holds a service's flags.
 const FLAGS_VARIABLE: &str = "KYBERN_ARGS";
 
 /// A role with its flags.
@@ -90,7 +90,7 @@ pub fn parse(command: impl IntoIterator<Item = impl Into<OsString>>) -> Result<R
     }
 }
 
-/// Returns the command line of a service with these settings. Variables that set flags become flags.
+/// Builds a service's command line from its environment file. Variables that correspond to flags become flags.
 fn command_line(role: &str, settings: &str) -> Vec<String> {
     let program = Cli::command();
     let flag = |variable: &str| {
@@ -106,12 +106,12 @@ fn command_line(role: &str, settings: &str) -> Vec<String> {
             variables.push(format!("--{flag}={value}"));
         }
     }
-    // Flags win over variables, and the last of equal flags wins.
+    // The last occurrence of a flag wins, so appending the flags gives them precedence over the variables.
     variables.extend(flags);
     variables
 }
 
-/// Splits a text into words as systemd does. Quoted text belongs to one word.
+/// Splits text into words as systemd does. Whitespace inside quotes does not split.
 fn split_words(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     for c in text.chars() {

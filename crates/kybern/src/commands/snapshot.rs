@@ -47,21 +47,21 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
         }
         SnapshotCommand::Restore { file, secret, data_dir } => {
             let restored = restore(&file, read_secret(&secret)?.as_ref(), &data_dir, SystemClock::default().now())?;
-            let (context, remark) = (describe(&restored.header), quorum_note(&restored.header));
-            println!("restored {} keys from the {context}{remark}", restored.keys);
+            let (description, quorum_note) = (describe(&restored.header), quorum_note(&restored.header));
+            println!("restored {} keys from the {description}{quorum_note}", restored.keys);
             if let Some(warning) = old_cluster_warning(&restored.old_servers) {
                 println!("{warning}");
             }
             println!("start this server with its former configuration, then let new servers join it");
         }
-        SnapshotCommand::Prune { keep, place } => {
+        SnapshotCommand::Prune { keep, location } => {
             let now = SystemClock::default().now();
-            let deleted = match &place.s3_config {
+            let deleted = match &location.s3_config {
                 Some(config) => block_on(open_bucket(config)?.prune(None, keep, now))?,
-                None => directory::prune(&place.dir.dir, None, keep, now)?,
+                None => directory::prune(&location.dir.dir, None, keep, now)?,
             };
             for name in deleted {
-                println!("{} is deleted", printable(&name));
+                println!("deleted {}", printable(&name));
             }
         }
         SnapshotCommand::Extract { file, object, namespace, secret } => {
@@ -85,8 +85,8 @@ pub(super) fn read_secret(args: &SnapshotSecretArgs) -> Result<Option<SnapshotSe
     passphrase.or(key).transpose()
 }
 
-/// Returns the secret for an existing snapshot: the given one, or the recovery key of the running cluster. Returns None if
-/// the snapshot needs a passphrase, or if the cluster does not reveal its key.
+/// Returns the secret for an existing snapshot: the one from the flags, or else the running cluster's recovery key.
+/// Returns `None` if the snapshot needs a passphrase, or if the recovery key cannot be read from the cluster.
 pub(super) fn find_secret(
     file: &Path,
     args: &SnapshotSecretArgs,
@@ -140,14 +140,14 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
             }
             Ok(snapshot)
         });
-        copied.map_err(add_remedy)?
+        copied.map_err(suggest_local)?
     };
     let (path, header) = snapshot.finish(|header| match name {
         Some(name) => name.to_owned(),
         None => directory::new_name("manual-", header).into(),
     })?;
-    let (about, remark) = (describe(&header), quorum_note(&header));
-    println!("{}: {about}, encrypted with the {}{remark}", path.display(), header.encryption);
+    let (description, quorum_note) = (describe(&header), quorum_note(&header));
+    println!("{}: {description}, encrypted with the {}{quorum_note}", path.display(), header.encryption);
     Ok(path)
 }
 
@@ -159,7 +159,7 @@ fn copy_local_data(
 ) -> Result<UnfinishedSnapshot> {
     let server = LocalServer::read(data_dir)?;
     if server.is_damaged() {
-        eprintln!("the data of this server is damaged: prefer that of another server");
+        eprintln!("the data of this server is damaged; use another server if you can");
     }
     let secret = secret.map_or_else(|| server.recovery_key(), Ok)?;
     for chunk in server.snapshot(&secret.new_file_key()?, SystemClock::default().now())? {
@@ -168,7 +168,7 @@ fn copy_local_data(
     Ok(snapshot)
 }
 
-/// Adds the remedy to the error of a cluster without a quorum.
+/// Suggests `--local` if the error indicates that the cluster has no quorum.
 fn suggest_local(error: anyhow::Error) -> anyhow::Error {
     let reason = error.chain().find_map(|cause| cause.downcast_ref::<Status>()).map(|status| status.reason);
     if !matches!(reason, Some(Reason::ServiceUnavailable | Reason::ServerTimeout | Reason::Timeout)) {
@@ -181,7 +181,7 @@ fn suggest_local(error: anyhow::Error) -> anyhow::Error {
 
 fn download(name: &str, config: &Path, dir: &Path) -> Result<()> {
     if !s3::is_name(name) {
-        bail!("{name}: is not the name of a snapshot; see `kybern snapshot list --s3-config`");
+        bail!("{name} is not a snapshot name; see `kybern snapshot list --s3-config`");
     }
     let bucket = open_bucket(config)?;
     directory::create(dir)?;
@@ -210,7 +210,7 @@ fn print_list(entries: Vec<Entry>) {
     }
 }
 
-/// Returns the result of the checks that are possible with or without the secret.
+/// Verifies a snapshot's checksums and, if there is a secret, its content. Returns the message to print.
 fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
     let header = SnapshotFile::open(file)?.check()?;
     let Some(secret) = secret else {
@@ -232,13 +232,13 @@ pub(super) fn describe(header: &Header) -> String {
     printable(&format!("snapshot of {} at revision {}", rfc3339(header.created), header.revision))
 }
 
-/// Returns a warning about a snapshot that may lack acknowledged writes.
+/// Returns a note to append to the description of a snapshot that was saved without a quorum, or an empty string.
 fn quorum_note(header: &Header) -> &'static str {
-    let warning = "; it was saved without a quorum, so acknowledged writes of the last moments may be missing";
+    let warning = "; it was saved without a quorum, so the latest acknowledged writes may be missing";
     if header.without_quorum { warning } else { "" }
 }
 
-/// Returns a warning if servers of the old cluster still run.
+/// Returns a warning if servers of the old cluster are still running.
 fn old_cluster_warning(servers: &[SocketAddr]) -> Option<String> {
     let running: Vec<String> = servers.iter().filter(|server| is_running(*server)).map(ToString::to_string).collect();
     let advice = "stop them first, because nodes and clients would use both clusters";

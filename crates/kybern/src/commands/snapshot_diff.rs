@@ -20,9 +20,9 @@ use std::path::Path;
 use std::process::ExitCode;
 use tokio::sync::mpsc;
 
-/// The exit code if there are differences, as that of `diff`.
+/// The exit code if there are differences, as with `diff`.
 const EXIT_DIFFERENCES: u8 = 1;
-/// Number of pieces of the running cluster's snapshot that may wait in memory.
+/// Maximum number of chunks of the running cluster's snapshot that are buffered in memory.
 const MAX_QUEUED_CHUNKS: usize = 8;
 
 /// Runs `kybern snapshot diff`.
@@ -76,7 +76,7 @@ fn open(file: &Path, args: &SnapshotSecretArgs, kubeconfig: &KubeconfigPaths) ->
     open_checked(file, secret.as_ref()).with_context(|| format!("cannot read {}", file.display()))
 }
 
-/// Requests a snapshot of the running cluster, which is read while it arrives.
+/// Requests a snapshot of the running cluster and returns a reader that streams it.
 fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
     let secret = SnapshotSecret::Key(random_key()?.to_vec());
     let request = Bytes::from(serde_json::to_vec(&secret.new_file_key()?)?);
@@ -99,7 +99,7 @@ fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
     SnapshotFile::from_reader(ChunkReader { chunks, current: Bytes::new() })?.decrypt(&secret)
 }
 
-/// Reads pieces that another thread receives.
+/// Reads the chunks that another thread receives from the API server.
 struct ChunkReader {
     chunks: mpsc::Receiver<Result<Bytes>>,
     current: Bytes,

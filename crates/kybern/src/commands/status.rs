@@ -1,4 +1,4 @@
-//! `kybern status`: shows the state of the cluster on one screen, and waits until it is healthy.
+//! `kybern status`: shows the state of the cluster on one screen, and optionally waits until it is healthy.
 
 use super::identity::parse_lifetime;
 use crate::cli::StatusArgs;
@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Number of problems that fit on the screen.
 const MAX_PROBLEMS: usize = 15;
-/// Time after which the state is read again without a change of an object, since servers are no objects.
+/// Interval at which the state is reloaded even if no object changed. Servers are not objects and cannot be watched.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Time in which further changes are awaited, so that the state is not read for each of them.
+/// Delay before a reload, so that a burst of changes causes only one.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Runs `kybern status`.
@@ -53,7 +53,7 @@ async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState
         match ClusterState::load(connection).await {
             Ok(state) if is_healthy(&state, &find_problems(&state)) && all_pods_started(&state) => return Ok(state),
             Ok(state) if Instant::now() > deadline => return Ok(state),
-            // The cluster may still be starting.
+            // Errors before the deadline are ignored, because the cluster may still be starting.
             Err(error) if Instant::now() > deadline => return Err(error),
             _ => {}
         }
@@ -62,7 +62,7 @@ async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState
     }
 }
 
-/// Returns a notification about changes of the objects that make a cluster healthy.
+/// Watches the objects that the cluster's health depends on. The returned `Notify` fires when one changes.
 fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<Arc<Notify>> {
     let api = Arc::new(HttpTransport::new(connection.clone())?);
     let changed = Arc::new(Notify::new());
@@ -80,7 +80,7 @@ fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<
     Ok(changed)
 }
 
-/// Returns true if everything works. New pods may still be starting, as those of a CronJob often are.
+/// Returns true if there is a quorum and no problem. Pods that are still starting, such as a CronJob's, don't count.
 fn is_healthy(state: &ClusterState, problems: &[Problem]) -> bool {
     state.has_quorum && problems.is_empty()
 }
@@ -138,7 +138,7 @@ fn summarize_objects(state: &ClusterState) -> Vec<String> {
     lines
 }
 
-/// Returns a text such as `3 ready, 1 starting`, without zeros except the first.
+/// Formats counts like `3 ready, 1 starting`. Zero counts are omitted, except for the first.
 fn join(counts: &[(usize, &str)]) -> String {
     let shown = counts.iter().enumerate().filter(|(index, (count, _))| *index == 0 || *count > 0);
     shown.map(|(_, (count, label))| format!("{count} {label}")).collect::<Vec<_>>().join(", ")

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tar::{Builder, Header};
 use tokio::process::Command;
 
-/// The commands of this program whose output is included.
+/// The `kybern` commands whose output is included.
 const KYBERN_COMMANDS: [(&str, &[&str]); 5] = [
     ("version", &["version"]),
     ("status", &["status"]),
@@ -29,7 +29,7 @@ const KYBERN_COMMANDS: [(&str, &[&str]); 5] = [
     ("config", &["config", "show", "--all"]),
     ("check", &["check"]),
 ];
-/// The commands of this machine whose output is included.
+/// The system commands whose output is included.
 const SYSTEM_COMMANDS: [(&str, &[&str]); 9] = [
     ("kernel", &["uname", "-a"]),
     ("distribution", &["cat", "/etc/os-release"]),
@@ -41,7 +41,7 @@ const SYSTEM_COMMANDS: [(&str, &[&str]); 9] = [
     ("server-log", &["journalctl", "--no-pager", "--lines=20000", "--unit=kybern-server"]),
     ("agent-log", &["journalctl", "--no-pager", "--lines=20000", "--unit=kybern-agent"]),
 ];
-/// The kinds whose objects are included: group, version and plural. Secrets are not.
+/// The resources whose objects are included, as group, version and plural. Secrets are deliberately left out.
 const KINDS: [(&str, &str, &str); 20] = [
     ("", "v1", "configmaps"),
     ("", "v1", "events"),
@@ -64,23 +64,23 @@ const KINDS: [(&str, &str, &str); 20] = [
     ("networking.k8s.io", "v1", "networkpolicies"),
     ("storage.k8s.io", "v1", "storageclasses"),
 ];
-/// The end of the names of files with one object in each line.
+/// Suffix of the files that contain one object per line.
 const OBJECTS_SUFFIX: &str = ".jsonl";
-/// The paths of each server that are included.
+/// The HTTP paths that are fetched from each server, with the names of their files.
 const SERVER_PATHS: [(&str, &str); 2] = [("checks", "/readyz?verbose"), ("metrics", "/metrics")];
-/// Time after which a command is ended. Its output until then is lost.
+/// A command is killed after this time, and its output is discarded.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `kybern support-bundle`.
 ///
 /// # Errors
-/// Fails if the archive cannot be written. For a part that cannot be read, it has the reason.
+/// Fails if the archive cannot be written. If a part cannot be collected, the archive contains the reason instead.
 pub fn run(args: &SupportBundleArgs) -> Result<()> {
     let now = SystemClock::default().now();
     let name = format!("kybern-support-{}", now.strftime("%Y%m%d-%H%M%S"));
     let path = args.output.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
     let context = || format!("cannot write {}", path.display());
-    // Even without secrets, the content is not for everybody.
+    // The content is sensitive even without secrets.
     let file = File::options().create_new(true).write(true).mode(0o600).open(&path).with_context(context)?;
     let archive = Builder::new(GzEncoder::new(file, Compression::default()));
     let mut bundle = Bundle { name, time: now.as_second(), archive };
@@ -107,7 +107,7 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
 
 /// An archive that is being written.
 struct Bundle<W: Write> {
-    /// The directory of all files.
+    /// The archive's top-level directory.
     name: String,
     time: i64,
     archive: Builder<GzEncoder<W>>,
@@ -149,7 +149,7 @@ async fn collect_machine(args: &SupportBundleArgs) -> Vec<(String, String)> {
     files
 }
 
-/// Returns everything that a command prints, or the reason why it does not run.
+/// Returns a command's stdout and stderr, or the reason why it could not be run.
 async fn read_output(mut command: Command) -> String {
     command.stdin(Stdio::null()).kill_on_drop(true);
     match tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await {
@@ -230,7 +230,7 @@ mod tests {
     async fn objects_are_collected_even_if_the_servers_cannot_be_listed() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
-        // It closes every connection.
+        // A server that closes every connection.
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         kybern_authn::tls::provider().as_ref().clone().install_default().ok();
         let connection = HttpConfig::new(vec![url], kybern_client::http::insecure_tls_config(&[]));

@@ -69,7 +69,7 @@ fn target(name: String) -> Target {
     Target { resource, namespace, name, subresource: String::new(), query: Vec::new(), term: 0 }
 }
 
-/// Returns the id of a token.
+/// Returns the token ID from a complete join token, a bearer token (`ID.SECRET`) or a bare ID.
 fn token_id(token: &str) -> &str {
     let bearer = token.rsplit("::").next().unwrap_or(token);
     bearer.split('.').next().unwrap_or(bearer)

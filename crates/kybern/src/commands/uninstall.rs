@@ -1,4 +1,4 @@
-//! `kybern uninstall`: removes everything that Kybern has on this machine.
+//! `kybern uninstall`: removes Kybern and all its data from this machine.
 
 use super::ask_to_continue;
 use super::service::{self, ROLES, RoleArgs};
@@ -21,9 +21,9 @@ use std::process::Command;
 
 /// Directories of systemd units.
 const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
-/// The list of files that `install.sh` writes, seen from the directory above that of the program.
+/// The list of installed files that `install.sh` writes, relative to the installation prefix (the parent of `bin`).
 const FILE_LIST: &str = "share/kybern/files";
-/// The name of directories that contain nothing but Kybern's files.
+/// A directory with this name is assumed to contain only Kybern's files.
 const OWN_DIR: &str = "kybern";
 /// Everything that agents create in their `--run-dir`, which may contain other files.
 const RUN_ENTRIES: [&str; 9] = [
@@ -37,7 +37,7 @@ const RUN_ENTRIES: [&str; 9] = [
     "kubelet-mount",
     "nri.sock",
 ];
-/// The directory of the dev clusters in the default directories.
+/// The subdirectory of the default data and run directories that holds the dev clusters.
 const DEV_DIR: &str = "dev";
 
 /// Runs `kybern uninstall`.
@@ -64,7 +64,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
         runtime.block_on(remove_node(node))?;
     }
     if args.keep_files {
-        println!("everything that Kybern ran on this machine has ended; its files are still there");
+        println!("everything that Kybern ran on this machine has stopped; its files were kept");
         return Ok(());
     }
     for directory in plugin_dirs {
@@ -78,7 +78,8 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     remove_program()
 }
 
-/// Returns the configurations of this machine's services, or the default one. For servers, only the directories matter.
+/// Returns the configuration of each service on this machine, or the default configuration if there is none. A server
+/// is represented by an `AgentConfig` too, because only its directories matter.
 fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
     let mut found: Vec<AgentArgs> = service::installed()?
         .into_iter()
@@ -119,7 +120,8 @@ fn confirm(directories: &BTreeSet<&Path>) -> Result<bool> {
     ask_to_continue()
 }
 
-/// Stops and disables the services. Without a running systemd, systemctl fails, and [`check_stopped`] finds what runs.
+/// Stops and disables the services. If systemd is not running, systemctl fails, and [`check_stopped`] reports any
+/// process that is left.
 fn stop_services() {
     for unit in ROLES.map(service::unit) {
         if UNIT_DIRS.iter().any(|directory| Path::new(directory).join(&unit).exists()) {
@@ -130,7 +132,7 @@ fn stop_services() {
     }
 }
 
-/// Fails if a server or an agent still runs. Processes in containers do not count.
+/// Fails if a server or an agent is still running. Processes in other PID namespaces are ignored.
 fn check_stopped() -> Result<()> {
     let namespace = |process: &Path| fs::read_link(process.join("ns/pid")).ok();
     let own_namespace = namespace(Path::new("/proc/self"));
@@ -163,7 +165,7 @@ async fn remove_node(node: &AgentConfig) -> Result<()> {
     remove_network(&dns).await.context("cannot remove the pod network")
 }
 
-/// Removes a directory with its content. If it is a symbolic link, removes the link and the directory behind it.
+/// Removes a directory and its content. For a symbolic link, removes both the link and its target.
 fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
     match fs::canonicalize(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -173,7 +175,7 @@ fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
     if is_link { check_removal(directory, fs::remove_file(directory)) } else { Ok(()) }
 }
 
-/// Removes a directory, given without symbolic links. In one that may belong to others too, only Kybern's files are removed.
+/// Removes a directory, given by its canonical path. If other programs may use it too, removes only Kybern's files.
 fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
     let mounted = mounts_below(&[directory])?;
     if let Some(mount) = mounted.iter().find(|mount| *mount != directory) {
@@ -203,15 +205,15 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
         check_removal(&entry, if is_directory { fs::remove_dir_all(&entry) } else { fs::remove_file(&entry) })?;
     }
     for foreign in role_entries.iter().map(|name| directory.join(name)).filter(|entry| entry.exists()) {
-        println!("{} is still there: Kybern has not created it", foreign.display());
+        println!("{} is still there: Kybern did not create it", foreign.display());
     }
-    // They stay if they have other files, or are a disk of their own.
+    // This fails, as intended, if the directories contain other files or are mount points.
     let _ = fs::remove_dir(directory.join(DEV_DIR));
     let _ = fs::remove_dir(directory);
     Ok(())
 }
 
-/// Adds the path to the error of a removal. A file that does not exist is no error.
+/// Adds the path to the error of a failed removal, and ignores `NotFound`.
 fn check_removal(path: &Path, result: std::io::Result<()>) -> Result<()> {
     match result {
         Err(e) if e.kind() != ErrorKind::NotFound => {
@@ -257,7 +259,7 @@ fn remove_listed(list: &Path) -> Result<()> {
     list.parent().map_or(Ok(()), |directory| check_removal(directory, fs::remove_dir(directory)))
 }
 
-/// Removes the file that was prepared to replace another one, if an upgrade ended with the machine's power.
+/// Removes the `.new` file that an upgrade leaves behind if a power failure interrupts it.
 fn remove_staged(file: &Path) -> Result<()> {
     let staged = PathBuf::from(format!("{}.new", file.display()));
     check_removal(&staged, fs::remove_file(&staged))
@@ -364,7 +366,7 @@ mod tests {
         }
         std::os::unix::fs::symlink("/nonexistent", &link).unwrap();
         remove_directory(&link, false).unwrap();
-        assert!(fs::symlink_metadata(&link).is_err(), "a dangling link too");
+        assert!(fs::symlink_metadata(&link).is_err(), "a dangling link is removed too");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! `kybern upgrade`: installs a new version on all servers and nodes, one after the other. After an interruption, it
-//! continues where it was.
+//! `kybern upgrade`: installs a new version on all servers and nodes, one at a time. After an interruption, running it
+//! again resumes the upgrade.
 
 use super::server;
 use crate::cli::UpgradeArgs;
@@ -27,21 +27,22 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-/// Time in which a host must work after it has installed the new version. Shorter than its trial.
+/// How long a host may take to become healthy after installing the new version. Shorter than `TRIAL_TIME`, after which
+/// the host rolls back.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
-/// Delay before a host that restarts is asked again.
+/// Interval at which a restarting host is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time within which a witness must accept a connection.
+/// Timeout for connecting to a witness.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time to find out the version of a file.
+/// Timeout of the command that reads the version of the file given with `--to`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of nodes that are asked at the same time.
+/// Maximum number of nodes that are queried concurrently.
 const MAX_CONCURRENT: usize = 16;
 
 /// Runs `kybern upgrade`.
 ///
 /// # Errors
-/// Fails with the first host that cannot be upgraded. It has its old version then.
+/// Fails at the first host that cannot be upgraded. That host keeps its old version.
 pub fn run(args: &UpgradeArgs) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -54,12 +55,12 @@ pub fn run(args: &UpgradeArgs) -> Result<()> {
 struct Release {
     version: String,
     source: NewVersion,
-    /// The file to upload. Empty if the hosts' package managers have the version.
+    /// The file to upload. Empty if the hosts install the version with their package managers.
     content: Bytes,
 }
 
 impl Release {
-    /// Reads a file, or takes the text as the version of a package.
+    /// Parses `--to`, which is either the path of a file or a package version.
     async fn read(to: &str) -> Result<Self> {
         let path = Path::new(to);
         if !path.is_file() {
@@ -84,7 +85,7 @@ impl Release {
         let output = process::run(command, VERSION_TIMEOUT).await.with_context(|| format!("--to {to}"))?;
         let output = String::from_utf8_lossy(&output).into_owned();
         let mut words = output.split_whitespace();
-        let (Some("kybern"), Some(version)) = (words.next(), words.next()) else { bail!("--to {to}: is not Kybern") };
+        let (Some("kybern"), Some(version)) = (words.next(), words.next()) else { bail!("--to {to}: not Kybern") };
         let source = if is_package { NewVersion::Package(hash) } else { NewVersion::Program(hash) };
         Ok(Self { version: version.to_owned(), source, content })
     }
@@ -99,9 +100,9 @@ impl Release {
         }
     }
 
-    /// Returns the progress that the status of a host shows.
+    /// Derives a host's upgrade progress from its status.
     fn progress(&self, status: &HostStatus) -> HostProgress {
-        // A host records its failure before it has put the old program back.
+        // Check this first: a host records a failure before it has finished restoring the old binary.
         if status.is_installing {
             HostProgress::Installing
         } else if !status.failure.is_empty() {
@@ -113,7 +114,7 @@ impl Release {
         }
     }
 
-    /// Returns a host for the plan. `problem` is that of the machine.
+    /// Returns a host's entry for the upgrade plan. `problem` is the machine's known problem, or empty.
     fn describe(&self, name: &str, part: HostPart, status: Result<HostStatus>, problem: &str) -> Host {
         let name = name.to_owned();
         match status {
@@ -139,7 +140,7 @@ enum HostProgress {
     Installing,
     /// The new version does not work yet, for this reason.
     Waiting(String),
-    /// The host has returned to its old version, for this reason.
+    /// The host has rolled back to its old version, for this reason.
     Failed(String),
     Running,
 }
@@ -147,7 +148,7 @@ enum HostProgress {
 /// An upgrade of a cluster.
 struct Upgrade {
     release: Release,
-    /// Connections to single servers by name.
+    /// A connection to each individual server, by name.
     servers: BTreeMap<String, HttpTransport>,
     /// A connection to any server.
     any: Arc<HttpTransport>,
@@ -209,7 +210,10 @@ impl Upgrade {
         let remaining = nodes.iter().filter(|node| !node.is_done);
         let remaining: Vec<String> = remaining.map(|node| format!("{} ({})", node.describe(), node.problem)).collect();
         if !remaining.is_empty() {
-            bail!("these nodes have their old version: {}; run the command again when they work", remaining.join(", "));
+            bail!(
+                "these nodes still have the old version: {}; run the command again once they are up",
+                remaining.join(", ")
+            );
         }
         println!("all servers and nodes have version {}", self.release.version);
         Ok(())
@@ -234,7 +238,7 @@ impl Upgrade {
         let status = self.send(&member.name, HostPart::Witness, HostAction::Status, &[]).await;
         let problem = match &status {
             Ok(_) => String::new(),
-            // An older server cannot pass the request on, and an older witness does not know it.
+            // An older server cannot forward the request, and an older witness does not support it.
             Err(error) if is_unsupported(error) => return check_old_witness(member).await,
             Err(error) => format!("{error:#}; start it first, because the servers need its vote"),
         };
@@ -267,7 +271,7 @@ impl Upgrade {
             HostPart::Witness => (Some(&*self.any), WITNESS_PATH),
             HostPart::Node => (Some(&*self.any), PATH),
         };
-        let api = api.context("it has joined only now; run the command again")?;
+        let api = api.context("it joined after the upgrade started; run the command again")?;
         let request = HostRequest { node: (part == HostPart::Node).then(|| name.to_owned()), action };
         let response = api.post_raw(path, encode(&request, data)?).await.map_err(|mut status| {
             status.message = printable(&status.message);
@@ -287,7 +291,7 @@ impl Upgrade {
         send_action(HostAction::Confirm).await.map(drop)
     }
 
-    /// Uploads those parts of the file that a host does not have yet.
+    /// Uploads the parts of the file that a host does not have yet.
     async fn upload(&self, host: &Host) -> Result<()> {
         let (NewVersion::Program(hash) | NewVersion::Package(hash)) = &self.release.source else { return Ok(()) };
         let content = &self.release.content;
@@ -304,7 +308,7 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Asks a host how far its upgrade is.
+    /// Queries the progress of a host's upgrade.
     async fn find_progress(&self, host: &Host) -> HostProgress {
         let status = match self.send(&host.name, host.part, HostAction::Status, &[]).await {
             Ok(status) => status,
@@ -319,8 +323,8 @@ impl Upgrade {
         }
     }
 
-    /// Fails if a server cannot read the cluster's newest data, or if a node is not Ready. A witness only answers when
-    /// it has caught up.
+    /// Fails if a server cannot read the cluster's latest data, or if a node is not Ready. A witness needs no check,
+    /// because it only responds once it has caught up.
     async fn check_health(&self, host: &Host, status: &HostStatus) -> Result<()> {
         if host.part == HostPart::Witness {
             return Ok(());
@@ -334,7 +338,7 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Raises the feature level to one that all servers and the witness support.
+    /// Raises the feature level to the highest one that all servers and the witness support.
     async fn raise_level(&self) -> Result<()> {
         let members = self.members().await?;
         let supported = members.iter().map(|member| member.level).min().unwrap_or(1);
@@ -351,7 +355,7 @@ impl Upgrade {
     }
 }
 
-/// Waits until a host works with the new version.
+/// Waits until a host is healthy on the new version.
 async fn wait_until_healthy<F: Future<Output = HostProgress>>(find_progress: impl Fn() -> F) -> Result<()> {
     let started = Instant::now();
     let mut deadline = started + HEALTH_TIMEOUT;
@@ -361,12 +365,12 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(find_progress: imp
             HostProgress::Failed(reason) => bail!("{reason}; it has its old version"),
             HostProgress::Installing if started.elapsed() > INSTALL_TIME => {
                 let minutes = INSTALL_TIME.as_secs() / 60;
-                bail!("it still installs after {minutes} minutes; see its log, restart it, and run the command again");
+                bail!("still installing after {minutes} minutes; see its log, restart it, and run the command again");
             }
             HostProgress::Installing => deadline = Instant::now() + HEALTH_TIMEOUT,
             HostProgress::Waiting(reason) if Instant::now() > deadline => {
                 let minutes = TRIAL_TIME.as_secs() / 60;
-                bail!("the new version does not work: {reason}; it returns to its old one within {minutes} minutes");
+                bail!("the new version does not work: {reason}; it rolls back within {minutes} minutes");
             }
             HostProgress::Waiting(_) => {}
         }
@@ -374,8 +378,8 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(find_progress: imp
     }
 }
 
-/// Fails unless a node's agent has reported since its start that it is Ready. The report of the old agent stays in the
-/// Node until then. `started` is in seconds since 1970.
+/// Fails unless a node's agent has reported Ready since it started. Until then, the Node still has the old agent's
+/// status. `started` is a Unix timestamp in seconds.
 fn check_ready_since(node: &Value, started: i64) -> Result<()> {
     if !is_ready(node) {
         bail!("it is not Ready");
@@ -389,7 +393,8 @@ fn check_ready_since(node: &Value, started: i64) -> Result<()> {
     Ok(())
 }
 
-/// Reads the response of a host. Its texts are printed, and a node must not control the administrator's terminal.
+/// Parses a host's response. Its strings are printed, so control characters are removed to prevent terminal escape
+/// injection.
 fn parse_status(response: &[u8]) -> Result<HostStatus> {
     let mut status: HostStatus = serde_json::from_slice(response).context("cannot read the response")?;
     for text in [&mut status.version, &mut status.package, &mut status.failure] {
@@ -406,19 +411,19 @@ fn nodes() -> Resource {
     Resource::new("", "v1", "nodes")
 }
 
-/// Returns true if a host runs the program of its Debian package. The package manager names the new version as soon as
-/// it is installed, although the old program may still run, or may have been put back.
+/// Returns true if a host runs the binary from its Debian package. The package manager reports the new version as soon
+/// as it is installed, even if the old binary is still running or has been restored.
 fn has_packaged_program(status: &HostStatus) -> bool {
     is_same_version(&status.version, &status.package) && status.failure.is_empty()
 }
 
-/// Returns true if a server or the witness does not know a request.
+/// Returns true if the error means that a server or the witness is too old to support the request.
 fn is_unsupported(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.reason == Reason::NotFound)
 }
 
-/// Checks whether a witness works that cannot be asked. While a server restarts, the other one needs its vote. It is
-/// upgraded by hand.
+/// Checks that a witness that is too old for upgrade requests is reachable, because one server needs its vote while the
+/// other restarts. Such a witness is upgraded by hand.
 async fn check_old_witness(member: &ServerEntry) -> Host {
     let connected = tokio::time::timeout(WITNESS_TIMEOUT, TcpStream::connect(&member.address)).await;
     let problem = match connected {
@@ -429,13 +434,13 @@ async fn check_old_witness(member: &ServerEntry) -> Host {
     Host { name, part: HostPart::Witness, version, is_done: true, is_on_trial: false, problem }
 }
 
-/// Returns the problem of a server with its remedy, or an empty text.
+/// Returns a server's problem and its remedy, or an empty string.
 fn server_problem(server: &ServerEntry) -> &'static str {
     match (server.role.as_str(), server.disk.as_str()) {
         ("joins", _) => "has not caught up with the others; see its log, or remove it with `kybern server remove`",
         (_, "full") => "has no free disk space; free some in its data directory",
         (_, "damaged") => "has damaged data; remove it with `kybern server remove`, then let it join again",
-        // The first release does not publish it.
+        // The first release does not publish its API address.
         _ if server.api.is_empty() => "has a version that cannot upgrade itself; upgrade it by hand",
         _ => "",
     }
@@ -464,15 +469,15 @@ mod tests {
         assert!(!is_done(&program, HostStatus { is_on_trial: true, ..status("") }));
         assert!(!is_done(&program, HostStatus { sha256: "old".into(), ..status("") }));
         let replaced = HostStatus { is_current: false, ..status("") };
-        assert!(!is_done(&program, replaced), "the old one is installed, and would run after a restart");
+        assert!(!is_done(&program, replaced), "the old binary is installed, and would run after a restart");
         assert!(!is_done(&package, status("0.1.0-1")));
-        assert!(!is_done(&package, HostStatus { is_current: false, ..status("0.2.0-1") }), "it still runs the old one");
+        assert!(!is_done(&package, HostStatus { is_current: false, ..status("0.2.0-1") }), "the old binary still runs");
     }
 
     #[test]
     fn rolled_back_host_is_upgraded_again() {
         let package = release("0.2.0-1", NewVersion::PackageVersion("0.2.0-1".into()));
-        // The package manager knows nothing about the program that was put back.
+        // The package manager still reports the new version after the old binary was restored.
         for status in [
             HostStatus { version: "0.1.0".into(), ..status("0.2.0-1") },
             HostStatus { version: "0.1.0".into(), failure: "no quorum".into(), ..status("0.2.0-1") },
@@ -540,7 +545,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn wait_for_a_host_times_out() {
         let error = wait_until_healthy(|| std::future::ready(HostProgress::Installing)).await.unwrap_err();
-        assert!(error.to_string().starts_with("it still installs after "), "{error}");
+        assert!(error.to_string().starts_with("still installing after "), "{error}");
         let waiting = || std::future::ready(HostProgress::Waiting("it is not Ready".into()));
         let error = wait_until_healthy(waiting).await.unwrap_err();
         assert!(error.to_string().starts_with("the new version does not work: it is not Ready"), "{error}");

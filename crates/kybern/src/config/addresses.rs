@@ -11,38 +11,42 @@ pub(super) struct CidrFlag {
     name: &'static str,
     default: &'static str,
     /// An example of an additional IPv6 range.
-    second: &'static str,
+    ipv6_example: &'static str,
     /// Maximum prefix lengths for IPv4 and IPv6, which leave enough addresses.
     max_prefix_lens: (u8, u8),
 }
 
-/// Each node gets a /24 and a /64.
-pub(super) const PODS: CidrFlag =
-    CidrFlag { name: "cluster-cidr", default: defaults::CLUSTER_CIDR, second: "fd42::/56", max_prefix_lens: (24, 64) };
+/// The pod range. Each node gets a /24 and a /64 from it.
+pub(super) const PODS: CidrFlag = CidrFlag {
+    name: "cluster-cidr",
+    default: defaults::CLUSTER_CIDR,
+    ipv6_example: "fd42::/56",
+    max_prefix_lens: (24, 64),
+};
 
-/// The tenth address is that of the cluster's DNS.
+/// The Service range. Its tenth address is reserved for the cluster's DNS.
 pub(super) const SERVICES: CidrFlag = CidrFlag {
     name: "service-cidr",
     default: defaults::SERVICE_CIDR,
-    second: "fd43::/112",
+    ipv6_example: "fd43::/112",
     max_prefix_lens: (28, 124),
 };
 
 pub(super) fn parse_cidrs(flag: &CidrFlag, value: Option<String>) -> Result<ClusterCidrs> {
     let text = value.unwrap_or_else(|| flag.default.to_owned());
-    let CidrFlag { name, default, second, max_prefix_lens: longest } = flag;
+    let CidrFlag { name, default, ipv6_example, max_prefix_lens: (max_v4, max_v6) } = flag;
     let Ok(cidrs) = text.parse::<ClusterCidrs>() else {
         bail!(
-            "--{name} {text}: must be an IPv4 network such as {default}, or for dual-stack an IPv4 and an IPv6 network: {default},{second}"
+            "--{name} {text}: must be an IPv4 network such as {default}, or for dual-stack an IPv4 and an IPv6 network: {default},{ipv6_example}"
         );
     };
-    if cidrs.v4.prefix_len() > longest.0 || cidrs.v6.is_some_and(|v6| v6.prefix_len() > longest.1) {
-        bail!("--{name} {text}: is too small; the longest prefixes are /{} and /{}", longest.0, longest.1);
+    if cidrs.v4.prefix_len() > *max_v4 || cidrs.v6.is_some_and(|v6| v6.prefix_len() > *max_v6) {
+        bail!("--{name} {text}: is too small; the longest prefixes are /{max_v4} and /{max_v6}");
     }
     Ok(cidrs)
 }
 
-/// Returns the given name or the host's name in lower case. The maximum length is `max_len` bytes.
+/// Returns the name from the flag, or else the hostname, in lower case. It may be at most `max_len` bytes long.
 pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String> {
     let (name, origin) = match value {
         Some(name) => (name, "--node-name"),
@@ -60,8 +64,8 @@ pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String>
     Ok(name)
 }
 
-/// Returns the given addresses (`IPv4` or `IPv4,IPv6`), or the address that this machine uses for its default route. No
-/// packet is sent.
+/// Returns the addresses from `--node-ip` (`IPv4` or `IPv4,IPv6`), or else the source address of the default route.
+/// Finding it sends no packet.
 pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option<Ipv6Addr>)> {
     let Some(node_ip) = node_ip else {
         let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
@@ -83,13 +87,13 @@ pub(super) fn vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAdd
             bail!("--vip {a}: is this server's own address; choose an unused one")
         }
         Some(a) if a.is_loopback() || a.is_multicast() || a.is_unspecified() => {
-            bail!("--vip {a}: other machines cannot reach this address; choose an unused one of the servers' network")
+            bail!("--vip {a}: other machines cannot reach this address; choose an unused one in the servers' network")
         }
         vip => Ok(vip),
     }
 }
 
-/// Returns None if no server is given.
+/// Parses `--upstream-dns`. Returns `None` if the flag is not set, and an empty list for `none`.
 pub(super) fn upstream_dns(values: &[String]) -> Result<Option<Vec<IpAddr>>> {
     if values.is_empty() {
         return Ok(None);

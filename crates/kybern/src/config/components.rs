@@ -1,4 +1,4 @@
-//! Built-in components that can be disabled, by the names that k3s uses for its own.
+//! Built-in components that can be disabled. The names of the equivalent k3s components are accepted.
 
 use super::suggestion;
 use anyhow::{Result, bail};
@@ -32,7 +32,7 @@ const NAMES: [(&str, Component); 7] = [
     ("traefik", Component::Ingress),
 ];
 
-/// Names of components in k3s that have no counterpart, and the reason why disabling them has no effect.
+/// Names of k3s components that Kybern has no counterpart for, and the reason why disabling them has no effect.
 const WITHOUT_EFFECT: [(&str, &str); 4] = [
     ("ccm", "there is no cloud controller manager"),
     ("helm-controller", "charts are only installed from the manifests directory"),
@@ -40,10 +40,10 @@ const WITHOUT_EFFECT: [(&str, &str); 4] = [
     ("runtimes", "a cluster has only the RuntimeClasses that you create"),
 ];
 
-/// The end of the names of files that disable a component or a manifest.
+/// Suffix of the files that disable a component or a manifest.
 pub const SKIP_SUFFIX: &str = ".skip";
 
-/// Returns the components with these names. Names without effect are left out.
+/// Returns the components with these names. Skips the names in `WITHOUT_EFFECT`.
 ///
 /// # Errors
 /// Fails if a name is unknown.
@@ -53,17 +53,18 @@ pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
         match find(name) {
             Some(component) => found.push(component),
             None => {
-                let known_name = NAMES.map(|(known_name, _)| known_name);
-                let similar = suggestion::closest(name, known_name).map(|name| format!("; did you mean {name}?"));
-                bail!("--disable {name}: must be one of {}{}", known_name.join(", "), similar.unwrap_or_default());
+                let known_names = NAMES.map(|(known_name, _)| known_name);
+                let similar = suggestion::closest(name, known_names).map(|name| format!("; did you mean {name}?"));
+                bail!("--disable {name}: must be one of {}{}", known_names.join(", "), similar.unwrap_or_default());
             }
         }
     }
     Ok(found)
 }
 
-/// Splits a server's names into those of components and those of manifests. A name that resembles a component is a
-/// typo, unless such a manifest exists. Other names need none: the server must still start after the file is removed.
+/// Splits a server's `--disable` values into component names and manifest names. A name that resembles a component
+/// counts as a typo, unless a manifest has that name. Any other name is accepted even without a manifest, so that the
+/// server still starts after the file is removed.
 pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> bool) -> (Vec<String>, Vec<String>) {
     names.into_iter().partition(|name: &String| {
         let is_known =
@@ -73,7 +74,7 @@ pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> boo
     })
 }
 
-/// Returns a message for each name without effect.
+/// Returns a warning for each name that has no effect.
 pub(super) fn component_warnings(names: &[String]) -> Vec<String> {
     let reason = |name: &String| {
         let (_, reason) = WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;

@@ -1,4 +1,4 @@
-//! The console: whether it is served, and the client with which it logs users in.
+//! Whether the console is served, and the OIDC client with which it logs users in.
 
 use crate::cli::ServerArgs;
 use crate::defaults;
@@ -12,7 +12,7 @@ pub(super) fn resolve(args: &ServerArgs, issuers: Option<&AuthenticationConfigur
     Ok(args.console.unwrap_or(defaults::CONSOLE).then(|| Console::new(client.as_ref())))
 }
 
-/// Returns the client at the issuer whose tokens are accepted for it.
+/// Returns the OIDC client for the issuer that has `client_id` among its audiences.
 fn oidc_client(client_id: String, issuers: Option<&AuthenticationConfiguration>) -> Result<OidcClient> {
     let mut issuers = issuers.into_iter().flat_map(|config| &config.jwt).map(|jwt| &jwt.issuer);
     let Some(issuer) = issuers.find(|issuer| issuer.audiences.contains(&client_id)) else {

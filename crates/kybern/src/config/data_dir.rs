@@ -1,5 +1,5 @@
-//! The entries of a data directory that belong to Kybern. With `--data-dir`, the directory may also have files of
-//! others, even with the same names, and `kybern uninstall` must keep those.
+//! Tracks which entries of a data directory belong to Kybern. A directory chosen with `--data-dir` may also contain
+//! other programs' files, even with the same names, and `kybern uninstall` must keep them.
 
 use anyhow::Result;
 use kybern_authn::pki::write_private;
@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 /// The entries that one role creates in its data directory.
 pub struct RoleEntries {
     role: &'static str,
-    /// A path that proves that the role has used a directory. Older releases have left no record.
+    /// A path whose existence shows that the role has used a directory. Needed because older releases wrote no record.
     marker: &'static str,
-    /// The names of the entries. The one with the proof comes last, so that an interrupted removal can be repeated.
+    /// The names of the entries. The entry that contains the marker comes last, so that an interrupted removal can be
+    /// repeated.
     pub names: &'static [&'static str],
 }
 
@@ -48,7 +49,7 @@ pub const ROLE_ENTRIES: [RoleEntries; 2] = [
 ];
 
 impl RoleEntries {
-    /// Returns the name of the file that lists the role's own entries.
+    /// Returns the name of the record file, which lists the entries that belong to the role.
     fn record_name(&self) -> String {
         format!(".kybern-{}", self.role)
     }
@@ -67,7 +68,7 @@ impl RoleEntries {
     }
 }
 
-/// Records at the first start of a role which of its entries do not exist yet, and therefore will be its own.
+/// At a role's first start, records which of its entries do not exist yet and will therefore belong to Kybern.
 ///
 /// # Errors
 /// Fails if the record cannot be written.
@@ -77,7 +78,8 @@ pub fn record_own_entries(role: &str, data_dir: &Path) -> Result<()> {
     if record.exists() || entries.has_used(data_dir) {
         return Ok(());
     }
-    // Users create the manifests directory before the first start. The server's keys will be beside it.
+    // Users may create `server/manifests` before the first start. `server` must still be removed, since it will hold
+    // keys.
     let is_prepared = |name: &str| name == "server" && crate::manifests::directory(data_dir).exists();
     let is_own = |name: &&str| fs::symlink_metadata(data_dir.join(name)).is_err() || is_prepared(name);
     let own: Vec<&str> = entries.names.iter().copied().filter(is_own).collect();

@@ -1,5 +1,5 @@
-//! Encryption of the cluster's keys on the disk: the part of Kubernetes' `EncryptionConfiguration` for key management
-//! services.
+//! Encryption of the cluster's keys on disk. Supports the subset of Kubernetes' `EncryptionConfiguration` that
+//! configures a key management service.
 
 use crate::kms::TIMEOUT;
 use crate::yaml::parse_yaml;
@@ -73,8 +73,8 @@ fn parse(text: &str) -> Result<EncryptionProvider> {
     if resources.resources != ["secrets"] {
         bail!("resources[0].resources: must be [secrets]");
     }
-    // The first provider encrypts. The others only decrypt, which needs no configuration: the stored keys name their
-    // service.
+    // The first provider encrypts. The others would only decrypt, which needs no configuration here, because the stored
+    // keys record which service encrypted them.
     match resources.providers.first() {
         Some(ProviderConfiguration { kms: Some(service), identity: None }) => service.provider(),
         Some(ProviderConfiguration { kms: None, identity: Some(_) }) => Ok(EncryptionProvider::Identity),

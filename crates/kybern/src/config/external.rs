@@ -14,9 +14,9 @@ use std::time::Duration;
 pub struct ExternalConfig {
     /// OpenID Connect issuers.
     pub issuers: Option<AuthenticationConfiguration>,
-    /// Kubeconfig of the token webhook, and the cache duration of its answers.
+    /// Kubeconfig of the token webhook, and how long its responses are cached.
     pub webhook: Option<(PathBuf, Duration)>,
-    /// Authorizers in their order.
+    /// The authorizers, in the order in which they are consulted.
     pub authorizers: Vec<AuthorizerKind<WebhookSettings>>,
     /// Kubeconfig of the audit webhook.
     pub audit: Option<PathBuf>,
@@ -106,7 +106,7 @@ mod tests {
     fn configured_files_must_exist_and_be_valid() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("f");
-        let error_text = |with_config: ServerArgs| format!("{:#}", resolve(&with_config).unwrap_err());
+        let error_text = |args: ServerArgs| format!("{:#}", resolve(&args).unwrap_err());
         assert!(resolve(&ServerArgs::default()).unwrap().issuers.is_none());
         let with_config =
             |path: &Path| ServerArgs { authentication_config: Some(path.to_owned()), ..ServerArgs::default() };
@@ -137,8 +137,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("f");
         std::fs::write(&file, "").unwrap();
-        let of = |args: ServerArgs| resolve(&args);
-        assert_eq!(of(ServerArgs::default()).unwrap().authorizers, [AuthorizerKind::Node, AuthorizerKind::Rbac]);
+        let resolved = |args: ServerArgs| resolve(&args);
+        assert_eq!(resolved(ServerArgs::default()).unwrap().authorizers, [AuthorizerKind::Node, AuthorizerKind::Rbac]);
         let hook = ServerArgs {
             authorization_webhook_config_file: Some(file.clone()),
             authorization_webhook_cache_unauthorized_ttl: Some("7s".into()),
@@ -149,10 +149,10 @@ mod tests {
             ..WebhookSettings::new("webhook", file.clone())
         };
         assert_eq!(
-            of(hook.clone()).unwrap().authorizers,
+            resolved(hook.clone()).unwrap().authorizers,
             [AuthorizerKind::Node, AuthorizerKind::Rbac, AuthorizerKind::Webhook(settings)]
         );
-        let error_text = |given: ServerArgs| format!("{:#}", of(given).unwrap_err());
+        let error_text = |args: ServerArgs| format!("{:#}", resolved(args).unwrap_err());
         assert!(
             error_text(ServerArgs { authorization_config: Some(file.clone()), ..hook }).contains("cannot be combined")
         );

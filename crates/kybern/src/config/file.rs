@@ -1,5 +1,5 @@
-//! Reads the configuration file. It may have any encoding that editors write. Errors are one line with the cause and
-//! the remedy, and never quote values, which may be secrets.
+//! Reads the configuration file, which may be in UTF-8 or UTF-16. Errors are one line with the cause and the remedy,
+//! and never quote values, which may be secrets.
 
 use super::suggestion;
 use crate::cli::{AgentArgs, ServerArgs};
@@ -22,7 +22,7 @@ pub(super) struct ConfigFile {
     pub(super) agent: AgentArgs,
 }
 
-/// Returns the keys of the file.
+/// Returns the valid keys of the configuration file.
 pub fn file_keys() -> &'static [&'static str] {
     static ROLES: LazyLock<[Command; 2]> = LazyLock::new(|| {
         [ServerArgs::augment_args(Command::new("server")), AgentArgs::augment_args(Command::new("agent"))]
@@ -39,7 +39,7 @@ pub fn file_keys() -> &'static [&'static str] {
     KEYS.as_slice()
 }
 
-/// Merges a role's flags with its values in the file. Lists are joined. Otherwise, a flag that is given wins.
+/// Merges a role's flags with its values in the file. Lists are concatenated; otherwise flags take precedence.
 ///
 /// # Errors
 /// Fails if a path is not UTF-8.
@@ -57,10 +57,10 @@ pub(super) fn merge<T: Serialize + DeserializeOwned + Default>(flags: &T, file: 
     Ok(serde_json::from_value(merged)?)
 }
 
-/// Reads the file. One that does not exist counts as empty.
+/// Reads the file. A missing file counts as empty.
 ///
 /// # Errors
-/// Fails if the file cannot be read, or with its first mistake.
+/// Fails if the file cannot be read or is invalid. Only the first error is reported.
 pub(super) fn read(path: &Path) -> Result<ConfigFile> {
     parse(&read_text(path)?).with_context(|| path.display().to_string())
 }
@@ -78,7 +78,7 @@ pub(super) fn read_values(path: &Path) -> Result<Map<String, Value>> {
 /// Parses the text of the file.
 ///
 /// # Errors
-/// Fails with the first mistake.
+/// Fails if the text is invalid. Only the first error is reported.
 pub(super) fn parse(text: &str) -> Result<ConfigFile> {
     let file = ConfigFile { server: parse_or_default(text)?, agent: parse_or_default(text)? };
     let keys: Option<BTreeMap<String, IgnoredAny>> = parse_or_default(text)?;
@@ -137,7 +137,7 @@ pub fn decode(bytes: &[u8]) -> Result<String> {
     }
 }
 
-/// Returns the mistake with its remedy.
+/// Describes a YAML error and how to fix it.
 fn describe_error(error: &YamlError, text: &str) -> String {
     let line = error.location().and_then(|at| usize::try_from(at.line()).ok()).filter(|line| *line > 0);
     if let Some(line) = find_line(text, is_indented_with_tab) {
@@ -169,7 +169,7 @@ fn describe_problem(error: &YamlError) -> String {
         }
         YamlError::InvalidScalar { ty: expected, .. } | YamlError::Unexpected { expected, .. } => *expected,
         YamlError::NullIntoString { .. } => "a string",
-        YamlError::DuplicateMappingKey { .. } => return "this key is there twice; remove one".into(),
+        YamlError::DuplicateMappingKey { .. } => return "duplicate key; remove one".into(),
         other => return other.to_string().replace('\n', " "),
     };
     let expected = match expected {
@@ -184,7 +184,7 @@ fn describe_problem(error: &YamlError) -> String {
     format!("must be {expected}")
 }
 
-/// Returns the number of the first line with content for which `is_wrong` is true.
+/// Returns the number of the first line for which `is_wrong` is true, skipping blank lines and comments.
 fn find_line(text: &str, is_wrong: fn(&str) -> bool) -> Option<usize> {
     let has_content = |line: &str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     text.lines().position(|line| has_content(line) && is_wrong(line)).map(|index| index + 1)
@@ -194,14 +194,14 @@ fn is_indented_with_tab(line: &str) -> bool {
     line.chars().take_while(|c| c.is_whitespace()).any(|c| c == '\t')
 }
 
-/// Returns true for a line of the top level without a key.
+/// Returns true for a top-level line that has no key.
 fn lacks_key(line: &str) -> bool {
     let line = line.trim_end();
     let is_structure = line.starts_with([' ', '-', '[', ']', '{', '}', '.', '"', '\'']);
     !is_structure && !line.ends_with(':') && !line.contains(": ")
 }
 
-/// Returns the key of the top level to which a line belongs.
+/// Returns the top-level key that a line belongs to.
 fn key_at(text: &str, line: usize) -> Option<&str> {
     let keys = text.lines().take(line).filter(|line| !line.starts_with([' ', '\t', '#', '-']));
     keys.filter_map(|line| line.split_once(':')).last().map(|(key, _)| key.trim())

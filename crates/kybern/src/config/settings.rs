@@ -1,5 +1,5 @@
-//! The settings of a server or an agent by key, and where each one is set. They follow from the definitions of the
-//! command line, so a new flag needs no code here.
+//! The settings of a server or an agent by key, and where each one is set. They are derived from the clap definitions,
+//! so a new flag needs no code here.
 //!
 //! A running service records its settings, so that `kybern config diff` can compare them with the configured ones.
 
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 /// The flag that names the configuration file.
 const CONFIG: &str = "config";
-/// The name of the file with a running service's settings, in the role's own directory.
+/// Name of the file in the role's directory that records a running service's settings.
 const RECORD: &str = "settings.json";
 
 /// The keys that take effect on a reload, by role. All others need a restart.
@@ -39,7 +39,7 @@ const RELOADABLE_KEYS: [(&str, &[&str]); 2] = [
     ("agent", &["debug"]),
 ];
 
-/// The place where a setting is set.
+/// Where a setting's value comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     /// A flag.
@@ -48,7 +48,7 @@ pub enum Source {
     Variable,
     /// The configuration file.
     File,
-    /// Nowhere.
+    /// The setting is not set, so it has its default value.
     Default,
 }
 
@@ -59,7 +59,7 @@ pub struct Setting {
     pub key: String,
     /// Its values as text. Only lists have several.
     pub values: Vec<String>,
-    /// The place where it is set. Lists may also have values in the file.
+    /// Where the value comes from. A list from a flag may also include values from the file.
     pub source: Source,
     /// True for a list.
     pub is_list: bool,
@@ -72,11 +72,11 @@ pub struct Setting {
 pub struct RoleSettings {
     /// `server` or `agent`.
     pub role: String,
-    /// The settings in the order of the help.
+    /// The settings, in the order of `--help`.
     pub settings: Vec<Setting>,
 }
 
-/// The settings that are set, by key. Secrets are replaced by hashes.
+/// The explicitly set values, by key. Secrets are replaced by hashes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsRecord(BTreeMap<String, Vec<String>>);
 
@@ -120,7 +120,7 @@ impl RoleSettings {
         Self::read(&std::env::args_os().collect::<Vec<_>>())
     }
 
-    /// Returns the settings that are set.
+    /// Returns a record of the explicitly set values.
     pub fn to_record(&self) -> SettingsRecord {
         let set = self.settings.iter().filter(|setting| setting.source != Source::Default);
         let hash = |value: &String| hex::encode(&Sha256::digest(value)[..8]);
@@ -152,7 +152,7 @@ impl RoleSettings {
         }
     }
 
-    /// Returns the settings with which the service was started or reloaded last. None if it has never run.
+    /// Returns the settings of the service's last start or reload, or `None` if it has never run.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
@@ -183,8 +183,8 @@ pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord
     changed.map(change).collect()
 }
 
-/// Returns the settings in use after a reload: the configured ones where a reload is enough, otherwise the former
-/// ones.
+/// Returns the settings in effect after a reload: the configured values of reloadable keys, and the running values of
+/// all other keys.
 pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> SettingsRecord {
     let mut record = running.clone();
     for change in compare(role, running, configured).into_iter().filter(|change| change.is_live) {
@@ -196,8 +196,8 @@ pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsR
     record
 }
 
-/// Returns the setting of a flag. The configuration file adds to lists, and sets what neither a flag nor a variable
-/// sets.
+/// Returns a flag's setting. Values from the configuration file are appended to lists. For other settings, they apply
+/// only if neither a flag nor an environment variable is set.
 fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> Option<Setting> {
     let (id, key) = (arg.get_id().as_str(), arg.get_long().filter(|key| *key != CONFIG)?);
     let flag_source = match matches.value_source(id) {
@@ -228,7 +228,7 @@ fn to_texts(value: &Value) -> Vec<String> {
     }
 }
 
-/// Returns the default of a flag, if its help names one.
+/// Returns a flag's default value, if its help text states one.
 fn default_value(arg: &Arg) -> Option<String> {
     if !arg.get_action().takes_values() {
         return Some("false".into());

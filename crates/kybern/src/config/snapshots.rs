@@ -13,13 +13,13 @@ const DEFAULT_SCHEDULE: &str = "@every 12h";
 /// The configuration of scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotConfig {
-    /// The times of the snapshots, in UTC.
+    /// The schedule, in UTC.
     pub schedule: Schedule,
     /// Number of scheduled snapshots to keep.
     pub keep: usize,
-    /// Their directory.
+    /// The directory for scheduled snapshots.
     pub dir: PathBuf,
-    /// The bucket to which they are copied.
+    /// The bucket that scheduled snapshots are copied to.
     pub s3: Option<S3Config>,
 }
 

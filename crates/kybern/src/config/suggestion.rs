@@ -1,6 +1,6 @@
-//! Finds the word that a misspelled one probably stands for.
+//! Suggests the intended word for a misspelled one.
 
-/// Longer words are not compared. No key or name has this length.
+/// Longer words get no suggestion, since no key or name is that long.
 const MAX_LENGTH: usize = 100;
 
 /// Returns the most similar candidate, or None if none is similar enough.
@@ -13,8 +13,8 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     compared.filter(|(distance, _)| *distance <= limit).min().map(|(_, candidate)| candidate)
 }
 
-/// Returns the number of characters to insert, remove, replace or swap with their neighbour to get from one word to the
-/// other.
+/// Returns the edit distance: the number of insertions, deletions, substitutions and swaps of adjacent characters that
+/// turn one word into the other.
 fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     let mut rows: Vec<Vec<usize>> = vec![(0..=to.len()).collect()];

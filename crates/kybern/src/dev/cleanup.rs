@@ -31,8 +31,8 @@ pub fn kill_processes(cluster: &Cluster) -> Result<()> {
     bail!("cannot kill the processes of cluster {}: {:?}", cluster.name, find_processes(cluster))
 }
 
-/// Kills the servers and agents that a previous daemon has left running. Containers keep running, because restarted
-/// agents adopt them.
+/// Kills the servers and agents that a previous daemon left running. Containers keep running, because restarted agents
+/// adopt them.
 ///
 /// # Errors
 /// Fails if a process survives SIGKILL.
@@ -40,7 +40,7 @@ pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
     let program = std::env::current_exe()?;
     let name = program.file_name().unwrap_or_default().to_os_string();
     for _ in 0..MAX_ATTEMPTS {
-        // The link of a replaced program ends with " (deleted)".
+        // Compare only the prefix: if the binary has been replaced, the `exe` link ends with " (deleted)".
         let orphans: Vec<Pid> = find_processes(cluster)
             .into_iter()
             .filter(|pid| {

@@ -48,7 +48,7 @@ pub struct Cluster {
     pub server_token: String,
     /// Join token for nodes.
     pub agent_token: String,
-    /// Additional arguments of its programs.
+    /// Additional arguments for the servers and agents.
     #[serde(default)]
     pub extra: DevExtraArgs,
 }
@@ -72,7 +72,7 @@ impl Cluster {
         let subnet = (0..=255)
             .find(|s| others.iter().all(|o| o.subnet != *s))
             .context("no free network is left for another dev cluster; delete one with `kybern dev delete`")?;
-        let gate_port = 6443 + u16::from(subnet);
+        let api_port = 6443 + u16::from(subnet);
         let host = |role, kind: &str, i: usize, base: usize| Host {
             name: format!("{kind}-{}", i + 1),
             role,
@@ -85,7 +85,7 @@ impl Cluster {
         Ok(Self {
             name: name.into(),
             subnet,
-            api_port: gate_port,
+            api_port,
             hosts,
             server_token: String::new(),
             agent_token: String::new(),
@@ -217,7 +217,7 @@ impl Cluster {
         Ipv4Addr::new(10, 89, self.subnet, 254)
     }
 
-    /// Returns the virtual IP of the API, for which the leader answers.
+    /// Returns the virtual IP of the API, which the leader holds.
     pub fn vip(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 89, self.subnet, 10)
     }

@@ -1,5 +1,5 @@
 //! The keys, join tokens and kubeconfig of a dev cluster. They are created before the first server starts, so that all
-//! hosts can start at once.
+//! hosts can start concurrently.
 
 use super::cluster::Cluster;
 use crate::{clock, keys, kubeconfig};

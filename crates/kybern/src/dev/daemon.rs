@@ -1,5 +1,5 @@
 //! The background process of a dev cluster. It restarts the hosts' programs like an init system, and runs the load
-//! balancer. Clients send one line of JSON over a Unix socket and receive one.
+//! balancer. A client sends one line of JSON over a Unix socket and receives one line in response.
 
 use super::cluster::{Cluster, Host};
 use super::{host, load_balancer, node_ports};
@@ -16,10 +16,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Delay before a program that ended by itself is restarted. Doubles with each failure.
+/// Delay before a program that exited unexpectedly is restarted. Doubles with each failure.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
-/// A program that ran for this time counts as healthy, which resets the delay.
+/// A program that has run this long counts as healthy, which resets the delay.
 const HEALTHY_AFTER: Duration = Duration::from_secs(10);
 /// Time after SIGTERM before a program is killed.
 const STOP_GRACE: Duration = Duration::from_secs(10);
@@ -28,13 +28,13 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Op {
-    /// Start its program, if it is stopped.
+    /// Start the host's program, if it is stopped.
     Start,
-    /// Stop its program, and do not restart it.
+    /// Stop the host's program, and do not restart it.
     Stop,
-    /// Kill its program with SIGKILL. It is restarted as after a crash.
+    /// Kill the host's program with SIGKILL. It is restarted as after a crash.
     Kill,
-    /// Only return its state.
+    /// Only return the host's state.
     Status,
 }
 
@@ -45,7 +45,7 @@ pub struct Request {
     pub op: Op,
     /// The host. None means all hosts (status) or the daemon itself (stop).
     pub host: Option<String>,
-    /// Offset of the clock of a program that is started, if its build supports it.
+    /// Clock offset for a program that this request starts. Only some builds support it.
     #[serde(default)]
     pub clock_offset: Option<String>,
 }
@@ -53,7 +53,7 @@ pub struct Request {
 /// A response.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Response {
-    /// Process id by host name; 0 for stopped programs.
+    /// PID by host name; 0 for stopped programs.
     pub hosts: BTreeMap<String, u32>,
     /// Number of consecutive failures by host name, for programs that have failed recently.
     #[serde(default)]
@@ -63,7 +63,7 @@ pub struct Response {
     pub error: String,
 }
 
-/// Programs that ended by themselves: the number of consecutive failures, and the time of the last one.
+/// For each host whose program exited unexpectedly: the number of consecutive failures, and the time of the last one.
 #[derive(Default)]
 struct Failures(Mutex<BTreeMap<String, (u32, Instant)>>);
 
@@ -80,7 +80,7 @@ impl Failures {
     }
 }
 
-/// An operation, the offset of the host's clock, and the sender for the resulting process id.
+/// An operation, the offset of the host's clock, and the channel for the resulting PID.
 type HostCommand = (Op, Option<String>, oneshot::Sender<u32>);
 
 /// Runs until it is stopped by a request or SIGTERM.
@@ -172,7 +172,7 @@ async fn handle_request(
     response
 }
 
-/// Runs and restarts the program of one host until the daemon ends.
+/// Runs and restarts the program of one host until the daemon stops.
 async fn keep_running(
     cluster: Arc<Cluster>,
     h: Host,
@@ -216,8 +216,8 @@ async fn keep_running(
     }
 }
 
-/// Waits until a running program ends, and executes commands meanwhile. Calls `on_failure` if it ended by itself. Returns
-/// false if the daemon is ending.
+/// Waits until a running program exits, and handles commands in the meantime. Calls `on_failure` if the exit was
+/// unexpected. Returns false if the daemon is stopping.
 async fn supervise(
     child: &mut tokio::process::Child,
     commands: &mut mpsc::Receiver<HostCommand>,
@@ -242,7 +242,7 @@ async fn supervise(
     }
 }
 
-/// Sends SIGTERM, followed by SIGKILL if the program does not end in time.
+/// Sends SIGTERM, followed by SIGKILL if the program does not exit in time.
 async fn terminate_child(child: &mut tokio::process::Child) {
     if let Some(pid) = child.id().and_then(|p| i32::try_from(p).ok()) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM);
@@ -267,6 +267,6 @@ pub async fn send_request(cluster: &Cluster, op: Op, host: Option<&str>) -> Resu
     write.write_all(&text).await?;
     let mut line = String::new();
     BufReader::new(read).read_line(&mut line).await?;
-    let response: Response = serde_json::from_str(&line).context("the daemon ended before it responded")?;
+    let response: Response = serde_json::from_str(&line).context("the daemon exited before it responded")?;
     if response.error.is_empty() { Ok(response) } else { Err(anyhow!(response.error)) }
 }

@@ -42,7 +42,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
         Role::Node => {
             flag("token", cluster.agent_token.clone());
             flag("run-dir", cluster.host_run_dir(host).display().to_string());
-            // All hosts have the files of this machine, but each node has its own plugins.
+            // All hosts share this machine's file system, but each node needs its own plugin directory.
             flag("kubelet-root-dir", cluster.kubelet_dir(host).display().to_string());
             flag("cgroup-root", cluster.cgroup(host));
             // The hosts have no access to other networks: queries to outside servers could only time out.
@@ -59,7 +59,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     args
 }
 
-/// Starts a host's program, with an offset of its clock if one is given. The output goes to `kybern.log` in the host's
+/// Starts a host's program, with a clock offset if one is given. The output goes to `kybern.log` in the host's
 /// directory.
 ///
 /// # Errors
@@ -69,7 +69,7 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
     std::fs::create_dir_all(&dir)?;
     std::fs::create_dir_all(cluster.host_run_dir(host))?;
     let log = std::fs::File::options().create(true).append(true).open(dir.join("kybern.log"))?;
-    // `kybern upgrade` installs the new program of a single host there.
+    // `kybern upgrade` installs each host's new binary at this path.
     let installed = dir.join("kybern");
     let mut command = Command::new(newer(&installed, &std::env::current_exe()?));
     command.env(PROGRAM_VARIABLE, installed);
@@ -85,7 +85,7 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
     .with_context(|| format!("cannot start the program of {}", host.name))
 }
 
-/// Returns the program that was written last: one that is built after an upgrade replaces that of the upgrade.
+/// Returns the binary that was modified last, so that a new build takes precedence over an earlier upgrade.
 fn newer<'a>(installed: &'a Path, current: &'a Path) -> &'a Path {
     let modified = |program: &Path| std::fs::metadata(program).and_then(|metadata| metadata.modified()).ok();
     if modified(installed) > modified(current) { installed } else { current }

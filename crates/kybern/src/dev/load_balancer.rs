@@ -1,5 +1,5 @@
-//! Makes the cluster's API available on 127.0.0.1. Balances TCP connections over the running servers; TLS ends at the
-//! server.
+//! Makes the cluster's API available on 127.0.0.1. Balances TCP connections over the running servers, which terminate
+//! TLS themselves.
 
 use super::cluster::Cluster;
 use anyhow::{Context, Result};
@@ -11,10 +11,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Time after which the next server is tried.
+/// Timeout for connecting to a server, after which the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Distributes connections over the targets in turn.
+/// Distributes connections over the targets (round robin).
 #[derive(Debug)]
 pub struct Balancer {
     targets: Vec<SocketAddr>,

@@ -64,7 +64,7 @@ fn with_host(h: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<()>
     action(&c, c.host(&h.host)?)
 }
 
-/// Removes the containers, mounts and network of a stopped host, which a reboot would not preserve.
+/// Removes the containers, mounts and network of a stopped host, as a power failure would.
 fn poweroff(cluster: &Cluster, host: &cluster::Host) -> Result<()> {
     let paths = Paths::new(&cluster.host_dir(host), &cluster.host_run_dir(host));
     let paths = paths.with_kubelet_dir(&cluster.kubelet_dir(host));
@@ -87,7 +87,7 @@ fn stop(name: &str) -> Result<()> {
     let cluster = Cluster::existing(name)?;
     runtime()?.block_on(daemon::send_request(&cluster, Op::Stop, None))?;
     while cluster.daemon_socket().exists() {
-        // As in `start_daemon`: there is no event for the end of another process.
+        // Poll, as `start_daemon` does: there is no event for the exit of the daemon, which is not a child process.
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())
@@ -117,7 +117,7 @@ fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wai
     };
     let runtime = runtime()?;
     if runtime.block_on(daemon::send_request(&cluster, Op::Status, None)).is_err() {
-        // Programs that a previous daemon has left running would conflict with the new ones over ports and sockets.
+        // Programs that a previous daemon left running would conflict with the new ones over ports and sockets.
         cleanup::kill_orphans(&cluster)?;
         net::up(&cluster)?;
         start_daemon(&cluster)?;
@@ -167,10 +167,10 @@ fn start_daemon(cluster: &Cluster) -> Result<()> {
     while !cluster.daemon_socket().exists() {
         if let Some(status) = child.try_wait()? {
             let text = std::fs::read_to_string(cluster.dir().join("daemon.log")).unwrap_or_default();
-            bail!("the cluster's daemon ended ({status}): {}", text.lines().last().unwrap_or_default());
+            bail!("the cluster's daemon exited ({status}): {}", text.lines().last().unwrap_or_default());
         }
         if tokio::time::Instant::now() > deadline {
-            bail!("the cluster's daemon does not answer; see {}", cluster.dir().join("daemon.log").display());
+            bail!("the cluster's daemon does not respond; see {}", cluster.dir().join("daemon.log").display());
         }
         // There is no event for the readiness of another process; check every 5 ms, for at most 10 s.
         std::thread::sleep(Duration::from_millis(5));
@@ -189,7 +189,7 @@ fn delete(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Ends all processes of a cluster and removes its network. `create` starts it again with its data.
+/// Kills all processes of a cluster and removes its network. `create` starts it again with its data.
 fn shut_down(cluster: &Cluster) -> Result<()> {
     let _ = runtime()?.block_on(daemon::send_request(cluster, Op::Stop, None));
     cleanup::kill_processes(cluster)?;
@@ -198,7 +198,7 @@ fn shut_down(cluster: &Cluster) -> Result<()> {
     net::down(cluster)
 }
 
-/// Ends all clusters of this machine, and deletes their data unless `keep_files` is set.
+/// Shuts down all clusters on this machine, and deletes their data unless `keep_files` is set.
 ///
 /// # Errors
 /// Returns an error with the cause and the remedy.

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const BRIDGE: &str = "hosts0";
 const MTU: u32 = 1500;
 
-/// Creates all namespaces and links, and keeps existing ones.
+/// Creates the namespaces and links that do not exist yet.
 ///
 /// # Errors
 /// Fails if the kernel returns an error. Root is required.
@@ -53,7 +53,7 @@ pub fn down(cluster: &Cluster) -> Result<()> {
 /// Fails if one of them cannot be removed.
 pub fn remove(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
-    // Removing only the namespace would remove its end of the link with a delay.
+    // Delete the link explicitly: the kernel removes the links of a deleted namespace only after a delay.
     in_ns(&cluster.bridge_netns(), move || async move { Links::open()?.delete(&port).await })?;
     Ok(netns::delete(&cluster.netns(host))?)
 }
@@ -116,7 +116,7 @@ fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str
         None => "/proc/self/ns/net".into(),
     };
     let (port, temporary, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());
-    // The machine's own namespace must be opened before the thread enters the bridge's.
+    // On the thread that enters the bridge's namespace, the machine's namespace is named by this process's PID.
     let resolved_target = std::fs::canonicalize(&target).unwrap_or(target);
     let target_netns =
         if host.is_none() { format!("/proc/{}/ns/net", std::process::id()).into() } else { resolved_target };

@@ -16,21 +16,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time limit for each step, which includes the first start on a slow disk.
+/// Timeout for each step (servers, then nodes). Long enough for the first start on a slow disk.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
-/// Interval between requests to a server that does not listen yet.
+/// Interval between requests to a server that is not listening yet.
 const READYZ_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval between status requests to the daemon.
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
-/// A program that has failed this often in a row will fail again.
+/// Number of consecutive failures after which a program is considered to be in a crash loop.
 const MAX_FAILED_STARTS: u32 = 3;
-/// Number of bytes at the end of a log in which errors are searched.
+/// Number of bytes at the end of a log that are searched for errors.
 const LOG_TAIL_BYTES: u64 = 8 << 10;
 
 /// Waits until the cluster is ready.
 ///
 /// # Errors
-/// Fails after the time limit. The error has what is not ready, and the path of its log.
+/// Fails after the timeout. The error names the hosts that are not ready, and the path of their logs.
 pub async fn wait(cluster: &Cluster, started: Instant) -> Result<()> {
     let connection = Kubeconfig::load(&cluster.kubeconfig())?.http_config()?;
     let report = |milestone: &str| println!("  {milestone} after {:.2} s", started.elapsed().as_secs_f64());
@@ -89,7 +89,7 @@ pub(crate) fn last_error(cluster: &Cluster, host: &str) -> Option<String> {
     log_tail.lines().rev().find_map(|line| line.strip_prefix("error: ")).map(str::to_owned)
 }
 
-/// Requests /readyz directly from one server until it succeeds.
+/// Polls one server's /readyz directly until it succeeds.
 async fn wait_for_server(host: &Host, connection: &HttpConfig) {
     let config = HttpConfig { servers: vec![format!("https://{}:6443", host.address)], ..connection.clone() };
     loop {

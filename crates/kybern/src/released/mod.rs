@@ -1,6 +1,6 @@
-//! The names that people use in scripts and configuration files: commands, flags, arguments, environment variables and
-//! keys of the configuration file. `names.txt` lists them all. A released name must continue to work, if only as a
-//! hidden alias.
+//! Tests that released names keep working, if only as hidden aliases. These are the names that people use in scripts
+//! and configuration files: commands, flags, arguments, environment variables and configuration keys. `names.txt` lists
+//! them all.
 
 mod sources;
 
@@ -60,5 +60,8 @@ fn released_names_continue_to_work_and_new_ones_are_listed() {
     };
     let (removed, added) = (difference(&released, &names), difference(&names, &released));
     assert!(removed.is_empty(), "scripts use these names, so keep them as hidden aliases:{removed}");
-    assert!(added.is_empty(), "these names can never be taken back; if they are right, add them to names.txt:{added}");
+    assert!(
+        added.is_empty(),
+        "these names can never be removed once released; if they are right, add them to names.txt:{added}"
+    );
 }

@@ -1,9 +1,9 @@
-//! Searches the source for released routes, metrics and event reasons that only a whole cluster would show. The API
-//! server's tests check the entries marked `served`, and `resources.txt`.
+//! Searches the source code for the released routes, metrics and event reasons that only a running cluster would
+//! expose. The API server's tests check the entries marked `served`, and `resources.txt`.
 
 use std::path::Path;
 
-/// Appends the Rust code below a directory, without tests.
+/// Appends the Rust code in a directory tree to `code`, excluding tests.
 fn append_code(directory: &Path, code: &mut String) {
     for entry in std::fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("a directory entry").path();

@@ -1,4 +1,4 @@
-//! A node: obtains the cluster's CA with its token, then runs the node agent.
+//! Runs a node: obtains the cluster's CA with the join token, then runs the node agent.
 
 use super::reload::Reloader;
 use crate::cli::AgentArgs;
@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Maximum time that an agent waits for the server that it joins.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum time that an agent waits for its threads when it ends. They may wait for a file server that does not answer.
+/// How long an exiting agent waits for its blocking threads, which may be stuck on an unresponsive file server.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts while the server does not respond.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -162,7 +162,7 @@ fn ca_path(data_dir: &Path) -> PathBuf {
     data_dir.join("agent/server-ca.crt")
 }
 
-/// Returns the servers' CAs: those from a previous start, or the one whose hash is in the token.
+/// Returns the servers' CAs from a previous start, or else fetches the CA whose hash is in the token.
 async fn load_or_fetch_ca(data_dir: &Path, address: &str, token: Option<&JoinToken>) -> Result<String> {
     let path = ca_path(data_dir);
     if let Some(stored_ca) = load_ca(&path, token)? {
@@ -187,7 +187,7 @@ async fn load_or_fetch_ca(data_dir: &Path, address: &str, token: Option<&JoinTok
     Ok(pem)
 }
 
-/// Returns the CAs from a previous start. Damaged ones are ignored if there is a token to fetch them again.
+/// Returns the CAs from a previous start. A damaged file is ignored if there is a token to fetch the CA again.
 fn load_ca(path: &Path, token: Option<&JoinToken>) -> Result<Option<String>> {
     let bytes = match std::fs::read(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -205,8 +205,8 @@ fn load_ca(path: &Path, token: Option<&JoinToken>) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Rejects the data directory of one cluster with the server and token of another. A different hash in the token alone
-/// is no proof: the token may be older than the cluster's current CA.
+/// Fails if the data directory belongs to a different cluster than the server and the token. A different CA hash in the
+/// token does not prove this by itself, because the token may predate the cluster's current CA.
 async fn check_same_cluster(data_dir: &Path, stored_ca: &str, address: &str, token: &JoinToken) -> Result<()> {
     let certificates = pki::certificates(stored_ca)?;
     let hash = hex::encode(token.ca_hash);
@@ -224,7 +224,7 @@ async fn check_same_cluster(data_dir: &Path, stored_ca: &str, address: &str, tok
 #[error("{0} is not a server of the cluster that created this token: its CA has a different hash")]
 struct CaHashMismatch(String);
 
-/// The server's certificate is not valid at this machine's time.
+/// The server's certificate is not valid according to this machine's clock.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the clocks of this machine and of {0} differ: the server's certificate is not valid now; synchronize both, for example with `timedatectl set-ntp true`"
@@ -258,7 +258,7 @@ fn is_validity_period_error(reason: &CertificateError) -> bool {
     matches!(reason, Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. })
 }
 
-/// Connects once, verified by the hash in the token, and returns the CA in the server's certificate chain.
+/// Connects to the server, verifies it against the hash in the token, and returns the CA from its certificate chain.
 async fn fetch_ca(address: &str, token: &JoinToken) -> Result<String> {
     let tls = connect_pinned(address, token).await?;
     let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();

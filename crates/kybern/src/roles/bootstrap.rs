@@ -58,8 +58,8 @@ pub(super) fn ingress_account() -> Value {
     })
 }
 
-/// Annotation of the namespace kube-system: the names of the default classes that have been created. After their
-/// creation, users can change, replace and delete them.
+/// Annotation on the kube-system namespace that lists the default classes that have already been created. They are not
+/// created again, so users can change, replace and delete them.
 const DEFAULT_CLASSES: &str = "kybern.io/default-classes";
 
 /// Creates each default class once in the lifetime of the cluster.
@@ -77,7 +77,7 @@ async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> 
         }
         let resource = resource_of(&class)?;
         let existing = api.list(&resource, &Selection::default()).await?;
-        if existing.items.iter().any(|existing| existing.tree().is_ok_and(|class| is_default(&class))) {
+        if existing.items.iter().any(|item| item.tree().is_ok_and(|class| is_default(&class))) {
             class["metadata"]["annotations"] = Value::Null;
         }
         write(api, resource, String::new(), String::new(), Write::Create(class.to_string().into())).await?;
@@ -127,7 +127,7 @@ fn resource_of(object: &Value) -> Result<Resource, Status> {
     Ok(Resource::new(group, version, &def.plural))
 }
 
-/// Writes an object. Keeps it if another client has written it in the meantime.
+/// Writes an object. A conflict with another client's write is not an error; the other write is kept.
 async fn write(
     api: &dyn Transport,
     resource: Resource,

@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Returns the authenticators for users of external services, in their order.
+/// Returns the authenticators for users of external services, in the order in which they are tried.
 ///
 /// # Errors
 /// Fails if a CA or a kubeconfig is invalid.
@@ -37,7 +37,7 @@ pub(super) fn authenticators(
     Ok(authenticators)
 }
 
-/// Returns the authorizers in their order.
+/// Returns the union of the configured authorizers, which are consulted in order.
 ///
 /// # Errors
 /// Fails if a kubeconfig is invalid.
@@ -48,12 +48,12 @@ pub(super) fn authorizer(config: &ExternalConfig, clock: Arc<dyn Clock>) -> Resu
         let client = Arc::new(client.with_timeout(settings.timeout));
         Ok(kybern_rbac::WebhookAuthorizer::new(settings.clone(), &url, client, clock.clone()))
     };
-    let step = |step: &AuthorizerKind<WebhookSettings>| match step {
+    let build = |kind: &AuthorizerKind<WebhookSettings>| match kind {
         AuthorizerKind::Node => Ok(AuthorizerKind::Node),
         AuthorizerKind::Rbac => Ok(AuthorizerKind::Rbac),
         AuthorizerKind::Webhook(settings) => webhook(settings).map(AuthorizerKind::Webhook),
     };
-    Ok(UnionAuthorizer::with(config.authorizers.iter().map(step).collect::<Result<_>>()?))
+    Ok(UnionAuthorizer::with(config.authorizers.iter().map(build).collect::<Result<_>>()?))
 }
 
 /// Returns the image policy webhook.

@@ -24,9 +24,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-/// Maximum time that a joining server waits for the server that it was pointed at.
+/// Maximum time that a joining server waits for the server given with `--server`.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum time that a joining server retries with an unknown token.
+/// Maximum time that a joining server retries while its token is rejected.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts while the server does not respond.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -39,11 +39,11 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 pub(super) struct JoinResponse {
     /// All keys ([`ClusterKeys::to_bundle`]).
     bundle: String,
-    /// The cluster's id.
+    /// The cluster's ID.
     pub(super) cluster: String,
-    /// This server's member id.
+    /// The member ID that is assigned to the joining server.
     pub(super) member: u64,
-    /// Addresses of the members for connections between servers.
+    /// The members' peer addresses.
     pub(super) peers: Vec<String>,
     /// The feature level that the cluster has agreed on. Older servers do not send it.
     #[serde(default)]
@@ -51,7 +51,7 @@ pub(super) struct JoinResponse {
 }
 
 impl JoinResponse {
-    /// Returns the keys, which belong into the data directory.
+    /// Returns the cluster's keys, which the caller saves in the data directory.
     pub(super) fn keys(&self) -> Result<ClusterKeys> {
         Ok(ClusterKeys::from_bundle(&self.bundle)?)
     }
@@ -62,8 +62,8 @@ fn peers_file(data_dir: &Path) -> PathBuf {
     keys::dir(data_dir).join("peers.json")
 }
 
-/// Saves the members' addresses, because a server that is stopped before it has become a member knows no other server.
-/// They also tell a server without a store that it has lost one.
+/// Saves the members' addresses, which a server needs if it is stopped before it has become a member. If the file
+/// exists but the store does not, the server can also detect that it has lost its store.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
@@ -71,16 +71,16 @@ pub(super) fn save_peers(data_dir: &Path, peers: &[String]) -> Result<()> {
     Ok(pki::write_private(&peers_file(data_dir), &serde_json::to_vec(peers)?, true)?)
 }
 
-/// Returns the saved addresses. Missing ones are not an error: a member knows the others from its store.
+/// Returns the saved addresses. A missing file is not an error, because a member finds the others in its store.
 pub(super) fn load_peers(data_dir: &Path) -> Vec<String> {
     let content = std::fs::read(peers_file(data_dir)).ok();
     content.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-/// Requests to join at the server with this `url`. Waits until that server is up; a rejection is final.
+/// Sends a join request to the server at `url`. Retries until that server is up, but not after a rejection.
 ///
 /// # Errors
-/// Returns an error with the failed check.
+/// Fails if the token is invalid or rejected, the server belongs to another cluster, or the timeout expires.
 pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<JoinResponse> {
     let text = config.token.as_deref().context("a token is needed to join")?;
     let token: JoinToken = text.parse().context("--token can't be used")?;
@@ -142,7 +142,7 @@ impl JoinHandler {
         Self { cert_manager, store: Arc::downgrade(store), api: OnceLock::new() }
     }
 
-    /// Sets the server's API, which only exists after its handlers.
+    /// Sets the server's API. It cannot be passed to `new`, because the API server is created after its handlers.
     pub(super) fn set_api(&self, api: &Arc<dyn Transport>) {
         self.api.set(Arc::downgrade(api)).ok();
     }

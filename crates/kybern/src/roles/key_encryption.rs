@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 /// Name of the check in `/readyz`.
 pub(super) const READYZ_CHECK: &str = "kms-providers";
-/// Interval of the checks of the service's health and current key, and a shorter one after a failure.
+/// Interval between checks of the service's health and current key. After a failure, `RETRY_INTERVAL` applies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Watches a key management service.
+/// Keeps the keys on disk encrypted with the current key of a key management service, and reports its health.
 #[derive(Clone)]
 pub(super) struct KeyEncryptor {
     key_store: Arc<KeyStore>,

@@ -50,7 +50,7 @@ pub(super) struct LeaderTasks {
     pub(super) metrics: LeaderMetrics,
 }
 
-/// The metrics of the leader's tasks, under the names of Kubernetes' components.
+/// The metrics of the leader's tasks, with the same names as in the Kubernetes components.
 #[derive(Clone, Default)]
 pub(super) struct LeaderMetrics {
     controllers: ControllerMetrics,

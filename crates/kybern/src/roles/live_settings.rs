@@ -1,4 +1,4 @@
-//! The settings of a server that take effect on a reload. All others need a restart; `config::settings` names them.
+//! The settings of a server that take effect on a reload, as listed in `config::settings`. All others need a restart.
 
 use super::certificates::CertificateManager;
 use super::reload::Reloader;
@@ -30,7 +30,7 @@ pub(super) struct SettingsUpdater {
     targets: Targets,
 }
 
-/// Everything that uses live settings, except the certificates.
+/// The consumers of live settings, except the certificate manager.
 struct Targets {
     log_level: LogLevel,
     /// The configured names of the API.
@@ -43,7 +43,7 @@ impl SettingsUpdater {
     /// Creates the updater of a server that was started with these flags and the resulting configuration.
     ///
     /// # Errors
-    /// Fails if requests cannot be received.
+    /// Fails if the SIGHUP handler cannot be installed, or if the settings are invalid.
     pub(super) fn start(args: ServerArgs, config: &ServerConfig, log_level: LogLevel) -> Result<Self> {
         let targets = Targets {
             log_level,
@@ -81,7 +81,7 @@ impl Targets {
     }
 }
 
-/// Notifies the receivers of a value if it differs.
+/// Replaces the value, and notifies the receivers only if it has changed.
 fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|current| {
         let is_new = *current != value;

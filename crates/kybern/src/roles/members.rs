@@ -17,9 +17,9 @@ pub(crate) const PATH: &str = "/kybern/v1/servers";
 /// A request. The response is always the resulting list of members.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ServersRequest {
-    /// Id of a server to remove permanently.
+    /// ID of a server to remove permanently.
     pub(crate) remove: Option<u64>,
-    /// True if the list may be outdated. Only such a list is available without a majority of the servers.
+    /// True if an outdated list is acceptable. Without a quorum, only such a list is available.
     #[serde(default)]
     pub(crate) is_stale: bool,
 }
@@ -34,8 +34,8 @@ pub(crate) struct ServerEntry {
     /// `leads`, `votes`, `witness` or `joins`.
     #[serde(rename = "part")]
     pub(crate) role: String,
-    /// `damaged` if its data is damaged, [`DIFFERS`] if it differs and it is unknown whose is damaged, `full` if its
-    /// disk is full, otherwise empty.
+    /// `damaged` if its data is damaged, [`DIFFERS`] if its data differs from another server's and it is unknown which
+    /// is damaged, `full` if its disk is full, otherwise empty.
     #[serde(default)]
     pub(crate) disk: String,
     /// The size of a witness's log. Empty for servers.
@@ -97,10 +97,10 @@ pub(crate) fn name_of(member: &MemberInfo) -> String {
     member.member.meta.get("name").cloned().unwrap_or_default()
 }
 
-/// The state of the disk of a server whose data differs from that of another one, while it is unknown whose is damaged.
+/// The disk state of a server whose data differs from another server's, while it is unknown which one is damaged.
 pub(crate) const DIFFERS: &str = "differs";
 
-/// The end of the text about a log that lacks entries which a server needs.
+/// Suffix of a witness's log description if the log lacks entries that a server needs.
 pub(crate) const INCOMPLETE_LOG: &str = "incomplete";
 
 fn describe_log(log: WitnessLog) -> String {
@@ -108,7 +108,7 @@ fn describe_log(log: WitnessLog) -> String {
     if log.is_incomplete { format!("{size}, {INCOMPLETE_LOG}") } else { size }
 }
 
-/// Handles the requests on a server.
+/// Handles the requests to list and remove servers.
 pub(super) struct ServersHandler(Weak<RaftStore>);
 
 impl ServersHandler {

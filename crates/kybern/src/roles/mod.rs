@@ -45,7 +45,7 @@ pub(crate) fn shutdown_token() -> Result<CancellationToken> {
     Ok(stop)
 }
 
-/// Returns the runtime of a role, with few threads for small machines.
+/// Returns the Tokio runtime for a role, with one worker thread per CPU, but at least 2 and at most 8.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime> {
     let threads = std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 8);
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?)

@@ -10,10 +10,10 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-/// Reads the usage of this process on each scrape.
+/// Reads the resource usage of this process on each scrape.
 #[derive(Debug)]
 struct ProcessCollector {
-    /// Start of the process, in seconds since 1970.
+    /// Start time of the process, as a Unix timestamp in seconds.
     started: i64,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn register(registry: &mut Registry) {
     registry.register_collector(Box::new(ProcessCollector { started }));
     let (git_version, kybern_version) = (kybern_apiserver::KUBERNETES_VERSION, env!("CARGO_PKG_VERSION"));
     let versions = Info::new(VersionLabels { git_version, kybern_version });
-    registry.register("kubernetes_build", "The supported version of Kubernetes, and that of Kybern.", versions);
+    registry.register("kubernetes_build", "The supported Kubernetes version and the Kybern version.", versions);
 }
 
 impl Collector for ProcessCollector {
@@ -40,11 +40,11 @@ impl Collector for ProcessCollector {
         if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
             let microseconds = (usage.user_time() + usage.system_time()).num_microseconds();
             let seconds = ConstCounter::new(microseconds as f64 / 1e6);
-            add("process_cpu_seconds", "Time that this process has used processors.", &seconds)?;
+            add("process_cpu_seconds", "CPU time used by this process.", &seconds)?;
         }
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let memory = ConstGauge::new(kilobytes(&status, "VmRSS:") << 10);
-        add("process_resident_memory_bytes", "Memory of this process.", &memory)?;
+        add("process_resident_memory_bytes", "Resident memory of this process.", &memory)?;
         let memory = ConstGauge::new(kilobytes(&status, "VmSize:") << 10);
         add("process_virtual_memory_bytes", "Virtual memory of this process.", &memory)?;
         let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);

@@ -5,21 +5,21 @@ use crate::config::settings::{RoleSettings, SettingsRecord, after_reload, compar
 use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Receives the requests to reload, and knows the settings in use.
+/// Receives reload requests, and tracks the settings in use.
 pub(super) struct Reloader {
     requests: Signal,
     in_use: SettingsRecord,
 }
 
 impl Reloader {
-    /// Records the settings of this process. From now on, SIGHUP no longer ends it.
+    /// Records the settings of this process and installs the SIGHUP handler, so that SIGHUP no longer terminates it.
     ///
     /// # Errors
     /// Fails if the signal handler cannot be installed, or if the settings are invalid.
     pub(super) fn start() -> Result<Self> {
         let requests = signal(SignalKind::hangup())?;
         let settings = RoleSettings::of_this_process()?;
-        // The record of the settings is the first file of a role in its data directory.
+        // Do this before saving the settings record, which is the first file that a role creates in its data directory.
         if let Err(error) = record_own_entries(&settings.role, settings.data_dir()) {
             tracing::warn!("cannot record which files belong to Kybern: {error:#}");
         }
@@ -36,8 +36,8 @@ impl Reloader {
         }
     }
 
-    /// Passes the configuration from `read` to `apply`, which uses the settings that need no restart. Logs the others.
-    /// After an error, all settings stay as they are.
+    /// Passes the configuration from `read` to `apply`, which applies the reloadable settings, and logs the changed
+    /// settings that need a restart. After an error, all settings stay as they are.
     pub(super) fn reload<T>(&mut self, read: impl FnOnce() -> Result<T>, apply: impl FnOnce(T) -> Result<()>) {
         let applied = read().and_then(apply).and_then(|()| RoleSettings::of_this_process());
         let configured = match applied {

@@ -1,4 +1,4 @@
-//! Metrics of the requests of controllers and the scheduler, under the names of Kubernetes' client library.
+//! Metrics for the API requests of the controllers and the scheduler, with the same names as in client-go.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -13,7 +13,7 @@ use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Bounds in seconds, as in Kubernetes.
+/// Upper bounds of the duration histogram's buckets, in seconds, as in Kubernetes.
 const BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
 /// The metrics of all requests.
@@ -49,7 +49,7 @@ impl RequestMetrics {
         registry.register("rest_client_request_duration_seconds", help, self.durations.clone());
     }
 
-    /// Returns a transport that measures the requests of another one.
+    /// Wraps a transport so that its requests are measured.
     pub(super) fn measure(&self, transport: Arc<dyn Transport>) -> MeasuredTransport {
         MeasuredTransport { transport, metrics: self.clone() }
     }

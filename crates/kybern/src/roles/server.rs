@@ -55,8 +55,8 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns an error with the cause and the remedy.
 pub fn run(args: ServerArgs) -> Result<()> {
     let config = ServerConfig::resolve(args.clone())?;
-    // The clients' requests have a separate runtime, so that their number cannot slow down the store, the controllers
-    // and their Leases.
+    // Client requests run on a separate runtime, so that a flood of them cannot starve the store, the controllers or
+    // the renewal of their Leases.
     let clients = super::runtime()?;
     super::runtime()?.block_on(async {
         let telemetry = telemetry::start("kybern-server", &config.telemetry)?;
@@ -95,11 +95,11 @@ async fn serve(
     let upgrades = Arc::new(UpgradeHandler::new(program));
     let server = Server::new(config, member, updater.settings(), upgrades, metrics)?;
     let reload_task = tokio::spawn(updater.run(server.cert_manager.clone(), stop.clone()));
-    // Without valid certificates, the servers would never have a quorum.
+    // Start this before waiting for a quorum, which the servers could never reach with expired certificates.
     let manager = server.cert_manager.clone();
     let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
     let api_task = server.serve_api(listener, clients, &stop)?;
-    // A server that was recovered has created its cluster too, but its token is the one with which it had joined.
+    // A recovered server has also created its cluster, but its `--token` is the one that it once joined with.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
     let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
     match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {
@@ -123,16 +123,16 @@ struct Server {
     config: ServerConfig,
     cert_manager: Arc<CertificateManager>,
     store: Arc<RaftStore>,
-    /// Encrypts the keys on the disk. None if no service is used.
+    /// Encrypts the keys on disk. None if no key management service is used.
     key_encryptor: Option<KeyEncryptor>,
     audit: AuditOutputs,
     leader_metrics: LeaderMetrics,
     snapshots: Arc<SnapshotSource>,
-    /// Shows the time of the last scheduled snapshot.
+    /// The metric for the time of the last scheduled snapshot.
     last_snapshot: Gauge,
     live: LiveSettings,
     api: ApiServer,
-    /// Requests of this process to `api`.
+    /// In-process transport to `api`.
     transport: Arc<dyn Transport>,
     peers: Arc<GrpcPeers>,
 }
@@ -191,14 +191,14 @@ impl Server {
         })
     }
 
-    /// Serves the API on the runtime for the clients' requests.
+    /// Serves the API on the `clients` runtime.
     fn serve_api(&self, listener: TcpListener, clients: &Handle, stop: &CancellationToken) -> Result<JoinHandle<()>> {
         let tls = Arc::new(tls::api_server(self.cert_manager.serving.clone())?);
         let (api, stop) = (self.api.clone(), stop.clone());
         Ok(clients.spawn(async move { api.serve(listener, Some(tls), stop).await }))
     }
 
-    /// Serves the etcd API on the same runtime.
+    /// Serves the etcd API on the `clients` runtime.
     fn serve_etcd(&self, listener: TcpListener, clients: &Handle, stop: &CancellationToken) -> Result<JoinHandle<()>> {
         let (cert_manager, store, api) = (self.cert_manager.clone(), self.store.clone(), self.api.clone());
         let dir = self.config.data_dir.join("server");
@@ -206,7 +206,7 @@ impl Server {
         server.start(listener, clients, stop.clone())
     }
 
-    /// Serves the metrics about the state of objects, if they have a port.
+    /// Serves the object state metrics, if a port is configured.
     fn serve_kube_state(
         &self,
         listener: Option<TcpListener>,
@@ -265,8 +265,8 @@ impl Server {
     /// closes the store.
     ///
     /// # Errors
-    /// Also ends if this server's data turns out to be damaged: what it has read from its store must not be served.
-    /// After a restart, its store refuses all requests.
+    /// Stops and fails if this server's data turns out to be damaged, because what it has read from its store must not
+    /// be served. After a restart, its store rejects all requests.
     async fn run(self, started: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
         let (api, last_snapshot_time) = (self.transport, self.last_snapshot);
@@ -303,7 +303,7 @@ impl Server {
             log.close();
         }
         self.store.shutdown().await;
-        // The next leader now answers for the virtual IP.
+        // The store has handed over leadership, so the next leader announces the virtual IP.
         stop_vip.cancel();
         if let Some(vip_task) = vip_task {
             vip_task.await.ok();
@@ -321,7 +321,7 @@ async fn follow_keys(
 ) {
     let mut generation = cert_manager.watch_generation();
     let receiver = KeyReceiver { manager: cert_manager, api: Arc::new(api.own_transport()) };
-    // A certificate is only presented at the start of a connection.
+    // Reconnect after each renewal, because a certificate is only presented during the handshake.
     let reconnect = async {
         while generation.changed().await.is_ok() {
             peers.reconnect();
@@ -330,7 +330,7 @@ async fn follow_keys(
     tokio::join!(receiver.run(stop.clone()), stop.run_until_cancelled(reconnect));
 }
 
-/// Binds a port, which `flag` can change.
+/// Binds a port. The error suggests changing the port with `flag`.
 async fn listen(port: u16, flag: &str) -> Result<TcpListener> {
     let bound = TcpListener::bind(("0.0.0.0", port)).await;
     let remedy = "find the program that uses it with `ss -ltnp`, or choose another port";
@@ -397,7 +397,7 @@ fn api_server(
     settings.front_proxy = Some(cert_manager.front_proxy());
     settings.console = config.console.clone();
     settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, ..settings.ranges };
-    // Without them, another server of the resource metrics API can be installed.
+    // If the built-in resource metrics API is disabled, users can install another server for it.
     let has_metrics = !config.disabled.contains(&Component::ResourceMetrics);
     Ok(ApiServer::new(Dependencies {
         config: settings,
@@ -422,7 +422,7 @@ fn api_server(
     }))
 }
 
-/// Returns the connections to other servers, which relay streams to nodes without a stream to this server.
+/// Returns the connections to other servers, which relay streams to nodes that are not connected to this server.
 fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64) -> Result<GrpcPeers> {
     let (identity, trust) = cert_manager.relay.clone();
     let tls = Arc::new(tls::client(trust, Some(identity))?);
@@ -435,8 +435,8 @@ fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64)
     Ok(GrpcPeers::new(store_id, api.servers(), Arc::new(connect)))
 }
 
-/// Returns the names in this server's certificates, and the paths of its files. The names of the Service kubernetes are
-/// added later.
+/// Returns the names for this server's certificates, and the paths of its files. The DNS names of the `kubernetes`
+/// Service are added later.
 pub(super) fn certificate_config(config: &ServerConfig) -> certificates::CertificateConfig {
     let service = config.service_cidr.addresses_at(1).map(|a| a.to_string());
     let own_names = [config.name.clone(), config.address.to_string()];
@@ -449,14 +449,14 @@ pub(super) fn certificate_config(config: &ServerConfig) -> certificates::Certifi
         url: format!("https://{api_address}"),
         sans: names.map(|n| San::host(&n)).collect(),
         domain: DOMAIN,
-        // A witness has no API of its own to read the cluster's keys from.
+        // A witness has no API of its own, so it needs permission to read the cluster's keys from the servers' APIs.
         groups: if config.is_witness { &[MASTERS] } else { &[SERVERS] },
         kubeconfig: (!config.is_witness).then(|| config.kubeconfig.clone()),
         kubeconfig_mode: config.kubeconfig_mode,
     }
 }
 
-/// Returns the tokens in the flags of the first server.
+/// Returns the tokens from the first server's flags.
 fn configured_tokens(config: &ServerConfig, keys: &ClusterKeys) -> Result<Vec<(Role, JoinToken)>> {
     let flags = [(Role::Server, &config.token, "--token"), (Role::Agent, &config.agent_token, "--agent-token")];
     flags

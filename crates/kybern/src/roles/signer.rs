@@ -66,8 +66,9 @@ impl CertificateSigner for ClusterSigner {
     }
 }
 
-/// Returns true if a server has this name or address, and the node is on another machine. `is_own` is true if this
-/// server's API has it. One that no member has is shared by the servers, such as the virtual IP.
+/// Returns true if `host` is a server's name or address and `node` is on a different machine. `is_own` is true if
+/// `host` is a name of this server's API. Such a name that belongs to no single member, like the virtual IP, is shared
+/// by all servers.
 fn is_server_elsewhere(members: &[MemberInfo], is_own: bool, host: &str, node: &str) -> bool {
     let is_node = |member: &MemberInfo| name_of(member) == node;
     let mut at_host = members.iter().filter(|member| has_host(member, host)).peekable();

@@ -29,16 +29,16 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Path of the requests for a snapshot. Only administrators are allowed to use it.
+/// Path for requesting a snapshot. Only administrators are allowed to use it.
 pub(crate) const PATH: &str = "/kybern/v1/snapshot";
 
-/// Delay of a snapshot that is overdue when the server starts.
+/// Delay after startup before an overdue snapshot is saved.
 const START_DELAY: Duration = Duration::from_secs(600);
 /// Delay before a failed snapshot is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// Minimum time between two snapshots.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
-/// Longest sleep, after which a change of the clock is noticed.
+/// Maximum sleep, so that a change of the clock is noticed within this time.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Creates snapshots from a server's state.
@@ -51,12 +51,12 @@ pub(super) struct SnapshotSource {
 }
 
 impl SnapshotSource {
-    /// Returns the file of a snapshot with all objects that were written before the call.
+    /// Returns the content of a snapshot file with all objects that were written before the call.
     async fn create(&self, key: &FileKey) -> Result<Pieces> {
         let store = self.store.upgrade().ok_or(StoreError::Stopped)?;
         store.read_barrier().await?;
-        // These keys decrypt every Secret in the state: a key is known to all servers before it is used, and removed
-        // after its last use.
+        // These keys decrypt every Secret in the snapshot: a key is installed on all servers before it is used, and is
+        // only removed after its last use.
         let keys = self.manager.keys().to_bundle()?;
         let snapshot = store.snapshot();
         let header = Header {
@@ -84,12 +84,12 @@ impl PathHandler for SnapshotHandler {
         let pieces = pieces.map_err(|error| Status::new(Reason::ServiceUnavailable, format!("{error:#}")))?;
         tracing::info!(user = %user.name, "sending a snapshot of the cluster");
         let stream = futures::stream::unfold(pieces, |mut pieces| async move {
-            // A piece takes some milliseconds of work, after which other requests have their turn.
+            // Encoding a piece takes a few milliseconds, so let other requests run in between.
             tokio::task::yield_now().await;
             match pieces.next()? {
                 Ok(piece) => Some((piece, pieces)),
                 Err(error) => {
-                    // The client notices that the end is missing.
+                    // The client detects the truncated file.
                     tracing::error!("cannot create a snapshot: {error:#}");
                     None
                 }
@@ -107,7 +107,7 @@ pub(super) struct SnapshotScheduler {
     bucket: Option<Bucket>,
     /// Selects the scheduled snapshots of this server.
     owner: SnapshotOwner,
-    /// Time of the last snapshot, in seconds since 1970.
+    /// The metric for the time of the last snapshot, as a Unix timestamp in seconds.
     last: Gauge,
     /// Notified after each snapshot.
     saved: Notify,
@@ -122,7 +122,7 @@ pub(super) fn register_metric(registry: &mut Registry) -> Gauge {
 }
 
 impl SnapshotScheduler {
-    /// Creates a scheduler, which shows the time of the last snapshot in `last`.
+    /// Creates a scheduler, which reports the time of the last snapshot in the gauge `last`.
     ///
     /// # Errors
     /// Fails if the configuration of the bucket is invalid.
@@ -153,7 +153,7 @@ impl SnapshotScheduler {
     }
 
     async fn save_on_schedule(&self, stop: &CancellationToken) {
-        // The wall clock may be set back, which must not prolong this delay.
+        // Use the monotonic clock, so that setting the wall clock back does not prolong this delay.
         let mut earliest = Instant::now() + START_DELAY;
         loop {
             let now = self.source.clock.now();
@@ -209,7 +209,7 @@ impl SnapshotScheduler {
         work.await.context("the snapshot was not completed")?
     }
 
-    /// Copies the last snapshot to the bucket, now and after each further one.
+    /// Copies the last snapshot to the bucket, and then each new one.
     async fn copy_to(&self, bucket: &Bucket) {
         loop {
             match self.copy_last(bucket).await {

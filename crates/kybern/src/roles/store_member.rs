@@ -1,4 +1,4 @@
-//! The member of the store that a server or a witness runs: creating, joining or continuing the cluster.
+//! Starts the store member of a server or a witness, which creates a cluster, joins one, or resumes its membership.
 
 use super::certificates::CertificateManager;
 use super::key_encryption::KeyEncryptor;
@@ -24,22 +24,22 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Delay before a server retries to become a member of its cluster.
+/// Delay before a server tries again to become a member of its cluster.
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The key of a member's metadata for the address of its API.
+/// Member metadata key for the address of its API.
 pub(super) const API: &str = "api";
 
-/// The key of a member's metadata for its version of Kybern.
+/// Member metadata key for its Kybern version.
 pub(super) const VERSION: &str = "version";
 
-/// The key of a member's metadata for the highest feature level that it supports.
+/// Member metadata key for the highest feature level that it supports.
 pub(super) const LEVEL: &str = "level";
 
 /// The parts that a server and a witness have in common: the cluster's keys, and a member of the store.
 pub(super) struct StoreMember {
     pub(super) cert_manager: Arc<CertificateManager>,
-    /// Encrypts the keys on the disk. None if no service is used.
+    /// Encrypts the keys on disk. None if no key management service is used.
     pub(super) key_encryptor: Option<KeyEncryptor>,
     pub(super) store: Arc<RaftStore>,
     /// Members to join. None if this server creates (or has created) the cluster.
@@ -84,7 +84,7 @@ async fn start_store(
 
 /// The membership of this server.
 struct Membership {
-    /// Id of the cluster, if this start determines it.
+    /// ID of the cluster, if this start creates or joins it. None on a restart.
     cluster: Option<String>,
     member: Option<u64>,
     /// Members to join. None if this server creates (or has created) the cluster.
@@ -113,7 +113,7 @@ async fn resolve_membership(
         ),
         (_, None, Some(url)) => {
             let response = join::request_join(config, url).await?;
-            // As a member that ends at once, this server would only count for the majority.
+            // Check this before joining: a member that exits immediately would only raise the size of the quorum.
             level::check_known(response.level)?;
             join::save_peers(&config.data_dir, &response.peers)?;
             key_store.save(Arc::new(response.keys()?))?;
@@ -132,8 +132,8 @@ async fn resolve_membership(
             if keys.is_none() {
                 key_store.save(Arc::new(ClusterKeys::create(ca_creation_time)?))?;
             }
-            // The id does not follow from the keys. If the first server lost its store, the others would otherwise take
-            // the new, empty one for that of their member, whose log they count on.
+            // The ID is not derived from the keys. Otherwise, if the first server lost its store, the other members
+            // would mistake its new, empty store for the old member, whose log they rely on.
             let (cluster, member) = (Some(new_cluster_id()), Some(RaftStore::FIRST_MEMBER));
             Ok(Membership { cluster, member, peers: None })
         }

@@ -14,10 +14,10 @@ use kybern_wire::node::Http;
 use kybern_wire::node::open::What;
 use std::sync::{Arc, OnceLock, Weak};
 
-/// Maximum size of a node's answer in bytes. It is only a status.
+/// Maximum size of a node's response in bytes. It only contains a status.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-/// Handles the requests.
+/// Handles upgrade requests for this server, and forwards those for nodes.
 pub(super) struct UpgradeHandler {
     program: HostProgram,
     nodes: OnceLock<Arc<Nodes>>,
@@ -28,7 +28,7 @@ impl UpgradeHandler {
         Self { program, nodes: OnceLock::new() }
     }
 
-    /// Sets the nodes, which only exist after the API server.
+    /// Sets the nodes. They cannot be passed to `new`, because the API server is created after its handlers.
     pub(super) fn set_nodes(&self, nodes: Arc<Nodes>) {
         self.nodes.set(nodes).ok();
     }
@@ -59,15 +59,15 @@ impl PathHandler for UpgradeHandler {
 
 fn append_limited(response: &mut Vec<u8>, part: &[u8]) -> Result<(), Status> {
     if response.len() + part.len() > MAX_RESPONSE_BYTES {
-        return Err(Status::internal(format!("the node's answer is larger than {MAX_RESPONSE_BYTES} bytes")));
+        return Err(Status::internal(format!("the node's response is larger than {MAX_RESPONSE_BYTES} bytes")));
     }
     response.extend_from_slice(part);
     Ok(())
 }
 
-/// Returns the request if the user may upgrade hosts. `host` is meant if the request names no node.
+/// Decodes the request if the user may upgrade hosts. `host` names the target in the log if the request has no node.
 fn check_request(user: &UserInfo, body: &Bytes, host: &str) -> Result<HostRequest, Status> {
-    // A new program has more rights than any role of the cluster: it runs as root on the servers.
+    // A new binary runs as root on the servers, which is more than any RBAC role grants.
     if !user.groups.iter().any(|group| group == MASTERS) {
         let text = format!("only users in the group {MASTERS} can upgrade; use the kubeconfig of a server");
         return Err(Status::new(Reason::Forbidden, text));
@@ -79,7 +79,7 @@ fn check_request(user: &UserInfo, body: &Bytes, host: &str) -> Result<HostReques
     Ok(request)
 }
 
-/// Passes requests on to the witness, which has no API.
+/// Forwards requests to the witness, which has no API.
 pub(super) struct WitnessUpgradeHandler(Weak<RaftStore>);
 
 impl WitnessUpgradeHandler {
@@ -107,7 +107,7 @@ fn to_status(error: &MessageError) -> Status {
     Status::new(reason, error.to_string())
 }
 
-/// Answers the requests that a server passes on to this witness.
+/// Handles the requests that a server forwards to this witness.
 pub(super) struct WitnessProgram(pub(super) HostProgram);
 
 #[async_trait::async_trait]

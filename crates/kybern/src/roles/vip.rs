@@ -1,5 +1,5 @@
-//! The virtual IP of the API. The Raft leader answers for it. A majority elects the leader, so there is only one, and a
-//! new one within two seconds.
+//! The virtual IP of the API, which the Raft leader announces. A majority elects the leader, so only one server holds
+//! the address, and a new leader takes it over within two seconds.
 
 use super::leader_tasks::wait_for_leadership;
 use kybern_node_network::announce::{REFRESH_INTERVAL, VirtualIps};
@@ -12,11 +12,11 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-/// Delay before a failed interface is retried.
+/// Delay before announcing is retried after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Announces `vip` on the interface with this server's `node_ip` address while the server is the leader, until `stop` is
-/// cancelled and another server has become the leader.
+/// Announces `vip` on the interface that has the address `node_ip` whenever this server is the leader. Returns once
+/// `stop` is cancelled and this server is no longer the leader.
 pub(super) async fn announce_vip(
     vip: IpAddr,
     node_ip: IpAddr,
@@ -41,7 +41,7 @@ async fn announce_for_term(
     let addresses = BTreeSet::from([vip]);
     let mut refreshes = tokio::time::interval(REFRESH_INTERVAL);
     refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // `wait_for` returns a lock, which must be released before the address is removed.
+    // `wait_for` returns a lock guard, which must be released before the address is removed.
     let leadership_lost = async { drop(leadership.wait_for(|l| !l.leading).await) };
     tokio::pin!(leadership_lost);
     loop {

@@ -1,5 +1,5 @@
 //! A witness: a member of the store that votes and keeps the log, so that two servers survive the loss of either one.
-//! It has no data, API or controllers. The servers pass the requests of `kybern upgrade` on to it.
+//! It has no data, API or controllers. The servers forward the requests of `kybern upgrade` to it.
 //!
 //! It needs the cluster's keys, like every member, and takes part in their rotation through the servers' APIs.
 

@@ -11,13 +11,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Certificates are valid from five minutes before they are issued.
+/// Maximum clock skew. Certificates are backdated by five minutes, so a larger skew makes new ones invalid.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The server's answer is much smaller.
+/// Maximum number of response bytes to read. A normal response is much smaller.
 const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// Checks whether systemd or an NTP client keeps the clock right.
+/// Checks whether systemd or an NTP client keeps the clock synchronized.
 pub(super) fn check_synchronization() -> Finding {
     let output = Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output();
     let stdout = output.ok().filter(|output| output.status.success()).map(|output| output.stdout);
@@ -31,8 +31,8 @@ pub(super) fn check_synchronization() -> Finding {
     }
 }
 
-/// Connects to a server. With a token to verify it, also compares its clock with this machine's, and checks the token
-/// if this machine has yet to join.
+/// Checks that a server is reachable. If there is a token to verify the server with, also compares the clocks and,
+/// unless this machine has already joined, checks that the token is accepted.
 pub(super) async fn check_server(url: &str, token: Option<&str>, has_joined: bool) -> Finding {
     let address = url.trim_start_matches("https://").trim_end_matches('/');
     let problem = match tokio::time::timeout(TIMEOUT, send_request(address, token)).await {
@@ -41,7 +41,7 @@ pub(super) async fn check_server(url: &str, token: Option<&str>, has_joined: boo
             return Finding::new("server", Outcome::Failed, crate::format_error(&e));
         }
         Ok(Err(e)) => crate::format_error(&e),
-        Err(_) => format!("no answer within {} s", TIMEOUT.as_secs()),
+        Err(_) => format!("no response within {} s", TIMEOUT.as_secs()),
     };
     let remedy = "check the address, and open its port in the server's firewall";
     Finding::new("server", Outcome::Failed, format!("cannot reach {address}: {problem}; {remedy}"))
@@ -50,7 +50,7 @@ pub(super) async fn check_server(url: &str, token: Option<&str>, has_joined: boo
 /// Evaluates the server's response, which is empty without a token.
 fn evaluate(address: &str, response: &str, has_joined: bool, now: Timestamp) -> Finding {
     let is_rejected = response.split(' ').nth(1) == Some("401");
-    // Tokens expire, and a machine that has joined needs none.
+    // A machine that has already joined no longer needs its token, so the token may have expired.
     if is_rejected && !has_joined {
         let text = format!(
             "{address} does not know this token: it is wrong or has expired; create a new one with `kybern token create`"
@@ -89,12 +89,12 @@ async fn send_request(address: &str, token: Option<&str>) -> Result<String> {
     );
     stream.write_all(request.as_bytes()).await?;
     let mut response = Vec::new();
-    // A server may end the connection without a notice. The response is complete all the same.
+    // The server may close the connection without a TLS close_notify. The response is still complete.
     let _ = stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response).await;
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// Returns the date in the header of an HTTP response.
+/// Returns the value of an HTTP response's Date header.
 fn parse_date(response: &str) -> Option<Timestamp> {
     let mut fields = response.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
     let (_, date) = fields.find(|(name, _)| name.eq_ignore_ascii_case("date"))?;

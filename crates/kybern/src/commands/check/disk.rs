@@ -11,14 +11,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const SUBJECT: &str = "disk";
-/// The number of measured writes.
+/// Number of writes to measure.
 const WRITES: usize = 25;
-/// The size of a write in bytes, about that of a small log entry.
+/// Size of each write in bytes, similar to a small Raft log entry.
 const WRITE_SIZE: usize = 4096;
-/// Slower disks delay every change of the cluster noticeably.
+/// Threshold for a warning. A slower disk noticeably delays every write to the cluster.
 const SLOW_WRITE: Duration = Duration::from_millis(25);
 
-/// Measures how long writes take until they are on the disk.
+/// Measures the latency of synced writes.
 pub(super) fn check_speed(data_dir: &Path) -> Finding {
     let directory = existing_parent(data_dir);
     match measure(directory) {
@@ -65,7 +65,7 @@ fn existing_parent(path: &Path) -> &Path {
     path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/"))
 }
 
-/// Checks the space that a server must leave free.
+/// Checks that the disk has more free space than a server's disk reserve.
 pub(super) fn check_server_space(data_dir: &Path) -> Finding {
     let directory = existing_parent(data_dir);
     let disk = match disk_usage(directory) {
@@ -81,7 +81,7 @@ pub(super) fn check_server_space(data_dir: &Path) -> Finding {
     Finding::new(SUBJECT, Outcome::Failed, text)
 }
 
-/// Checks the space below which a node evicts its pods. `thresholds` are those of `--eviction-hard`.
+/// Checks that the disk's free space is above the node's eviction thresholds, which come from `--eviction-hard`.
 pub(super) fn check_node_space(data_dir: &Path, thresholds: &[String]) -> Finding {
     let thresholds = match thresholds {
         [] => Thresholds::default(),

@@ -1,5 +1,5 @@
-//! `kybern check`: checks whether this machine can run a server or an agent. The agent's own start-up checks are used
-//! where it has them.
+//! `kybern check`: checks whether this machine can run a server or an agent. It reuses the agent's preflight checks
+//! where possible.
 
 mod clock;
 mod disk;
@@ -51,7 +51,7 @@ enum Outcome {
     Skipped,
 }
 
-/// The result of a check. The text of a problem contains its remedy.
+/// The result of a check. For a problem, the text includes the remedy.
 #[derive(Debug, PartialEq, Eq)]
 struct Finding {
     subject: &'static str,
@@ -89,7 +89,7 @@ async fn check_machine(roles: Vec<RoleArgs>) -> Vec<Finding> {
     findings
 }
 
-/// Checks the table of /proc/swaps, whose first line is a heading.
+/// Checks the contents of /proc/swaps, whose first line is a heading.
 fn check_swap(swaps: &str) -> Finding {
     if swaps.lines().count() < 2 {
         return Finding::new("swap", Outcome::Passed, "off");
@@ -194,7 +194,7 @@ fn check_modules(missing: &[&str]) -> Finding {
 }
 
 fn check_cgroups(mounts: &str, can_limit_memory: bool, is_writable: bool) -> Finding {
-    // The file system's type follows the separator.
+    // In /proc/self/mountinfo, the file system type follows the " - " separator.
     if !mounts.lines().any(|mount| mount.contains(" - cgroup")) {
         let text =
             "no container can start, because no cgroups are mounted; on Debian without systemd, install cgroupfs-mount";
@@ -242,7 +242,7 @@ fn node_ports(config: &AgentConfig) -> Vec<Port> {
         let remedy = format!("stop that program, or choose another port with {flag}");
         ports.push(Port { protocol: Protocol::Tcp, address: any(port), purpose, remedy });
     }
-    // A running or stopped agent has left its device.
+    // If the overlay device exists, an agent created it (it outlives the agent), so the port belongs to Kybern.
     if !Path::new("/sys/class/net").join(cni::OVERLAY).exists() {
         let remedy = "remove the other pod network, such as Flannel's".into();
         let address = any(cni::OVERLAY_PORT);
@@ -250,7 +250,7 @@ fn node_ports(config: &AgentConfig) -> Vec<Port> {
     }
     for address in config.service_cidr.addresses_at(SERVICE_IP_INDEX) {
         let IpAddr::V4(address) = address else { continue };
-        let remedy = "let the other DNS server listen on certain addresses only".into();
+        let remedy = "bind the other DNS server to specific addresses".into();
         ports.push(Port {
             protocol: Protocol::Udp,
             address: SocketAddrV4::new(address, 53),
@@ -271,7 +271,7 @@ async fn check_firewalls(machine: &PlannedMachine) -> Vec<Finding> {
     }
 }
 
-/// Returns the address in a URL such as `https://10.0.0.1:6443`. None if it contains a name.
+/// Returns the IP address in a URL such as `https://10.0.0.1:6443`, or `None` if the URL has a hostname.
 fn host_address(url: &str) -> Option<IpAddr> {
     let (host, _) = url.strip_prefix("https://")?.trim_end_matches('/').rsplit_once(':')?;
     host.trim_matches(['[', ']']).parse().ok()

@@ -37,7 +37,7 @@ impl fmt::Display for Port {
     }
 }
 
-/// Listens on the port for a moment.
+/// Checks that the port is free by binding to it briefly.
 pub(super) fn check(port: &Port) -> Finding {
     match listen(port) {
         Ok(()) => Finding::new(SUBJECT, Outcome::Passed, format!("{port}: free")),
@@ -59,12 +59,13 @@ fn listen(port: &Port) -> nix::Result<()> {
     let kind = if port.protocol == Protocol::Tcp { SockType::Stream } else { SockType::Datagram };
     let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
-    // Closed connections do not block a port that servers listen on. UDP has none.
+    // Like a real TCP listener, ignore connections in TIME_WAIT. UDP has no such state.
     setsockopt(&socket, sockopt::ReuseAddr, &(port.protocol == Protocol::Tcp))?;
     bind(socket.as_raw_fd(), &SockaddrIn::from(port.address))
 }
 
-/// Returns the name and id of the process that listens on a port. None if it is the kernel or in another container.
+/// Returns the name and PID of the process that listens on a port, or `None` if the socket belongs to the kernel or to
+/// another container.
 fn find_owner(port: &Port) -> Option<(String, u32)> {
     let tables = if port.protocol == Protocol::Tcp { ["tcp", "tcp6"] } else { ["udp", "udp6"] };
     let tables = tables.map(|name| std::fs::read_to_string(Path::new("/proc/self/net").join(name)).unwrap_or_default());
@@ -114,7 +115,7 @@ mod tests {
             let (name, pid) = find_owner(&port).expect("this process");
             assert_eq!(pid, own_pid);
             let finding = check(&port);
-            // The name of a test program also begins with that of the program.
+            // The test binary's name only starts with `kybern`, so it counts as another program.
             let expected = format!("{port}: used by {name} (process {own_pid}); stop it");
             assert_eq!((finding.outcome, finding.text), (Outcome::Failed, expected));
         }

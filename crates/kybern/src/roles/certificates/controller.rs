@@ -1,4 +1,4 @@
-//! The leader's part of a rotation: executes the steps that `plan` returns, one after the other.
+//! The leader's part of a rotation: executes the steps that `plan` returns, one at a time.
 
 use super::manager::CertificateManager;
 use super::plan::{PlanInput, RotationStep, next_keys, next_step};
@@ -22,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Default minimum duration of a step.
 const DEFAULT_PAUSE: SignedDuration = SignedDuration::from_mins(10);
-/// Maximum time between two checks, because the machine's clock may be changed.
+/// Maximum time between two checks, in case the machine's clock is changed.
 const MAX_WAIT: Duration = Duration::from_secs(86_400);
 
 /// Executes the steps of rotations while this server is the leader.
@@ -36,7 +36,7 @@ pub(in crate::roles) struct RotationController {
     pub(in crate::roles) term: u64,
 }
 
-/// Watches the nodes, of which there may be thousands, only while a step waits for them.
+/// A watch of the nodes. There may be thousands, so it only runs while a step waits for them.
 struct NodeWatch {
     informer: Arc<Informer>,
     changes: mpsc::UnboundedReceiver<Delta>,
@@ -52,7 +52,7 @@ impl NodeWatch {
         Self { informer, changes, _stop_informer: cancel.drop_guard() }
     }
 
-    /// Returns the names of the nodes, and the generation that each has installed. Nodes that cannot be read have
+    /// Returns each node's name and the generation that it has installed. A node that cannot be decoded counts as
     /// generation 0.
     fn generations(&self) -> Vec<(String, u64)> {
         let annotated_generation =
@@ -68,7 +68,8 @@ impl RotationController {
     /// Runs until `cancel` is cancelled.
     pub(in crate::roles) async fn run(mut self, cancel: CancellationToken) {
         let informers = RotationInformers::start(&self.api, &cancel);
-        let (mut config_map_changes, mut secret_changes) = (informers.map.subscribe(), informers.secret.subscribe());
+        let (mut config_map_changes, mut secret_changes) =
+            (informers.config_map.subscribe(), informers.secret.subscribe());
         if cancel.run_until_cancelled(informers.synced()).await.is_none() {
             return;
         }
@@ -115,7 +116,7 @@ impl RotationController {
         let step = next_step(&input);
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default().min(MAX_WAIT);
         let status = |text: String| (text != board.status).then(|| rotation_state::status_data(&text));
-        // Re-encrypt early, before the old key is removed: a server that starts may load data that is some minutes old.
+        // Re-encrypt well before the old key is removed: a starting server may load data that is several minutes old.
         if matches!(step, RotationStep::Pause(_) | RotationStep::DropOld)
             && keys.sealing.phase() == RotationPhase::Switched
         {
@@ -148,8 +149,8 @@ impl RotationController {
         Ok(wait)
     }
 
-    /// Rewrites every object of an encrypted kind. The server encrypts those again whose key will be removed, and
-    /// leaves the others unchanged.
+    /// Sends an empty patch for every object of an encrypted kind. The API server re-encrypts the objects that use the
+    /// old key, and leaves the others unchanged.
     async fn reencrypt_secrets(&self) -> Result<()> {
         for def in kybern_api::kinds::table().iter().filter(|def| def.encrypted) {
             let resource = Resource::new(&def.group, &def.stored_version().version, &def.plural);
@@ -169,7 +170,7 @@ impl RotationController {
         Ok(())
     }
 
-    /// Writes a set of keys, unless another server has written in the meantime.
+    /// Writes a set of keys to the Secret. Fails if the Secret has changed since `revision`.
     async fn write_keys(&self, keys: &ClusterKeys, revision: Option<u64>) -> Result<()> {
         let body = rotation_state::keys_to_secret(keys, revision)?.to_string().into();
         let secret = Target { term: self.term, ..secret_target() };

@@ -19,10 +19,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Lifetime of a server's certificates.
 const LIFETIME: jiff::SignedDuration = jiff::SignedDuration::from_hours(365 * 24);
-/// Interval at which certificates are checked. The clock may be set at any time, for example soon after the start.
+/// Interval at which certificates are checked. The clock may be changed at any time, for example soon after boot.
 const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
-/// Certificates are replaced if the clock is set back by more than this. They are valid from five minutes before they
-/// are issued, but other machines may have slow clocks.
+/// Certificates are reissued if the clock is set back by more than this. They are backdated by five minutes, but part
+/// of that margin is needed for other machines' slow clocks.
 const MAX_CLOCK_ROLLBACK: jiff::SignedDuration = jiff::SignedDuration::from_mins(1);
 
 /// The names in a server's certificates, and the paths of its files.
@@ -38,34 +38,34 @@ pub(in crate::roles) struct CertificateConfig {
     pub(in crate::roles) sans: Vec<San>,
     /// The cluster's DNS domain.
     pub(in crate::roles) domain: &'static str,
-    /// Its groups at the APIs of other servers.
+    /// The groups in its client certificate for the APIs of other servers.
     pub(in crate::roles) groups: &'static [&'static str],
-    /// The administrator's kubeconfig. None writes none.
+    /// Path of the administrator's kubeconfig, or `None` if no kubeconfig is written.
     pub(in crate::roles) kubeconfig: Option<PathBuf>,
     /// Mode of the kubeconfig. None keeps the mode of an existing file.
     pub(in crate::roles) kubeconfig_mode: Option<u32>,
 }
 
-/// Holds the keys. The TLS settings and authenticators that it created always use the current set.
+/// Holds the keys. The TLS configurations and authenticators that it creates always use the current set of keys.
 pub(in crate::roles) struct CertificateManager {
     config: CertificateConfig,
-    /// The current names and addresses of the API. The first ones are in `config`.
+    /// The current names and addresses of the API. `config` has the initial ones.
     sans: Mutex<Vec<San>>,
     /// The machine's clock, which others use to verify this server's certificates.
     clock: Arc<dyn Clock>,
-    /// The API's clock, which verifies the certificates of clients. Tests can change it.
+    /// The API server's clock, which is used to verify client certificates. Tests can shift it.
     api_clock: Arc<dyn Clock>,
     current: ArcSwap<ClusterKeys>,
     key_store: Arc<KeyStore>,
     /// The certificate of the API.
     pub(in crate::roles) serving: Arc<Identity>,
-    /// The certificate for connections between servers, and the CAs that verify those of the others.
+    /// The certificate for connections between servers, and the CAs that verify the other servers' certificates.
     pub(in crate::roles) peer: (Arc<Identity>, Arc<TrustStore>),
     /// The client certificate for the APIs of other servers, and the CAs that verify them.
     pub(in crate::roles) relay: (Arc<Identity>, Arc<TrustStore>),
-    /// The client certificate for extension API servers, and the CAs that these have to trust.
+    /// The client certificate for extension API servers, and the CAs that those servers must trust.
     front_proxy: (Arc<Identity>, watch::Sender<Arc<ClientAuthorities>>),
-    /// The authenticator of client certificates, as soon as there is one.
+    /// The authenticator of client certificates, once it has been set.
     authenticator: Mutex<Option<Arc<X509Authenticator>>>,
     /// The generation that was installed last. Also notifies receivers when certificates are renewed.
     generation: watch::Sender<u64>,
@@ -103,7 +103,7 @@ impl LeafCertificates {
 
 impl CertificateManager {
     /// Issues the server's certificates with the keys in `key_store`. `clock` is the machine's clock, and `api_clock`
-    /// that of the API.
+    /// is the API server's.
     ///
     /// # Errors
     /// Fails if the keys cannot be used.
@@ -142,7 +142,7 @@ impl CertificateManager {
         &self.config.name
     }
 
-    /// Returns true if this server's API has this name or address.
+    /// Returns true if this name or address is among the initial names of this server's API.
     pub(in crate::roles) fn serves(&self, host: &str) -> bool {
         let requested = San::host(host);
         self.config.sans.iter().any(|san| match (san, &requested) {
@@ -161,16 +161,16 @@ impl CertificateManager {
         self.generation.subscribe()
     }
 
-    /// Sets the authenticator that gets the client CAs of every new set.
+    /// Sets the authenticator whose client CAs are updated with every new set of keys.
     pub(in crate::roles) fn set_authenticator(&self, authenticator: Arc<X509Authenticator>) {
         *self.authenticator.lock() = Some(authenticator);
     }
 
-    /// Installs a newer set of keys. Saves it first, so that after a crash the server does not return to an older set
-    /// than it has reported.
+    /// Installs a newer set of keys. The set is saved first, so that a crash cannot leave the server with an older set
+    /// than the one it has reported.
     ///
     /// # Errors
-    /// Fails if the set cannot be saved or used. The old set stays in use then.
+    /// Fails if the set cannot be saved or used. In that case, the old set stays in use.
     pub(super) fn install_keys(&self, keys: ClusterKeys) -> Result<()> {
         let leaves = self.issue(&keys)?;
         let keys = Arc::new(keys);
@@ -191,7 +191,7 @@ impl CertificateManager {
     /// Replaces the names and addresses in the certificate of the API.
     ///
     /// # Errors
-    /// Fails if a name is invalid. The old certificate stays in use then.
+    /// Fails if a name is invalid. In that case, the old certificate stays in use.
     pub(in crate::roles) fn set_api_names(&self, names: Vec<San>) -> Result<()> {
         let previous = std::mem::replace(&mut *self.sans.lock(), names);
         let replaced = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
@@ -217,8 +217,8 @@ impl CertificateManager {
         Ok(())
     }
 
-    /// Renews the server's own certificates when they are due, until `cancel` is cancelled. They were first issued at
-    /// the start.
+    /// Renews the server's own certificates when they are due, until `cancel` is cancelled. They are first issued at
+    /// startup.
     pub(in crate::roles) async fn run_renewal(self: Arc<Self>, cancel: CancellationToken) {
         while cancel.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
             let issued = *self.issued.lock();
@@ -236,8 +236,8 @@ impl CertificateManager {
         }
     }
 
-    /// Creates the administrator's kubeconfig, or renews it if it expires soon or has outdated CAs. Replaces that of a
-    /// previous cluster. A file that cannot be read is left unchanged.
+    /// Creates the administrator's kubeconfig, or renews it if it expires soon or has outdated CAs. A kubeconfig left
+    /// by a previous cluster is replaced. A file that cannot be read is left unchanged.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -259,8 +259,8 @@ impl CertificateManager {
     }
 }
 
-/// Returns true if certificates must be replaced that were issued at a time: after 80 % of their lifetime, or because
-/// the clock was set back, so that they are not valid yet.
+/// Returns true if certificates issued at `issued` must be replaced: either 80% of their lifetime has passed, or the
+/// clock was set back so that they are not valid yet.
 fn is_due(issued: Timestamp, now: Timestamp) -> bool {
     let expiry = issued.saturating_add(LIFETIME).unwrap_or(issued);
     now >= renew_at(issued, expiry) || issued.duration_since(now) > MAX_CLOCK_ROLLBACK
@@ -281,7 +281,7 @@ impl Encryptor for CertificateManager {
 
 impl std::fmt::Debug for CertificateManager {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CertificateManager").field("place", &self.config).finish_non_exhaustive()
+        f.debug_struct("CertificateManager").field("config", &self.config).finish_non_exhaustive()
     }
 }
 

@@ -3,8 +3,8 @@
 //! The leader executes the steps (`controller`, according to the pure `plan`): it writes an encrypted set of keys to a
 //! Secret. Every server watches that Secret (`receiver`), installs the set (`manager`) and reports its generation in a
 //! ConfigMap. In the same ConfigMap, the leader publishes the CAs that the nodes must trust, and whether they must
-//! renew their certificates. Nodes report their generation in an annotation. The next step starts when all have
-//! completed the current one.
+//! renew their certificates. Nodes report their generation in an annotation. The next step starts when all servers and
+//! nodes have completed the current one.
 
 mod controller;
 mod manager;

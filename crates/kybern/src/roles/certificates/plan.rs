@@ -1,4 +1,4 @@
-//! Determines the leader's next step in a rotation. Pure.
+//! Determines the leader's next step in a rotation, without I/O.
 
 use super::rotation_state::{RotationKind, RotationRequest, RotationState};
 use jiff::Timestamp;
@@ -33,7 +33,7 @@ pub(super) enum RotationStep {
     WatchNodes,
     /// Wait for servers or nodes that have not completed the current step.
     Wait(String),
-    /// Wait until this time, the minimum duration of the current step.
+    /// Wait until this time, when the current step has lasted its minimum duration.
     Pause(Timestamp),
     /// Start the requested rotation.
     Start(RotationRequest),
@@ -72,7 +72,7 @@ pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
     if let Some(names) = join_names(lagging) {
         return RotationStep::Wait(format!("waiting for the nodes (start or delete them): {names}"));
     }
-    // The pause is part of the request, so that it survives a change of the leader.
+    // The pause is part of the request, so that it survives a leader change.
     let pause = request.map(|r| r.pause).unwrap_or_default();
     let due = input.board.since.map_or(input.now, |since| since.saturating_add(pause).unwrap_or(input.now));
     match phase {

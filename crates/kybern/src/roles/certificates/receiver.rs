@@ -17,26 +17,26 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Informers for the ConfigMap and the Secret.
 pub(super) struct RotationInformers {
-    pub(super) map: Arc<Informer>,
+    pub(super) config_map: Arc<Informer>,
     pub(super) secret: Arc<Informer>,
 }
 
 impl RotationInformers {
-    /// Watches both until `cancel` is cancelled.
+    /// Starts both informers. They run until `cancel` is cancelled.
     pub(super) fn start(api: &Arc<dyn Transport>, cancel: &CancellationToken) -> Self {
         let watch = |target: Target| {
             Informer::start(api.clone(), target.resource.clone(), selection(&target), None, cancel.clone())
         };
-        Self { map: watch(map_target()), secret: watch(secret_target()) }
+        Self { config_map: watch(map_target()), secret: watch(secret_target()) }
     }
 
-    /// Waits until both have synced.
+    /// Waits until both informers have synced.
     pub(super) async fn synced(&self) {
-        tokio::join!(self.map.wait_for_sync(), self.secret.wait_for_sync());
+        tokio::join!(self.config_map.wait_for_sync(), self.secret.wait_for_sync());
     }
 
     pub(super) fn state(&self) -> RotationState {
-        self.map.get(&name(&map_target())).map(|i| RotationState::from_object(&i.object)).unwrap_or_default()
+        self.config_map.get(&name(&map_target())).map(|i| RotationState::from_object(&i.object)).unwrap_or_default()
     }
 
     pub(super) fn keys(&self) -> Option<kybern_client::store::Item> {
@@ -70,8 +70,7 @@ pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> 
     }
 }
 
-/// Logs a failed step. The namespace does not exist yet during the first moments of a cluster, so that error is only
-/// logged for debugging.
+/// Logs a failed step. NotFound is only logged at debug level, because a new cluster does not have the namespace yet.
 pub(super) fn log_failure(message: &str, error: &anyhow::Error) {
     if error.downcast_ref::<Status>().is_some_and(|s| s.reason == Reason::NotFound) {
         tracing::debug!(error = format!("{error:#}"), "{message}");
@@ -92,7 +91,8 @@ impl KeyReceiver {
     /// Runs until `cancel` is cancelled.
     pub(in crate::roles) async fn run(self, cancel: CancellationToken) {
         let informers = RotationInformers::start(&self.api, &cancel);
-        let (mut config_map_changes, mut secret_changes) = (informers.map.subscribe(), informers.secret.subscribe());
+        let (mut config_map_changes, mut secret_changes) =
+            (informers.config_map.subscribe(), informers.secret.subscribe());
         if cancel.run_until_cancelled(informers.synced()).await.is_none() {
             return;
         }
@@ -120,7 +120,7 @@ impl KeyReceiver {
             let current = self.manager.keys();
             let keys =
                 keys_from_secret(&stored_keys.object, &current.sealing).context("cannot decrypt the set of keys")?;
-            // An older set is a replay, or the server has already loaded a newer one from its disk.
+            // Ignore an older set: either it is a replay, or the server has already loaded a newer one from its disk.
             if keys.rotation.generation > current.rotation.generation {
                 self.manager.install_keys(keys)?;
             }

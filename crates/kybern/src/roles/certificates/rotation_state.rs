@@ -15,19 +15,19 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// Key of the ConfigMap: the last request ([`RotationRequest`]).
+/// ConfigMap key for the latest request ([`RotationRequest`]).
 pub(crate) const REQUEST_KEY: &str = "request";
-/// Key: the last completed request.
+/// ConfigMap key for the last completed request.
 const DONE_KEY: &str = "done";
-/// Key: a text for users that tells what the current step waits for.
+/// ConfigMap key for a message to users about what the current step is waiting for.
 const STATUS_KEY: &str = "status";
-/// Key: the time at which the current step was published.
+/// ConfigMap key for the time at which the current step was published.
 const SINCE_KEY: &str = "since";
-/// Prefix of keys with the name of a server: the generation that it has installed.
+/// Prefix of the ConfigMap keys `server.NAME`, which hold the generation that each server has installed.
 const SERVER_KEY_PREFIX: &str = "server.";
 /// Name of the Secret with the keys.
 const SECRET_NAME: &str = "kybern-cluster-keys";
-/// Key of the Secret.
+/// The Secret's only data key.
 const BUNDLE_KEY: &str = "bundle";
 
 /// The certificates or keys to replace.
@@ -112,7 +112,7 @@ impl RotationState {
     }
 }
 
-/// Returns the data that is published for servers and nodes about a set of keys.
+/// Returns the ConfigMap data that announces a set of keys to servers and nodes.
 pub(super) fn published_data(keys: &ClusterKeys, now: Timestamp) -> Value {
     json!({
         CA_KEY: keys.server_ca.certificate_pem(),
@@ -182,7 +182,7 @@ pub(super) fn secret_target() -> Target {
     target("secrets", SECRET_NAME)
 }
 
-/// Returns the selection for an informer of one of them.
+/// Returns the selection that matches only the target object.
 pub(super) fn selection(target: &Target) -> Selection {
     Selection {
         namespace: target.namespace.clone(),

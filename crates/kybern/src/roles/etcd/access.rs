@@ -1,4 +1,4 @@
-//! Authenticates clients of the etcd API like those of the Kubernetes API, and asks the latter for their permissions.
+//! Authenticates clients of the etcd API by their certificates, and authorizes them through the Kubernetes API.
 
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::{Clock, Lister, SystemClock};
@@ -14,27 +14,27 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time for which a permission or its absence is cached.
+/// How long an authorization decision is cached.
 const CACHE_TTL: Duration = Duration::from_secs(30);
 
 /// Maximum number of cached decisions.
 const CACHE_LIMIT: usize = 1_024;
 
-/// A cached decision, and the end of its validity.
+/// A cached authorization decision and its expiry.
 struct Decision {
     user: UserInfo,
     is_allowed: bool,
     expiry: Instant,
 }
 
-/// The authentication of client certificates, and the API server's authorization.
+/// Authenticates client certificates, and delegates authorization to the API server.
 pub(super) struct ClusterAccess {
     certificates: Arc<X509Authenticator>,
     /// The source of the list of revoked certificates.
     lister: Arc<dyn Lister>,
     clock: SystemClock,
     api: Arc<dyn Transport>,
-    /// By the user's name.
+    /// Cached decisions by user name and permission.
     decisions: Mutex<HashMap<(String, Permission), Decision>>,
 }
 
@@ -62,7 +62,7 @@ impl ClusterAccess {
         decisions.insert(key, Decision { user: user.clone(), is_allowed, expiry: now + CACHE_TTL });
     }
 
-    /// Asks the API server, which also waits until it has caught up with the cluster.
+    /// Sends a SubjectAccessReview to the API server, which first waits until it has caught up with the cluster.
     async fn review(&self, user: &UserInfo, permission: Permission) -> Result<bool, Status> {
         let (verb, resource) = permission.rule();
         let review = json!({
@@ -156,7 +156,7 @@ mod tests {
             ("otto", &["system:masters"], Permission::ReadSecrets, true),
         ];
         for (name, groups, permission, expected) in cases {
-            for attempt in ["asked", "cached"] {
+            for attempt in ["uncached", "cached"] {
                 let allowed = access.is_allowed(&user(name, groups), permission).await;
                 assert_eq!(allowed, Ok(expected), "{name} {groups:?} {permission:?} {attempt}");
             }

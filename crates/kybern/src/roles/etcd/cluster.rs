@@ -12,13 +12,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The store is compressed. A file with the same data has at most this multiple of its size, in any usual case.
+/// Upper estimate of the ratio between an uncompressed file with the store's data and the compressed store.
 const MAX_EXPANSION_FACTOR: u64 = 8;
 
 /// The members of the store.
 pub(super) struct StoreCluster {
     pub(super) store: Arc<RaftStore>,
-    /// Contains the directory of the store, and temporary files.
+    /// The directory that contains the store's directory and temporary files.
     pub(super) dir: PathBuf,
 }
 
@@ -63,7 +63,7 @@ impl Cluster for StoreCluster {
 
     fn members(&self) -> Vec<Member> {
         let (full, reports) = (self.store.full_disks().borrow().members.clone(), self.store.reports());
-        // As in etcd, all members that differ without a majority have the alarm.
+        // As in etcd, if members disagree about their data and there is no majority, all of them get the alarm.
         let damaged = [reports.damaged, reports.undecided].concat();
         self.store.members().iter().map(|info| member(info, &full, &damaged)).collect()
     }
@@ -86,7 +86,7 @@ impl Cluster for StoreCluster {
         if spare < self.disk_bytes().saturating_mul(MAX_EXPANSION_FACTOR) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "it could fill the disk; free some space"));
         }
-        // The space is free again when the file is closed.
+        // The file has no name, so its space is freed when it is closed.
         create_unnamed(&self.dir).map_err(|error| io::Error::other(format!("{error:#}")))
     }
 }

@@ -1,4 +1,4 @@
-//! Serves etcd's API beside that of Kubernetes, to clients with certificates of the cluster.
+//! Serves the etcd API alongside the Kubernetes API, to clients with a certificate from the cluster's CA.
 
 mod access;
 mod cluster;
@@ -56,7 +56,7 @@ pub(super) struct EtcdServer {
 }
 
 impl EtcdServer {
-    /// Serves clients on the runtime for their requests, until `stop` is cancelled.
+    /// Serves clients on the `clients` runtime until `stop` is cancelled.
     ///
     /// # Errors
     /// Fails if the cluster's keys cannot be used.
@@ -89,7 +89,7 @@ impl EtcdServer {
     }
 }
 
-/// The cluster's CA of client certificates, in the form that handshakes and requests need.
+/// The cluster's client CA, as a trust store for TLS handshakes and as an authenticator for requests.
 struct ClientCa {
     cert_manager: Arc<CertificateManager>,
     /// Notified of every new set of keys.
@@ -107,14 +107,14 @@ impl ClientCa {
         Ok(Self { cert_manager, generation, trust, certificates })
     }
 
-    /// Uses the current CA after every rotation. Does not return.
+    /// Switches to the current CA after every rotation. Never returns.
     async fn follow_rotations(mut self) {
         while self.generation.changed().await.is_ok() {
             let keys = self.cert_manager.keys();
             let current = keys.client_ca.trusted();
             let replaced = self.trust.replace(current).and_then(|()| self.certificates.set_authorities(current));
             if let Err(error) = replaced {
-                tracing::error!(%error, "the etcd API cannot use the new CA of client certificates");
+                tracing::error!(%error, "the etcd API cannot use the new client CA");
             }
         }
         std::future::pending::<()>().await;

@@ -106,7 +106,7 @@ mod tests {
         assert!(response.code < 300, "{path}: {}", response.text());
     }
 
-    /// Creates a custom resource and accepts its names, as the leader's controller does.
+    /// Creates a CustomResourceDefinition and accepts its names, as the leader's controller does.
     async fn define_widgets(cluster: &TestServer) {
         let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
         let names = json!({"plural": "widgets", "singular": "widget", "kind": "Widget", "listKind": "WidgetList"});

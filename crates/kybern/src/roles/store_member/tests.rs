@@ -2,7 +2,7 @@ use super::*;
 use crate::cli::ServerArgs;
 use std::path::Path;
 
-/// Decides about the membership of a server with this data directory and without --server.
+/// Resolves the membership of a server with this data directory and without --server.
 async fn resolve(data_dir: &Path) -> Result<Membership> {
     let config = ServerConfig::resolve(ServerArgs {
         config: "/nonexistent".into(),
@@ -18,7 +18,10 @@ async fn server_that_lost_its_store_does_not_reuse_its_identity() {
     let home = tempfile::tempdir().unwrap();
     let (first, second) = (resolve(home.path()).await.unwrap(), resolve(home.path()).await.unwrap());
     assert_eq!((first.member, second.member), (Some(RaftStore::FIRST_MEMBER), Some(RaftStore::FIRST_MEMBER)));
-    assert_ne!(first.cluster, second.cluster, "other members refuse the new store in spite of the same keys");
+    assert_ne!(
+        first.cluster, second.cluster,
+        "other members must reject the new store, although the keys are the same"
+    );
     join::save_peers(home.path(), &["10.0.0.1:2380".to_owned()]).unwrap();
     let error = resolve(home.path()).await.err().unwrap().to_string();
     assert!(error.contains("is missing") && error.contains("--server"), "{error}");
